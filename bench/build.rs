@@ -10,10 +10,10 @@ fn main() {
         println!("cargo::rustc-cfg=precompiles");
     }
     // Cargo has no variable for it, but the profile names the directory: `…/PROFILE/build/…`.
-    let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
-    let names: Vec<_> = out.iter().map(|name| name.to_string_lossy()).collect();
-    let build = names.iter().rposition(|name| name == "build");
-    let profile = build.and_then(|index| names.get(index.checked_sub(1)?));
+    let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
+    let names: Vec<_> = out_dir.iter().map(|name| name.to_string_lossy()).collect();
+    let build_index = names.iter().rposition(|name| name == "build");
+    let profile = build_index.and_then(|index| names.get(index.checked_sub(1)?));
     let profile = profile.map_or("unknown", |name| name);
     println!("cargo::rustc-env=BUILD_PROFILE={profile}");
     let rustc = env::var_os("RUSTC").expect("cargo sets it");

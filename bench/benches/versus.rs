@@ -6,7 +6,7 @@ use launcher::session;
 use std::time::SystemTime;
 
 fn main() {
-    let since = session::started().unwrap_or_else(|| {
+    let since = session::started_at().unwrap_or_else(|| {
         if session::is_measuring() {
             println!("Saved results, possibly of earlier runs and older code; `cargo bench` measures again:");
         }

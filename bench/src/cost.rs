@@ -16,9 +16,9 @@ use twophase::TwoPhase;
 pub const NODES: [u16; 3] = [3, 5, 7];
 /// A sync time too short to reorder any events. Its contribution to the latency reveals the number
 /// of sequential writes.
-pub(crate) const SYNC: Duration = Duration::from_micros(1);
+pub(crate) const SYNC_TIME: Duration = Duration::from_micros(1);
 /// Number of commits that are measured. The cheapest one counts, so that no heartbeat is included.
-const TRIES: usize = 8;
+const MEASURED_COMMITS: usize = 8;
 
 /// One commit of 64 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -37,12 +37,12 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// The cost of a commit that completed after `latency`, with disks that take [`SYNC`].
+    /// The cost of a commit that completed after `latency`, with disks that take [`SYNC_TIME`].
     pub(crate) fn of(latency: Duration, counts: Counts) -> Self {
         let latency = latency.as_nanos();
         Self {
             delays: (latency / DELAY.as_nanos()) as u64,
-            sequential_writes: (latency % DELAY.as_nanos() / SYNC.as_nanos()) as u64,
+            sequential_writes: (latency % DELAY.as_nanos() / SYNC_TIME.as_nanos()) as u64,
             messages: counts.messages,
             bytes: counts.bytes,
             writes: counts.syncs,
@@ -55,10 +55,11 @@ impl Cost {
 /// # Errors
 /// If the options are invalid, or an invariant is violated.
 pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<Cost, String> {
-    let mut cluster = VirtualTime::<A, L>::with_disks(nodes, options, SYNC)?;
-    let costs = (0..TRIES).map(|_| cluster.bill());
+    let mut cluster = VirtualTime::<A, L>::with_disks(nodes, options, SYNC_TIME)?;
+    let costs = (0..MEASURED_COMMITS).map(|_| cluster.bill());
     let costs = costs.collect::<Result<Vec<(Duration, Counts)>, _>>()?;
-    let min_count = |part: fn(&Counts) -> u64| costs.iter().map(|(_, counts)| part(counts)).min();
+    let min_count =
+        |counter: fn(&Counts) -> u64| costs.iter().map(|(_, counts)| counter(counts)).min();
     let latency = costs.iter().map(|(latency, _)| *latency).min();
     let counts = Counts {
         messages: min_count(|counts| counts.messages).unwrap_or_default(),
@@ -109,7 +110,7 @@ pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             for nodes in NODES {
                 let Ok(rows) = &mut self.0 else { return };
-                match row::<A, L>(A::NAME, nodes, &A::Options::default()) {
+                match measure_row::<A, L>(A::NAME, nodes, &A::Options::default()) {
                     Ok(row) => rows.push(row),
                     Err(error) => self.0 = Err(error),
                 }
@@ -121,7 +122,7 @@ pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
     visitor.0
 }
 
-fn row<A: Algorithm, L: Load<A>>(
+fn measure_row<A: Algorithm, L: Load<A>>(
     algorithm: &'static str,
     nodes: u16,
     options: &A::Options,
@@ -136,19 +137,20 @@ fn row<A: Algorithm, L: Load<A>>(
 
 /// The rows of a Paxos node that writes a key again with `sticky=on`. None if `R` has no Paxos.
 fn sticky_rows<R: Registry>() -> Result<Vec<Row>, String> {
-    struct Sticky(Result<Vec<Row>, String>);
-    impl Visitor for Sticky {
+    struct StickyPaxosVisitor(Result<Vec<Row>, String>);
+    impl Visitor for StickyPaxosVisitor {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut options = A::Options::default();
             if consensus_core::options::apply::<A>(&mut options, [("sticky", "on")]).is_ok() {
-                let row = |nodes| row::<A, L>("paxos:sticky=on, repeated write", nodes, &options);
+                let row =
+                    |nodes| measure_row::<A, L>("paxos:sticky=on, repeated write", nodes, &options);
                 self.0 = NODES.into_iter().map(row).collect();
             }
         }
     }
-    let mut sticky = Sticky(Ok(Vec::new()));
-    R::named(paxos::Paxos::NAME, &mut sticky);
-    sticky.0
+    let mut visitor = StickyPaxosVisitor(Ok(Vec::new()));
+    R::named(paxos::Paxos::NAME, &mut visitor);
+    visitor.0
 }
 
 /// Renders the sheet as a Markdown table with figures for 3, 5 and 7 nodes. It has one row per
@@ -158,11 +160,11 @@ fn sticky_rows<R: Registry>() -> Result<Vec<Row>, String> {
 /// As [`of`].
 pub fn markdown<R: Registry>() -> Result<String, String> {
     let mut rows = sheet::<R>()?;
-    if let Some(last) = rows
+    if let Some(last_paxos_row) = rows
         .iter()
         .rposition(|row| row.algorithm == paxos::Paxos::NAME)
     {
-        rows.splice(last + 1..last + 1, sticky_rows::<R>()?);
+        rows.splice(last_paxos_row + 1..last_paxos_row + 1, sticky_rows::<R>()?);
     }
     if R::names().contains(&TwoPhase::NAME) {
         for nodes in NODES {

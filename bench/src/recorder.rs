@@ -11,7 +11,7 @@ pub(crate) mod breakdown;
 mod histogram;
 
 use crate::report::model::{Latency, TimelinePoint};
-use histogram::Times;
+use histogram::LatencyHistogram;
 use std::time::Duration;
 
 /// The measurement window of a run.
@@ -86,16 +86,16 @@ pub struct Sample {
 #[derive(Clone, Debug)]
 pub struct Recorder {
     window: Window,
-    response: Times,
-    service: Times,
-    reads: Times,
-    writes: Times,
+    response_times: LatencyHistogram,
+    service_times: LatencyHistogram,
+    reads: LatencyHistogram,
+    writes: LatencyHistogram,
     /// In an open loop, the delay caused by the clients themselves.
-    lateness: Times,
-    seconds: Vec<Second>,
+    lateness: LatencyHistogram,
+    seconds: Vec<SecondBucket>,
     counts: Counts,
     /// Operations that ended within the window, by outcome.
-    ended: Counts,
+    ended_in_window: Counts,
     /// The sum of end minus intended start, each clamped to the window. Once all operations have
     /// ended, this is the integral of the number of operations in flight, as the issuing side
     /// counts them.
@@ -105,9 +105,9 @@ pub struct Recorder {
 }
 
 #[derive(Clone, Debug)]
-struct Second {
+struct SecondBucket {
     done: u64,
-    times: Times,
+    response_times: LatencyHistogram,
 }
 
 /// Number of operations by outcome.
@@ -192,22 +192,22 @@ impl Recorder {
     #[must_use]
     pub fn new(window: Window) -> Self {
         let seconds = window.measured.as_nanos().div_ceil(1_000_000_000) as usize;
-        let times = || Times::up_to(window.timeout);
+        let new_histogram = || LatencyHistogram::up_to(window.timeout);
         Self {
             window,
-            response: times(),
-            service: times(),
-            reads: times(),
-            writes: times(),
-            lateness: times(),
+            response_times: new_histogram(),
+            service_times: new_histogram(),
+            reads: new_histogram(),
+            writes: new_histogram(),
+            lateness: new_histogram(),
             seconds: (0..seconds)
-                .map(|_| Second {
+                .map(|_| SecondBucket {
                     done: 0,
-                    times: times(),
+                    response_times: new_histogram(),
                 })
                 .collect(),
             counts: Counts::default(),
-            ended: Counts::default(),
+            ended_in_window: Counts::default(),
             in_flight_ns: 0,
             occupied_ns: 0,
         }
@@ -244,40 +244,41 @@ impl Recorder {
         self.counts.answered += 1;
         self.in_flight_ns -= (self.window.measured - end).as_nanos() as i128;
         self.occupied_ns += end.saturating_sub(begin).as_nanos();
-        let given_up = self.was_given_up(sample);
-        let in_latency = given_up || sample.outcome == Outcome::Done;
-        let (response, service) = self.times_of(sample, given_up);
+        let is_abandoned = self.was_abandoned(sample);
+        let counts_in_latency = is_abandoned || sample.outcome == Outcome::Done;
+        let (response_times, service_times) = self.response_and_service_time(sample, is_abandoned);
         if self.window.contains(sample.ended) {
-            self.ended.add(sample.outcome);
+            self.ended_in_window.add(sample.outcome);
             let second = &mut self.seconds[end.as_secs() as usize];
             second.done += u64::from(sample.outcome == Outcome::Done);
-            if in_latency {
-                second.times.record(response);
+            if counts_in_latency {
+                second.response_times.record(response_times);
             }
         }
         if self.window.contains(sample.intended) {
             self.counts.add(sample.outcome);
-            if in_latency {
-                self.response.record(response);
-                self.service.record(service);
+            if counts_in_latency {
+                self.response_times.record(response_times);
+                self.service_times.record(service_times);
                 match sample.kind {
-                    Kind::Read => self.reads.record(response),
-                    Kind::Write => self.writes.record(response),
+                    Kind::Read => self.reads.record(response_times),
+                    Kind::Write => self.writes.record(response_times),
                 }
             }
         }
     }
 
     /// The response time with which a sample counts in the run's latency; none if it does not count.
-    pub(crate) fn counted_response(&self, sample: &Sample) -> Option<Duration> {
-        let given_up = self.was_given_up(sample);
-        let counts = given_up || sample.outcome == Outcome::Done;
-        (counts && self.window.contains(sample.intended)).then(|| self.times_of(sample, given_up).0)
+    pub(crate) fn counted_response_time(&self, sample: &Sample) -> Option<Duration> {
+        let is_abandoned = self.was_abandoned(sample);
+        let counts_in_latency = is_abandoned || sample.outcome == Outcome::Done;
+        (counts_in_latency && self.window.contains(sample.intended))
+            .then(|| self.response_and_service_time(sample, is_abandoned).0)
     }
 
     /// Whether a client waited in vain. An operation that was rejected until its timeout is no
     /// faster than one that got no response.
-    fn was_given_up(&self, sample: &Sample) -> bool {
+    fn was_abandoned(&self, sample: &Sample) -> bool {
         match sample.outcome {
             Outcome::Timeout | Outcome::Unknown => true,
             Outcome::Failed => sample.ended.saturating_sub(sample.intended) >= self.window.timeout,
@@ -286,14 +287,18 @@ impl Recorder {
     }
 
     /// Response and service time; at least the timeout for an operation that was given up.
-    fn times_of(&self, sample: &Sample, given_up: bool) -> (Duration, Duration) {
-        let response = sample.ended.saturating_sub(sample.intended);
-        let service = sample.ended.saturating_sub(sample.started);
-        if given_up {
+    fn response_and_service_time(
+        &self,
+        sample: &Sample,
+        is_abandoned: bool,
+    ) -> (Duration, Duration) {
+        let response_times = sample.ended.saturating_sub(sample.intended);
+        let service_times = sample.ended.saturating_sub(sample.started);
+        if is_abandoned {
             let timeout = self.window.timeout;
-            return (response.max(timeout), service.max(timeout));
+            return (response_times.max(timeout), service_times.max(timeout));
         }
-        (response, service)
+        (response_times, service_times)
     }
 
     /// Merges another worker's recorder of the same run into this one.
@@ -302,17 +307,17 @@ impl Recorder {
     /// If `other` has a different window.
     pub fn merge(&mut self, other: &Self) {
         assert_eq!(self.window, other.window, "recorders of different runs");
-        self.response.merge(&other.response);
-        self.service.merge(&other.service);
+        self.response_times.merge(&other.response_times);
+        self.service_times.merge(&other.service_times);
         self.reads.merge(&other.reads);
         self.writes.merge(&other.writes);
         self.lateness.merge(&other.lateness);
         for (ours, theirs) in self.seconds.iter_mut().zip(&other.seconds) {
             ours.done += theirs.done;
-            ours.times.merge(&theirs.times);
+            ours.response_times.merge(&theirs.response_times);
         }
         self.counts.merge(&other.counts);
-        self.ended.merge(&other.ended);
+        self.ended_in_window.merge(&other.ended_in_window);
         self.in_flight_ns += other.in_flight_ns;
         self.occupied_ns += other.occupied_ns;
     }
@@ -320,19 +325,19 @@ impl Recorder {
     /// The figures of the run.
     #[must_use]
     pub fn measured(&self) -> Measured {
-        let span = self.window.measured.as_secs_f64();
+        let measured_secs = self.window.measured.as_secs_f64();
         let measured_ns = self.window.measured.as_nanos() as f64;
         Measured {
             counts: self.counts,
             lost: self.counts.issued.saturating_sub(self.counts.answered),
-            throughput_ops: self.ended.done as f64 / span,
-            completions_ops: self.ended.completed() as f64 / span,
-            latency: self.response.latency().unwrap_or_default(),
-            service: self.service.latency().unwrap_or_default(),
+            throughput_ops: self.ended_in_window.done as f64 / measured_secs,
+            completions_ops: self.ended_in_window.completed() as f64 / measured_secs,
+            latency: self.response_times.latency().unwrap_or_default(),
+            service: self.service_times.latency().unwrap_or_default(),
             reads: self.reads.latency(),
             writes: self.writes.latency(),
             late: self.lateness.latency(),
-            histogram: self.response.encode(),
+            histogram: self.response_times.encode(),
             timeline: self.timeline(),
             in_flight: self.in_flight_ns as f64 / measured_ns,
             rate_times_latency: self.occupied_ns as f64 / measured_ns,
@@ -340,8 +345,8 @@ impl Recorder {
     }
 
     fn timeline(&self) -> Vec<TimelinePoint> {
-        let point = |(second, bucket): (usize, &Second)| {
-            let Latency { p50, p99, max, .. } = bucket.times.latency().unwrap_or_default();
+        let point = |(second, bucket): (usize, &SecondBucket)| {
+            let Latency { p50, p99, max, .. } = bucket.response_times.latency().unwrap_or_default();
             TimelinePoint {
                 second: second as u32,
                 operations: bucket.done,

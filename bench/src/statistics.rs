@@ -63,9 +63,13 @@ fn median_in_place(samples: &mut [f64]) -> Option<f64> {
 #[must_use]
 pub fn estimate(samples: &[f64], confidence: f64, seed: u64) -> Option<Estimate> {
     let value = median(samples)?;
-    let mut resample = Resample::new(seed);
-    let interval = (samples.len() > 1)
-        .then(|| percentiles(|| resample.middle(median_in_place, samples), confidence));
+    let mut resampler = Resampler::new(seed);
+    let interval = (samples.len() > 1).then(|| {
+        percentile_interval(
+            || resampler.draw_statistic(median_in_place, samples),
+            confidence,
+        )
+    });
     Some(Estimate { value, interval })
 }
 
@@ -99,30 +103,30 @@ fn mean(samples: &mut [f64]) -> Option<f64> {
 }
 
 fn ratio_of(
-    middle: fn(&mut [f64]) -> Option<f64>,
+    statistic: fn(&mut [f64]) -> Option<f64>,
     samples: &[f64],
     base: &[f64],
     confidence: f64,
     seed: u64,
 ) -> Option<Estimate> {
-    let denominator = middle(&mut base.to_vec())?;
-    let value = middle(&mut samples.to_vec())? / denominator;
+    let denominator = statistic(&mut base.to_vec())?;
+    let value = statistic(&mut samples.to_vec())? / denominator;
     if denominator == 0.0 {
         return None;
     }
-    let mut resample = Resample::new(seed);
+    let mut resampler = Resampler::new(seed);
     let interval = (samples.len() > 1 && base.len() > 1).then(|| {
-        percentiles(
+        percentile_interval(
             || {
-                let (numerator, to) = (
-                    resample.middle(middle, samples),
-                    resample.middle(middle, base),
+                let (numerator, resampled_base) = (
+                    resampler.draw_statistic(statistic, samples),
+                    resampler.draw_statistic(statistic, base),
                 );
                 // Both are infinite, such as two outages that never ended, which is no difference.
-                if numerator.is_infinite() && to.is_infinite() {
+                if numerator.is_infinite() && resampled_base.is_infinite() {
                     1.0
                 } else {
-                    numerator / to
+                    numerator / resampled_base
                 }
             },
             confidence,
@@ -131,12 +135,12 @@ fn ratio_of(
     Some(Estimate { value, interval })
 }
 
-struct Resample {
+struct Resampler {
     rng: Pcg64,
     samples: Vec<f64>,
 }
 
-impl Resample {
+impl Resampler {
     fn new(seed: u64) -> Self {
         Self {
             rng: Pcg64::new(u128::from(seed), 0),
@@ -144,15 +148,15 @@ impl Resample {
         }
     }
 
-    fn middle(&mut self, middle: fn(&mut [f64]) -> Option<f64>, samples: &[f64]) -> f64 {
+    fn draw_statistic(&mut self, statistic: fn(&mut [f64]) -> Option<f64>, samples: &[f64]) -> f64 {
         self.samples.clear();
         let picks = (0..samples.len()).map(|_| samples[self.rng.random_range(0..samples.len())]);
         self.samples.extend(picks);
-        middle(&mut self.samples).expect("as many as there are samples")
+        statistic(&mut self.samples).expect("as many as there are samples")
     }
 }
 
-fn percentiles(mut draw: impl FnMut() -> f64, confidence: f64) -> (f64, f64) {
+fn percentile_interval(mut draw: impl FnMut() -> f64, confidence: f64) -> (f64, f64) {
     assert!(
         confidence > 0.0 && confidence < 1.0,
         "confidence {confidence}"
@@ -204,12 +208,15 @@ mod tests {
     }
 
     #[test]
-    fn a_clear_difference_is_seen_and_an_unclear_one_is_not() {
+    fn doubled_samples_differ_and_equal_samples_do_not() {
         let base = [100.0, 103.0, 98.0, 101.0, 99.0, 102.0];
-        let twice: Vec<f64> = base.iter().map(|x| 2.0 * x).collect();
-        assert!(ratio(&twice, &base, 0.95, 1).unwrap().is_above(1.9));
-        let same = ratio(&base, &base, 0.95, 1).unwrap();
-        assert!(!same.is_above(1.0) && !same.is_below(1.0), "{same:?}");
+        let doubled: Vec<f64> = base.iter().map(|x| 2.0 * x).collect();
+        assert!(ratio(&doubled, &base, 0.95, 1).unwrap().is_above(1.9));
+        let self_ratio = ratio(&base, &base, 0.95, 1).unwrap();
+        assert!(
+            !self_ratio.is_above(1.0) && !self_ratio.is_below(1.0),
+            "{self_ratio:?}"
+        );
         assert_eq!(ratio(&base, &[0.0, 0.0], 0.95, 1), None);
     }
 
@@ -227,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_replays() {
+    fn the_same_seed_gives_the_same_estimate() {
         let samples = [1.0, 5.0, 2.0, 8.0];
         assert_eq!(estimate(&samples, 0.95, 9), estimate(&samples, 0.95, 9));
     }

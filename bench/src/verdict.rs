@@ -12,13 +12,13 @@ use crate::{
 /// Relative tolerance for Little's law.
 const LITTLES_LAW_TOLERANCE: f64 = 0.05;
 /// Relative tolerance for the rate of an open loop.
-const RATE: f64 = 0.02;
+const RATE_TOLERANCE: f64 = 0.02;
 /// The fraction of its operations that an open loop may give up.
-const GIVEN_UP: f64 = 0.02;
+const MAX_ABANDONED_SHARE: f64 = 0.02;
 /// The maximum share of the reported 99th percentile that the clients may cause.
-const STARVED: f64 = 0.5;
+const MAX_LATENESS_SHARE: f64 = 0.5;
 /// A smaller lateness, in microseconds, is an ordinary time slice of the scheduler.
-const STARVED_US: u64 = 1_000;
+const MIN_STARVED_LATENESS_US: u64 = 1_000;
 
 /// The facts about a run that determine its validity.
 #[derive(Clone, PartialEq, Debug)]
@@ -66,16 +66,16 @@ impl Evidence {
 /// Judges a run.
 #[must_use]
 pub fn judge(evidence: &Evidence) -> Verdict {
-    let broken = [
-        little(evidence),
-        rate(evidence),
-        lost(evidence),
-        starved(evidence),
-        check(evidence),
+    let violations = [
+        check_littles_law(evidence),
+        check_rate(evidence),
+        check_lost_operations(evidence),
+        check_client_starvation(evidence),
+        check_safety(evidence),
     ];
-    let mut reasons: Vec<String> = broken.into_iter().flatten().collect();
+    let mut reasons: Vec<String> = violations.into_iter().flatten().collect();
     let valid = reasons.is_empty();
-    reasons.extend(oversubscribed(evidence));
+    reasons.extend(oversubscription_warning(evidence));
     Verdict { valid, reasons }
 }
 
@@ -101,9 +101,9 @@ pub fn nothing_done(counts: &Counts) -> Option<String> {
 /// which they are issued, so the rate alone does not reveal this.
 #[must_use]
 pub fn overloaded(counts: &Counts) -> Option<String> {
-    let (given_up, all) = (counts.failed + counts.timeouts, counts.completed());
-    (given_up as f64 > GIVEN_UP * all as f64)
-        .then(|| format!("overloaded: {given_up} of {all} operations were abandoned"))
+    let (abandoned, total) = (counts.failed + counts.timeouts, counts.completed());
+    (abandoned as f64 > MAX_ABANDONED_SHARE * total as f64)
+        .then(|| format!("overloaded: {abandoned} of {total} operations were abandoned"))
 }
 
 /// The requested and the achieved operations per second of an open loop, if they differ by more
@@ -131,21 +131,22 @@ impl Verdict {
 }
 
 /// [Little61]: the number of operations in flight is the rate times the latency. This holds for any system over a long enough time, so a violation means that the measurement is wrong.
-fn little(evidence: &Evidence) -> Option<String> {
-    let (l, lw) = (evidence.in_flight, evidence.rate_times_latency);
+fn check_littles_law(evidence: &Evidence) -> Option<String> {
+    let (in_flight, rate_times_latency) = (evidence.in_flight, evidence.rate_times_latency);
     // `NaN` does not pass.
-    let is_within_tolerance = (l - lw).abs() <= LITTLES_LAW_TOLERANCE * l.max(lw);
+    let is_within_tolerance = (in_flight - rate_times_latency).abs()
+        <= LITTLES_LAW_TOLERANCE * in_flight.max(rate_times_latency);
     (!is_within_tolerance).then(|| {
         format!(
-            "little's law: {l:.2} operations in flight, but rate times latency is {lw:.2}; the load \
+            "little's law: {in_flight:.2} operations in flight, but rate times latency is {rate_times_latency:.2}; the load \
              generator did not keep up, or operations are missing from the record"
         )
     })
 }
 
-fn rate(evidence: &Evidence) -> Option<String> {
+fn check_rate(evidence: &Evidence) -> Option<String> {
     let (target_rate, achieved_rate) = evidence.rate?;
-    let is_within_tolerance = (target_rate - achieved_rate).abs() <= RATE * target_rate;
+    let is_within_tolerance = (target_rate - achieved_rate).abs() <= RATE_TOLERANCE * target_rate;
     (!is_within_tolerance).then(|| {
         format!(
             "rate: {achieved_rate:.1} operations per second of {target_rate:.1} requested; latency is that of \
@@ -154,7 +155,7 @@ fn rate(evidence: &Evidence) -> Option<String> {
     })
 }
 
-fn lost(evidence: &Evidence) -> Option<String> {
+fn check_lost_operations(evidence: &Evidence) -> Option<String> {
     (evidence.lost > 0).then(|| {
         format!(
             "lost: {} operations neither completed nor timed out",
@@ -164,10 +165,11 @@ fn lost(evidence: &Evidence) -> Option<String> {
 }
 
 /// Detects starved clients, whose own delay makes up much of the reported latency.
-fn starved(evidence: &Evidence) -> Option<String> {
+fn check_client_starvation(evidence: &Evidence) -> Option<String> {
     let (lateness, response) = evidence.late?;
-    let starved = lateness > STARVED_US && lateness as f64 > STARVED * response as f64;
-    starved.then(|| {
+    let is_starved = lateness > MIN_STARVED_LATENESS_US
+        && lateness as f64 > MAX_LATENESS_SHARE * response as f64;
+    is_starved.then(|| {
         format!(
             "starved: free clients sent up to {lateness} µs late (p99), over half of the response's {response} µs; \
              give the clients a core, or lower the rate"
@@ -175,7 +177,7 @@ fn starved(evidence: &Evidence) -> Option<String> {
     })
 }
 
-fn check(evidence: &Evidence) -> Option<String> {
+fn check_safety(evidence: &Evidence) -> Option<String> {
     let check = evidence.check.as_ref().filter(|check| !check.ok)?;
     Some(match check.is_broken() {
         true => format!("not {}: {}", check.kind, check.detail),
@@ -184,7 +186,7 @@ fn check(evidence: &Evidence) -> Option<String> {
 }
 
 /// A warning: all nodes are slowed down alike, so ratios within the run stay meaningful.
-fn oversubscribed(evidence: &Evidence) -> Option<String> {
+fn oversubscription_warning(evidence: &Evidence) -> Option<String> {
     let (processes, cores) = evidence.load?;
     (processes > cores).then(|| {
         format!("oversubscribed: {processes} busy processes on {cores} cores; compare within this run only")
@@ -197,7 +199,7 @@ mod tests {
     use crate::recorder::{Kind, Outcome, Recorder, Sample, Window};
     use std::time::Duration;
 
-    fn honest() -> Evidence {
+    fn valid_evidence() -> Evidence {
         Evidence {
             in_flight: 64.0,
             rate_times_latency: 63.0,
@@ -209,7 +211,7 @@ mod tests {
         }
     }
 
-    fn reason(evidence: &Evidence) -> String {
+    fn only_invalid_reason(evidence: &Evidence) -> String {
         let verdict = judge(evidence);
         assert!(!verdict.valid, "{verdict:?}");
         assert_eq!(verdict.reasons.len(), 1, "{verdict:?}");
@@ -219,7 +221,7 @@ mod tests {
     #[test]
     fn sound_run_is_valid_without_warnings() {
         assert_eq!(
-            judge(&honest()),
+            judge(&valid_evidence()),
             Verdict {
                 valid: true,
                 reasons: vec![]
@@ -229,25 +231,28 @@ mod tests {
 
     #[test]
     fn run_that_violates_littles_law_is_invalid() {
-        for forged in [60.0, 68.0, 0.0, f64::NAN] {
-            let run = Evidence {
-                rate_times_latency: forged,
-                ..honest()
+        for wrong_product in [60.0, 68.0, 0.0, f64::NAN] {
+            let evidence = Evidence {
+                rate_times_latency: wrong_product,
+                ..valid_evidence()
             };
-            assert!(reason(&run).starts_with("little's law: 64.00"), "{forged}");
+            assert!(
+                only_invalid_reason(&evidence).starts_with("little's law: 64.00"),
+                "{wrong_product}"
+            );
         }
     }
 
     #[test]
     fn an_open_loop_that_misses_its_rate_is_invalid() {
-        let run = |achieved_rate| Evidence {
+        let evidence = |achieved_rate| Evidence {
             rate: Some((5_000.0, achieved_rate)),
-            ..honest()
+            ..valid_evidence()
         };
-        assert!(judge(&run(4_901.0)).valid);
-        assert!(reason(&run(4_899.0)).starts_with("rate: 4899.0"));
+        assert!(judge(&evidence(4_901.0)).valid);
+        assert!(only_invalid_reason(&evidence(4_899.0)).starts_with("rate: 4899.0"));
         assert!(
-            reason(&run(5_200.0)).starts_with("rate: 5200.0"),
+            only_invalid_reason(&evidence(5_200.0)).starts_with("rate: 5200.0"),
             "a wrong clock is fast, too"
         );
     }
@@ -293,24 +298,28 @@ mod tests {
 
     #[test]
     fn a_run_that_loses_operations_is_invalid() {
-        let run = Evidence {
+        let evidence = Evidence {
             lost: 3,
-            ..honest()
+            ..valid_evidence()
         };
-        assert!(reason(&run).starts_with("lost: 3 operations"));
+        assert!(only_invalid_reason(&evidence).starts_with("lost: 3 operations"));
     }
 
     #[test]
     fn a_run_whose_clients_were_starved_is_invalid() {
-        let run = |lateness, response| Evidence {
+        let evidence = |lateness, response| Evidence {
             late: Some((lateness, response)),
-            ..honest()
+            ..valid_evidence()
         };
         assert!(
-            reason(&run(6_000, 10_000)).starts_with("starved: free clients sent up to 6000 µs")
+            only_invalid_reason(&evidence(6_000, 10_000))
+                .starts_with("starved: free clients sent up to 6000 µs")
         );
-        assert!(judge(&run(4_000, 10_000)).valid);
-        assert!(judge(&run(900, 1_000)).valid, "a slice of the scheduler");
+        assert!(judge(&evidence(4_000, 10_000)).valid);
+        assert!(
+            judge(&evidence(900, 1_000)).valid,
+            "a slice of the scheduler"
+        );
     }
 
     #[test]
@@ -324,36 +333,42 @@ mod tests {
         assert!(
             judge(&Evidence {
                 check: Some(check(true)),
-                ..honest()
+                ..valid_evidence()
             })
             .valid
         );
-        let run = Evidence {
+        let evidence = Evidence {
             check: Some(check(false)),
-            ..honest()
+            ..valid_evidence()
         };
-        assert_eq!(reason(&run), "not linearizable: a stale read");
+        assert_eq!(
+            only_invalid_reason(&evidence),
+            "not linearizable: a stale read"
+        );
         let mut unchecked = check(false);
         unchecked.detail = "unchecked: node 2 is silent".into();
-        let run = Evidence {
+        let evidence = Evidence {
             check: Some(unchecked),
-            ..honest()
+            ..valid_evidence()
         };
-        assert_eq!(reason(&run), "unchecked: node 2 is silent");
+        assert_eq!(
+            only_invalid_reason(&evidence),
+            "unchecked: node 2 is silent"
+        );
     }
 
     #[test]
     fn oversubscription_is_a_warning_that_leaves_a_run_valid() {
         let verdict = judge(&Evidence {
             load: Some((4, 2)),
-            ..honest()
+            ..valid_evidence()
         });
         assert!(verdict.valid);
         assert!(verdict.reasons[0].starts_with("oversubscribed: 4 busy processes on 2 cores"));
         assert!(
             judge(&Evidence {
                 load: Some((2, 2)),
-                ..honest()
+                ..valid_evidence()
             })
             .reasons
             .is_empty()
@@ -370,7 +385,7 @@ mod tests {
         };
         let reason = nothing_done(&counts).expect("nothing was done");
         assert!(reason.starts_with("nothing was done: 7 operations failed"));
-        let mut verdict = judge(&honest());
+        let mut verdict = judge(&valid_evidence());
         verdict.refuse(reason);
         assert!(!verdict.valid && verdict.reasons.len() == 1);
         assert_eq!(nothing_done(&Counts { done: 1, ..counts }), None);
@@ -378,13 +393,13 @@ mod tests {
 
     #[test]
     fn every_broken_rule_is_named() {
-        let run = Evidence {
+        let evidence = Evidence {
             rate_times_latency: 1.0,
             rate: Some((100.0, 1.0)),
             lost: 1,
             load: Some((4, 2)),
-            ..honest()
+            ..valid_evidence()
         };
-        assert_eq!(judge(&run).reasons.len(), 4);
+        assert_eq!(judge(&evidence).reasons.len(), 4);
     }
 }

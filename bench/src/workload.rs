@@ -90,13 +90,13 @@ impl Workload {
     /// As [`validate`](Self::validate).
     pub fn client(&self, client: u32) -> Result<Operations, WorkloadError> {
         self.validate()?;
-        let mut rng = generator(self.seed, Purpose::Operations, client);
-        let mut filler = vec![0; self.payload];
-        rng.fill_bytes(&mut filler);
+        let mut rng = seeded_rng(self.seed, RngStream::Operations, client);
+        let mut value_buffer = vec![0; self.payload];
+        rng.fill_bytes(&mut value_buffer);
         Ok(Operations {
             keys: Keys::new(self.keys, self.zipf)?,
             read_ratio: self.read_ratio,
-            filler,
+            value_buffer,
             site: None,
             client,
             sequence: 0,
@@ -110,7 +110,7 @@ impl Workload {
 pub struct Operations {
     keys: Keys,
     read_ratio: f64,
-    filler: Vec<u8>,
+    value_buffer: Vec<u8>,
     site: Option<SiteKeys>,
     client: u32,
     sequence: u64,
@@ -148,7 +148,7 @@ impl Operations {
             sites: sites as u64,
             keys: workload.keys,
             share,
-            rng: generator(workload.seed, Purpose::SiteKeys, self.client),
+            rng: seeded_rng(workload.seed, RngStream::SiteKeys, self.client),
         });
     }
 
@@ -160,9 +160,9 @@ impl Operations {
 
     fn write(&mut self, key: Bytes) -> Operation {
         self.sequence += 1;
-        self.filler[..8].copy_from_slice(&u64::from(self.client).to_be_bytes());
-        self.filler[8..IDENTITY].copy_from_slice(&self.sequence.to_be_bytes());
-        let value = Bytes::copy_from_slice(&self.filler);
+        self.value_buffer[..8].copy_from_slice(&u64::from(self.client).to_be_bytes());
+        self.value_buffer[8..IDENTITY].copy_from_slice(&self.sequence.to_be_bytes());
+        let value = Bytes::copy_from_slice(&self.value_buffer);
         Operation::Put { key, value }
     }
 }
@@ -196,13 +196,13 @@ pub enum Arrivals {
 /// The sequence never ends.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    gap: Gap,
-    next: f64,
+    gap: InterArrival,
+    next_start_secs: f64,
     rng: Pcg64,
 }
 
 #[derive(Clone, Debug)]
-enum Gap {
+enum InterArrival {
     Constant(f64),
     Random(Exp<f64>),
 }
@@ -224,22 +224,29 @@ impl Schedule {
         seed: u64,
     ) -> Result<Self, WorkloadError> {
         assert!(worker < workers, "worker {worker} of {workers}");
-        let share = rate / f64::from(workers);
-        if !(share.is_finite() && share > 0.0) {
+        let worker_rate = rate / f64::from(workers);
+        if !(worker_rate.is_finite() && worker_rate > 0.0) {
             return Err(WorkloadError::Rate(rate));
         }
-        let mut rng = generator(seed, Purpose::Arrivals, worker);
-        let (gap, next) = match arrivals {
+        let mut rng = seeded_rng(seed, RngStream::Arrivals, worker);
+        let (gap, next_start_secs) = match arrivals {
             // Interleaved, so that all workers together are evenly spaced.
-            Arrivals::Constant => (Gap::Constant(1.0 / share), f64::from(worker) / rate),
+            Arrivals::Constant => (
+                InterArrival::Constant(1.0 / worker_rate),
+                f64::from(worker) / rate,
+            ),
             // Independent Poisson processes add up to one.
             Arrivals::Poisson => {
-                let gaps = Exp::new(share).map_err(|_| WorkloadError::Rate(rate))?;
+                let gaps = Exp::new(worker_rate).map_err(|_| WorkloadError::Rate(rate))?;
                 let first = gaps.sample(&mut rng);
-                (Gap::Random(gaps), first)
+                (InterArrival::Random(gaps), first)
             }
         };
-        Ok(Self { gap, next, rng })
+        Ok(Self {
+            gap,
+            next_start_secs,
+            rng,
+        })
     }
 }
 
@@ -247,26 +254,26 @@ impl Iterator for Schedule {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let time = self.next;
-        self.next += match &self.gap {
-            Gap::Constant(gap) => *gap,
-            Gap::Random(gaps) => gaps.sample(&mut self.rng),
+        let time = self.next_start_secs;
+        self.next_start_secs += match &self.gap {
+            InterArrival::Constant(gap) => *gap,
+            InterArrival::Random(gaps) => gaps.sample(&mut self.rng),
         };
         Some(Duration::from_secs_f64(time))
     }
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum Purpose {
+pub(crate) enum RngStream {
     Operations = 1,
     Arrivals = 2,
     Backoff = 3,
     SiteKeys = 4,
 }
 
-pub(crate) fn generator(seed: u64, purpose: Purpose, worker: u32) -> Pcg64 {
+pub(crate) fn seeded_rng(seed: u64, stream: RngStream, worker: u32) -> Pcg64 {
     // The seed is the state; worker and purpose choose the stream.
-    Pcg64::new(u128::from(seed), u128::from(worker) << 8 | purpose as u128)
+    Pcg64::new(u128::from(seed), u128::from(worker) << 8 | stream as u128)
 }
 
 #[cfg(test)]
@@ -274,7 +281,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn values(client: u32) -> Vec<Operation> {
+    fn operations_of(client: u32) -> Vec<Operation> {
         let workload = Workload {
             payload: 16,
             ..Workload::default()
@@ -290,7 +297,7 @@ mod tests {
     #[test]
     fn every_value_is_written_once() {
         let mut seen = BTreeSet::new();
-        for op in (0..5).flat_map(values) {
+        for op in (0..5).flat_map(operations_of) {
             let Operation::Put { value, .. } = op else {
                 panic!("no reads were asked for")
             };
@@ -300,8 +307,8 @@ mod tests {
 
     #[test]
     fn same_seed_gives_the_same_operations_and_clients_differ() {
-        assert_eq!(values(1), values(1));
-        assert_ne!(values(1), values(2));
+        assert_eq!(operations_of(1), operations_of(1));
+        assert_ne!(operations_of(1), operations_of(2));
     }
 
     #[test]
@@ -323,7 +330,7 @@ mod tests {
     #[test]
     fn fields_out_of_range_are_named() {
         let valid = Workload::default();
-        for (bad, expected) in [
+        for (invalid_workload, expected) in [
             (Workload { keys: 0, ..valid }, "at least one key"),
             (
                 Workload {
@@ -347,13 +354,13 @@ mod tests {
                 "payload of 15 bytes",
             ),
         ] {
-            let error = bad.client(0).unwrap_err().to_string();
+            let error = invalid_workload.client(0).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
         assert!(Schedule::new(0.0, Arrivals::Poisson, 0, 1, 0).is_err());
     }
 
-    fn all_moments(arrivals: Arrivals) -> Vec<Duration> {
+    fn all_start_times(arrivals: Arrivals) -> Vec<Duration> {
         let end = Duration::from_secs(10);
         let mut times: Vec<_> = (0..4)
             .flat_map(|worker| {
@@ -367,7 +374,7 @@ mod tests {
 
     #[test]
     fn constant_arrivals_of_all_workers_are_evenly_spaced() {
-        let times = all_moments(Arrivals::Constant);
+        let times = all_start_times(Arrivals::Constant);
         assert_eq!(times.len(), 10_000);
         for pair in times.windows(2) {
             let gap = (pair[1] - pair[0]).as_secs_f64();
@@ -377,7 +384,7 @@ mod tests {
 
     #[test]
     fn poisson_arrivals_keep_the_rate_and_the_variance() {
-        let times = all_moments(Arrivals::Poisson);
+        let times = all_start_times(Arrivals::Poisson);
         assert!((9_400..10_600).contains(&times.len()), "{}", times.len());
         let gaps: Vec<f64> = times
             .windows(2)

@@ -8,7 +8,7 @@ use rand_distr::{Distribution, Zipf};
 #[derive(Clone, Copy, Debug)]
 pub struct Keys {
     count: u64,
-    skewed: Option<Zipf<f64>>,
+    distribution: Option<Zipf<f64>>,
 }
 
 impl Keys {
@@ -20,17 +20,20 @@ impl Keys {
         if count == 0 {
             return Err(WorkloadError::NoKeys);
         }
-        let skewed = if theta == 0.0 {
+        let distribution = if theta == 0.0 {
             None
         } else {
             Some(Zipf::new(count as f64, theta).map_err(|_| WorkloadError::Zipf(theta))?)
         };
-        Ok(Self { count, skewed })
+        Ok(Self {
+            count,
+            distribution,
+        })
     }
 
     /// One key.
     pub fn draw(&self, rng: &mut impl Rng) -> u64 {
-        match &self.skewed {
+        match &self.distribution {
             None => rng.random_range(0..self.count),
             Some(zipf) => (zipf.sample(rng) as u64).clamp(1, self.count) - 1,
         }

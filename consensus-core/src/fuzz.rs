@@ -14,9 +14,9 @@ use std::{
 };
 
 /// Prints the line number of the current input if a check panics.
-struct Line<'a>(&'a str, usize);
+struct PanicLineReporter<'a>(&'a str, usize);
 
-impl Drop for Line<'_> {
+impl Drop for PanicLineReporter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("the input is line {} of {}.txt", self.1, self.0);
@@ -29,30 +29,36 @@ impl Drop for Line<'_> {
 /// # Panics
 /// If `check` panics or there are no inputs.
 pub fn replay(target: &str, mut check: impl FnMut(&[u8])) {
-    let text = PathBuf::from(format!("{target}.txt"));
+    let packed_path = PathBuf::from(format!("{target}.txt"));
     let directory = Path::new(target);
-    let corpus = directory.join("corpus");
-    let mut inputs = read(&text).unwrap_or_else(|error| panic!("{}: {error}", text.display()));
+    let corpus_dir = directory.join("corpus");
+    let mut inputs = read_packed_inputs(&packed_path)
+        .unwrap_or_else(|error| panic!("{}: {error}", packed_path.display()));
     match env::var("FUZZ_INPUTS").as_deref() {
-        Ok("unpack") => unpack(&corpus, &inputs).expect("inputs are written where bolero reads"),
-        Ok("pack") => inputs = pack(&text, directory, inputs).expect("what bolero wrote is kept"),
+        Ok("unpack") => {
+            unpack(&corpus_dir, &inputs).expect("inputs are written where bolero reads")
+        }
+        Ok("pack") => {
+            inputs = pack(&packed_path, directory, inputs).expect("what bolero wrote is kept")
+        }
         Ok(other) => panic!("FUZZ_INPUTS is `unpack` or `pack`, not `{other}`"),
         Err(_) => {}
     }
-    assert!(!inputs.is_empty(), "{} is empty", text.display());
+    assert!(!inputs.is_empty(), "{} is empty", packed_path.display());
     for (number, input) in inputs.iter().enumerate() {
-        let _line = Line(target, number + 1);
+        let _reporter = PanicLineReporter(target, number + 1);
         check(input);
     }
 }
 
-fn read(text: &Path) -> io::Result<Vec<Vec<u8>>> {
+fn read_packed_inputs(packed_path: &Path) -> io::Result<Vec<Vec<u8>>> {
     let parse = |line: &str| {
-        let pairs = (0..line.len()).step_by(2);
-        let bytes = pairs.map(|offset| u8::from_str_radix(line.get(offset..offset + 2)?, 16).ok());
+        let pair_offsets = (0..line.len()).step_by(2);
+        let bytes =
+            pair_offsets.map(|offset| u8::from_str_radix(line.get(offset..offset + 2)?, 16).ok());
         bytes.collect::<Option<Vec<u8>>>()
     };
-    let lines = fs::read_to_string(text)?;
+    let lines = fs::read_to_string(packed_path)?;
     let inputs = lines.lines().enumerate().map(|(number, line)| {
         parse(line)
             .ok_or_else(|| io::Error::other(format!("line {} is not hexadecimal", number + 1)))
@@ -60,19 +66,19 @@ fn read(text: &Path) -> io::Result<Vec<Vec<u8>>> {
     inputs.collect()
 }
 
-fn unpack(corpus: &Path, inputs: &[Vec<u8>]) -> io::Result<()> {
-    fs::create_dir_all(corpus)?;
+fn unpack(corpus_dir: &Path, inputs: &[Vec<u8>]) -> io::Result<()> {
+    fs::create_dir_all(corpus_dir)?;
     for (number, input) in inputs.iter().enumerate() {
-        fs::write(corpus.join(format!("{:04}", number + 1)), input)?;
+        fs::write(corpus_dir.join(format!("{:04}", number + 1)), input)?;
     }
     Ok(())
 }
 
-fn pack(text: &Path, directory: &Path, inputs: Vec<Vec<u8>>) -> io::Result<Vec<Vec<u8>>> {
+fn pack(packed_path: &Path, directory: &Path, inputs: Vec<Vec<u8>>) -> io::Result<Vec<Vec<u8>>> {
     let mut inputs: BTreeSet<Vec<u8>> = inputs.into_iter().collect();
     let mut entries: Vec<_> = fs::read_dir(directory.join("corpus"))?.collect();
     match fs::read_dir(directory.join("crashes")) {
-        Ok(failed) => entries.extend(failed),
+        Ok(crash_entries) => entries.extend(crash_entries),
         // No input has failed.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
@@ -85,7 +91,7 @@ fn pack(text: &Path, directory: &Path, inputs: Vec<Vec<u8>>) -> io::Result<Vec<V
         lines.extend(input.iter().map(|byte| format!("{byte:02x}")));
         lines.push('\n');
     }
-    fs::write(text, lines)?;
+    fs::write(packed_path, lines)?;
     Ok(inputs.into_iter().collect())
 }
 
@@ -98,19 +104,21 @@ mod tests {
     fn inputs_that_failed_are_kept_with_the_others() {
         let temp = tempfile::tempdir().expect("the temporary directory is writable");
         let directory = temp.path().join("inputs");
-        let text = directory.with_extension("txt");
+        let packed_path = directory.with_extension("txt");
         let write = |name: &str, input: &[u8]| {
             let file = directory.join(name);
             fs::create_dir_all(file.parent().expect("a parent directory")).expect("it is made");
             fs::write(file, input).expect("it is written");
         };
         write("corpus/found", &[1]);
-        let before = pack(&text, &directory, vec![vec![2]]).expect("nothing has failed yet");
+        let inputs_before =
+            pack(&packed_path, &directory, vec![vec![2]]).expect("nothing has failed yet");
         write("crashes/failed", &[0xab, 3]);
-        let after = pack(&text, &directory, before.clone()).expect("both are read");
-        let contents = fs::read_to_string(&text).expect("it is written");
-        assert_eq!(before, [vec![1], vec![2]]);
-        assert_eq!(after, [vec![1], vec![2], vec![0xab, 3]]);
+        let inputs_after =
+            pack(&packed_path, &directory, inputs_before.clone()).expect("both are read");
+        let contents = fs::read_to_string(&packed_path).expect("it is written");
+        assert_eq!(inputs_before, [vec![1], vec![2]]);
+        assert_eq!(inputs_after, [vec![1], vec![2], vec![0xab, 3]]);
         assert_eq!(contents, "01\n02\nab03\n");
     }
 }

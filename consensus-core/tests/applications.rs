@@ -60,7 +60,7 @@ fn command() -> impl Strategy<Value = Bytes> {
 }
 
 /// The initial balance of every account.
-const INITIAL: i64 = 10;
+const INITIAL_BALANCE: i64 = 10;
 
 fn transaction(sequence: u64) -> Transaction {
     Transaction {
@@ -110,7 +110,7 @@ proptest! {
             Just(LockPolicy::WoundWait),
         ],
     ) {
-        let mut bank = Bank::new(NodeId(1), INITIAL, policy, 4);
+        let mut bank = Bank::new(NodeId(1), INITIAL_BALANCE, policy, 4);
         let mut exact: BTreeMap<u64, i128> = BTreeMap::new();
         for (sequence, (age, changes, commits)) in (1..).zip(transfers) {
             let updates = changes.iter().map(|(account, delta)| Update {
@@ -142,7 +142,7 @@ proptest! {
 }
 
 #[test]
-fn a_value_of_a_mebibyte_is_taken_by_default() {
+fn a_value_of_one_mebibyte_is_accepted_by_default() {
     let put = encode(&Operation::Put {
         key: vec![7; 1 << 10].into(),
         value: vec![0; 1 << 20].into(),

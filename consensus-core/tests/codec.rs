@@ -83,9 +83,9 @@ fn run() -> impl Strategy<Value = Run> {
     let commands = proptest::collection::vec(payload(), 1..8);
     (commands, 1..u64::MAX / 2, epoch(), epoch(), kind()).prop_map(
         |(commands, first, epoch, previous, kind)| {
-            let mut all = Commands::default();
-            commands.iter().for_each(|command| all.push(command));
-            all.place(Place {
+            let mut batch = Commands::default();
+            commands.iter().for_each(|command| batch.push(command));
+            batch.place(Place {
                 first: Index(first),
                 epoch,
                 previous,
@@ -96,32 +96,32 @@ fn run() -> impl Strategy<Value = Run> {
 }
 
 /// Decodes one value from all of `bytes`.
-fn take<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
+fn decode_field<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
     let mut input = Decoder::new(bytes);
     let value = T::take(&mut input)?;
     input.finish("value").map(|()| value)
 }
 
 #[track_caller]
-fn field<T: Field + PartialEq + Debug>(value: &T) {
+fn check_field_codec<T: Field + PartialEq + Debug>(value: &T) {
     let mut bytes = Vec::new();
     value.put(&mut bytes);
     let bytes = Bytes::from(bytes);
-    assert_eq!(take::<T>(bytes.clone()).as_ref(), Ok(value));
+    assert_eq!(decode_field::<T>(bytes.clone()).as_ref(), Ok(value));
     for end in 0..bytes.len() {
         assert!(
-            take::<T>(bytes.slice(..end)).is_err(),
+            decode_field::<T>(bytes.slice(..end)).is_err(),
             "{value:?} cut at {end}"
         );
     }
     assert_eq!(
-        take::<T>([&bytes[..], &[0]].concat().into()),
+        decode_field::<T>([&bytes[..], &[0]].concat().into()),
         Err(DecodeError::TrailingBytes(1, "value"))
     );
 }
 
 #[track_caller]
-fn wire<T: Wire + PartialEq + Debug>(value: &T) {
+fn check_wire_codec<T: Wire + PartialEq + Debug>(value: &T) {
     let bytes = kv::encode(value);
     assert_eq!(T::decode(bytes.clone()).as_ref(), Ok(value));
     for end in 0..bytes.len() {
@@ -130,9 +130,9 @@ fn wire<T: Wire + PartialEq + Debug>(value: &T) {
             "{value:?} cut at {end}"
         );
     }
-    let longer = Bytes::from([&bytes[..], &[0]].concat());
+    let with_trailing_byte = Bytes::from([&bytes[..], &[0]].concat());
     assert!(matches!(
-        T::decode(longer),
+        T::decode(with_trailing_byte),
         Err(DecodeError::TrailingBytes(1, _))
     ));
     assert!((1..=T::VERSION).contains(&value.since()), "{value:?}");
@@ -154,8 +154,8 @@ proptest! {
     fn operations_and_outcomes_come_back_whole_or_not_at_all(
         operation in operation(), outcome in outcome(),
     ) {
-        wire(&operation);
-        wire(&outcome);
+        check_wire_codec(&operation);
+        check_wire_codec(&outcome);
     }
 
     #[test]
@@ -163,23 +163,23 @@ proptest! {
         numbers: (u16, u32, u64, u128), ballot in ballot(), key in payload(), text: String,
     ) {
         let (small, middle, large, wide) = numbers;
-        field(&NodeId(small));
-        field(&(Boot(middle), GroupId(middle)));
-        field(&(Lsn(large), (Index(large), (Token(large), Sequence(large)))));
-        field(&(ClusterId(wide), (DiskId(wide), ClientId(wide))));
-        field(&(ballot, (Epoch::from(ballot), Epoch::of_term(large))));
-        field(&Instance { key: key.clone(), version: Version(large) });
-        field(&Transaction { coordinator: NodeId(small), boot: Boot(middle), sequence: large });
-        field(&(Some(key.clone()), (None::<Bytes>, vec![key.clone(), key])));
-        field(&text);
+        check_field_codec(&NodeId(small));
+        check_field_codec(&(Boot(middle), GroupId(middle)));
+        check_field_codec(&(Lsn(large), (Index(large), (Token(large), Sequence(large)))));
+        check_field_codec(&(ClusterId(wide), (DiskId(wide), ClientId(wide))));
+        check_field_codec(&(ballot, (Epoch::from(ballot), Epoch::of_term(large))));
+        check_field_codec(&Instance { key: key.clone(), version: Version(large) });
+        check_field_codec(&Transaction { coordinator: NodeId(small), boot: Boot(middle), sequence: large });
+        check_field_codec(&(Some(key.clone()), (None::<Bytes>, vec![key.clone(), key])));
+        check_field_codec(&text);
     }
 
     #[test]
     fn runs_come_back_whole_or_not_at_all_also_when_cut(run in run(), from in 0..8u64, count in 1..8u64) {
-        field(&run);
+        check_field_codec(&run);
         let first = Index(run.first().0 + from);
         if let Some(part) = run.cut(first..Index(first.0 + count)) {
-            field(&part);
+            check_field_codec(&part);
             let whole: Vec<_> = run.iter().skip(from as usize).take(part.count()).collect();
             prop_assert_eq!(part.iter().collect::<Vec<_>>(), whole);
             prop_assert_eq!(part.payload_bytes(), part.iter().map(<[u8]>::len).sum::<usize>());
@@ -223,12 +223,12 @@ proptest! {
         if let Ok(outcome) = kv::Outcome::decode(bytes.clone()) {
             prop_assert_eq!(kv::Outcome::decode(kv::encode(&outcome)), Ok(outcome));
         }
-        if let Ok(run) = take::<Run>(bytes.clone()) {
-            field(&run);
+        if let Ok(run) = decode_field::<Run>(bytes.clone()) {
+            check_field_codec(&run);
         }
-        let _ = take::<Vec<Bytes>>(bytes.clone());
-        let _ = take::<Vec<Option<Instance>>>(bytes.clone());
-        let _ = take::<Ballot>(bytes);
+        let _ = decode_field::<Vec<Bytes>>(bytes.clone());
+        let _ = decode_field::<Vec<Option<Instance>>>(bytes.clone());
+        let _ = decode_field::<Ballot>(bytes);
     }
 
     #[test]
@@ -237,8 +237,8 @@ proptest! {
         run.put(&mut bytes);
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        if let Ok(run) = take::<Run>(bytes.into()) {
-            field(&run);
+        if let Ok(run) = decode_field::<Run>(bytes.into()) {
+            check_field_codec(&run);
             prop_assert!(run.count() > 0 && run.last() >= run.first());
         }
     }
@@ -263,9 +263,9 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
                 tail.append(commands.place(tail.next_place(Epoch::of_term(term))));
             }
             2 => {
-                let keep = last.saturating_sub(*amount).max(base);
-                tail.truncate(Index(keep));
-                list.truncate((keep - base) as usize);
+                let last_kept = last.saturating_sub(*amount).max(base);
+                tail.truncate(Index(last_kept));
+                list.truncate((last_kept - base) as usize);
             }
             _ => {
                 let through = (base + amount).min(last);
@@ -285,18 +285,22 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
             prop_assert_eq!(tail.epoch(index), Some(Epoch::of_term(*term)));
         }
         let from = base + 1 + extra.min(&(list.len() as u64));
-        let mut seen = Vec::new();
+        let mut visited_commands = Vec::new();
         tail.each(Index(from), Index(last), |run| {
-            seen.extend(run.iter().map(<[u8]>::to_vec));
+            visited_commands.extend(run.iter().map(<[u8]>::to_vec));
         });
         let expected = list.iter().skip((from - base - 1) as usize);
-        prop_assert!(seen.iter().eq(expected.map(|(_, command)| command)));
+        prop_assert!(
+            visited_commands
+                .iter()
+                .eq(expected.map(|(_, command)| command))
+        );
     }
     Ok(())
 }
 
 #[test]
-fn a_lying_count_is_rejected_before_anything_is_reserved() {
+fn an_excessive_count_is_rejected_before_allocation() {
     let mut bytes = Vec::new();
     for number in [1, 1, 0, 0, 0] {
         consensus_core::wire::put_varint(number, &mut bytes);
@@ -304,13 +308,13 @@ fn a_lying_count_is_rejected_before_anything_is_reserved() {
     let mut count = Vec::new();
     consensus_core::wire::put_varint(u64::MAX / 2, &mut count);
     // The count is read as the length of a list, of a payload and, after a run's head, of its entries.
-    assert!(take::<Vec<Bytes>>(count.clone().into()).is_err());
-    assert!(take::<Bytes>(count.clone().into()).is_err());
+    assert!(decode_field::<Vec<Bytes>>(count.clone().into()).is_err());
+    assert!(decode_field::<Bytes>(count.clone().into()).is_err());
     for head in 1..=bytes.len() + 4 {
         let mut forged = bytes.clone();
         forged.resize(head, 0);
         forged.extend_from_slice(&count);
-        assert!(take::<Run>(forged.into()).is_err());
+        assert!(decode_field::<Run>(forged.into()).is_err());
     }
 }
 
@@ -319,17 +323,17 @@ fn numbers_out_of_their_range_are_rejected() {
     let mut bytes = Vec::new();
     consensus_core::wire::put_varint(u64::from(u16::MAX) + 1, &mut bytes);
     assert_eq!(
-        take::<NodeId>(bytes.into()),
+        decode_field::<NodeId>(bytes.into()),
         Err(DecodeError::OutOfRange { what: "NodeId" })
     );
     // Eleven bytes, and ten that exceed 64 bits.
     for bytes in [[0xff; 11].to_vec(), [[0xff; 9].to_vec(), vec![2]].concat()] {
-        let error = take::<u64>(bytes.into());
+        let error = decode_field::<u64>(bytes.into());
         assert_eq!(error, Err(DecodeError::OutOfRange { what: "number" }));
     }
     let byte_two = Bytes::from_static(&[2]);
-    assert!(take::<bool>(byte_two).is_err());
-    assert!(take::<String>(Bytes::from_static(&[1, 0xff])).is_err());
+    assert!(decode_field::<bool>(byte_two).is_err());
+    assert!(decode_field::<String>(Bytes::from_static(&[1, 0xff])).is_err());
 }
 
 #[test]

@@ -80,11 +80,11 @@ enum Action {
 #[derive(Clone, Debug)]
 struct Batch {
     actions: Vec<Action>,
-    synced: Option<u64>,
+    synced_eighths: Option<u64>,
 }
 
 fn batches() -> impl Strategy<Value = Vec<Batch>> {
-    let act = prop_oneof![
+    let action = prop_oneof![
         3 => Just(Action::Persist),
         2 => Just(Action::PersistLazily),
         3 => Just(Action::Send),
@@ -94,64 +94,73 @@ fn batches() -> impl Strategy<Value = Vec<Batch>> {
         1 => Just(Action::Release),
     ];
     let batch = (
-        proptest::collection::vec(act, 0..5),
+        proptest::collection::vec(action, 0..5),
         proptest::option::of(0..=8u64),
     )
-        .prop_map(|(actions, synced)| Batch { actions, synced });
+        .prop_map(|(actions, synced)| Batch {
+            actions,
+            synced_eighths: synced,
+        });
     proptest::collection::vec(batch, 1..12)
 }
 
 /// A simple model of the rule: each item with the record that it waits for, in the order of the calls.
 #[derive(Default)]
-struct Twin {
-    last: u64,
-    forced: u64,
-    durable: u64,
+struct ModelGate {
+    last_lsn: u64,
+    forced_lsn: u64,
+    durable_lsn: u64,
     messages: Vec<(u64, u64)>,
     events: Vec<(u64, u64)>,
     releases: Vec<(u64, Lsn)>,
 }
 
-impl Twin {
-    fn batch(&mut self, actions: &[(Action, u64)], base: Lsn) -> GateOutput {
+impl ModelGate {
+    fn run_batch(&mut self, actions: &[(Action, u64)], base: Lsn) -> GateOutput {
         let mut released = GateOutput::default();
         let mut release = None;
-        for (act, _) in actions {
-            match act {
+        for (action, _) in actions {
+            match action {
                 Action::Persist => {
-                    self.last += 1;
-                    self.forced = self.last;
+                    self.last_lsn += 1;
+                    self.forced_lsn = self.last_lsn;
                 }
-                Action::PersistLazily => self.last += 1,
+                Action::PersistLazily => self.last_lsn += 1,
                 _ => {}
             }
         }
-        for (act, name) in actions {
-            match act {
-                Action::Send => self.messages.push((self.forced, *name)),
-                Action::SendEarly => released.early.push(*name),
-                Action::Emit => self.events.push((self.forced, *name)),
-                Action::EmitEarly => self.events.push((0, *name)),
-                Action::Release => release = release.max(Some(Lsn(base.0 + name))),
+        for (action, item_id) in actions {
+            match action {
+                Action::Send => self.messages.push((self.forced_lsn, *item_id)),
+                Action::SendEarly => released.early.push(*item_id),
+                Action::Emit => self.events.push((self.forced_lsn, *item_id)),
+                Action::EmitEarly => self.events.push((0, *item_id)),
+                Action::Release => release = release.max(Some(Lsn(base.0 + item_id))),
                 _ => {}
             }
         }
         self.releases
-            .extend(release.map(|before| (self.last, before)));
-        self.leave(&mut released);
+            .extend(release.map(|before| (self.last_lsn, before)));
+        self.release_ready(&mut released);
         released
     }
 
     /// Delivers the items of each kind, up to the first that must still wait.
-    fn leave(&mut self, released: &mut GateOutput) {
-        fn lane<T: Copy>(waiting: &mut Vec<(u64, T)>, durable: u64, released: &mut Vec<T>) {
-            let ready = waiting.iter().take_while(|(after, _)| *after <= durable);
+    fn release_ready(&mut self, released: &mut GateOutput) {
+        fn drain_ready<T: Copy>(
+            waiting: &mut Vec<(u64, T)>,
+            durable_lsn: u64,
+            released: &mut Vec<T>,
+        ) {
+            let ready = waiting
+                .iter()
+                .take_while(|(required_lsn, _)| *required_lsn <= durable_lsn);
             let count = ready.count();
             released.extend(waiting.drain(..count).map(|(_, item)| item));
         }
-        lane(&mut self.messages, self.durable, &mut released.messages);
-        lane(&mut self.events, self.durable, &mut released.events);
-        lane(&mut self.releases, self.durable, &mut released.releases);
+        drain_ready(&mut self.messages, self.durable_lsn, &mut released.messages);
+        drain_ready(&mut self.events, self.durable_lsn, &mut released.events);
+        drain_ready(&mut self.releases, self.durable_lsn, &mut released.releases);
     }
 
     fn is_waiting(&self) -> bool {
@@ -175,16 +184,16 @@ impl RealGate {
         }
     }
 
-    fn batch(&mut self, actions: &[(Action, u64)]) -> GateOutput {
+    fn run_batch(&mut self, actions: &[(Action, u64)]) -> GateOutput {
         let mut released = GateOutput::default();
         let to = NodeId(1);
         let mut records = 0;
-        for (act, number) in actions.iter().copied() {
+        for (action, number) in actions.iter().copied() {
             let message = Number::Is { it: number };
-            match act {
+            match action {
                 Action::Persist | Action::PersistLazily => {
                     let next = self.effects.last().next();
-                    let lsn = match act {
+                    let lsn = match action {
                         Action::Persist => self.effects.persist(message),
                         _ => self.effects.persist_lazily(message),
                     };
@@ -216,21 +225,23 @@ impl RealGate {
         released
     }
 
-    fn print(&self) -> u64 {
+    fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (&self.effects, &self.gate).hash(&mut hasher);
         hasher.finish()
     }
 }
 
-fn numbered(batches: &[Batch]) -> impl Iterator<Item = (Vec<(Action, u64)>, Option<u64>)> + '_ {
-    let mut name = 0;
+fn number_actions(
+    batches: &[Batch],
+) -> impl Iterator<Item = (Vec<(Action, u64)>, Option<u64>)> + '_ {
+    let mut item_id = 0;
     batches.iter().map(move |batch| {
-        let actions = batch.actions.iter().map(|act| {
-            name += 1;
-            (*act, name)
+        let actions = batch.actions.iter().map(|action| {
+            item_id += 1;
+            (*action, item_id)
         });
-        (actions.collect(), batch.synced)
+        (actions.collect(), batch.synced_eighths)
     })
 }
 
@@ -248,23 +259,23 @@ proptest! {
 
     #[test]
     fn everything_leaves_exactly_when_the_rule_says(batches in batches()) {
-        let mut twin = Twin::default();
+        let mut twin = ModelGate::default();
         let mut real = RealGate::new(Lsn::ZERO);
-        for (acts, synced) in numbered(&batches) {
-            prop_assert_eq!(real.batch(&acts), twin.batch(&acts, Lsn::ZERO), "{:?}", acts);
+        for (acts, synced) in number_actions(&batches) {
+            prop_assert_eq!(real.run_batch(&acts), twin.run_batch(&acts, Lsn::ZERO), "{:?}", acts);
             prop_assert_eq!(real.gate.is_waiting(), twin.is_waiting());
             if let Some(eighths) = synced {
-                twin.durable += (twin.last - twin.durable) * eighths / 8;
+                twin.durable_lsn += (twin.last_lsn - twin.durable_lsn) * eighths / 8;
                 let mut left = GateOutput::default();
-                twin.leave(&mut left);
-                prop_assert_eq!(real.open(twin.durable), left, "open {}", twin.durable);
+                twin.release_ready(&mut left);
+                prop_assert_eq!(real.open(twin.durable_lsn), left, "open {}", twin.durable_lsn);
                 prop_assert_eq!(real.gate.is_waiting(), twin.is_waiting());
             }
         }
-        let left = real.open(twin.last);
-        twin.durable = twin.last;
+        let left = real.open(twin.last_lsn);
+        twin.durable_lsn = twin.last_lsn;
         let mut rest = GateOutput::default();
-        twin.leave(&mut rest);
+        twin.release_ready(&mut rest);
         prop_assert_eq!(left, rest);
         prop_assert!(!real.gate.is_waiting(), "nothing waits for a disk that has everything");
     }
@@ -275,19 +286,19 @@ proptest! {
         let mut one = RealGate::new(Lsn::ZERO);
         let mut other = RealGate::new(Lsn(1_000));
         let mut durable = 0;
-        for (acts, synced) in numbered(&batches) {
+        for (acts, synced) in number_actions(&batches) {
             // A release names a record, so it is only equal for the same record number.
             let acts: Vec<_> = acts
                 .into_iter()
                 .filter(|(act, _)| !matches!(act, Action::Release))
                 .collect();
-            prop_assert_eq!(one.batch(&acts), other.batch(&acts));
+            prop_assert_eq!(one.run_batch(&acts), other.run_batch(&acts));
             if let Some(eighths) = synced {
                 durable += (one.effects.last().0 - durable) * eighths / 8;
                 prop_assert_eq!(one.open(durable), other.open(durable));
             }
             prop_assert!(one.effects == other.effects && one.gate == other.gate);
-            prop_assert_eq!(one.print(), other.print());
+            prop_assert_eq!(one.fingerprint(), other.fingerprint());
         }
     }
 }
@@ -295,7 +306,7 @@ proptest! {
 #[test]
 fn a_message_queued_before_a_record_of_its_batch_still_waits_for_it() {
     let mut real = RealGate::new(Lsn::ZERO);
-    let released = real.batch(&[(Action::Send, 1), (Action::Emit, 2), (Action::Persist, 3)]);
+    let released = real.run_batch(&[(Action::Send, 1), (Action::Emit, 2), (Action::Persist, 3)]);
     assert_eq!(released, GateOutput::default());
     let released = real.open(1);
     assert_eq!((released.messages, released.events), (vec![1], vec![2]));
@@ -304,7 +315,7 @@ fn a_message_queued_before_a_record_of_its_batch_still_waits_for_it() {
 #[test]
 fn a_lazy_record_holds_back_a_release_and_nothing_else() {
     let mut real = RealGate::new(Lsn::ZERO);
-    let released = real.batch(&[
+    let released = real.run_batch(&[
         (Action::PersistLazily, 1),
         (Action::Send, 2),
         (Action::Release, 1),
@@ -332,13 +343,14 @@ fn the_disk_is_told_whether_a_write_is_forced() {
 #[test]
 fn authority_on_disk_may_overtake_later_writes() {
     let mut real = RealGate::new(Lsn::ZERO);
-    real.batch(&[(Action::Persist, 1)]);
+    real.run_batch(&[(Action::Persist, 1)]);
     real.open(1);
-    let term = real.effects.durable();
+    let term_lsn = real.effects.durable();
     real.effects.persist(Number::Is { it: 2 });
     let (to, message) = (NodeId(1), Number::Is { it: 3 });
-    real.effects.send_early(to, message, Early::Authority(term));
-    real.effects.emit_early(4, Early::Authority(term));
+    real.effects
+        .send_early(to, message, Early::Authority(term_lsn));
+    real.effects.emit_early(4, Early::Authority(term_lsn));
     // Bypass `batch`, which expects only the records that it wrote itself.
     let mut released = GateOutput::default();
     real.gate.admit(&mut real.effects, &mut released);
@@ -349,23 +361,23 @@ fn authority_on_disk_may_overtake_later_writes() {
 #[should_panic(expected = "authority claimed before its record 1 is on disk")]
 fn a_message_under_authority_not_on_disk_panics() {
     let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
-    let term = effects.persist(Number::Is { it: 1 });
-    effects.send_early(NodeId(2), Number::Is { it: 2 }, Early::Authority(term));
+    let term_lsn = effects.persist(Number::Is { it: 1 });
+    effects.send_early(NodeId(2), Number::Is { it: 2 }, Early::Authority(term_lsn));
 }
 
 #[test]
 #[should_panic(expected = "authority claimed before its record 1 is on disk")]
 fn an_event_under_authority_not_on_disk_panics() {
     let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
-    let term = effects.persist(Number::Is { it: 1 });
-    effects.emit_early(2, Early::Authority(term));
+    let term_lsn = effects.persist(Number::Is { it: 1 });
+    effects.emit_early(2, Early::Authority(term_lsn));
 }
 
 #[test]
 #[should_panic(expected = "the disk went back from 3 to 2")]
-fn a_disk_that_goes_back_panics() {
+fn a_decreasing_durable_lsn_panics() {
     let mut real = RealGate::new(Lsn::ZERO);
-    real.batch(&[
+    real.run_batch(&[
         (Action::Persist, 1),
         (Action::Persist, 2),
         (Action::Persist, 3),
@@ -375,7 +387,7 @@ fn a_disk_that_goes_back_panics() {
 }
 
 #[test]
-fn alarms_are_handed_over_in_the_order_of_the_calls() {
+fn timers_are_returned_in_call_order() {
     let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
     let second = std::time::Duration::from_secs(1);
     effects.set_timer((), second..=second);

@@ -16,7 +16,7 @@ enum Fault {
     #[default]
     None,
     /// A vote is sent before it is on disk.
-    Early,
+    SendsEarly,
     /// A vote is never written.
     Volatile,
     /// A vote is two records, of which only the second names the candidate.
@@ -26,7 +26,7 @@ enum Fault {
     /// A second vote of one voter panics.
     Panics,
     /// A vote may be released although it was not rewritten.
-    Releases,
+    ReleasesEarly,
     /// A node that has written its vote sends it four times, and panics.
     PanicsWhileSending,
 }
@@ -51,7 +51,7 @@ struct Election {
     config: Config,
     vote: Option<NodeId>,
     votes: Tally,
-    counted: usize,
+    response_count: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -63,7 +63,7 @@ struct Config {
 
 /// The request to stand for election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Stand;
+struct Campaign;
 
 /// This node is elected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -73,7 +73,7 @@ impl Protocol for Election {
     type Config = Config;
     type Message = Message;
     type Record = Record;
-    type Request = Stand;
+    type Request = Campaign;
     type Event = Elected;
     type Timer = ();
     type Status = ();
@@ -101,13 +101,13 @@ impl Protocol for Election {
             config,
             vote,
             votes: Tally::EMPTY,
-            counted: 0,
+            response_count: 0,
         })
     }
 
     fn handle(&mut self, _: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
-            Input::Request(Stand) | Input::Timer(()) => {
+            Input::Request(Campaign) | Input::Timer(()) => {
                 self.config
                     .members
                     .iter()
@@ -116,7 +116,7 @@ impl Protocol for Election {
             }
             Input::Reclaim(before) => {
                 if let Some(candidate) = self.vote
-                    && self.config.fault != Fault::Releases
+                    && self.config.fault != Fault::ReleasesEarly
                 {
                     effects.persist_lazily(Record::Voted { candidate });
                 }
@@ -133,11 +133,11 @@ impl Protocol for Election {
                 from,
                 message: Message::Vote {},
             } => {
-                let fresh = self.votes.add(&self.config.members, from);
-                assert!(fresh || self.config.fault != Fault::Panics, "asked once");
+                let is_new = self.votes.add(&self.config.members, from);
+                assert!(is_new || self.config.fault != Fault::Panics, "asked once");
                 let count = if self.config.fault == Fault::CountsTwice {
-                    self.counted += 1;
-                    self.counted
+                    self.response_count += 1;
+                    self.response_count
                 } else {
                     self.votes.count()
                 };
@@ -170,7 +170,7 @@ impl Election {
             }
         }
         if self.vote == Some(candidate) {
-            if self.config.fault == Fault::Early {
+            if self.config.fault == Fault::SendsEarly {
                 effects.send_early(candidate, Message::Vote {}, Early::Campaign);
                 return;
             }
@@ -271,8 +271,8 @@ fn explore(fault: Fault, bounds: Bounds) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     World::<Election>::new(&fault, &members, bounds)
         .expect("every fault fits")
-        .ask(NodeId(1), Stand)
-        .ask(NodeId(2), Stand)
+        .ask(NodeId(1), Campaign)
+        .ask(NodeId(2), Campaign)
         .sometimes("one is elected", |state| {
             state.told().any(|(node, _)| node == NodeId(1))
         })
@@ -288,7 +288,7 @@ fn explore(fault: Fault, bounds: Bounds) -> Exploration {
         .explore()
 }
 
-const CRASHES: Bounds = Bounds {
+const ONE_CRASH: Bounds = Bounds {
     crashes: 1,
     alarms: 0,
     reclaims: 0,
@@ -302,24 +302,24 @@ fn assert_bug_found(fault: Fault, bounds: Bounds, property: &str) {
     let report = explore(fault, bounds);
     let counterexample = report.counterexample.expect("the fault is found");
     assert_eq!(counterexample.violation.property, property);
-    let shortest = counterexample.steps.len();
-    assert!((2..=14).contains(&shortest), "{counterexample}");
+    let step_count = counterexample.steps.len();
+    assert!((2..=14).contains(&step_count), "{counterexample}");
 }
 
 #[test]
-fn a_correct_election_is_exhausted_and_everything_possible_happens() {
-    let report = explore(Fault::None, CRASHES);
+fn a_correct_election_is_fully_explored_and_reaches_every_goal() {
+    let report = explore(Fault::None, ONE_CRASH);
     eprintln!("one crash: {report}");
     assert!(report.exhausted && report.unreached.is_empty(), "{report}");
     assert!(report.states > 5_000, "{report}");
 }
 
 #[test]
-fn messages_that_repeat_change_nothing() {
+fn duplicate_messages_violate_nothing() {
     let bounds = Bounds {
         crashes: 0,
         repeats: 1,
-        ..CRASHES
+        ..ONE_CRASH
     };
     let report = explore(Fault::None, bounds);
     eprintln!("one repeat: {report}");
@@ -329,34 +329,34 @@ fn messages_that_repeat_change_nothing() {
 }
 
 #[test]
-fn without_a_crash_no_vote_survives_one() {
+fn crash_states_are_unreached_without_crashes() {
     let bounds = Bounds {
         crashes: 0,
-        ..CRASHES
+        ..ONE_CRASH
     };
     assert_eq!(
         explore(Fault::None, bounds).unreached,
         ["a vote survives a crash"]
     );
     // Sending votes early breaks nothing without crashes.
-    assert!(explore(Fault::Early, bounds).exhausted);
+    assert!(explore(Fault::SendsEarly, bounds).exhausted);
 }
 
 #[test]
 fn a_vote_sent_before_it_is_on_disk_elects_two() {
-    assert_bug_found(Fault::Early, CRASHES, "one winner");
+    assert_bug_found(Fault::SendsEarly, ONE_CRASH, "one winner");
 }
 
 #[test]
 fn a_vote_never_written_elects_two() {
-    assert_bug_found(Fault::Volatile, CRASHES, "one winner");
+    assert_bug_found(Fault::Volatile, ONE_CRASH, "one winner");
 }
 
 #[test]
 fn records_that_belong_together_are_torn_apart_by_a_crash() {
     assert_bug_found(
         Fault::Torn,
-        CRASHES,
+        ONE_CRASH,
         "every prefix of the records is a legal state",
     );
 }
@@ -365,14 +365,14 @@ fn records_that_belong_together_are_torn_apart_by_a_crash() {
 fn a_vote_counted_twice_is_found_only_if_messages_repeat() {
     let bounds = Bounds {
         crashes: 0,
-        ..CRASHES
+        ..ONE_CRASH
     };
     assert!(explore(Fault::CountsTwice, bounds).exhausted);
-    let repeatedly = Bounds {
+    let with_duplicates = Bounds {
         repeats: 1,
         ..bounds
     };
-    assert_bug_found(Fault::CountsTwice, repeatedly, "one winner");
+    assert_bug_found(Fault::CountsTwice, with_duplicates, "one winner");
 }
 
 #[test]
@@ -380,7 +380,7 @@ fn a_panic_is_a_violation_with_a_trace() {
     let bounds = Bounds {
         crashes: 0,
         alarms: 1,
-        ..CRASHES
+        ..ONE_CRASH
     };
     assert!(
         explore(
@@ -401,7 +401,7 @@ fn a_panic_in_the_step_that_leaves_the_bounds_is_found() {
     let bounds = Bounds {
         crashes: 0,
         messages: 3,
-        ..CRASHES
+        ..ONE_CRASH
     };
     assert!(explore(Fault::None, bounds).exhausted);
     assert_bug_found(Fault::PanicsWhileSending, bounds, "no assertion fails");
@@ -411,10 +411,10 @@ fn a_panic_in_the_step_that_leaves_the_bounds_is_found() {
 fn a_vote_released_before_it_is_rewritten_elects_two() {
     let bounds = Bounds {
         reclaims: 1,
-        ..CRASHES
+        ..ONE_CRASH
     };
     assert!(explore(Fault::None, bounds).exhausted);
-    assert_bug_found(Fault::Releases, bounds, "one vote a node");
+    assert_bug_found(Fault::ReleasesEarly, bounds, "one vote a node");
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn an_exploration_cut_short_is_not_exhausted() {
         Fault::None,
         Bounds {
             transitions: 500,
-            ..CRASHES
+            ..ONE_CRASH
         },
     );
     assert!(!report.exhausted && report.counterexample.is_none());

@@ -36,7 +36,7 @@ codec! { Record version 1 { 1 since 1 Log => Entries { run } } }
 struct OneNode {
     node: NodeId,
     log: Tail,
-    committed: Index,
+    commit_index: Index,
 }
 
 impl Protocol for OneNode {
@@ -60,7 +60,7 @@ impl Protocol for OneNode {
         Ok(Self {
             node,
             log,
-            committed: Index::ZERO,
+            commit_index: Index::ZERO,
         })
     }
 
@@ -106,16 +106,16 @@ impl Protocol for OneNode {
 
     fn flush(&mut self, _: Time, effects: &mut Effects<Self>) {
         let last = self.log.last();
-        if last > self.committed {
-            self.log.each(self.committed.next(), last, |run| {
+        if last > self.commit_index {
+            self.log.each(self.commit_index.next(), last, |run| {
                 effects.emit(Event::Committed(run.clone()));
             });
-            self.committed = last;
+            self.commit_index = last;
         }
     }
 
     fn status(&self) -> Index {
-        self.committed
+        self.commit_index
     }
 }
 
@@ -124,22 +124,22 @@ enum Bug {
     /// The service does not recognize a call that it has already executed.
     ForgetsCalls,
     /// Every tenth response is lost.
-    LosesAnswers,
+    LosesResponses,
 }
 
 /// The usual service behind a layer in which a bug may be planted.
-struct Layer {
+struct FaultyService {
     service: LogService<KeyValue>,
     bug: Option<Bug>,
     /// Numbers the calls of all incarnations of the node.
-    calls: u64,
+    call_counter: u64,
     response_count: u64,
 }
 
-impl Layer {
+impl FaultyService {
     /// Drops some of the responses after the first `keep_count`.
-    fn lose(&mut self, keep_count: usize, out: &mut Outbox<OneNode>) {
-        if self.bug != Some(Bug::LosesAnswers) {
+    fn drop_responses(&mut self, keep_count: usize, out: &mut Outbox<OneNode>) {
+        if self.bug != Some(Bug::LosesResponses) {
             return;
         }
         for response in out.answers.split_off(keep_count) {
@@ -151,26 +151,26 @@ impl Layer {
     }
 }
 
-impl Service<OneNode> for Layer {
+impl Service<OneNode> for FaultyService {
     fn only_reads(&self, call: &Call) -> bool {
         <LogService<KeyValue> as Service<OneNode>>::only_reads(&self.service, call)
     }
 
     fn call(&mut self, now: Time, mut call: Call, out: &mut Outbox<OneNode>) {
-        self.calls += 1;
+        self.call_counter += 1;
         // Zero opens a session.
         if self.bug == Some(Bug::ForgetsCalls) && call.sequence > Sequence(0) {
-            call.sequence = Sequence(self.calls);
+            call.sequence = Sequence(self.call_counter);
         }
         let keep_count = out.answers.len();
         self.service.call(now, call, out);
-        self.lose(keep_count, out);
+        self.drop_responses(keep_count, out);
     }
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<OneNode>) {
         let keep_count = out.answers.len();
         self.service.event(now, event, out);
-        self.lose(keep_count, out);
+        self.drop_responses(keep_count, out);
     }
 }
 
@@ -205,17 +205,17 @@ impl Algorithm for OneNode {
     const NAME: &'static str = "onenode";
     const CONTRACT: Contract = Contract::ReplicatedLog;
     type Options = Option<Bug>;
-    type Service = Layer;
+    type Service = FaultyService;
     type Invariants = NoInvariants;
 
     fn config(_: &Option<Bug>, _: &Members, node: NodeId) -> Result<NodeId, String> {
         Ok(node)
     }
-    fn service(bug: &Option<Bug>, _: &Members, node: NodeId, boot: Boot) -> Layer {
-        Layer {
+    fn service(bug: &Option<Bug>, _: &Members, node: NodeId, boot: Boot) -> FaultyService {
+        FaultyService {
             service: LogService::new(node, KeyValue::default(), Limits::default()),
             bug: *bug,
-            calls: u64::from(boot.0) << 32,
+            call_counter: u64::from(boot.0) << 32,
             response_count: 0,
         }
     }
@@ -256,5 +256,5 @@ fn a_service_that_executes_retried_calls_twice_is_found() {
 /// The clients still make progress, because they continue after the timeout.
 #[test]
 fn a_service_that_sometimes_does_not_respond_is_found() {
-    assert_eq!(violated_property(Bug::LosesAnswers), "answers");
+    assert_eq!(violated_property(Bug::LosesResponses), "answers");
 }

@@ -14,14 +14,19 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) -> bool {
         if ballot != self.promised || self.leader != ballot {
-            return self.follow(from, ballot, effects);
+            return self.try_follow_leader(from, ballot, effects);
         }
         self.heartbeats.heard_from_leader = true;
         from == ballot.node
     }
 
     #[cold]
-    fn follow(&mut self, from: NodeId, ballot: Ballot, effects: &mut Effects<Self>) -> bool {
+    fn try_follow_leader(
+        &mut self,
+        from: NodeId,
+        ballot: Ballot,
+        effects: &mut Effects<Self>,
+    ) -> bool {
         // Only a broken or hostile peer proposes under another node's ballot.
         if !ballot.is_sound() || ballot.node != from || from == self.config.node {
             return false;
@@ -58,13 +63,13 @@ impl MultiPaxos {
             self.acknowledge(from, first, last, effects);
         }
         self.leader_chosen = self.leader_chosen.max(chosen);
-        self.catch_up.arrived = true;
+        self.catch_up.entries_arrived = true;
         if first > self.slots.last() {
             let lsn = effects.persist(Record::Accepted {
                 ballot,
                 run: run.clone(),
             });
-            self.marks.record_write(lsn, last, run.payload_bytes());
+            self.wal_marks.record_write(lsn, last, run.payload_bytes());
             self.note_write(lsn, run.payload_bytes(), effects);
             self.slots.put_written(ballot, run, lsn);
         } else {
@@ -76,24 +81,25 @@ impl MultiPaxos {
     /// not write a duplicate again.
     #[cold]
     fn accept_late(&mut self, ballot: Ballot, run: &Run, effects: &mut Effects<Self>) {
-        let Some(rest) = run.cut(self.chosen.next()..run.last().next()) else {
+        let Some(unchosen_run) = run.cut(self.chosen.next()..run.last().next()) else {
             return;
         };
-        let (first, last) = (rest.first(), rest.last());
+        let (first, last) = (unchosen_run.first(), unchosen_run.last());
         // A leader proposes one value per slot, so the same ballot implies the same value.
         if self.slots.accepted_through(first, last, ballot) == last {
             return;
         }
         let lsn = effects.persist(Record::Accepted {
             ballot,
-            run: rest.clone(),
+            run: unchosen_run.clone(),
         });
-        self.marks.record_write(lsn, last, rest.payload_bytes());
-        self.note_write(lsn, rest.payload_bytes(), effects);
-        if self.slots.conflicts_with(&rest) {
+        self.wal_marks
+            .record_write(lsn, last, unchosen_run.payload_bytes());
+        self.note_write(lsn, unchosen_run.payload_bytes(), effects);
+        if self.slots.conflicts_with(&unchosen_run) {
             self.overwrite_record = Since::new(lsn, effects.durable());
         }
-        self.slots.put_written(ballot, rest, lsn);
+        self.slots.put_written(ballot, unchosen_run, lsn);
     }
 
     /// Merges the acknowledgements of consecutive slots in one batch into one message.
@@ -105,10 +111,10 @@ impl MultiPaxos {
         last: Index,
         effects: &mut Effects<Self>,
     ) {
-        match &mut self.acknowledge {
+        match &mut self.pending_ack {
             Some((_, end)) if first == end.next() => *end = last,
-            slot => {
-                if let Some((first, last)) = slot.replace((first, last)) {
+            pending_range => {
+                if let Some((first, last)) = pending_range.replace((first, last)) {
                     let ballot = self.promised;
                     let message = Message::Accepted {
                         ballot,
@@ -153,7 +159,7 @@ impl MultiPaxos {
 
     #[inline]
     pub(crate) fn flush_acceptor(&mut self, effects: &mut Effects<Self>) {
-        if let Some((first, last)) = self.acknowledge.take() {
+        if let Some((first, last)) = self.pending_ack.take() {
             let ballot = self.promised;
             let message = Message::Accepted {
                 ballot,
@@ -180,7 +186,7 @@ impl MultiPaxos {
             self.slots
                 .accepted_through(first, leader_chosen, self.promised)
         };
-        self.advance_to(chosen);
+        self.mark_chosen_through(chosen);
     }
 }
 

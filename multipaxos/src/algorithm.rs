@@ -31,13 +31,13 @@ use consensus_core::{
 use core::{ops::RangeInclusive, time::Duration};
 
 impl Options {
-    /// Scales all election timing by `shortest`; the defaults correspond to 150 ms. A leader is
-    /// presumed dead after two thirds of `shortest`, and a node campaigns at most `shortest` later.
+    /// Scales all election timing by `min_timeout`; the defaults correspond to 150 ms. A leader is
+    /// presumed dead after two thirds of `min_timeout`, and a node campaigns at most `min_timeout` later.
     #[must_use]
-    pub fn with_election_timeout(self, shortest: Duration) -> Self {
+    pub fn with_election_timeout(self, min_timeout: Duration) -> Self {
         Self {
-            heartbeat: shortest / 3,
-            campaign: shortest * 2 / 15..=shortest,
+            heartbeat: min_timeout / 3,
+            campaign: min_timeout * 2 / 15..=min_timeout,
             ..self
         }
     }
@@ -49,7 +49,7 @@ impl Options {
     /// # Errors
     /// A message for the user if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let number = || {
+        let parse_number = || {
             value
                 .parse()
                 .map_err(|_| format!("`{value}` is not a number"))
@@ -57,7 +57,7 @@ impl Options {
         match (name, value) {
             ("elections", "on" | "off") => self.elections = value == "on",
             ("elections", _) => return Err(format!("`{name}` is on or off, not `{value}`")),
-            ("learners", _) => self.learners = number()?,
+            ("learners", _) => self.learners = parse_number()?,
             _ => apply_in_scenario::<MultiPaxos>(
                 self,
                 (name, value),
@@ -84,15 +84,18 @@ impl Algorithm for MultiPaxos {
 
     fn config(options: &Options, members: &Members, node: NodeId) -> Result<Config, String> {
         let learners = options.learners.min(members.count() - 1);
-        let mut all = members.iter().map(|node| Member {
+        let mut all_members = members.iter().map(|node| Member {
             node,
             disk: DiskId::default(),
             context: Bytes::new(),
         });
         let membership = Membership {
-            voters: all.by_ref().take(members.count() - learners).collect(),
+            voters: all_members
+                .by_ref()
+                .take(members.count() - learners)
+                .collect(),
             outgoing: Vec::new(),
-            learners: all.collect(),
+            learners: all_members.collect(),
         };
         Config::joining(node, membership, options.clone()).map_err(|error| error.to_string())
     }
@@ -159,8 +162,9 @@ impl Algorithm for MultiPaxos {
             options.phase1 = usize::try_from(rng(count - phase2 + 1..=count)).ok();
         }
         options.heartbeat = Duration::from_millis(rng(20..=100));
-        let shortest = Duration::from_millis(rng(0..=50));
-        options.campaign = shortest..=shortest + Duration::from_millis(rng(20..=200));
+        let min_campaign_delay = Duration::from_millis(rng(0..=50));
+        options.campaign =
+            min_campaign_delay..=min_campaign_delay + Duration::from_millis(rng(20..=200));
         options.parallel_write = rng(0..=3) > 0;
         if rng(0..=1) == 0 {
             options.append_bytes_max = usize::try_from(rng(1..=300)).unwrap_or(300);
@@ -207,8 +211,9 @@ impl Algorithm for MultiPaxos {
         if rng(0..=1) == 0 {
             return options;
         }
-        let shortest = Duration::from_millis(rng(0..=50));
-        options.campaign = shortest..=shortest + Duration::from_millis(rng(20..=200));
+        let min_campaign_delay = Duration::from_millis(rng(0..=50));
+        options.campaign =
+            min_campaign_delay..=min_campaign_delay + Duration::from_millis(rng(20..=200));
         options.parallel_write = rng(0..=3) > 0;
         options.append_bytes_max = rng(1..=600) as usize;
         options.keep_bytes = rng(0..=1) as usize * rng(0..=2_000) as usize;
@@ -232,9 +237,9 @@ impl Algorithm for MultiPaxos {
     /// Leases are never scaled, neither at the acceptor nor at the leader.
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let (defaults, heartbeat) = (Options::default(), options.heartbeat);
-        let limit = Timeouts::fixed("heartbeat", heartbeat, heartbeat * 2 / 3);
+        let timeouts = Timeouts::fixed("heartbeat", heartbeat, heartbeat * 2 / 3);
         let are_defaults = heartbeat == defaults.heartbeat && options.campaign == defaults.campaign;
-        Some(limit.stretched_when(are_defaults).behind_disks())
+        Some(timeouts.stretched_when(are_defaults).behind_disks())
     }
 
     fn is_awake(&self) -> bool {
@@ -242,7 +247,7 @@ impl Algorithm for MultiPaxos {
     }
 
     fn has_batch_in_flight(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.persisted_index.max(self.chosen) < leader.last)
+        matches!(&self.role, Role::Leader(leader) if leader.persisted_index.max(self.chosen) < leader.last_proposed)
     }
 
     fn proposed_bytes(request: &Request) -> Option<usize> {
@@ -359,10 +364,10 @@ impl Algorithm for MultiPaxos {
     }
 
     fn warning(&self) -> Option<String> {
-        self.settings_differ()
+        self.settings_mismatch_warning()
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.leader_known()
+        self.known_leader()
     }
 }

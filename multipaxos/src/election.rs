@@ -37,11 +37,11 @@ impl MultiPaxos {
     pub(crate) fn promise(&mut self, ballot: Ballot, effects: &mut Effects<Self>) {
         debug_assert!(ballot > self.promised, "promises only rise");
         self.promised = ballot;
-        self.grant = None;
+        self.lease_grant = None;
         self.leader_chosen = Index::ZERO;
         // A pending acknowledgement belongs to the old ballot. Sent under the new one, it would
         // count as an acceptance of values that this node has never seen.
-        self.acknowledge = None;
+        self.pending_ack = None;
         self.become_follower(effects);
         let lsn = effects.persist(Record::Promised { ballot });
         self.promise_record = Since::new(lsn, effects.durable());
@@ -51,20 +51,20 @@ impl MultiPaxos {
     /// it becomes leader only once that is durable. Otherwise it could accept a proposal below its
     /// own ballot after a crash.
     ///
-    /// `released` is the ballot of the leader that is transferring leadership, or zero.
-    pub(crate) fn campaign(&mut self, released: Ballot, effects: &mut Effects<Self>) {
+    /// `released_ballot` is the ballot of the leader that is transferring leadership, or zero.
+    pub(crate) fn campaign(&mut self, released_ballot: Ballot, effects: &mut Effects<Self>) {
         let node = self.config.node;
         if !self.is_voter() {
             return;
         }
         let Some(ballot) = self
             .base_ballot
-            .above(self.promised.max(self.heartbeats.promised()))
+            .above(self.promised.max(self.heartbeats.highest_peer_promise()))
         else {
             return;
         };
         self.promise(ballot, effects);
-        let mut promises = Promises::new(self.chosen, released);
+        let mut promises = Promises::new(self.chosen, released_ballot);
         promises.sync_members(&self.group, node, self.chosen);
         self.role = Role::Candidate(Box::new(promises));
         self.send_prepares(effects);
@@ -75,12 +75,17 @@ impl MultiPaxos {
         let promises = match &self.role {
             Role::Follower => return,
             Role::Candidate(promises) => promises,
-            Role::Leader(leader) if leader.promised => return,
+            Role::Leader(leader) if leader.has_promise_quorum => return,
             Role::Leader(leader) => &leader.promises,
         };
-        for (peer, reported) in promises.missing() {
+        for (peer, reported) in promises.incomplete_acceptors() {
             if self.group.active().iter().any(|c| c.contains(peer)) {
-                self.send_prepare(peer, reported.max(self.chosen), promises.released, effects);
+                self.send_prepare(
+                    peer,
+                    reported.max(self.chosen),
+                    promises.released_ballot,
+                    effects,
+                );
             }
         }
     }
@@ -89,21 +94,21 @@ impl MultiPaxos {
         &self,
         peer: NodeId,
         after: Index,
-        released: Ballot,
+        released_ballot: Ballot,
         effects: &mut Effects<Self>,
     ) {
         let message = Message::Prepare {
             ballot: self.promised,
             after,
-            released,
+            released: released_ballot,
         };
         effects.send_early(peer, message, Early::Campaign);
     }
 
     /// Whether the lease that this node has granted, if any, allows it to promise `ballot`. If not,
     /// the candidate gets no response and retries.
-    pub(crate) fn may_promise(&self, now: Time, ballot: Ballot, released: Ballot) -> bool {
-        ballot <= self.promised || !self.is_bound(now, ballot, released)
+    pub(crate) fn may_promise(&self, now: Time, ballot: Ballot, released_ballot: Ballot) -> bool {
+        ballot <= self.promised || !self.lease_forbids_promise(now, ballot, released_ballot)
     }
 
     pub(crate) fn on_prepare(
@@ -127,7 +132,7 @@ impl MultiPaxos {
         if ballot > self.promised {
             self.promise(ballot, effects);
         }
-        let is_new = self.heartbeats.candidate_asks(ballot, after);
+        let is_new = self.heartbeats.record_prepare(ballot, after);
         let after = if planted!(self.config.options, TrimmedSaysNothing) {
             after.max(self.slots.base())
         } else {
@@ -148,9 +153,9 @@ impl MultiPaxos {
         after: Index,
         effects: &mut Effects<Self>,
     ) {
-        let from = ballot.node;
+        let candidate = ballot.node;
         let skips_disk = planted!(self.config.options, PromiseBeforeDisk);
-        let message = match self.page(after) {
+        let message = match self.build_promise_page(after) {
             Ok(page) => {
                 let bytes = page.accepted.iter().map(|(_, run)| run.payload_bytes());
                 self.heartbeats.on_page_sent(bytes.sum());
@@ -160,20 +165,20 @@ impl MultiPaxos {
                 }
             }
             Err(Unavailable::Evicted) => {
-                return self.defer(from, Deferred::Promise { ballot, after });
+                return self.defer(candidate, Deferred::Promise { ballot, after });
             }
             Err(Unavailable::Trimmed) => {
-                let Some(through) = self.send_snapshot(from, effects) else {
+                let Some(through) = self.send_snapshot(candidate, effects) else {
                     return;
                 };
                 Message::Trimmed { ballot, through }
             }
         };
-        send_response(from, message, skips_disk, effects);
+        send_response(candidate, message, skips_disk, effects);
     }
 
     /// The entries accepted after `after`, as many as one message may carry.
-    fn page(&mut self, after: Index) -> Result<Page, Unavailable> {
+    fn build_promise_page(&mut self, after: Index) -> Result<Page, Unavailable> {
         // Omitting trimmed slots would make them look empty, and the candidate could then fill
         // chosen slots with no-ops.
         if after < self.slots.base() {
@@ -194,14 +199,14 @@ impl MultiPaxos {
                 break;
             }
         }
-        let last = through >= self.slots.last();
-        if accepted.is_empty() && !last {
+        let is_last = through >= self.slots.last();
+        if accepted.is_empty() && !is_last {
             return Err(Unavailable::Evicted);
         }
         Ok(Page {
             after,
             through,
-            last,
+            last: is_last,
             chosen: self.chosen,
             accepted,
         })
@@ -224,9 +229,9 @@ impl MultiPaxos {
         let page_result = match &mut self.role {
             Role::Follower => None,
             Role::Candidate(promises) => {
-                let page_result = promises.take(from, &page, chosen);
+                let page_result = promises.record_page(from, &page, chosen);
                 if planted!(self.config.options, OnePromiseForAll) && page_result.is_some() {
-                    promises.take_one(&page);
+                    promises.keep_highest_page(&page);
                 } else if page_result.is_some() {
                     promises.merge(&page, Index::ZERO, ballot);
                 }
@@ -237,21 +242,21 @@ impl MultiPaxos {
                 // for the others. If there are no such slots, do not record the promise: it would
                 // count toward the next configuration, although its values were dropped.
                 let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
-                let Some(first) = self
+                let Some(first_slot) = self
                     .group
                     .active()
                     .iter()
                     .find(lacks_quorum)
-                    .map(|c| c.from)
+                    .map(|c| c.first_slot)
                 else {
                     return;
                 };
-                let page_result = leader.promises.take(from, &page, chosen);
+                let page_result = leader.promises.record_page(from, &page, chosen);
                 if page_result.is_some() {
-                    let first = first.max(leader.last.next());
-                    leader.promises.merge(&page, first, ballot);
-                    let reported = leader.promises.highest.last();
-                    leader.recovered = leader.recovered.max(reported);
+                    let first_slot = first_slot.max(leader.last_proposed.next());
+                    leader.promises.merge(&page, first_slot, ballot);
+                    let reported = leader.promises.highest_accepted.last();
+                    leader.last_recovered = leader.last_recovered.max(reported);
                 }
                 page_result
             }
@@ -265,7 +270,7 @@ impl MultiPaxos {
             Some(PageOutcome::Complete | PageOutcome::Duplicate) => {}
         }
         if matches!(self.role, Role::Leader(_)) {
-            return self.count_votes();
+            return self.update_voting_state();
         }
         // Slots that the acceptor knows to be chosen need no phase 2. They may contain a membership
         // change, which changes the voters whose promises are needed.
@@ -278,12 +283,12 @@ impl MultiPaxos {
     }
 
     /// After learning of a membership change, a candidate discards all promises except the one from
-    /// `newest`.
-    pub(crate) fn discard_stale_promises(&mut self, newest: Option<NodeId>) {
-        if self.group_changed
+    /// `latest_sender`.
+    pub(crate) fn discard_stale_promises(&mut self, latest_sender: Option<NodeId>) {
+        if self.membership_changed
             && let Role::Candidate(promises) = &mut self.role
         {
-            promises.keep_only(newest);
+            promises.keep_only(latest_sender);
         }
     }
 
@@ -301,12 +306,12 @@ impl MultiPaxos {
             return;
         }
         if let Role::Leader(leader) = &self.role {
-            if leader.promised {
+            if leader.has_promise_quorum {
                 return;
             }
             self.become_follower(effects);
         }
-        self.note_ahead(from, through);
+        self.note_peer_ahead(from, through);
     }
 
     pub(crate) fn on_reject(
@@ -317,14 +322,14 @@ impl MultiPaxos {
     ) {
         let is_own_ballot = ballot == self.promised && ballot.node == self.config.node;
         if is_own_ballot && promised > ballot && promised.is_sound() {
-            self.heartbeats.outrank(promised);
+            self.heartbeats.record_higher_promise(promised);
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(effects);
             }
         }
     }
 
-    pub(crate) fn own_promise_durable(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn check_own_promise_durable(&mut self, effects: &mut Effects<Self>) {
         if self.promise_record.is_durable() {
             self.become_leader_if_elected(effects);
         }
@@ -337,19 +342,21 @@ impl MultiPaxos {
             return;
         };
         // The leader is also an acceptor, so its own promise must be durable before it proposes.
-        if own_promise.is_none() || !promises.are_enough(&self.group, own_promise) {
+        if own_promise.is_none() || !promises.has_all_quorums(&self.group, own_promise) {
             return;
         }
         // The candidate's own acceptor is part of the quorum, so all its unchosen slots count.
-        let mut merged = self.chosen.max(promises.own_merged.unwrap_or_default());
-        while let Some((ballot, run)) = self.slots.read_after(merged, usize::MAX) {
+        let mut merged_through = self
+            .chosen
+            .max(promises.own_merged_through.unwrap_or_default());
+        while let Some((ballot, run)) = self.slots.read_after(merged_through, usize::MAX) {
             let Some(run) = run else {
                 // The run is evicted. Resume from here once it has been read back.
-                *promises.own_merged = Some(merged);
+                *promises.own_merged_through = Some(merged_through);
                 return;
             };
-            promises.highest.put_higher(ballot, &run);
-            merged = run.last();
+            promises.highest_accepted.put_higher(ballot, &run);
+            merged_through = run.last();
         }
         assert_eq!(
             self.promised.node, node,

@@ -25,27 +25,27 @@ const MEMBERSHIPS_RETAINED: usize = 64;
 /// The membership in one chosen entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct ChosenMembership {
-    entry: Index,
+    entry_index: Index,
     members: Membership,
     /// The first slot that this membership decides.
-    from: Index,
+    first_slot: Index,
 }
 
 /// The voters that decide a range of slots.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Configuration {
     /// The first slot.
-    pub(crate) from: Index,
+    pub(crate) first_slot: Index,
     pub(crate) quorums: Flexible,
 }
 
 impl Configuration {
-    /// The voters of `members`, which decide the slots starting at `from`.
-    pub(crate) fn new(members: &Membership, from: Index, options: &Options) -> Self {
+    /// The voters of `members`, which decide the slots starting at `first_slot`.
+    pub(crate) fn new(members: &Membership, first_slot: Index, options: &Options) -> Self {
         let voters = members.voters.iter().map(|member| member.node);
         let members = Members::new(voters).expect("a membership is validated before it is decided");
         Self {
-            from,
+            first_slot,
             quorums: quorums(members, options),
         }
     }
@@ -71,11 +71,14 @@ impl Configuration {
 /// The configured quorum sizes if they are valid for this number of members, otherwise majorities.
 /// Every node computes the same result.
 pub(crate) fn quorums(members: Members, options: &Options) -> Flexible {
-    quorums_of(members, (options.phase1, options.phase2))
+    quorums_with_sizes(members, (options.phase1, options.phase2))
 }
 
 /// Like [`quorums`], with explicit sizes for phase 1 and phase 2.
-pub(crate) fn quorums_of(members: Members, sizes: (Option<usize>, Option<usize>)) -> Flexible {
+pub(crate) fn quorums_with_sizes(
+    members: Members,
+    sizes: (Option<usize>, Option<usize>),
+) -> Flexible {
     let majority = consensus_core::majority(members.count());
     let phase1 = sizes.0.unwrap_or(majority);
     let phase2 = sizes.1.unwrap_or(majority);
@@ -84,10 +87,10 @@ pub(crate) fn quorums_of(members: Members, sizes: (Option<usize>, Option<usize>)
 
 /// Drops the contexts, which may be large and are not needed to contact former members.
 fn without_contexts(members: &Membership) -> Membership {
-    let mut bare = members.clone();
-    let all = bare.voters.iter_mut().chain(&mut bare.learners);
-    all.for_each(|member| member.context = Bytes::new());
-    bare
+    let mut stripped = members.clone();
+    let all_members = stripped.voters.iter_mut().chain(&mut stripped.learners);
+    all_members.for_each(|member| member.context = Bytes::new());
+    stripped
 }
 
 /// All memberships that are known to be chosen.
@@ -95,68 +98,82 @@ fn without_contexts(members: &Membership) -> Membership {
 /// Invariant: `active` holds the configurations of the slots `chosen + 1 ..= chosen + α`, and
 /// depends only on entries up to `chosen`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Group {
+pub(crate) struct MembershipHistory {
     /// The memberships since the newest snapshot, plus earlier ones, which readmission needs to
     /// check whether a disk may be replaced. The next snapshot lists them all.
-    decided: Vec<ChosenMembership>,
+    memberships: Vec<ChosenMembership>,
     active: Vec<Configuration>,
 }
 
-impl Group {
+impl MembershipHistory {
     pub(crate) fn new(members: Membership, options: &Options) -> Self {
         let initial = ChosenMembership {
-            entry: Index::ZERO,
+            entry_index: Index::ZERO,
             members,
-            from: Index::ZERO,
+            first_slot: Index::ZERO,
         };
         Self {
-            active: vec![Configuration::new(&initial.members, initial.from, options)],
-            decided: vec![initial],
+            active: vec![Configuration::new(
+                &initial.members,
+                initial.first_slot,
+                options,
+            )],
+            memberships: vec![initial],
         }
     }
 
     /// Restores the memberships that [`as_of`](Self::as_of) put into a snapshot's manifest.
-    pub(crate) fn restored(manifest: &Manifest, options: &Options) -> Self {
+    pub(crate) fn from_manifest(manifest: &Manifest, options: &Options) -> Self {
         let mut group = Self::new(manifest.members.clone(), options);
-        group.decided[0].entry = manifest.index;
+        group.memberships[0].entry_index = manifest.index;
         for (entry, members) in &manifest.coming {
-            group.decide(*entry, members.clone(), options);
+            group.record_membership(*entry, members.clone(), options);
         }
-        group.chosen(manifest.index);
+        group.retire_configurations(manifest.index);
         let next = manifest.index.next();
-        if group.decided.get(1).is_some_and(|d| d.from <= next) {
+        if group
+            .memberships
+            .get(1)
+            .is_some_and(|d| d.first_slot <= next)
+        {
             // The list already has the current membership, with its real entry index, after the
             // earlier ones.
-            group.decided.remove(0);
+            group.memberships.remove(0);
         }
         group
     }
 
     /// Records that the chosen `entry` contains `members`.
-    pub(crate) fn decide(&mut self, entry: Index, members: Membership, options: &Options) {
-        let decided = ChosenMembership {
-            entry,
+    pub(crate) fn record_membership(
+        &mut self,
+        entry: Index,
+        members: Membership,
+        options: &Options,
+    ) {
+        let memberships = ChosenMembership {
+            entry_index: entry,
             members,
-            from: if planted!(options, ChangeInForceAtOnce) {
+            first_slot: if planted!(options, ChangeInForceAtOnce) {
                 entry.next()
             } else {
                 Index(entry.0.saturating_add(options.alpha))
             },
         };
-        let configuration = Configuration::new(&decided.members, decided.from, options);
+        let configuration =
+            Configuration::new(&memberships.members, memberships.first_slot, options);
         self.active.push(configuration);
-        self.decided.push(decided);
+        self.memberships.push(memberships);
     }
 
     /// Drops the configurations that decide only slots up to `chosen`. Returns whether there were
     /// any.
     #[inline]
-    pub(crate) fn chosen(&mut self, chosen: Index) -> bool {
-        let before = self.active.len();
-        while self.active.len() > 1 && self.active[1].from <= chosen.next() {
+    pub(crate) fn retire_configurations(&mut self, chosen: Index) -> bool {
+        let previous_len = self.active.len();
+        while self.active.len() > 1 && self.active[1].first_slot <= chosen.next() {
             self.active.remove(0);
         }
-        self.active.len() < before
+        self.active.len() < previous_len
     }
 
     /// Whether a chosen membership has yet to take effect.
@@ -167,15 +184,15 @@ impl Group {
 
     /// The voters that decide the next slot.
     #[inline]
-    pub(crate) fn next(&self) -> &Configuration {
+    pub(crate) fn current_configuration(&self) -> &Configuration {
         &self.active[0]
     }
 
-    /// The last slot that [`next`](Self::next) is known to decide.
+    /// The last slot that [`current_configuration`](Self::current_configuration) is known to decide.
     #[inline]
-    pub(crate) fn next_through(&self) -> Index {
+    pub(crate) fn current_configuration_end(&self) -> Index {
         let following = self.active.get(1);
-        following.map_or(Index(u64::MAX), |following| following.from.previous())
+        following.map_or(Index(u64::MAX), |following| following.first_slot.previous())
     }
 
     /// The configurations of the slots not yet chosen, in slot order.
@@ -193,15 +210,15 @@ impl Group {
 
     /// The last slot in which `node` may propose as leader. Unlimited, unless a pending change
     /// removes its vote.
-    pub(crate) fn leaves_after(&self, node: NodeId) -> Index {
+    pub(crate) fn last_slot_as_voter(&self, node: NodeId) -> Index {
         let last = self.active.iter().rposition(|c| c.contains(node));
         let following = last.and_then(|last| self.active.get(last + 1));
-        following.map_or(Index(u64::MAX), |following| following.from.previous())
+        following.map_or(Index(u64::MAX), |following| following.first_slot.previous())
     }
 
     /// The last slot that must be filled for the newest membership to take effect.
     pub(crate) fn fill_through(&self) -> Index {
-        self.active[self.active.len() - 1].from.previous()
+        self.active[self.active.len() - 1].first_slot.previous()
     }
 
     /// All voters that decide a slot not yet chosen, and all nodes of the newest membership.
@@ -214,65 +231,78 @@ impl Group {
     /// All voters that decide a slot not yet chosen.
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
         let members = |configuration: &Configuration| configuration.quorums.members().clone();
-        let all = self.active.iter().map(members);
-        let voters: BTreeSet<NodeId> = all.flat_map(|m| m.iter().collect::<Vec<_>>()).collect();
+        let voter_sets = self.active.iter().map(members);
+        let voters: BTreeSet<NodeId> = voter_sets
+            .flat_map(|m| m.iter().collect::<Vec<_>>())
+            .collect();
         voters.into_iter()
     }
 
     /// The newest chosen membership and the index of its entry.
     pub(crate) fn newest(&self) -> (Index, &Membership) {
-        let newest = &self.decided[self.decided.len() - 1];
-        (newest.entry, &newest.members)
+        let newest = &self.memberships[self.memberships.len() - 1];
+        (newest.entry_index, &newest.members)
     }
 
     /// All known memberships with their entries, oldest first.
     pub(crate) fn history(&self) -> impl Iterator<Item = (Index, &Membership)> {
-        let decided = self.decided.iter();
-        decided.map(|decided| (decided.entry, &decided.members))
+        let memberships = self.memberships.iter();
+        memberships.map(|memberships| (memberships.entry_index, &memberships.members))
     }
 
     /// Whether the initial membership decides the slot after `index`.
     pub(crate) fn is_initial_after(&self, index: Index) -> bool {
-        let in_force = self.decided.iter().rfind(|d| d.from <= index.next());
-        in_force.is_some_and(|decided| decided.entry == Index::ZERO)
+        let in_force = self
+            .memberships
+            .iter()
+            .rfind(|d| d.first_slot <= index.next());
+        in_force.is_some_and(|memberships| memberships.entry_index == Index::ZERO)
     }
 
     /// The earlier memberships that are known, each with the last slot that it decided.
-    pub(crate) fn earlier(&self) -> impl Iterator<Item = (&Membership, Index)> {
-        let pairs = self.decided.windows(2);
-        pairs.map(|pair| (&pair[0].members, pair[1].from.previous()))
+    pub(crate) fn earlier_memberships(&self) -> impl Iterator<Item = (&Membership, Index)> {
+        let pairs = self.memberships.windows(2);
+        pairs.map(|pair| (&pair[0].members, pair[1].first_slot.previous()))
     }
 
     /// The last slot decided by a membership that is no longer retained. `None` if the history is
     /// complete.
     pub(crate) fn forgotten_through(&self) -> Option<Index> {
-        let oldest = &self.decided[0];
+        let oldest = &self.memberships[0];
         // A membership from a snapshot decides the slot after the snapshot, and possibly earlier
         // ones.
-        let before = oldest.from.previous().max(oldest.entry);
-        (oldest.entry != Index::ZERO).then_some(before)
+        let last_forgotten_slot = oldest.first_slot.previous().max(oldest.entry_index);
+        (oldest.entry_index != Index::ZERO).then_some(last_forgotten_slot)
     }
 
     /// The entry that last added `node`; zero for an initial member or if unknown. The node's
     /// reports from before that entry came from another disk.
-    pub(crate) fn admitted(&self, node: NodeId) -> Index {
-        let includes_node = |decided: &ChosenMembership| decided.members.nodes().contains(&node);
-        let mut pairs = self.decided.windows(2).rev();
+    pub(crate) fn admission_index(&self, node: NodeId) -> Index {
+        let includes_node =
+            |memberships: &ChosenMembership| memberships.members.nodes().contains(&node);
+        let mut pairs = self.memberships.windows(2).rev();
         let admitted = pairs.find(|pair| !includes_node(&pair[0]) && includes_node(&pair[1]));
-        admitted.map_or(Index::ZERO, |pair| pair[1].entry)
+        admitted.map_or(Index::ZERO, |pair| pair[1].entry_index)
     }
 
     /// The newest membership as reported to the application. Voters that still decide earlier slots
     /// are listed as outgoing.
-    pub(crate) fn announced(&self) -> (Index, Box<Membership>) {
+    pub(crate) fn reported_membership(&self) -> (Index, Box<Membership>) {
         let (entry, newest) = self.newest();
         let mut members = Box::new(newest.clone());
         members.outgoing.clear();
         if self.is_changing() {
-            let voters = self.decided.iter().rev().flat_map(|d| &d.members.voters);
+            let voters = self
+                .memberships
+                .iter()
+                .rev()
+                .flat_map(|d| &d.members.voters);
             for node in self.voters() {
-                let older = |c: &Configuration| c.contains(node);
-                if self.active[..self.active.len() - 1].iter().any(older) {
+                let contains_node = |c: &Configuration| c.contains(node);
+                if self.active[..self.active.len() - 1]
+                    .iter()
+                    .any(contains_node)
+                {
                     members
                         .outgoing
                         .extend(voters.clone().find(|m| m.node == node).cloned());
@@ -289,32 +319,38 @@ impl Group {
     /// release can read such a list, and derives the same configurations for the slots after
     /// `index`.
     pub(crate) fn as_of(&self, index: Index) -> (Membership, Vec<(Index, Membership)>) {
-        let active_position = self.decided.iter().rposition(|d| d.from <= index.next());
+        let active_position = self
+            .memberships
+            .iter()
+            .rposition(|d| d.first_slot <= index.next());
         let active_position = active_position.unwrap_or(0);
-        let mut others = Vec::new();
-        let earlier = self.decided[..=active_position].windows(2).map(|pair| {
+        let mut listed_memberships = Vec::new();
+        let earlier = self.memberships[..=active_position].windows(2).map(|pair| {
             // A membership from a snapshot has the snapshot's index, which may exceed the next
             // entry's.
-            let entry = pair[0].entry.min(pair[1].entry.previous());
+            let entry = pair[0].entry_index.min(pair[1].entry_index.previous());
             (entry, without_contexts(&pair[0].members))
         });
-        others.extend(earlier);
-        let present = &self.decided[active_position];
+        listed_memberships.extend(earlier);
+        let current = &self.memberships[active_position];
         if active_position > 0 {
-            others.push((present.entry, present.members.clone()));
+            listed_memberships.push((current.entry_index, current.members.clone()));
         }
-        let upcoming = self.decided[active_position + 1..].iter();
-        let upcoming = upcoming.take_while(|decided| decided.entry <= index);
-        others.extend(upcoming.map(|d| (d.entry, d.members.clone())));
-        (present.members.clone(), others)
+        let upcoming = self.memberships[active_position + 1..].iter();
+        let upcoming = upcoming.take_while(|memberships| memberships.entry_index <= index);
+        listed_memberships.extend(upcoming.map(|d| (d.entry_index, d.members.clone())));
+        (current.members.clone(), listed_memberships)
     }
 
     /// Called after a snapshot at `index`. Drops the oldest superseded memberships beyond
     /// [`MEMBERSHIPS_RETAINED`].
-    pub(crate) fn forget(&mut self, index: Index) {
-        let active_position = self.decided.iter().rposition(|d| d.from <= index.next());
-        let surplus = self.decided.len().saturating_sub(MEMBERSHIPS_RETAINED);
-        self.decided
+    pub(crate) fn prune_history(&mut self, index: Index) {
+        let active_position = self
+            .memberships
+            .iter()
+            .rposition(|d| d.first_slot <= index.next());
+        let surplus = self.memberships.len().saturating_sub(MEMBERSHIPS_RETAINED);
+        self.memberships
             .drain(..active_position.unwrap_or(0).min(surplus));
     }
 }

@@ -16,7 +16,7 @@
 //! ```
 
 use crate::{
-    group::Group,
+    group::MembershipHistory,
     message::Message,
     node::{MultiPaxos, Role, Timer},
     settings_check,
@@ -29,9 +29,9 @@ use consensus_core::{
 
 /// Heartbeat rounds without a response after which a peer counts as unreachable. Two, so that a
 /// response may take a whole round to arrive.
-const ROUNDS: u64 = 2;
+const UNREACHABLE_AFTER_ROUNDS: u64 = 2;
 /// Repeats of a prepare after which the entries sent in response are presumed lost.
-const REPEATS: u8 = 2;
+const PREPARE_RETRIES_BEFORE_RESEND: u8 = 2;
 /// The bytes of a promise that even a slow link carries in one heartbeat round.
 const PROMISE_BYTES_PER_ROUND: usize = 8 << 10;
 
@@ -44,28 +44,28 @@ const LARGE_WRITE_DIVISOR: usize = 16;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct PendingWrites {
     /// The newest large record.
-    large: Since,
-    /// Rounds since the disk's last report, while `large` is pending.
-    rounds: u8,
+    large_record: Since,
+    /// Rounds since the disk's last report, while `large_record` is pending.
+    stalled_rounds: u8,
     /// The newest record at the last membership change.
-    pub(crate) membership: Since,
+    pub(crate) membership_record: Since,
 }
 
 impl PendingWrites {
     const fn new() -> Self {
-        let none = Since::new(Lsn::ZERO, Lsn::ZERO);
+        let already_durable = Since::new(Lsn::ZERO, Lsn::ZERO);
         Self {
-            large: none,
-            rounds: 0,
-            membership: none,
+            large_record: already_durable,
+            stalled_rounds: 0,
+            membership_record: already_durable,
         }
     }
 
     #[inline]
-    pub(crate) const fn settle(&mut self, durable: Lsn) {
-        self.large.settle(durable);
-        self.membership.settle(durable);
-        self.rounds = 0;
+    pub(crate) const fn on_durable(&mut self, durable: Lsn) {
+        self.large_record.settle(durable);
+        self.membership_record.settle(durable);
+        self.stalled_rounds = 0;
     }
 }
 
@@ -84,7 +84,7 @@ impl PeerStatus {
     const fn silent(peer: NodeId) -> Self {
         Self {
             peer,
-            rounds_ago: ROUNDS,
+            rounds_ago: UNREACHABLE_AFTER_ROUNDS,
             promised: Ballot::ZERO,
             leader: Ballot::ZERO,
             chosen: Index::ZERO,
@@ -98,27 +98,27 @@ pub(crate) struct HeartbeatState {
     pub(crate) round: u64,
     peers: Vec<PeerStatus>,
     /// This node had two-way connectivity to a quorum in the last rounds.
-    pub(crate) connected: bool,
+    pub(crate) quorum_connected: bool,
     /// A message from the leader itself arrived in this round.
     pub(crate) heard_from_leader: bool,
     /// The ballot and position of the candidate's latest prepare. The next field says whether they
     /// advanced in this round: this node does not campaign against a candidate that makes progress.
-    candidate: (Ballot, Index),
+    latest_prepare: (Ballot, Index),
     candidate_advanced: bool,
     /// Limits how often a promise page is resent to the candidate.
     resend_backoff: Backoff,
     /// Rounds for which the last promise page may still be on its way to the candidate.
     page_rounds: usize,
     /// The campaign timer is set.
-    pub(crate) armed: bool,
+    pub(crate) campaign_timer_set: bool,
     /// The chosen index at the end of each of the last rounds, newest first.
-    chosen: [Index; 3],
+    chosen_history: [Index; 3],
     /// This node lags far behind and has postponed its campaign once.
-    yielded: bool,
+    campaign_postponed: bool,
     /// The peers whose last heartbeat carried different settings.
-    pub(crate) others: BTreeSet<NodeId>,
+    pub(crate) mismatched_peers: BTreeSet<NodeId>,
     /// Nodes that sent a heartbeat in this round, and that this node's membership does not list.
-    unlisted: BTreeSet<NodeId>,
+    unlisted_nodes: BTreeSet<NodeId>,
     /// A planted bug: those nodes are never asked.
     pub(crate) asks_only_listed: bool,
     /// Every heartbeat that skips the disk could also have been sent later, so the model checker
@@ -127,21 +127,21 @@ pub(crate) struct HeartbeatState {
 }
 
 impl HeartbeatState {
-    pub(crate) fn new(group: &Group, node: NodeId) -> Self {
+    pub(crate) fn new(group: &MembershipHistory, node: NodeId) -> Self {
         let mut heartbeats = Self {
             round: 0,
             peers: Vec::new(),
-            connected: false,
+            quorum_connected: false,
             heard_from_leader: false,
-            candidate: (Ballot::ZERO, Index::ZERO),
+            latest_prepare: (Ballot::ZERO, Index::ZERO),
             candidate_advanced: false,
-            resend_backoff: Backoff::new(REPEATS),
+            resend_backoff: Backoff::new(PREPARE_RETRIES_BEFORE_RESEND),
             page_rounds: 0,
-            armed: false,
-            chosen: [Index::ZERO; 3],
-            yielded: false,
-            others: BTreeSet::new(),
-            unlisted: BTreeSet::new(),
+            campaign_timer_set: false,
+            chosen_history: [Index::ZERO; 3],
+            campaign_postponed: false,
+            mismatched_peers: BTreeSet::new(),
+            unlisted_nodes: BTreeSet::new(),
             asks_only_listed: false,
             writes: IgnoredInEq(PendingWrites::new()),
         };
@@ -151,8 +151,8 @@ impl HeartbeatState {
 
     /// Sets the peers to which `node` sends heartbeats.
     pub(crate) fn sync_members(&mut self, nodes: &BTreeSet<NodeId>, node: NodeId) {
-        let others = nodes.iter().filter(|peer| **peer != node);
-        let peers = others.map(|peer| {
+        let mismatched_peers = nodes.iter().filter(|peer| **peer != node);
+        let peers = mismatched_peers.map(|peer| {
             let existing = self.peers.iter().find(|status| status.peer == *peer);
             existing.cloned().unwrap_or(PeerStatus::silent(*peer))
         });
@@ -160,28 +160,32 @@ impl HeartbeatState {
     }
 
     /// Marks `node` as unreachable, and forgets the leader that it reported.
-    pub(crate) fn lose(&mut self, node: NodeId) {
+    pub(crate) fn mark_unreachable(&mut self, node: NodeId) {
         self.heard_from_leader = false;
         for status in self.peers.iter_mut().filter(|status| status.peer == node) {
-            (status.rounds_ago, status.leader) = (ROUNDS, Ballot::ZERO);
+            (status.rounds_ago, status.leader) = (UNREACHABLE_AFTER_ROUNDS, Ballot::ZERO);
         }
     }
 
     /// Marks the peers for which `is_reachable` holds as reachable, and all others as unreachable.
     pub(crate) fn set_reachable(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
         for status in &mut self.peers {
-            status.rounds_ago = if is_reachable(status.peer) { 0 } else { ROUNDS };
+            status.rounds_ago = if is_reachable(status.peer) {
+                0
+            } else {
+                UNREACHABLE_AFTER_ROUNDS
+            };
         }
     }
 
     /// The chosen index that `peer` reported, if it responded recently.
-    pub(crate) fn chosen_at(&self, peer: NodeId) -> Option<Index> {
-        let status = self.recent().find(|status| status.peer == peer);
+    pub(crate) fn recent_chosen_index(&self, peer: NodeId) -> Option<Index> {
+        let status = self.responsive_peers().find(|status| status.peer == peer);
         status.map(|status| status.chosen)
     }
 
     /// The highest chosen index that `peer` has ever reported; zero if none.
-    pub(crate) fn reported(&self, peer: NodeId) -> Index {
+    pub(crate) fn highest_reported_chosen(&self, peer: NodeId) -> Index {
         let status = self.peers.iter().find(|status| status.peer == peer);
         status.map_or(Index::ZERO, |status| status.chosen)
     }
@@ -203,35 +207,35 @@ impl HeartbeatState {
         self.peers.iter().any(|status| status.peer == node)
     }
 
-    fn recent(&self) -> impl Iterator<Item = &PeerStatus> + '_ {
+    fn responsive_peers(&self) -> impl Iterator<Item = &PeerStatus> + '_ {
         self.peers
             .iter()
-            .filter(|status| status.rounds_ago < ROUNDS)
+            .filter(|status| status.rounds_ago < UNREACHABLE_AFTER_ROUNDS)
     }
 
     /// The newest leader that a peer reports. Ignores reports that name `node` itself: those peers
     /// have not noticed that it was preempted or restarted.
-    fn leader(&self, node: NodeId) -> Ballot {
-        let spoken_of = self.recent().map(|status| status.leader);
-        let others = spoken_of.filter(|leader| leader.node != node);
-        others.max().unwrap_or_default()
+    fn leader_reported_by_peers(&self, node: NodeId) -> Ballot {
+        let reported_leaders = self.responsive_peers().map(|status| status.leader);
+        let mismatched_peers = reported_leaders.filter(|leader| leader.node != node);
+        mismatched_peers.max().unwrap_or_default()
     }
 
     /// Whether the owner of `ballot` has itself recently reported that it leads.
     pub(crate) fn confirmed_by_leader(&self, ballot: Ballot) -> bool {
-        self.recent()
+        self.responsive_peers()
             .any(|status| status.peer == ballot.node && status.leader == ballot)
     }
 
     /// The highest promise that any peer has reported.
-    pub(crate) fn promised(&self) -> Ballot {
+    pub(crate) fn highest_peer_promise(&self) -> Ballot {
         let promised = self.peers.iter().map(|status| status.promised);
         promised.max().unwrap_or_default()
     }
 
     /// Records the promise that made a peer reject this node's ballot, so that the next campaign
     /// exceeds it.
-    pub(crate) fn outrank(&mut self, promised: Ballot) {
+    pub(crate) fn record_higher_promise(&mut self, promised: Ballot) {
         let mut peers = self.peers.iter_mut();
         if let Some(status) = peers.find(|status| status.peer == promised.node) {
             status.promised = status.promised.max(promised);
@@ -240,10 +244,10 @@ impl HeartbeatState {
 
     /// Records a prepare for the slots after `after`. Returns whether it is new rather than a
     /// retry.
-    pub(crate) fn candidate_asks(&mut self, ballot: Ballot, after: Index) -> bool {
-        let is_new = (ballot, after) > self.candidate;
+    pub(crate) fn record_prepare(&mut self, ballot: Ballot, after: Index) -> bool {
+        let is_new = (ballot, after) > self.latest_prepare;
         if is_new {
-            self.candidate = (ballot, after);
+            self.latest_prepare = (ballot, after);
             self.candidate_advanced = true;
             self.page_rounds = 0;
             self.resend_backoff.answered();
@@ -264,8 +268,10 @@ impl HeartbeatState {
 
     /// Ends a round. Returns whether the candidate has advanced, or may still be receiving a page.
     fn is_candidate_active(&mut self, leader: Ballot) -> bool {
-        let (ballot, _) = self.candidate;
-        let is_reachable = self.recent().any(|status| status.peer == ballot.node);
+        let (ballot, _) = self.latest_prepare;
+        let is_reachable = self
+            .responsive_peers()
+            .any(|status| status.peer == ballot.node);
         self.page_rounds = match is_reachable && leader < ballot {
             true => self.page_rounds.saturating_sub(1),
             false => 0,
@@ -285,7 +291,7 @@ impl MultiPaxos {
     pub(crate) fn start(&mut self, now: Time, effects: &mut Effects<Self>) {
         self.promise_record.settle(effects.durable());
         self.grant_after_restart(now);
-        let (index, members) = self.group.announced();
+        let (index, members) = self.group.reported_membership();
         effects.emit(Event::MembersChanged { index, members });
         if let Some(manifest) = &self.snapshot {
             effects.emit(Event::Restore(manifest.clone()));
@@ -297,7 +303,7 @@ impl MultiPaxos {
     #[inline]
     pub(crate) fn note_write(&mut self, lsn: Lsn, bytes: usize, effects: &Effects<Self>) {
         if bytes > self.config.options.append_bytes_max / LARGE_WRITE_DIVISOR {
-            self.heartbeats.writes.large = Since::new(lsn, effects.durable());
+            self.heartbeats.writes.large_record = Since::new(lsn, effects.durable());
         }
     }
 
@@ -307,9 +313,11 @@ impl MultiPaxos {
     /// [`settle_group`](Self::settle_group) rely on those being durable when they are reported.
     fn send_liveness(&self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
         let writes = &self.heartbeats.writes;
-        let is_writing = !writes.large.is_durable() && writes.rounds < LARGE_WRITE_ROUNDS;
-        let is_settled = writes.membership.is_durable() && !self.group_changed;
-        if is_writing && is_settled && self.promise_record.is_durable() {
+        let is_writing =
+            !writes.large_record.is_durable() && writes.stalled_rounds < LARGE_WRITE_ROUNDS;
+        let is_membership_durable =
+            writes.membership_record.is_durable() && !self.membership_changed;
+        if is_writing && is_membership_durable && self.promise_record.is_durable() {
             effects.send_early(to, message, Early::Authority(self.promise_record.lsn()));
         } else {
             effects.send(to, message);
@@ -320,9 +328,9 @@ impl MultiPaxos {
     pub(crate) fn begin_round(&mut self, effects: &mut Effects<Self>) {
         self.heartbeats.round += 1;
         let writes = &mut self.heartbeats.writes;
-        writes.rounds = writes
-            .rounds
-            .saturating_add(u8::from(!writes.large.is_durable()));
+        writes.stalled_rounds = writes
+            .stalled_rounds
+            .saturating_add(u8::from(!writes.large_record.is_durable()));
         let offers_quiescence = self.offers_quiescence(self.heartbeats.round);
         let round = if offers_quiescence {
             rest::offer(self.heartbeats.round)
@@ -330,12 +338,12 @@ impl MultiPaxos {
             self.heartbeats.round
         };
         if self.config.options.elections {
-            let heartbeat = self.heartbeat(round);
+            let heartbeat = self.heartbeat_message(round);
             for status in &mut self.heartbeats.peers {
-                status.rounds_ago = (status.rounds_ago + 1).min(ROUNDS);
+                status.rounds_ago = (status.rounds_ago + 1).min(UNREACHABLE_AFTER_ROUNDS);
             }
-            let unlisted = core::mem::take(&mut self.heartbeats.unlisted);
-            for node in self.heartbeats.peers().chain(unlisted) {
+            let unlisted_nodes = core::mem::take(&mut self.heartbeats.unlisted_nodes);
+            for node in self.heartbeats.peers().chain(unlisted_nodes) {
                 self.send_liveness(node, heartbeat.clone(), effects);
             }
         }
@@ -351,7 +359,8 @@ impl MultiPaxos {
             return;
         }
         self.note_unlisted(from);
-        let (offers_quiescence, round) = (rest::is_offer(round), settings_check::number(round));
+        let (offers_quiescence, round) =
+            (rest::is_offer(round), settings_check::round_number(round));
         let accepts = offers_quiescence && self.accepts_quiescence(from, round, effects);
         if !accepts {
             self.unquiesce_after_round(from, round, effects);
@@ -362,7 +371,7 @@ impl MultiPaxos {
             round
         };
         let leader = match self.role {
-            Role::Leader(_) if self.heartbeats.connected => self.promised,
+            Role::Leader(_) if self.heartbeats.quorum_connected => self.promised,
             Role::Leader(_) => Ballot::ZERO,
             // Only what this node has heard from the leader itself is reported.
             _ if self.heartbeats.heard_from_leader
@@ -389,10 +398,10 @@ impl MultiPaxos {
             return;
         }
         if !self
-            .leader_known()
+            .known_leader()
             .is_some_and(|leader| self.is_responsive(leader))
         {
-            self.heartbeats.unlisted.insert(node);
+            self.heartbeats.unlisted_nodes.insert(node);
         }
     }
 
@@ -405,9 +414,11 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         // The first release echoes the round together with the settings bits.
-        let (accepts_quiescence, round) =
-            (rest::is_acceptance(round), settings_check::number(round));
-        let now = self.heartbeats.round;
+        let (accepts_quiescence, round) = (
+            rest::is_acceptance(round),
+            settings_check::round_number(round),
+        );
+        let current_round = self.heartbeats.round;
         let are_ballots_valid = [promised, leader]
             .iter()
             .all(|ballot| *ballot == Ballot::ZERO || ballot.is_sound());
@@ -415,60 +426,63 @@ impl MultiPaxos {
         // respond late. Accept its late response, since no election depends on it. But ignore the
         // leader that it reports, which may have failed since. Also require that it knows its own
         // admission: otherwise the response may come from a lost disk.
-        let is_late = now.saturating_sub(round) >= ROUNDS;
-        let has_admission = || !self.group.is_voter(from) && chosen >= self.group.admitted(from);
-        if round > now || !are_ballots_valid || is_late && !has_admission() {
+        let is_late = current_round.saturating_sub(round) >= UNREACHABLE_AFTER_ROUNDS;
+        let has_admission =
+            || !self.group.is_voter(from) && chosen >= self.group.admission_index(from);
+        if round > current_round || !are_ballots_valid || is_late && !has_admission() {
             return;
         }
-        let (rounds_ago, led_by) = match is_late {
+        let (rounds_ago, reported_leader) = match is_late {
             true => (0, Ballot::ZERO),
-            false => (now - round, leader),
+            false => (current_round - round, leader),
         };
         if let Some(status) = self.heartbeats.peers.iter_mut().find(|h| h.peer == from) {
             status.rounds_ago = status.rounds_ago.min(rounds_ago);
-            (status.promised, status.leader) = (status.promised.max(promised), led_by);
+            (status.promised, status.leader) = (status.promised.max(promised), reported_leader);
             status.chosen = status.chosen.max(chosen);
         }
-        self.note_ahead(from, chosen);
-        self.settle_group(effects);
+        self.note_peer_ahead(from, chosen);
+        self.try_complete_handover(effects);
         if promised < self.promised
             && let Role::Leader(leader) = &mut self.role
             && let Some(window) = leader.window(from)
         {
             // The peer missed this node's election, and knows of it only through other peers.
-            window.announced = None;
+            window.announced_chosen = None;
         }
         let agrees = (promised, leader, chosen) == (self.promised, self.promised, self.chosen);
         self.on_quiesce_response((from, round, accepts_quiescence && agrees), effects);
     }
 
-    pub(crate) fn on_round_over(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn on_round_end(&mut self, effects: &mut Effects<Self>) {
         // A follower that has been quiesced for long checks that its leader is alive. A quiesced
         // leader has cancelled this timer.
         if self.wake_follower(effects) || self.is_resting() {
             return;
         }
-        let [before, earlier, oldest] = self.heartbeats.chosen;
-        self.heartbeats.chosen = [self.chosen, before, earlier];
-        if self.chosen_recorded < self.chosen && before == self.chosen {
+        let [previous_chosen, older_chosen, oldest_chosen] = self.heartbeats.chosen_history;
+        self.heartbeats.chosen_history = [self.chosen, previous_chosen, older_chosen];
+        if self.chosen_recorded < self.chosen && previous_chosen == self.chosen {
             // Record the chosen index. Otherwise this node would fetch its last entries after a
             // restart, and get a snapshot if they were trimmed. The record costs a sync, so wait
             // until the group is idle.
             self.record_chosen(effects);
         }
-        self.heartbeats.connected = !self.config.options.elections
+        self.heartbeats.quorum_connected = !self.config.options.elections
             || self.reaches_quorums()
-            || self.has_advanced_since(oldest);
+            || self.has_advanced_since(oldest_chosen);
         let heard_from_leader = core::mem::take(&mut self.heartbeats.heard_from_leader);
-        let votes = self.is_voter();
+        let is_voter = self.is_voter();
         match &self.role {
             Role::Leader(_) => self.reconsider_leading(effects),
-            Role::Candidate(_) if self.heartbeats.connected && votes => self.send_prepares(effects),
+            Role::Candidate(_) if self.heartbeats.quorum_connected && is_voter => {
+                self.send_prepares(effects)
+            }
             Role::Candidate(_) => self.become_follower(effects),
             Role::Follower => self.check_leader(heard_from_leader, effects),
         }
         self.fetch_missing(effects);
-        self.snapshot_round_over(before);
+        self.tick_snapshot_transfers(previous_chosen);
         self.begin_round(effects);
     }
 
@@ -488,83 +502,94 @@ impl MultiPaxos {
 
     /// Whether `node` has responded recently, or is this node.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        node == self.config.node || self.heartbeats.recent().any(|status| status.peer == node)
+        node == self.config.node
+            || self
+                .heartbeats
+                .responsive_peers()
+                .any(|status| status.peer == node)
     }
 
     /// Whether `node` knows as chosen all slots that this leader recovered, and all that were
     /// chosen before the last rounds. Its latest report may be two rounds old.
-    pub(crate) fn keeps_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_up_to_date(&self, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
         // Without elections there are no heartbeats, and thus no reports.
-        let reports = self.config.options.elections && node != self.config.node;
-        let [.., chosen] = self.heartbeats.chosen;
-        !reports || self.heartbeats.chosen_at(node) >= Some(chosen.max(leader.recovered))
+        let expects_reports = self.config.options.elections && node != self.config.node;
+        let [.., chosen] = self.heartbeats.chosen_history;
+        !expects_reports
+            || self.heartbeats.recent_chosen_index(node) >= Some(chosen.max(leader.last_recovered))
     }
 
     /// Steps down if no quorum is reachable, or if a peer reports a higher promise and would thus
     /// reject this leader.
     fn reconsider_leading(&mut self, effects: &mut Effects<Self>) {
-        let outranked = self.heartbeats.recent().any(|h| h.promised > self.promised);
-        if outranked || !self.heartbeats.connected {
+        let is_preempted = self
+            .heartbeats
+            .responsive_peers()
+            .any(|h| h.promised > self.promised);
+        if is_preempted || !self.heartbeats.quorum_connected {
             return self.become_follower(effects);
         }
         self.on_leader_round_end(effects);
     }
 
     fn check_leader(&mut self, heard_from_leader: bool, effects: &mut Effects<Self>) {
-        let mut seen = self.heartbeats.leader(self.config.node);
+        let mut observed_leader = self.heartbeats.leader_reported_by_peers(self.config.node);
         if heard_from_leader {
-            seen = seen.max(self.leader);
+            observed_leader = observed_leader.max(self.leader);
         }
-        self.leader = seen;
-        self.heartbeats.yielded &= seen == Ballot::ZERO;
-        let candidate_is_active = self.heartbeats.is_candidate_active(seen);
-        let idle = candidate_is_active
-            || !self.heartbeats.connected
+        self.leader = observed_leader;
+        self.heartbeats.campaign_postponed &= observed_leader == Ballot::ZERO;
+        let candidate_is_active = self.heartbeats.is_candidate_active(observed_leader);
+        let suppress_campaign = candidate_is_active
+            || !self.heartbeats.quorum_connected
             || !self.config.options.elections
             || !self.is_voter();
-        if seen != Ballot::ZERO || idle {
-            if core::mem::take(&mut self.heartbeats.armed) {
+        if observed_leader != Ballot::ZERO || suppress_campaign {
+            if core::mem::take(&mut self.heartbeats.campaign_timer_set) {
                 effects.cancel_timer(Timer::Campaign);
             }
-        } else if !core::mem::replace(&mut self.heartbeats.armed, true) {
+        } else if !core::mem::replace(&mut self.heartbeats.campaign_timer_set, true) {
             effects.set_timer(Timer::Campaign, self.config.options.campaign.clone());
         }
     }
 
     /// Campaigns, unless a lease that this node granted to another node is still valid.
     pub(crate) fn on_campaign_due(&mut self, now: Time, effects: &mut Effects<Self>) {
-        self.heartbeats.armed = false;
+        self.heartbeats.campaign_timer_set = false;
         if !matches!(self.role, Role::Follower) || self.leader != Ballot::ZERO {
             return;
         }
-        if self.is_bound(now, self.base_ballot, Ballot::ZERO) {
+        if self.lease_forbids_promise(now, self.base_ballot, Ballot::ZERO) {
             // Retry with the campaign delay instead of waiting out the lease: a driver may scale
             // timers, but leases are never scaled.
-            self.heartbeats.armed = true;
+            self.heartbeats.campaign_timer_set = true;
             return effects.set_timer(Timer::Campaign, self.config.options.campaign.clone());
         }
-        if !self.heartbeats.yielded && self.lags_far_behind() {
+        if !self.heartbeats.campaign_postponed && self.lags_far_behind() {
             // This node would have to catch up first. Give an up-to-date voter the chance to lead.
-            (self.heartbeats.armed, self.heartbeats.yielded) = (true, true);
-            let longest = *self.config.options.campaign.end();
-            return effects.set_timer(Timer::Campaign, longest..=2 * longest);
+            (
+                self.heartbeats.campaign_timer_set,
+                self.heartbeats.campaign_postponed,
+            ) = (true, true);
+            let max_delay = *self.config.options.campaign.end();
+            return effects.set_timer(Timer::Campaign, max_delay..=2 * max_delay);
         }
-        self.heartbeats.yielded = false;
+        self.heartbeats.campaign_postponed = false;
         self.campaign(Ballot::ZERO, effects);
     }
 
     /// Whether a reachable voter's chosen index is more than α ahead of this node's.
     fn lags_far_behind(&self) -> bool {
         let lag_limit = self.chosen.0.saturating_add(self.config.options.alpha);
-        let mut others = self.heartbeats.recent();
+        let mut others = self.heartbeats.responsive_peers();
         others.any(|status| status.chosen.0 > lag_limit && self.group.is_voter(status.peer))
     }
 
     /// The leader, as far as this node knows.
-    pub(crate) fn leader_known(&self) -> Option<NodeId> {
+    pub(crate) fn known_leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Leader(_) => Some(self.config.node),
             _ => (self.leader != Ballot::ZERO).then_some(self.leader.node),

@@ -51,10 +51,12 @@ impl MultiPaxos {
     /// Whether this node may confirm the ballot of `leader`. If not, it asks for the leader's
     /// chosen index, which an idle leader would not send by itself.
     pub(crate) fn may_confirm(&self, leader: NodeId, effects: &mut Effects<Self>) -> bool {
-        let chosen = self.leader_chosen.max(self.heartbeats.reported(leader));
+        let chosen = self
+            .leader_chosen
+            .max(self.heartbeats.highest_reported_chosen(leader));
         let may_confirm = self.is_known_to_leader(chosen);
         if !may_confirm && self.admitted_at.is_some() {
-            effects.send(leader, self.heartbeat(self.heartbeats.round));
+            effects.send(leader, self.heartbeat_message(self.heartbeats.round));
         }
         may_confirm
     }
@@ -65,7 +67,7 @@ impl MultiPaxos {
     }
 
     pub(crate) fn roster(&self) -> Roster {
-        let (index, members) = self.group.announced();
+        let (index, members) = self.group.reported_membership();
         let standing = self.own_disk.map_or(Standing::Initial, |disk| {
             disk.standing(self.config.node, self.group.history(), self.chosen)
         });
@@ -78,12 +80,14 @@ impl MultiPaxos {
     fn leader_committed(&self) -> Option<Index> {
         if let Role::Leader(leader) = &self.role {
             // Any recovered slot may have been chosen under an earlier leader.
-            return Some(self.chosen.max(leader.recovered));
+            return Some(self.chosen.max(leader.last_recovered));
         }
-        self.leader_known()?;
+        self.known_leader()?;
         // A node that does not hear the leader itself catches up from its neighbours.
         let heartbeats = &self.heartbeats;
-        let reported = heartbeats.peers().map(|peer| heartbeats.reported(peer));
+        let reported = heartbeats
+            .peers()
+            .map(|peer| heartbeats.highest_reported_chosen(peer));
         let announced = reported.fold(self.leader_chosen, Index::max);
         let has_reports = heartbeats.peers().any(|peer| self.is_responsive(peer));
         let is_known = announced > Index::ZERO || has_reports || !self.config.options.elections;

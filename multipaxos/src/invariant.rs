@@ -55,8 +55,8 @@ struct Disk {
     /// The last incarnation that was checked against this state.
     boot: Boot,
     /// The last slot covered by a snapshot.
-    covered: Index,
-    /// The non-empty slots after `covered`.
+    snapshot_index: Index,
+    /// The non-empty slots after `snapshot_index`.
     slots: BTreeSet<Index>,
 }
 
@@ -76,22 +76,22 @@ pub struct MultiPaxosInvariants {
     /// The value proposed or accepted in each slot under each ballot.
     votes: BTreeMap<(Index, Ballot), Vote>,
     /// The value of each slot, as first reported to any application.
-    reported: BTreeMap<Index, u64>,
+    delivered_values: BTreeMap<Index, u64>,
     /// For each ballot and configuration (keyed by its first slot): the last slot recovered from an
     /// older ballot, and the first slot with a new command.
-    recovered: BTreeMap<(Ballot, Index), (Index, Index)>,
+    recovery_bounds: BTreeMap<(Ballot, Index), (Index, Index)>,
     disks: BTreeMap<NodeId, Disk>,
     /// Nodes whose disks were replaced. They only guess the initial membership, and decide nothing by it.
-    replaced: BTreeSet<NodeId>,
+    replaced_nodes: BTreeSet<NodeId>,
     /// The initial membership, and every chosen one by its slot.
     memberships: BTreeMap<Index, Membership>,
     /// The incarnation and roster version with which each node was last compared with these.
-    compared: BTreeMap<NodeId, (Boot, u64)>,
+    compared_versions: BTreeMap<NodeId, (Boot, u64)>,
     check_counts: [u64; 9],
 }
 
 /// The entries of a run: slot and digest. The digest covers the value and the ballot that first proposed it.
-fn entries(run: &Run) -> impl Iterator<Item = (Index, u64)> + '_ {
+fn entry_digests(run: &Run) -> impl Iterator<Item = (Index, u64)> + '_ {
     run.iter().enumerate().map(|(offset, payload)| {
         let digest = consensus_core::digest(&(run.kind(), run.epoch(), payload));
         (Index(run.first().0 + offset as u64), digest)
@@ -169,8 +169,13 @@ impl MultiPaxosInvariants {
     }
 
     /// Under one ballot a slot has one value.
-    fn one_value(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
-        for (index, value) in entries(run) {
+    fn check_one_value(
+        &mut self,
+        node: NodeId,
+        ballot: Ballot,
+        run: &Run,
+    ) -> Result<(), Violation> {
+        for (index, value) in entry_digests(run) {
             let vote = self.votes.entry((index, ballot));
             let existing = vote
                 .or_insert(Vote {
@@ -185,7 +190,7 @@ impl MultiPaxosInvariants {
         Ok(())
     }
 
-    fn promise(&mut self, node: NodeId, ballot: Ballot) {
+    fn record_promise(&mut self, node: NodeId, ballot: Ballot) {
         let promised = self.promised.entry(node).or_default();
         *promised = (*promised).max(ballot);
         self.promisers
@@ -198,7 +203,7 @@ impl MultiPaxosInvariants {
     /// restart is not a new acceptance.
     fn check_promise(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
         let promised = self.promised.get(&node).copied().unwrap_or_default();
-        for (index, _) in entries(run) {
+        for (index, _) in entry_digests(run) {
             let existing = self.votes.get(&(index, ballot));
             let is_repeat = existing.is_some_and(|vote| vote.acceptors.has(&self.members, node));
             self.check(PROMISE_KEPT, is_repeat || ballot >= promised, || {
@@ -210,7 +215,7 @@ impl MultiPaxosInvariants {
 
     /// Nothing is proposed under a ballot before a phase 1 quorum of the slot's voters has promised
     /// that ballot on disk.
-    fn quorum_promised(
+    fn check_quorum_promised(
         &mut self,
         node: NodeId,
         ballot: Ballot,
@@ -230,9 +235,9 @@ impl MultiPaxosInvariants {
     }
 
     /// No two applications are given different values for the same slot.
-    fn agreement(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
-        for (index, value) in entries(run) {
-            let existing = *self.reported.entry(index).or_insert(value);
+    fn check_agreement(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
+        for (index, value) in entry_digests(run) {
+            let existing = *self.delivered_values.entry(index).or_insert(value);
             self.check(AGREEMENT, existing == value, || {
                 format!("node {node} delivered a value in slot {index} that differs from an earlier delivery")
             })?;
@@ -241,15 +246,15 @@ impl MultiPaxosInvariants {
     }
 
     /// A value reported to an application is chosen: accepted under one ballot by the disks of a phase 2 quorum.
-    fn quorum_accepted(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
-        for (index, value) in entries(run) {
+    fn check_quorum_accepted(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
+        for (index, value) in entry_digests(run) {
             let ballots = (index, Ballot::ZERO)..(index.next(), Ballot::ZERO);
             let voter_range = self.voter_range(index);
-            let chosen = self.votes.range(ballots).any(|(_, vote)| {
+            let is_chosen = self.votes.range(ballots).any(|(_, vote)| {
                 vote.value == value
                     && vote.acceptors.common(voter_range.voters) >= voter_range.phase2
             });
-            self.check(QUORUM_ACCEPTED, chosen, || {
+            self.check(QUORUM_ACCEPTED, is_chosen, || {
                 format!("node {node} delivered slot {index}, which no quorum's disks have accepted")
             })?;
         }
@@ -277,7 +282,7 @@ impl MultiPaxosInvariants {
             || self.voter_ranges.iter().any(has_same_voters),
             has_same_voters,
         );
-        let is_guess = entry == Index::ZERO && self.replaced.contains(&node);
+        let is_guess = entry == Index::ZERO && self.replaced_nodes.contains(&node);
         self.check(MEMBERS, is_valid || is_guess, || {
             format!("node {node} reported a membership in {entry} that was never chosen there")
         })
@@ -285,13 +290,16 @@ impl MultiPaxosInvariants {
 
     /// Every node has the same membership for the slot after a chosen one, whether it took that
     /// membership from an entry or from a snapshot.
-    fn same_membership(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
+    fn check_same_membership(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         // Only the memberships in entries that some node has reported are known here.
-        let reported = self.reported.last_key_value().map(|(index, _)| *index);
+        let delivered_values = self
+            .delivered_values
+            .last_key_value()
+            .map(|(index, _)| *index);
         let version = (state.base_ballot.boot, *state.roster_version);
-        if Some(state.chosen) > reported
-            || self.compared.insert(node, version) == Some(version)
-            || self.replaced.contains(&node) && state.group.is_initial_after(state.chosen)
+        if Some(state.chosen) > delivered_values
+            || self.compared_versions.insert(node, version) == Some(version)
+            || self.replaced_nodes.contains(&node) && state.group.is_initial_after(state.chosen)
         {
             return Ok(());
         }
@@ -317,33 +325,34 @@ impl MultiPaxosInvariants {
         }
         disk.boot = state.base_ballot.boot;
         let snapshot = state.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
-        let is_lost = |slot: &Index| *slot > state.slots.base() && state.slots.at(*slot).is_none();
-        let lost = match disk.covered > snapshot {
-            true => Some(disk.covered),
+        let is_lost =
+            |slot: &Index| *slot > state.slots.base() && state.slots.run_at(*slot).is_none();
+        let lost_slot = match disk.snapshot_index > snapshot {
+            true => Some(disk.snapshot_index),
             false => disk.slots.iter().copied().find(is_lost),
         };
-        self.check(DURABLE_RECOVERED, lost.is_none(), || {
-            let lost = lost.unwrap_or_default();
-            format!("node {node} starts without {lost}, which its disk has held")
+        self.check(DURABLE_RECOVERED, lost_slot.is_none(), || {
+            let lost_slot = lost_slot.unwrap_or_default();
+            format!("node {node} starts without {lost_slot}, which its disk has held")
         })
     }
 
     /// Within one configuration, a new command never precedes a slot that its ballot recovered:
     /// gaps are filled with no-ops.
-    fn holes(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
-        let voter_range = self.voter_range(run.first()).from;
-        let (recovered, new) = self
-            .recovered
-            .entry((ballot, voter_range))
+    fn check_holes(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
+        let range_start = self.voter_range(run.first()).from;
+        let (recovery_bounds, first_new_slot) = self
+            .recovery_bounds
+            .entry((ballot, range_start))
             .or_insert((Index::ZERO, Index(u64::MAX)));
         if run.epoch() < ballot.into() {
-            *recovered = (*recovered).max(run.last());
+            *recovery_bounds = (*recovery_bounds).max(run.last());
         } else if run.kind() != EntryKind::Noop {
-            *new = (*new).min(run.first());
+            *first_new_slot = (*first_new_slot).min(run.first());
         }
-        let (recovered, new) = (*recovered, *new);
-        self.check(HOLES, recovered < new, || {
-            format!("node {node}, under {ballot}: a new command in {new}, before {recovered}")
+        let (recovery_bounds, first_new_slot) = (*recovery_bounds, *first_new_slot);
+        self.check(HOLES, recovery_bounds < first_new_slot, || {
+            format!("node {node}, under {ballot}: a new command in {first_new_slot}, before {recovery_bounds}")
         })
     }
 }
@@ -378,12 +387,12 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             promised: BTreeMap::new(),
             promisers: BTreeMap::new(),
             votes: BTreeMap::new(),
-            reported: BTreeMap::new(),
-            recovered: BTreeMap::new(),
+            delivered_values: BTreeMap::new(),
+            recovery_bounds: BTreeMap::new(),
             disks: BTreeMap::new(),
-            replaced: BTreeSet::new(),
+            replaced_nodes: BTreeSet::new(),
             memberships: [(Index::ZERO, config.members.clone())].into(),
-            compared: BTreeMap::new(),
+            compared_versions: BTreeMap::new(),
             check_counts: [0; 9],
         };
         history.add_voter_range(Index::ZERO, Index::ZERO, &config.members);
@@ -398,26 +407,26 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
                 disk.slots.extend(slots.map(Index));
             }
             Record::Snapshot { manifest } => {
-                disk.covered = disk.covered.max(manifest.index);
-                disk.slots = disk.slots.split_off(&disk.covered.next());
+                disk.snapshot_index = disk.snapshot_index.max(manifest.index);
+                disk.slots = disk.slots.split_off(&disk.snapshot_index.next());
             }
             Record::Promised { .. } | Record::Chosen { .. } => {}
         }
         match record {
-            Record::Promised { ballot } => self.promise(node, *ballot),
+            Record::Promised { ballot } => self.record_promise(node, *ballot),
             Record::Accepted { ballot, run } => {
-                self.one_value(node, *ballot, run)?;
-                self.holes(node, *ballot, run)?;
+                self.check_one_value(node, *ballot, run)?;
+                self.check_holes(node, *ballot, run)?;
                 self.check_promise(node, *ballot, run)?;
-                self.promise(node, *ballot);
-                for (index, _) in entries(run) {
+                self.record_promise(node, *ballot);
+                for (index, _) in entry_digests(run) {
                     let vote = self.votes.entry((index, *ballot)).or_default();
                     vote.acceptors.add(&self.members, node);
                 }
                 self.note_members(*ballot, run);
             }
             Record::Kept { ballot, run } => {
-                for (index, value) in entries(run) {
+                for (index, value) in entry_digests(run) {
                     let existing = self.votes.get(&(index, *ballot));
                     let is_repeat = existing.is_some_and(|vote| {
                         vote.value == value && vote.acceptors.has(&self.members, node)
@@ -435,9 +444,9 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
     fn sent(&mut self, node: NodeId, message: &Message) -> Result<(), Violation> {
         match message {
             Message::Accept { ballot, run, .. } => {
-                self.quorum_promised(node, *ballot, run)?;
-                self.holes(node, *ballot, run)?;
-                self.one_value(node, *ballot, run)
+                self.check_quorum_promised(node, *ballot, run)?;
+                self.check_holes(node, *ballot, run)?;
+                self.check_one_value(node, *ballot, run)
             }
             _ => Ok(()),
         }
@@ -446,9 +455,9 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
     fn told(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
             Event::Committed(run) => {
-                self.agreement(node, run)?;
+                self.check_agreement(node, run)?;
                 self.memberships.extend(run.memberships());
-                self.quorum_accepted(node, run)
+                self.check_quorum_accepted(node, run)
             }
             Event::MembersChanged { index, members } => {
                 self.check_reported_members(node, *index, members)
@@ -463,14 +472,14 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
         );
         debug_assert!(state.chosen <= state.slots.last());
         self.check_recovered(node, state)?;
-        self.same_membership(node, state)
+        self.check_same_membership(node, state)
     }
 
     fn disk_replaced(&mut self, node: NodeId) {
         self.disks.remove(&node);
         self.promised.remove(&node);
-        self.compared.remove(&node);
-        self.replaced.insert(node);
+        self.compared_versions.remove(&node);
+        self.replaced_nodes.insert(node);
     }
 
     fn judged(&self) -> &[u64] {

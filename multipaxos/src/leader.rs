@@ -35,13 +35,13 @@ pub(crate) enum PendingProposal {
 pub(crate) struct Leader {
     pub(crate) windows: Vec<Window>,
     /// Proposals without a slot. At the end of a batch they get slots, as far as the limit allows.
-    pub(crate) proposed: VecDeque<PendingProposal>,
+    pub(crate) pending_proposals: VecDeque<PendingProposal>,
     /// This node is a voter of the next slot.
-    pub(crate) own_votes: bool,
+    pub(crate) is_voter: bool,
     /// Phase 1 state. Phase 1 resumes when later slots have new voters.
     pub(crate) promises: Box<Promises>,
     /// A phase 1 quorum has promised in every configuration with slots not yet chosen.
-    pub(crate) promised: bool,
+    pub(crate) has_promise_quorum: bool,
     /// The last slot to propose in, apart from the limit that α sets.
     pub(crate) last_allowed: Index,
     /// The slots up to this one must be filled soon, because a membership change takes effect after
@@ -49,15 +49,15 @@ pub(crate) struct Leader {
     pub(crate) fill_through: Index,
     /// The slot of the newest membership entry that this leader proposed; the maximum index while
     /// such an entry waits for a slot.
-    pub(crate) change: Index,
+    pub(crate) membership_index: Index,
     /// This node's acceptances that are not durable yet.
     unsynced: Unsynced<Index>,
     /// Highest slot whose acceptance is durable on this node.
     pub(crate) persisted_index: Index,
     /// The last slot proposed.
-    pub(crate) last: Index,
+    pub(crate) last_proposed: Index,
     /// The last slot recovered from earlier ballots. Reads wait until it is chosen.
-    pub(crate) recovered: Index,
+    pub(crate) last_recovered: Index,
     /// An acceptor, possibly this node, made progress in this batch.
     pub(crate) match_advanced: bool,
     /// Payload bytes proposed and not chosen.
@@ -72,17 +72,17 @@ impl Leader {
     pub(crate) fn new(promises: Box<Promises>, chosen: Index, durable: Lsn) -> Self {
         Self {
             windows: Vec::new(),
-            proposed: VecDeque::new(),
-            own_votes: false,
+            pending_proposals: VecDeque::new(),
+            is_voter: false,
             promises,
-            promised: true,
+            has_promise_quorum: true,
             last_allowed: chosen,
             fill_through: chosen,
-            change: Index::ZERO,
+            membership_index: Index::ZERO,
             unsynced: Unsynced::new(durable),
             persisted_index: chosen,
-            last: chosen,
-            recovered: chosen,
+            last_proposed: chosen,
+            last_recovered: chosen,
             // In a single-node group, no other acceptor would set this.
             match_advanced: true,
             unchosen_bytes: 0,
@@ -95,20 +95,24 @@ impl Leader {
 
     /// Whether every proposed slot is chosen and durable on this node, and no request is pending.
     pub(crate) fn is_idle(&self, chosen: Index) -> bool {
-        let last = self.last;
-        last == chosen
-            && self.persisted_index == last
-            && self.promised
-            && self.proposed.is_empty()
-            && self.change.max(self.recovered).max(self.fill_through) <= last
-            && self.promises.highest.last() <= last
+        let last_proposed = self.last_proposed;
+        last_proposed == chosen
+            && self.persisted_index == last_proposed
+            && self.has_promise_quorum
+            && self.pending_proposals.is_empty()
+            && self
+                .membership_index
+                .max(self.last_recovered)
+                .max(self.fill_through)
+                <= last_proposed
+            && self.promises.highest_accepted.last() <= last_proposed
             && self.reads.is_idle()
             && self.transfer.is_none()
     }
 
     /// Notes that the records up to `lsn` are durable.
     #[inline]
-    pub(crate) fn settle(&mut self, lsn: Lsn) {
+    pub(crate) fn on_durable(&mut self, lsn: Lsn) {
         if let Some(index) = self.unsynced.settle_newest(lsn) {
             self.persisted_index = index;
             self.match_advanced = true;
@@ -119,19 +123,24 @@ impl Leader {
         self.windows.iter_mut().find(|window| window.peer == peer)
     }
 
-    /// The highest slot up to which `size` voters of the next slot have accepted all slots.
+    /// The highest slot up to which `quorum_size` voters of the next slot have accepted all slots.
     #[inline]
-    fn accepted_by(&self, size: usize) -> Index {
+    fn quorum_accepted_index(&self, quorum_size: usize) -> Index {
         // Groups are small, so the quadratic scan is faster than sorting.
-        let all = || {
-            let others = self.windows.iter().filter(|window| window.votes);
-            let own_durable = self.own_votes.then_some(self.persisted_index);
+        let accepted_indexes = || {
+            let others = self.windows.iter().filter(|window| window.is_voter);
+            let own_durable = self.is_voter.then_some(self.persisted_index);
             own_durable
                 .into_iter()
-                .chain(others.map(|window| window.through))
+                .chain(others.map(|window| window.accepted_through))
         };
-        let by_enough = |reached: &Index| all().filter(|other| other >= reached).count() >= size;
-        all().filter(by_enough).max().unwrap_or_default()
+        let has_quorum = |reached: &Index| {
+            accepted_indexes().filter(|other| other >= reached).count() >= quorum_size
+        };
+        accepted_indexes()
+            .filter(has_quorum)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Splits a batch that is larger than the α window into consecutive parts.
@@ -142,12 +151,12 @@ impl Leader {
             part.push(command);
             if part.count() as u64 == free_slots {
                 let part = core::mem::take(&mut part);
-                self.proposed
+                self.pending_proposals
                     .push_back(PendingProposal::Commands(token.take(), part));
             }
         }
         if !part.is_empty() {
-            self.proposed
+            self.pending_proposals
                 .push_back(PendingProposal::Commands(token.take(), part));
         }
     }
@@ -160,39 +169,42 @@ impl MultiPaxos {
     /// proposal limit.
     #[cold]
     pub(crate) fn recover_slots(&mut self, effects: &mut Effects<Self>) {
-        let limit = self.limit();
+        let limit = self.proposal_limit();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let (first, last_reported) = (leader.last.next(), leader.promises.highest.last());
-        leader.recovered = leader.recovered.max(last_reported);
+        let (first, last_reported) = (
+            leader.last_proposed.next(),
+            leader.promises.highest_accepted.last(),
+        );
+        leader.last_recovered = leader.last_recovered.max(last_reported);
         let last = last_reported.min(limit);
         let mut reported_runs = Vec::new();
         leader
             .promises
-            .highest
+            .highest_accepted
             .for_each_run(first, last, |_, run| reported_runs.push(run.clone()));
         if last_reported <= last {
-            leader.promises.recovered(last_reported);
+            leader.promises.discard_recovered(last_reported);
         }
         // Every phase 1 quorum intersects every phase 2 quorum. If no promise reports a slot, no
         // lower ballot can have chosen a value for it, so a no-op is safe.
         let mut next = first;
-        let mut recovered = Vec::new();
+        let mut recovered_runs = Vec::new();
         for run in reported_runs {
             if next < run.first() {
-                recovered.push(self.noops(next, run.first()));
+                recovered_runs.push(self.noops(next, run.first()));
             }
             next = run.last().next();
-            recovered.push(run);
+            recovered_runs.push(run);
         }
         if next <= last {
-            recovered.push(self.noops(next, last.next()));
+            recovered_runs.push(self.noops(next, last.next()));
         }
         if planted!(self.config.options, HoleFilledWithCommand) {
-            self.plant_commands(&mut recovered);
+            self.plant_commands(&mut recovered_runs);
         }
-        for run in recovered {
+        for run in recovered_runs {
             self.accept_locally(run, effects);
         }
     }
@@ -232,12 +244,13 @@ impl MultiPaxos {
         commands: Commands,
         effects: &mut Effects<Self>,
     ) {
-        let (bound, hint) = (self.config.options.unchosen_bytes_max, self.leader_known());
+        let (unchosen_bytes_max, hint) =
+            (self.config.options.unchosen_bytes_max, self.known_leader());
         let Role::Leader(leader) = &mut self.role else {
             return reject(token, Reason::NotLeader { hint }, effects);
         };
         let bytes = commands.payload_bytes();
-        if leader.unchosen_bytes > 0 && leader.unchosen_bytes + bytes > bound {
+        if leader.unchosen_bytes > 0 && leader.unchosen_bytes + bytes > unchosen_bytes_max {
             return reject(token, Reason::Busy, effects);
         }
         if commands.is_empty() {
@@ -247,7 +260,7 @@ impl MultiPaxos {
         let free_slots = self.config.0.options.alpha - 1;
         if commands.count() as u64 <= free_slots {
             leader
-                .proposed
+                .pending_proposals
                 .push_back(PendingProposal::Commands(token, commands));
         } else {
             leader.propose_parts(token, &commands, free_slots);
@@ -256,9 +269,9 @@ impl MultiPaxos {
 
     pub(crate) fn propose_members(&mut self, token: Token, members: Box<Membership>) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.change = Index(u64::MAX);
+            leader.membership_index = Index(u64::MAX);
             let members = PendingProposal::Members(Some(token), members);
-            leader.proposed.push_back(members);
+            leader.pending_proposals.push_back(members);
         }
     }
 
@@ -273,13 +286,13 @@ impl MultiPaxos {
             ballot,
             run: run.clone(),
         });
-        self.marks
+        self.wal_marks
             .record_write(lsn, run.last(), run.payload_bytes());
-        leader.last = run.last();
+        leader.last_proposed = run.last();
         leader.unsynced.push(lsn, run.last());
         if run.kind() == EntryKind::Membership {
-            leader.change = run.last();
-            self.own_change = run.last();
+            leader.membership_index = run.last();
+            self.own_membership_index = run.last();
         }
         self.note_write(lsn, run.payload_bytes(), effects);
         if self.slots.conflicts_with(&run) {
@@ -292,41 +305,45 @@ impl MultiPaxos {
     pub(crate) fn flush_leader(&mut self, now: Time, effects: &mut Effects<Self>) {
         self.accept_proposed(effects);
         self.advance_chosen(effects);
-        if self.has_unplaced() {
+        if self.has_pending_proposals() {
             self.accept_proposed(effects);
         }
-        self.ask_for_reads(now, effects);
+        self.start_confirm_round(now, effects);
         self.replicate(effects);
         if !self.is_voter() {
-            self.leave(effects);
+            self.step_down_as_non_voter(effects);
         }
     }
 
     /// Whether any proposal or no-op still waits for a slot.
     #[inline]
-    fn has_unplaced(&self) -> bool {
+    fn has_pending_proposals(&self) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
-        let fill_target = leader.fill_through.max(leader.promises.highest.last());
-        fill_target > leader.last || !leader.proposed.is_empty()
+        let fill_target = leader
+            .fill_through
+            .max(leader.promises.highest_accepted.last());
+        fill_target > leader.last_proposed || !leader.pending_proposals.is_empty()
     }
 
     /// Combines the proposals of this batch into one run, up to the proposal limit.
     #[inline]
     fn accept_proposed(&mut self, effects: &mut Effects<Self>) {
-        let (epoch, limit): (Epoch, _) = (self.promised.into(), self.limit());
+        let (epoch, limit): (Epoch, _) = (self.promised.into(), self.proposal_limit());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         // Recovered values come first. They may be chosen already, so new commands must not take
         // their slots.
-        if leader.promises.highest.last() > leader.last {
+        if leader.promises.highest_accepted.last() > leader.last_proposed {
             return self.recover_slots(effects);
         }
-        let mut last = leader.last;
+        let mut last = leader.last_proposed;
         let mut batch = Commands::default();
-        while let Some(PendingProposal::Commands(token, commands)) = leader.proposed.front() {
+        while let Some(PendingProposal::Commands(token, commands)) =
+            leader.pending_proposals.front()
+        {
             let (first, count) = (last.next(), commands.count() as u64);
             if last.0 + count > limit.0 {
                 break;
@@ -344,19 +361,24 @@ impl MultiPaxos {
                     Early::Authority(self.promise_record.lsn()),
                 );
             }
-            if let Some(PendingProposal::Commands(_, commands)) = leader.proposed.pop_front() {
+            if let Some(PendingProposal::Commands(_, commands)) =
+                leader.pending_proposals.pop_front()
+            {
                 batch.append(commands);
             }
         }
-        let first = leader.last.next();
+        let first = leader.last_proposed.next();
         // A batch that exceeds the slots left to this leader never gets slots, and must not block
         // the no-ops.
-        let has_placeable = leader.proposed.front().is_some_and(|front| match front {
-            PendingProposal::Commands(_, commands) => {
-                last.0 + commands.count() as u64 <= leader.last_allowed.0
-            }
-            PendingProposal::Members(..) => true,
-        });
+        let has_placeable = leader
+            .pending_proposals
+            .front()
+            .is_some_and(|front| match front {
+                PendingProposal::Commands(_, commands) => {
+                    last.0 + commands.count() as u64 <= leader.last_allowed.0
+                }
+                PendingProposal::Members(..) => true,
+            });
         let needs_noops = leader.fill_through > last && !has_placeable;
         if !batch.is_empty() {
             let place = Place {
@@ -373,12 +395,17 @@ impl MultiPaxos {
 
     /// Proposes a membership change, or the no-ops that fill the slots until a change takes effect.
     #[cold]
-    fn accept_change_or_noops(&mut self, fills: bool, limit: Index, effects: &mut Effects<Self>) {
+    fn accept_change_or_noops(
+        &mut self,
+        needs_noops: bool,
+        limit: Index,
+        effects: &mut Effects<Self>,
+    ) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let next = leader.last.next();
-        if fills {
+        let next = leader.last_proposed.next();
+        if needs_noops {
             let noop_limit = Index(next.0.saturating_add(NOOPS_MAX));
             let end = leader.fill_through.min(limit).next().min(noop_limit);
             let noops = self.noops(next, end);
@@ -386,7 +413,8 @@ impl MultiPaxos {
         }
         let is_change =
             |proposed: &mut PendingProposal| matches!(proposed, PendingProposal::Members(..));
-        if let Some(PendingProposal::Members(_, members)) = leader.proposed.pop_front_if(is_change)
+        if let Some(PendingProposal::Members(_, members)) =
+            leader.pending_proposals.pop_front_if(is_change)
         {
             let place = Place {
                 first: next,
@@ -409,21 +437,23 @@ impl MultiPaxos {
         if !core::mem::take(&mut leader.match_advanced) {
             return;
         }
-        let size = self.group.next().quorums.phase2_size();
+        let quorum_size = self.group.current_configuration().quorums.phase2_size();
         // These voters decide only the slots up to the next membership change.
-        let reached = leader.accepted_by(size).min(self.group.next_through());
-        if reached <= self.chosen {
+        let quorum_index = leader
+            .quorum_accepted_index(quorum_size)
+            .min(self.group.current_configuration_end());
+        if quorum_index <= self.chosen {
             // Reads may have been waiting for promises that have now arrived.
             return self.serve_reads(effects);
         }
         let mut bytes = 0;
         self.slots
-            .for_each_run(self.chosen.next(), reached, |_, run| {
+            .for_each_run(self.chosen.next(), quorum_index, |_, run| {
                 bytes += run.payload_bytes();
             });
         leader.unchosen_bytes = leader.unchosen_bytes.saturating_sub(bytes);
-        self.advance_to(reached);
-        if self.group_changed {
+        self.mark_chosen_through(quorum_index);
+        if self.membership_changed {
             self.sync_acceptors();
             // The next slot may have different voters, which may already have accepted it.
             self.advance_chosen(effects);
@@ -435,23 +465,23 @@ impl MultiPaxos {
     /// Sends each acceptor its missing entries, within its window.
     #[inline]
     fn replicate(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, chosen, authority) = (self.promised, self.chosen, self.promise_record.lsn());
+        let (ballot, chosen, promise_lsn) = (self.promised, self.chosen, self.promise_record.lsn());
         let options = &self.config.0.options;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for window in &mut leader.windows {
             let mut sent_accept = false;
-            window.skip(self.slots.base());
-            while let Some((from, to)) = window.due(
-                leader.last,
+            window.skip_compacted(self.slots.base());
+            while let Some((from, to)) = window.next_range_to_send(
+                leader.last_proposed,
                 options.inflight_accepts_max,
                 options.inflight_bytes_max,
             ) {
                 let Some(run) = self.slots.gather(from, to, options.append_bytes_max) else {
                     break;
                 };
-                window.sent(run.first(), run.last(), run.payload_bytes());
+                window.on_sent(run.first(), run.last(), run.payload_bytes());
                 let message = Message::Accept {
                     ballot,
                     run,
@@ -460,21 +490,23 @@ impl MultiPaxos {
                 // An accept depends on the leader's durable promise, not on its own acceptance,
                 // which counts toward the quorum only after its sync.
                 if options.parallel_write {
-                    effects.send_early(window.peer, message, Early::Authority(authority));
+                    effects.send_early(window.peer, message, Early::Authority(promise_lsn));
                 } else {
                     effects.send(window.peer, message);
                 }
                 sent_accept = true;
             }
             if sent_accept {
-                window.announced = Some(chosen);
-            } else if window.announced.is_none_or(|announced| announced < chosen)
-                && window.through >= chosen
+                window.announced_chosen = Some(chosen);
+            } else if window
+                .announced_chosen
+                .is_none_or(|announced| announced < chosen)
+                && window.accepted_through >= chosen
             {
                 // No accept piggybacks the new chosen index, so send it separately.
-                window.announced = Some(chosen);
+                window.announced_chosen = Some(chosen);
                 let message = Message::Decide { ballot, chosen };
-                effects.send_early(window.peer, message, Early::Authority(authority));
+                effects.send_early(window.peer, message, Early::Authority(promise_lsn));
             }
         }
     }
@@ -493,12 +525,12 @@ impl MultiPaxos {
             return;
         };
         // An acceptance of an earlier ballot says nothing about this ballot's values.
-        let current = ballot == self.promised || accepts_stale_ballot;
-        if !current || first > last || last > leader.last {
+        let is_current_ballot = ballot == self.promised || accepts_stale_ballot;
+        if !is_current_ballot || first > last || last > leader.last_proposed {
             return;
         }
         if let Some(window) = leader.windows.iter_mut().find(|w| w.peer == from) {
-            leader.match_advanced |= window.accepted(first, last);
+            leader.match_advanced |= window.on_accepted(first, last);
         }
     }
 
@@ -511,17 +543,18 @@ impl MultiPaxos {
             return;
         };
         for window in &mut leader.windows {
-            let is_responsive = !has_elections || heartbeats.chosen_at(window.peer).is_some();
+            let is_responsive =
+                !has_elections || heartbeats.recent_chosen_index(window.peer).is_some();
             window.tick(chosen, is_responsive);
         }
         // The windows now count chosen slots as accepted, which may complete a quorum for later
         // slots.
         leader.match_advanced = true;
-        leader.reads.ask_again();
-        if !leader.promised {
+        leader.reads.retry_unconfirmed();
+        if !leader.has_promise_quorum {
             self.send_prepares(effects);
         }
         self.renew_lease();
-        self.transfer_round_over(effects);
+        self.tick_leadership_transfer(effects);
     }
 }

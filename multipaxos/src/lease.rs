@@ -51,9 +51,9 @@ impl Options {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Grant {
     /// The leaseholder's ballot.
-    to: Ballot,
+    holder: Ballot,
     /// The expiry, by this node's clock.
-    until: Time,
+    expires_at: Time,
 }
 
 /// A leader's lease state.
@@ -62,22 +62,28 @@ pub(crate) struct Lease {
     /// Start times of the rounds that no quorum has granted yet.
     round_starts: VecDeque<(u64, Time)>,
     /// The latest round that a quorum has granted, and its start time.
-    granted: Option<(u64, Time)>,
+    latest_grant: Option<(u64, Time)>,
     /// Whether a `Confirm` round is due even if no read is pending.
-    pub(crate) renew: bool,
+    pub(crate) renewal_due: bool,
     /// Whether the lease was given up. This ballot then serves no more lease reads.
-    void: bool,
+    released: bool,
 }
 
 impl Lease {
-    /// Starts `round`, and returns whether it should request a lease. `trusted` is how long the
+    /// Starts `round`, and returns whether it should request a lease. `trusted_duration` is how long the
     /// leader would rely on it.
-    pub(crate) fn begin(&mut self, round: u64, now: Time, trusted: Option<Duration>) -> bool {
-        let requests_lease = trusted.is_some() && !self.void;
+    pub(crate) fn begin_round(
+        &mut self,
+        round: u64,
+        now: Time,
+        trusted_duration: Option<Duration>,
+    ) -> bool {
+        let requests_lease = trusted_duration.is_some() && !self.released;
         if requests_lease {
             // Forget requests whose lease would already have expired if it were granted now.
-            while let (Some((_, started_at)), Some(trusted)) = (self.round_starts.front(), trusted)
-                && *started_at + trusted <= now
+            while let (Some((_, started_at)), Some(trusted_duration)) =
+                (self.round_starts.front(), trusted_duration)
+                && *started_at + trusted_duration <= now
             {
                 self.round_starts.pop_front();
             }
@@ -89,27 +95,30 @@ impl Lease {
     /// Records that a quorum of every active configuration has granted `round`. After a
     /// reconfiguration, that may be an earlier round than before.
     pub(crate) fn grant(&mut self, round: u64) {
-        self.granted = self.granted.filter(|(granted, _)| *granted <= round);
+        self.latest_grant = self
+            .latest_grant
+            .filter(|(latest_grant, _)| *latest_grant <= round);
         while let Some(oldest_round) = self.round_starts.front().copied()
             && oldest_round.0 <= round
         {
-            self.granted = Some(oldest_round);
+            self.latest_grant = Some(oldest_round);
             self.round_starts.pop_front();
         }
     }
 
     pub(crate) fn give_up(&mut self) {
         *self = Self {
-            void: true,
+            released: true,
             ..Self::default()
         };
     }
 
-    pub(crate) fn is_valid(&self, now: Time, trusted: Option<Duration>) -> bool {
-        let (Some((_, started_at)), Some(trusted)) = (self.granted, trusted) else {
+    pub(crate) fn is_valid(&self, now: Time, trusted_duration: Option<Duration>) -> bool {
+        let (Some((_, started_at)), Some(trusted_duration)) = (self.latest_grant, trusted_duration)
+        else {
             return false;
         };
-        now < started_at + trusted
+        now < started_at + trusted_duration
     }
 }
 
@@ -138,27 +147,33 @@ impl MultiPaxos {
         is_within_limit
     }
 
-    fn grant(&mut self, now: Time, to: Ballot) {
+    fn grant(&mut self, now: Time, holder: Ballot) {
         if let Some(lease) = self.config.options.lease
-            && to != Ballot::ZERO
+            && holder != Ballot::ZERO
         {
-            let until = now + lease;
-            self.grant = Some(Grant { to, until });
+            let expires_at = now + lease;
+            self.lease_grant = Some(Grant { holder, expires_at });
         }
     }
 
     /// Whether a lease granted by this node forbids promising `ballot`. `released` is the ballot,
     /// if any, whose leader gave up its lease to transfer leadership to this candidate.
-    pub(crate) fn is_bound(&self, now: Time, ballot: Ballot, released: Ballot) -> bool {
-        self.grant.is_some_and(|grant| {
-            let is_free =
-                grant.until <= now || grant.to.node == ballot.node || grant.to == released;
+    pub(crate) fn lease_forbids_promise(
+        &self,
+        now: Time,
+        ballot: Ballot,
+        released: Ballot,
+    ) -> bool {
+        self.lease_grant.is_some_and(|grant| {
+            let is_free = grant.expires_at <= now
+                || grant.holder.node == ballot.node
+                || grant.holder == released;
             !is_free && !planted!(self.config.options, LeaseNotKept)
         })
     }
 
     /// The lease duration to request, in nanoseconds. Zero if leases are disabled.
-    pub(crate) fn requested_lease(&self) -> u64 {
+    pub(crate) fn requested_lease_nanos(&self) -> u64 {
         let lease = self.config.options.lease.unwrap_or_default();
         u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX)
     }
@@ -167,7 +182,7 @@ impl MultiPaxos {
     pub(crate) fn renew_lease(&mut self) {
         let is_enabled = self.config.options.lease.is_some();
         if let Role::Leader(leader) = &mut self.role {
-            leader.lease.renew = is_enabled && !leader.lease.void;
+            leader.lease.renewal_due = is_enabled && !leader.lease.released;
         }
     }
 }

@@ -147,7 +147,7 @@ impl fmt::Debug for Message {
                 match self {
                     Self::Heartbeat { round } => {
                         let mut shown = f.debug_struct("Heartbeat");
-                        shown.field("round", &settings_check::number(*round));
+                        shown.field("round", &settings_check::round_number(*round));
                         if rest::is_offer(*round) {
                             shown.field("rest", &format_args!("offered"));
                         }
@@ -157,7 +157,7 @@ impl fmt::Debug for Message {
                         if rest::is_acceptance(*round) =>
                     {
                         f.debug_struct("Alive")
-                            .field("round", &settings_check::number(*round))
+                            .field("round", &settings_check::round_number(*round))
                             .field("promised", promised)
                             .field("leader", leader)
                             .field("chosen", chosen)

@@ -1,8 +1,8 @@
 //! The node's state, and the dispatch of inputs to handlers.
 
 use crate::{
-    config::Config, group::Group, heartbeat::HeartbeatState, leader::Leader, message::Message,
-    promises::Promises, record::Record, slots::Slots, status::Status,
+    config::Config, group::MembershipHistory, heartbeat::HeartbeatState, leader::Leader,
+    message::Message, promises::Promises, record::Record, slots::Slots, status::Status,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use consensus_core::{
@@ -47,11 +47,11 @@ pub struct MultiPaxos {
     /// The newest snapshot.
     pub(crate) snapshot: Option<Box<Manifest>>,
     /// The positions of this state in the write-ahead log.
-    pub(crate) marks: IgnoredInEq<crate::reclaim::Marks>,
+    pub(crate) wal_marks: IgnoredInEq<crate::reclaim::WalMarks>,
 
     // Volatile: the replica.
     /// The memberships chosen up to `chosen`. Shared between the clones that a model checker makes.
-    pub(crate) group: Arc<Group>,
+    pub(crate) group: Arc<MembershipHistory>,
     /// `None` if the driver has not supplied this node's disk ID.
     pub(crate) own_disk: IgnoredInEq<Option<OwnDisk>>,
     /// The first known membership that lists this disk; zero for an initial member. `None` while
@@ -60,16 +60,16 @@ pub struct MultiPaxos {
     /// Counts the changes of `group` and `own_disk`, so that a driver notices them cheaply.
     pub(crate) roster_version: IgnoredInEq<u64>,
     /// `group` has changed in this batch.
-    pub(crate) group_changed: bool,
+    pub(crate) membership_changed: bool,
     /// A configuration decided its last slot in this batch.
-    pub(crate) group_ended: bool,
+    pub(crate) configuration_ended: bool,
     /// The last slot of a configuration that ended while this node led, or through its own removal
     /// of itself. Cleared once enough of the new voters have all slots up to it. Until then the
     /// former voters count as outgoing.
-    pub(crate) unsettled: Option<Index>,
+    pub(crate) handover_index: Option<Index>,
     /// The last membership entry that this node proposed.
-    pub(crate) own_change: Index,
-    pub(crate) sending: Vec<crate::snapshot::SnapshotTransfer>,
+    pub(crate) own_membership_index: Index,
+    pub(crate) snapshot_transfers: Vec<crate::snapshot::SnapshotTransfer>,
     /// Invariant: base ≤ delivered ≤ chosen ≤ last slot held.
     pub(crate) chosen: Index,
     /// Highest slot delivered to the application.
@@ -83,11 +83,11 @@ pub struct MultiPaxos {
     /// The highest chosen index that a peer has reported beyond this node's, and that peer.
     pub(crate) peer_ahead: (Index, NodeId),
     pub(crate) catch_up: crate::replica::CatchUp,
-    pub(crate) deferred: Vec<(NodeId, crate::deferred::Deferred)>,
+    pub(crate) deferred_requests: Vec<(NodeId, crate::deferred::Deferred)>,
     /// Slots accepted in this batch that are not acknowledged to the leader yet.
-    pub(crate) acknowledge: Option<(Index, Index)>,
+    pub(crate) pending_ack: Option<(Index, Index)>,
     /// The last lease that this node granted, unless it has promised another ballot since.
-    pub(crate) grant: Option<crate::lease::Grant>,
+    pub(crate) lease_grant: Option<crate::lease::Grant>,
 
     // Volatile: elections.
     /// Round zero of this incarnation's ballots.
@@ -101,7 +101,7 @@ pub struct MultiPaxos {
     pub(crate) reported_leader: Option<(Ballot, Option<NodeId>)>,
     pub(crate) heartbeats: HeartbeatState,
     /// Idle rounds after which a leader offers to quiesce. `None` disables quiescence.
-    pub(crate) quiesce_after: Option<u8>,
+    pub(crate) quiesce_after_rounds: Option<u8>,
     /// On a quiesced follower: the newest round whose offer it accepted.
     pub(crate) quiesced_round: Option<u64>,
 }
@@ -129,8 +129,8 @@ impl Protocol for MultiPaxos {
         match input {
             Input::Start => self.start(now, effects),
             Input::Receive { from, message } => self.receive(now, from, message, effects),
-            Input::Request(request) => self.request(now, request, effects),
-            Input::Timer(Timer::Heartbeat) => self.on_round_over(effects),
+            Input::Request(request) => self.on_request(now, request, effects),
+            Input::Timer(Timer::Heartbeat) => self.on_round_end(effects),
             Input::Timer(Timer::Campaign) => self.on_campaign_due(now, effects),
             Input::Durable(lsn) => self.on_durable(lsn, effects),
             Input::Unreachable(node) => self.on_unreachable(node, effects),
@@ -147,22 +147,22 @@ impl Protocol for MultiPaxos {
             Role::Follower | Role::Candidate(_) => self.flush_acceptor(effects),
         }
         self.deliver_chosen(effects);
-        if self.group_changed {
+        if self.membership_changed {
             self.on_membership_changed(effects);
         }
         self.report_leader(effects);
         self.slots.free_some();
         // A leader's unchosen entries have their own limit. A follower that is catching up accepts
         // any number of slots beyond the gap.
-        let evictable = match self.role {
+        let evictable_through = match self.role {
             Role::Leader(_) => self.chosen,
             _ => self.slots.last(),
         };
-        self.slots.evict(evictable, effects.durable());
+        self.slots.evict(evictable_through, effects.durable());
     }
 
-    fn may_rest(&mut self, after: u8) {
-        self.quiesce_after = Some(after);
+    fn may_rest(&mut self, idle_rounds: u8) {
+        self.quiesce_after_rounds = Some(idle_rounds);
     }
 
     fn status(&self) -> Status {
@@ -179,7 +179,7 @@ impl MultiPaxos {
         // Heartbeats from a removed node that is still running must not wake the group.
         let is_removed =
             matches!(message, Message::Heartbeat { .. }) && !self.heartbeats.has_peer(from);
-        if self.quiesce_after.is_some() && !is_removed {
+        if self.quiesce_after_rounds.is_some() && !is_removed {
             self.unquiesce_on_message(&message, effects);
         }
         if let Some(ballot) = message.leader_ballot()
@@ -244,8 +244,8 @@ impl MultiPaxos {
     }
 
     #[inline(never)]
-    fn request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
-        if self.quiesce_after.is_some() {
+    fn on_request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
+        if self.quiesce_after_rounds.is_some() {
             self.unquiesce_on_request(&request, effects);
         }
         match request {
@@ -254,7 +254,9 @@ impl MultiPaxos {
             Request::ChangeMembers { token, changes } => {
                 self.change_members(token, &changes, effects);
             }
-            Request::TransferLeadership { token, to } => self.transfer(now, token, to, effects),
+            Request::TransferLeadership { token, to } => {
+                self.transfer_leadership(now, token, to, effects)
+            }
             Request::Cancel { token } => {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.cancel(token);
@@ -275,10 +277,10 @@ impl MultiPaxos {
     fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
         self.promise_record.settle(lsn);
         self.overwrite_record.settle(lsn);
-        self.heartbeats.writes.settle(lsn);
+        self.heartbeats.writes.on_durable(lsn);
         match &mut self.role {
-            Role::Leader(leader) => leader.settle(lsn),
-            Role::Candidate(_) => self.own_promise_durable(effects),
+            Role::Leader(leader) => leader.on_durable(lsn),
+            Role::Candidate(_) => self.check_own_promise_durable(effects),
             Role::Follower => {}
         }
     }

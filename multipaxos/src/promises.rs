@@ -1,7 +1,7 @@
 //! Phase 1 of one ballot: which acceptors have promised, and the values that they had accepted.
 
 use crate::{
-    group::{Configuration, Group},
+    group::{Configuration, MembershipHistory},
     message::Page,
     slots::Slots,
 };
@@ -22,30 +22,30 @@ struct AcceptorPromise {
 pub(crate) struct Promises {
     acceptors: Vec<AcceptorPromise>,
     /// The ballot whose leader is transferring leadership to this candidate, if any.
-    pub(crate) released: Ballot,
+    pub(crate) released_ballot: Ballot,
     /// For each slot, the reported entry with the highest ballot.
-    pub(crate) highest: Slots,
+    pub(crate) highest_accepted: Slots,
     /// The highest ballot reported so far. Used only by a planted bug.
-    best: Ballot,
-    /// While the candidate's own slots are being read back: those up to here are in `highest`.
-    pub(crate) own_merged: IgnoredInEq<Option<Index>>,
+    best_ballot: Ballot,
+    /// While the candidate's own slots are being read back: those up to here are in `highest_accepted`.
+    pub(crate) own_merged_through: IgnoredInEq<Option<Index>>,
 }
 
 impl Promises {
     /// Starts with no acceptors. All slots up to `chosen` are already known.
-    pub(crate) const fn new(chosen: Index, released: Ballot) -> Self {
+    pub(crate) const fn new(chosen: Index, released_ballot: Ballot) -> Self {
         Self {
             acceptors: Vec::new(),
-            released,
-            highest: Slots::after(chosen, Epoch::ZERO),
-            best: Ballot::ZERO,
-            own_merged: IgnoredInEq(None),
+            released_ballot,
+            highest_accepted: Slots::with_base(chosen, Epoch::ZERO),
+            best_ballot: Ballot::ZERO,
+            own_merged_through: IgnoredInEq(None),
         }
     }
 
     /// Tracks every voter except `node` that decides a slot after `chosen`. Forgets the promise of
     /// a node that is no longer a voter: it may return with a new disk that has promised nothing.
-    pub(crate) fn sync_members(&mut self, group: &Group, node: NodeId, chosen: Index) {
+    pub(crate) fn sync_members(&mut self, group: &MembershipHistory, node: NodeId, chosen: Index) {
         let voters: Vec<NodeId> = group.voters().filter(|voter| *voter != node).collect();
         self.acceptors
             .retain(|acceptor| voters.contains(&acceptor.peer));
@@ -60,23 +60,27 @@ impl Promises {
         }
     }
 
-    /// Forgets all promises except the one just received from `newest`. Called after one or more
+    /// Forgets all promises except the one just received from `latest_sender`. Called after one or more
     /// membership changes, because a node may have returned with a new disk that has promised
     /// nothing.
-    pub(crate) fn keep_only(&mut self, newest: Option<NodeId>) {
+    pub(crate) fn keep_only(&mut self, latest_sender: Option<NodeId>) {
         self.acceptors
-            .retain(|acceptor| Some(acceptor.peer) == newest);
+            .retain(|acceptor| Some(acceptor.peer) == latest_sender);
     }
 
     /// The nodes whose promises are incomplete, with the last slot that each has reported.
-    pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
+    pub(crate) fn incomplete_acceptors(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
         let missing = self.acceptors.iter().filter(|acceptor| !acceptor.complete);
         missing.map(|acceptor| (acceptor.peer, acceptor.reported_through))
     }
 
     /// Whether the complete promises, plus `own_promise`, form a phase 1 quorum in every
     /// configuration that decides an unchosen slot.
-    pub(crate) fn are_enough(&self, group: &Group, own_promise: Option<NodeId>) -> bool {
+    pub(crate) fn has_all_quorums(
+        &self,
+        group: &MembershipHistory,
+        own_promise: Option<NodeId>,
+    ) -> bool {
         group
             .active()
             .iter()
@@ -96,7 +100,12 @@ impl Promises {
 
     /// Records a page and returns the next step. Returns `None` for a stale page, and for one that
     /// leaves a gap, since nothing is known about the skipped slots.
-    pub(crate) fn take(&mut self, from: NodeId, page: &Page, chosen: Index) -> Option<PageOutcome> {
+    pub(crate) fn record_page(
+        &mut self,
+        from: NodeId,
+        page: &Page,
+        chosen: Index,
+    ) -> Option<PageOutcome> {
         let acceptor = self
             .acceptors
             .iter_mut()
@@ -123,28 +132,30 @@ impl Promises {
     /// entry under the ballot that first proposed it, not the one that chose it.
     pub(crate) fn merge(&mut self, page: &Page, first: Index, own_ballot: Ballot) {
         for (ballot, run) in &page.accepted {
-            let open = page.chosen.min(run.last()).next().max(first);
-            let chosen_part = run.cut(first..open).map(|run| (own_ballot, run));
-            let rest = run.cut(open..run.last().next()).map(|run| (*ballot, run));
-            for (ballot, run) in chosen_part.into_iter().chain(rest) {
-                self.highest.put_higher(ballot, &run);
+            let first_unchosen = page.chosen.min(run.last()).next().max(first);
+            let chosen_part = run.cut(first..first_unchosen).map(|run| (own_ballot, run));
+            let unchosen_part = run
+                .cut(first_unchosen..run.last().next())
+                .map(|run| (*ballot, run));
+            for (ballot, run) in chosen_part.into_iter().chain(unchosen_part) {
+                self.highest_accepted.put_higher(ballot, &run);
             }
         }
     }
 
     /// Discards the reported entries, once all of them up to `last` have been proposed again.
-    pub(crate) fn recovered(&mut self, last: Index) {
-        self.highest = Slots::after(last, Epoch::ZERO);
+    pub(crate) fn discard_recovered(&mut self, last: Index) {
+        self.highest_accepted = Slots::with_base(last, Epoch::ZERO);
     }
 
     /// A planted bug: keeps only the promise with the highest ballot, instead of merging per slot.
-    pub(crate) fn take_one(&mut self, page: &Page) {
-        let best = page.accepted.iter().map(|(ballot, _)| *ballot).max();
-        if best.is_some_and(|best| best > self.best) {
-            self.best = best.unwrap_or_default();
-            self.highest = Slots::default();
+    pub(crate) fn keep_highest_page(&mut self, page: &Page) {
+        let best_ballot = page.accepted.iter().map(|(ballot, _)| *ballot).max();
+        if best_ballot.is_some_and(|best_ballot| best_ballot > self.best_ballot) {
+            self.best_ballot = best_ballot.unwrap_or_default();
+            self.highest_accepted = Slots::default();
             for (ballot, run) in &page.accepted {
-                self.highest.put(*ballot, run.clone());
+                self.highest_accepted.put(*ballot, run.clone());
             }
         }
     }

@@ -45,11 +45,11 @@ impl MultiPaxos {
             return;
         }
         if let Role::Leader(leader) = &mut self.role {
-            let may_quiesce = leader.quiescence.may_followers_rest();
+            let followers_may_be_quiesced = leader.quiescence.may_followers_rest();
             leader.quiescence.busy();
             if leader.quiescence.is_resting() {
                 self.wake_leader(effects);
-            } else if may_quiesce {
+            } else if followers_may_be_quiesced {
                 // Some followers may have quiesced already. Wake them, because this node may hang
                 // while serving the request.
                 self.wake_followers(effects);
@@ -78,26 +78,26 @@ impl MultiPaxos {
         }
     }
 
-    /// Handles the host's report that the liveness probes of node `lost` are missing.
+    /// Handles the host's report that the liveness probes of node `unreachable_node` are missing.
     ///
-    /// If `lost` is the leader, a follower wakes and probes it as often as after any silence,
+    /// If `unreachable_node` is the leader, a follower wakes and probes it as often as after any silence,
     /// because the host's timeout may be shorter than the group's.
     ///
     /// A lost follower was up to date, so it wakes the leader only if the quorum is now in doubt.
     /// Otherwise the leader sends it a single heartbeat, in case it is back.
-    pub(crate) fn on_unreachable(&mut self, lost: NodeId, effects: &mut Effects<Self>) {
+    pub(crate) fn on_unreachable(&mut self, unreachable_node: NodeId, effects: &mut Effects<Self>) {
         if !self.is_resting() {
             return;
         }
         if matches!(self.role, Role::Leader(_)) {
-            self.heartbeats.lose(lost);
+            self.heartbeats.mark_unreachable(unreachable_node);
             if !self.reaches_quorums() {
                 self.wake_leader(effects);
-            } else if self.heartbeats.has_peer(lost) {
+            } else if self.heartbeats.has_peer(unreachable_node) {
                 let round = rest::offer(self.heartbeats.round);
-                effects.send(lost, self.heartbeat(round));
+                effects.send(unreachable_node, self.heartbeat_message(round));
             }
-        } else if self.leader.node == lost {
+        } else if self.leader.node == unreachable_node {
             self.wake_follower(effects);
         }
     }
@@ -122,14 +122,18 @@ impl MultiPaxos {
 
     /// Called at the start of a heartbeat round. Returns whether its heartbeats offer to quiesce.
     pub(crate) fn offers_quiescence(&mut self, round: u64) -> bool {
-        let Some(after) = self.quiesce_after.filter(|_| self.config.options.elections) else {
+        let Some(idle_rounds) = self
+            .quiesce_after_rounds
+            .filter(|_| self.config.options.elections)
+        else {
             return false;
         };
-        let is_idle = !self.group.is_changing() && self.sending.is_empty() && self.is_idle();
+        let is_idle =
+            !self.group.is_changing() && self.snapshot_transfers.is_empty() && self.is_idle();
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
-        let offers = leader.quiescence.offers(is_idle, after);
+        let offers = leader.quiescence.offers(is_idle, idle_rounds);
         leader.quiescence.heartbeat(round, offers);
         offers
     }
@@ -140,8 +144,8 @@ impl MultiPaxos {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (rest, windows) = (leader.quiescence, &leader.windows);
-        let accepts = |window: &Window| rest.counts(window.accepted_quiesce_round);
+        let (quiescence, windows) = (leader.quiescence, &leader.windows);
+        let accepts = |window: &Window| quiescence.counts(window.accepted_quiesce_round);
         let has_accepted = |node| windows.iter().any(|w| w.peer == node && accepts(w));
         let mut active = self.group.active().iter();
         let is_agreed = windows
@@ -150,7 +154,7 @@ impl MultiPaxos {
             && active.all(|configuration| {
                 configuration.can_decide(|node| node == self.config.node || has_accepted(node))
             });
-        if rest.is_resting() || !is_agreed || !self.is_idle() {
+        if quiescence.is_resting() || !is_agreed || !self.is_idle() {
             return;
         }
         // While quiesced, a node counts as reachable if it accepted and has not been reported
@@ -192,7 +196,7 @@ impl MultiPaxos {
             leader.quiescence.heartbeat(round, false);
         }
         for peer in self.heartbeats.peers() {
-            effects.send(peer, self.heartbeat(round));
+            effects.send(peer, self.heartbeat_message(round));
         }
     }
 
@@ -216,22 +220,22 @@ impl MultiPaxos {
         round: u64,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let follows = matches!(self.role, Role::Follower)
+        let follows_sender = matches!(self.role, Role::Follower)
             && self.leader == self.promised
             && self.leader.node == from;
         // Only unchosen slots of the current ballot matter. Those of earlier ballots are obsolete.
         let is_up_to_date = self
             .slots
-            .first_under(self.promised, self.chosen.next())
+            .first_slot_with_ballot(self.promised, self.chosen.next())
             .is_none()
             && self.leader_chosen <= self.chosen
             && self.peer_ahead.0 <= self.chosen
-            && self.acknowledge.is_none();
-        if self.quiesce_after.is_none() || !follows || !is_up_to_date {
+            && self.pending_ack.is_none();
+        if self.quiesce_after_rounds.is_none() || !follows_sender || !is_up_to_date {
             return false;
         }
         if self.quiesced_round.is_none() {
-            if core::mem::take(&mut self.heartbeats.armed) {
+            if core::mem::take(&mut self.heartbeats.campaign_timer_set) {
                 effects.cancel_timer(Timer::Campaign);
             }
             effects.set_timer(Timer::Heartbeat, CHECK);

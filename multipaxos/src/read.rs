@@ -32,7 +32,7 @@ struct PendingRead {
 pub(crate) struct Reads {
     round: u64,
     /// The latest round that a quorum has responded to.
-    confirmed: u64,
+    confirmed_round: u64,
     /// Whether to start another round because the latest may be lost. A response to either counts.
     must_repeat: bool,
     waiting: VecDeque<PendingRead>,
@@ -55,15 +55,15 @@ impl Reads {
     /// Schedules another round if a read is still unconfirmed, in case responses were lost. Reads
     /// keep their original round, whose responses may just be slow: on a link slower than the
     /// heartbeat interval, no later round would complete in time either.
-    pub(crate) fn ask_again(&mut self) {
+    pub(crate) fn retry_unconfirmed(&mut self) {
         let unconfirmed =
-            |read: &PendingRead| read.round.is_some_and(|round| round > self.confirmed);
+            |read: &PendingRead| read.round.is_some_and(|round| round > self.confirmed_round);
         self.must_repeat = self.waiting.iter().any(unconfirmed);
     }
 
     /// Starts a round if a new read needs one, a retry is due, or the lease is to be renewed.
     #[inline]
-    fn begin(&mut self, renew: bool) -> Option<u64> {
+    fn begin_round(&mut self, renew: bool) -> Option<u64> {
         let must_repeat = core::mem::take(&mut self.must_repeat);
         let has_new_reads = self.waiting.back().is_some_and(|read| read.round.is_none());
         if !has_new_reads && !must_repeat && !renew {
@@ -77,30 +77,30 @@ impl Reads {
     }
 }
 
-/// The highest round reached by at least `size` nodes, given each node's round.
-fn newest(rounds: impl Iterator<Item = u64>, size: usize) -> u64 {
+/// The highest round reached by at least `quorum_size` nodes, given each node's round.
+fn highest_quorum_round(rounds: impl Iterator<Item = u64>, quorum_size: usize) -> u64 {
     let mut rounds: Vec<u64> = rounds.collect();
     rounds.sort_unstable_by(|a, b| b.cmp(a));
-    rounds.get(size - 1).copied().unwrap_or(0)
+    rounds.get(quorum_size - 1).copied().unwrap_or(0)
 }
 
 impl Leader {
     /// Whether all entries recovered from earlier ballots are chosen, and quorums of all later
     /// configurations have promised. Until then, an earlier leader may have acknowledged entries
     /// that this one does not know.
-    const fn knows_all(&self, chosen: Index) -> bool {
-        chosen.0 >= self.recovered.0 && self.promised
+    const fn has_finished_recovery(&self, chosen: Index) -> bool {
+        chosen.0 >= self.last_recovered.0 && self.has_promise_quorum
     }
 }
 
 impl MultiPaxos {
     pub(crate) fn on_read(&mut self, now: Time, token: Token, effects: &mut Effects<Self>) {
-        let (hint, index) = (self.leader_known(), self.chosen);
-        let trusted = self.config.options.lease_trusted();
+        let (hint, index) = (self.known_leader(), self.chosen);
+        let trusted_duration = self.config.options.lease_trusted();
         let Role::Leader(leader) = &mut self.role else {
             return reject(Some(token), Reason::NotLeader { hint }, effects);
         };
-        if leader.knows_all(index) && leader.lease.is_valid(now, trusted) {
+        if leader.has_finished_recovery(index) && leader.lease.is_valid(now, trusted_duration) {
             let ready = Event::ReadReady { token, index };
             return effects.emit_early(ready, Early::LeaseHolds);
         }
@@ -112,29 +112,29 @@ impl MultiPaxos {
 
     /// Starts one `Confirm` round for all reads of a batch.
     #[inline]
-    pub(crate) fn ask_for_reads(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (ballot, authority, lease) = (
+    pub(crate) fn start_confirm_round(&mut self, now: Time, effects: &mut Effects<Self>) {
+        let (ballot, promise_lsn, lease) = (
             self.promised,
             self.promise_record.lsn(),
-            self.requested_lease(),
+            self.requested_lease_nanos(),
         );
-        let trusted = self.config.options.lease_trusted();
+        let trusted_duration = self.config.options.lease_trusted();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let renew = core::mem::take(&mut leader.lease.renew);
-        let Some(round) = leader.reads.begin(renew) else {
+        let renew = core::mem::take(&mut leader.lease.renewal_due);
+        let Some(round) = leader.reads.begin_round(renew) else {
             return;
         };
-        let lease_request = leader.lease.begin(round, now, trusted);
-        let lease = if lease_request { lease } else { 0 };
+        let requests_lease = leader.lease.begin_round(round, now, trusted_duration);
+        let lease = if requests_lease { lease } else { 0 };
         for window in &leader.windows {
             let message = Message::Confirm {
                 ballot,
                 round,
                 lease,
             };
-            effects.send_early(window.peer, message, Early::Authority(authority));
+            effects.send_early(window.peer, message, Early::Authority(promise_lsn));
         }
         self.confirm_reads(effects);
     }
@@ -149,14 +149,14 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let newest = leader.reads.round;
+        let latest_round = leader.reads.round;
         if ballot == promised
-            && round <= newest
+            && round <= latest_round
             && let Some(window) = leader.window(from)
         {
-            window.round = window.round.max(round);
+            window.confirmed_round = window.confirmed_round.max(round);
             if granted {
-                window.granted = window.granted.max(round);
+                window.granted_round = window.granted_round.max(round);
             }
             self.confirm_reads(effects);
         }
@@ -173,19 +173,22 @@ impl MultiPaxos {
         // new leader needs promises from those configurations.
         let quorum_round = |round_of: fn(&Window) -> u64| {
             let rounds = self.group.active().iter().map(|configuration| {
-                let reached = |window: &Window| {
+                let voter_round = |window: &Window| {
                     configuration
                         .contains(window.peer)
                         .then(|| round_of(window))
                 };
-                let others = leader.windows.iter().filter_map(reached);
+                let others = leader.windows.iter().filter_map(voter_round);
                 let own_round = configuration.contains(node).then_some(own_round);
-                newest(others.chain(own_round), configuration.quorums.phase2_size())
+                highest_quorum_round(others.chain(own_round), configuration.quorums.phase2_size())
             });
             rounds.min().unwrap_or(0)
         };
-        let (confirmed, granted) = (quorum_round(|w| w.round), quorum_round(|w| w.granted));
-        leader.reads.confirmed = confirmed;
+        let (confirmed, granted) = (
+            quorum_round(|w| w.confirmed_round),
+            quorum_round(|w| w.granted_round),
+        );
+        leader.reads.confirmed_round = confirmed;
         leader.lease.grant(granted);
         self.serve_reads(effects);
     }
@@ -196,12 +199,14 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !leader.knows_all(chosen) {
+        if !leader.has_finished_recovery(chosen) {
             return;
         }
         let reads = &mut leader.reads;
         while let Some(read) = reads.waiting.front()
-            && read.round.is_some_and(|round| round <= reads.confirmed)
+            && read
+                .round
+                .is_some_and(|round| round <= reads.confirmed_round)
         {
             // Read at the current `chosen`. The oldest configuration that was asked may no longer
             // be active, but then all its slots are chosen.

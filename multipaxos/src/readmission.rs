@@ -48,25 +48,25 @@ use consensus_core::{
 };
 
 impl MultiPaxos {
-    /// Rejects `next` if it adds a node whose blank disk could be mistaken for its previous disk.
+    /// Rejects `next_members` if it adds a node whose blank disk could be mistaken for its previous disk.
     /// Requires that no other change is pending.
-    pub(crate) fn check_added(&self, next: &Membership) -> Result<(), Reason> {
-        let (current_nodes, next_nodes) = (self.group.newest().1.nodes(), next.nodes());
+    pub(crate) fn check_added_nodes(&self, next_members: &Membership) -> Result<(), Reason> {
+        let (current_nodes, next_nodes) = (self.group.newest().1.nodes(), next_members.nodes());
         // Without elections there are no heartbeats, and no node reports anything.
         if !self.config.options.elections || next_nodes.is_subset(&current_nodes) {
             return Ok(());
         }
-        let forgotten = self.group.forgotten_through();
-        let initial_members = forgotten.map(|last| (&self.config.members, last));
-        for (members, last) in self.group.earlier().chain(initial_members) {
-            let voters = voters(members);
+        let forgotten_through = self.group.forgotten_through();
+        let initial_members = forgotten_through.map(|last| (&self.config.members, last));
+        for (members, last) in self.group.earlier_memberships().chain(initial_members) {
+            let voters = voter_ids(members);
             if voters
                 .iter()
                 .all(|v| current_nodes.contains(v) || !next_nodes.contains(v))
             {
                 continue;
             }
-            let uninformed = &self.uninformed(&current_nodes, &next_nodes, last) & &voters;
+            let uninformed = &self.uninformed_nodes(&current_nodes, &next_nodes, last) & &voters;
             if uninformed.len() >= self.smaller_quorum(&voters) {
                 let lagging = uninformed.intersection(&current_nodes).next();
                 return Err(
@@ -76,16 +76,18 @@ impl MultiPaxos {
                 );
             }
         }
-        let Some(last) = forgotten else {
+        let Some(last) = forgotten_through else {
             return Ok(());
         };
-        let uninformed = self.uninformed(&current_nodes, &next_nodes, last);
-        let voters = &uninformed | &voters(self.group.newest().1);
-        let remembered = self.group.history().map(|(_, members)| members);
-        let is_readmission = remembered.chain([&self.config.members]).any(|members| {
-            let mut added = next_nodes.difference(&current_nodes);
-            added.any(|node| members.find(*node).is_some())
-        });
+        let uninformed = self.uninformed_nodes(&current_nodes, &next_nodes, last);
+        let voters = &uninformed | &voter_ids(self.group.newest().1);
+        let known_memberships = self.group.history().map(|(_, members)| members);
+        let is_readmission = known_memberships
+            .chain([&self.config.members])
+            .any(|members| {
+                let mut added = next_nodes.difference(&current_nodes);
+                added.any(|node| members.find(*node).is_some())
+            });
         // If all of them are blank, they are most likely new nodes, which a single-node group may
         // add together.
         match uninformed.intersection(&current_nodes).next() {
@@ -98,14 +100,14 @@ impl MultiPaxos {
 
     /// The nodes of `next_nodes` that are blank, or uninformed about an earlier configuration that
     /// ended at slot `last`.
-    fn uninformed(
+    fn uninformed_nodes(
         &self,
         current_nodes: &BTreeSet<NodeId>,
         next_nodes: &BTreeSet<NodeId>,
         last: Index,
     ) -> BTreeSet<NodeId> {
-        let mut staying = current_nodes.intersection(next_nodes);
-        let ballot = match staying.all(|node| self.is_informed(*node, Ballot::ZERO, last)) {
+        let mut remaining_nodes = current_nodes.intersection(next_nodes);
+        let ballot = match remaining_nodes.all(|node| self.is_informed(*node, Ballot::ZERO, last)) {
             // No remaining member can still lead with that configuration, so no promise is needed.
             true => Ballot::ZERO,
             false => self.promised,
@@ -118,7 +120,7 @@ impl MultiPaxos {
 
     /// Whether `node` has promised `ballot`, and knows everything up to `last` as chosen.
     fn is_informed(&self, node: NodeId, ballot: Ballot, last: Index) -> bool {
-        let last = last.max(self.group.admitted(node));
+        let last = last.max(self.group.admission_index(node));
         node == self.config.node || self.heartbeats.has_reported(node, ballot, last)
     }
 
@@ -132,6 +134,6 @@ impl MultiPaxos {
     }
 }
 
-fn voters(members: &Membership) -> BTreeSet<NodeId> {
+fn voter_ids(members: &Membership) -> BTreeSet<NodeId> {
     members.voters.iter().map(|member| member.node).collect()
 }

@@ -10,11 +10,11 @@ use alloc::collections::VecDeque;
 use consensus_core::{Ballot, Effects, Index, Lsn};
 
 /// Approximate distance between two marks, in slots.
-const MARK_INTERVAL: u64 = 64;
+const MARK_INTERVAL_SLOTS: u64 = 64;
 /// A mark also follows this many bytes of slots, or this many records of other logs on the same
 /// disk. Otherwise a few large or rare ones would pin the space that a snapshot should free.
-const MARK_BYTES: usize = 16 << 10;
-const MARK_RECORDS: u64 = 128;
+const MARK_INTERVAL_BYTES: usize = 16 << 10;
+const MARK_INTERVAL_RECORDS: u64 = 128;
 /// A log on disk may be far larger than memory. At this many marks, adjacent ones are merged, which
 /// only makes the WAL keep some records longer.
 const MARKS_MAX: usize = 1 << 15;
@@ -22,36 +22,37 @@ const MARKS_MAX: usize = 1 << 15;
 /// The WAL positions of slots, used only by [`MultiPaxos::on_reclaim`]. Excluded from comparisons,
 /// because nodes that differ only in absolute positions are equivalent.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Marks {
+pub(crate) struct WalMarks {
     /// `(lsn, slot)` pairs, ascending in both. No record before a mark's `lsn` holds a slot beyond
     /// the previous mark's `slot`.
     slots: VecDeque<(Lsn, Index)>,
     /// The last slot of the record that opened the latest mark.
-    opened: Index,
+    latest_mark_start: Index,
     /// Bytes of the slots from that record on.
     unmarked_bytes: usize,
     /// Records before this position have been released.
-    released: Lsn,
+    released_before: Lsn,
 }
 
-impl Marks {
+impl WalMarks {
     /// Notes that the newest record, `lsn`, holds slots up to `last`.
     #[inline]
     pub(crate) fn record_write(&mut self, lsn: Lsn, last: Index, bytes: usize) {
         self.unmarked_bytes += bytes;
-        let is_far = |(mark_lsn, _): &(Lsn, Index)| {
-            self.unmarked_bytes > MARK_BYTES || mark_lsn.0 + MARK_RECORDS <= lsn.0
+        let exceeds_interval = |(mark_lsn, _): &(Lsn, Index)| {
+            self.unmarked_bytes > MARK_INTERVAL_BYTES || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0
         };
         // In a long log, additional marks would only displace the older ones.
-        let is_due = last.0 >= self.opened.0 + MARK_INTERVAL
-            || (self.slots.back().is_some_and(is_far) && self.slots.len() < MARKS_MAX / 4);
+        let is_due = last.0 >= self.latest_mark_start.0 + MARK_INTERVAL_SLOTS
+            || (self.slots.back().is_some_and(exceeds_interval)
+                && self.slots.len() < MARKS_MAX / 4);
         match self.slots.back_mut() {
             // No new mark is needed if an earlier record must be retained as long, or nearly as
             // long.
             Some((_, marked_index)) if *marked_index >= last => {}
             Some((_, marked_index)) if !is_due => *marked_index = last,
             _ => {
-                (self.opened, self.unmarked_bytes) = (last, bytes);
+                (self.latest_mark_start, self.unmarked_bytes) = (last, bytes);
                 self.slots.push_back((lsn, last));
                 if self.slots.len() > MARKS_MAX {
                     let pairs = self.slots.make_contiguous().chunks(2);
@@ -64,13 +65,13 @@ impl Marks {
     }
 
     /// An upper bound on the slots stored in records before `before`.
-    fn last_before(&self, before: Lsn) -> Index {
+    fn last_slot_before(&self, before: Lsn) -> Index {
         let earlier = self.slots.iter().rev().find(|(lsn, _)| *lsn < before);
         earlier.map_or(Index::ZERO, |(_, last)| *last)
     }
 
     /// A lower bound on the records that hold slots beyond `base`. `None` if there are none.
-    fn oldest(&mut self, base: Index) -> Option<Lsn> {
+    fn oldest_needed_lsn(&mut self, base: Index) -> Option<Lsn> {
         while self.slots.pop_front_if(|(_, last)| *last <= base).is_some() {}
         self.slots.front().map(|(lsn, _)| *lsn)
     }
@@ -80,13 +81,13 @@ impl MultiPaxos {
     /// Handles the storage's request to free the records before `before`, rewriting any that are
     /// still needed.
     pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        self.trim_through(self.marks.last_before(before));
-        let oldest = self.marks.oldest(self.slots.base());
+        self.trim_through(self.wal_marks.last_slot_before(before));
+        let oldest = self.wal_marks.oldest_needed_lsn(self.slots.base());
         let before = oldest.map_or(before, |oldest| oldest.min(before));
-        if before <= self.marks.released {
+        if before <= self.wal_marks.released_before {
             return;
         }
-        self.marks.released = before;
+        self.wal_marks.released_before = before;
         // Lazy writes are enough: the old records are kept until the new ones are durable. These
         // are small, so rewrite them even if their old copies are not being released.
         if let Some(manifest) = &self.snapshot {
@@ -111,44 +112,47 @@ mod tests {
     #[test]
     fn only_records_covered_by_the_snapshot_are_released() {
         for slots in [1, 7, 32, 64, 100] {
-            let mut marks = Marks::default();
+            let mut marks = WalMarks::default();
             for record in 1..=2_000 {
                 marks.record_write(Lsn(record), Index(record * slots), 0);
             }
             let base = 1_000;
-            let oldest = marks.oldest(Index(base * slots)).map(|lsn| lsn.0);
+            let oldest = marks
+                .oldest_needed_lsn(Index(base * slots))
+                .map(|lsn| lsn.0);
             // The next record must be retained, and only a few before it are.
             let needed = base + 1;
             assert!(
-                oldest
-                    .is_some_and(|oldest| oldest <= needed && oldest + 2 * MARK_INTERVAL > needed),
+                oldest.is_some_and(
+                    |oldest| oldest <= needed && oldest + 2 * MARK_INTERVAL_SLOTS > needed
+                ),
                 "{slots} slots a record: {oldest:?}"
             );
-            assert_eq!(marks.oldest(Index(2_000 * slots)), None);
+            assert_eq!(marks.oldest_needed_lsn(Index(2_000 * slots)), None);
         }
     }
 
     #[test]
     fn a_very_long_log_has_few_marks_and_releases_nothing_that_it_needs() {
-        let (mut marks, records) = (Marks::default(), 3 * MARKS_MAX as u64);
+        let (mut marks, records) = (WalMarks::default(), 3 * MARKS_MAX as u64);
         for record in 1..=records {
             marks.record_write(Lsn(record), Index(record * 100), 0);
         }
         assert!(marks.slots.len() <= MARKS_MAX);
         for base in 1..records {
             let oldest = marks
-                .oldest(Index(base * 100))
+                .oldest_needed_lsn(Index(base * 100))
                 .expect("later slots are left");
             assert!(oldest.0 <= base + 1 && oldest.0 + 32 > base);
         }
     }
 
     #[test]
-    fn a_record_of_late_slots_keeps_those_of_early_ones_that_follow() {
-        let mut marks = Marks::default();
+    fn a_record_of_high_slots_retains_later_records_of_low_slots() {
+        let mut marks = WalMarks::default();
         marks.record_write(Lsn(1), Index(1_000), 0);
         marks.record_write(Lsn(2), Index(10), 0);
-        assert_eq!(marks.oldest(Index(5)), Some(Lsn(1)));
-        assert_eq!(marks.oldest(Index(1_000)), None);
+        assert_eq!(marks.oldest_needed_lsn(Index(5)), Some(Lsn(1)));
+        assert_eq!(marks.oldest_needed_lsn(Index(1_000)), None);
     }
 }

@@ -27,40 +27,42 @@ use consensus_core::{
 impl MultiPaxos {
     /// Marks all slots up to `chosen` as chosen, and applies the membership entries among them.
     #[inline]
-    pub(crate) fn advance_to(&mut self, chosen: Index) {
+    pub(crate) fn mark_chosen_through(&mut self, chosen: Index) {
         let first = self.chosen.next();
         self.chosen = chosen;
         let (group, options) = (&mut self.group, &self.config.0.options);
         let mut changed = false;
-        self.slots.memberships(first, chosen, |entry, members| {
-            Arc::make_mut(group).decide(entry, members, options);
-            changed = true;
-        });
+        self.slots
+            .for_each_membership(first, chosen, |entry, members| {
+                Arc::make_mut(group).record_membership(entry, members, options);
+                changed = true;
+            });
         if changed {
             // Announce the new membership even if the previous change has not settled.
-            (self.group_changed, self.unsettled) = (true, None);
+            (self.membership_changed, self.handover_index) = (true, None);
             self.update_admission();
         }
-        if self.group.next_through() <= chosen {
-            self.end_group();
+        if self.group.current_configuration_end() <= chosen {
+            self.end_configuration();
         }
     }
 
     /// Switches to the next configuration after the current one has decided its last slot.
     #[cold]
-    fn end_group(&mut self) {
-        let former = self.group.next().quorums.members().clone();
-        Arc::make_mut(&mut self.group).chosen(self.chosen);
-        (self.group_changed, self.group_ended) = (true, true);
+    fn end_configuration(&mut self) {
+        let former_voters = self.group.current_configuration().quorums.members().clone();
+        Arc::make_mut(&mut self.group).retire_configurations(self.chosen);
+        (self.membership_changed, self.configuration_ended) = (true, true);
         self.update_admission();
-        let next = self.group.next();
+        let next = self.group.current_configuration();
         // Without elections there are no heartbeats, and thus no progress reports.
-        let reports = self.config.options.elections;
+        let has_heartbeats = self.config.options.elections;
         // A leader that removed itself responds to the operator even if it no longer leads.
-        let has_left = self.own_change == self.group.newest().0 && !next.contains(self.config.node);
+        let has_left =
+            self.own_membership_index == self.group.newest().0 && !next.contains(self.config.node);
         let should_respond = matches!(self.role, Role::Leader(_)) || has_left;
-        if reports && should_respond && *next.quorums.members() != former {
-            self.unsettled = Some(next.from.previous());
+        if has_heartbeats && should_respond && *next.quorums.members() != former_voters {
+            self.handover_index = Some(next.first_slot.previous());
         }
     }
 
@@ -69,18 +71,19 @@ impl MultiPaxos {
     /// now may have held the only other copies of the last entries. Raft needs no such step: a
     /// majority of the new voters has accepted the change, and with it every earlier entry
     /// [Ongaro14 §4].
-    pub(crate) fn settle_group(&mut self, effects: &mut Effects<Self>) {
-        let Some(last) = self.unsettled else {
+    pub(crate) fn try_complete_handover(&mut self, effects: &mut Effects<Self>) {
+        let Some(last) = self.handover_index else {
             return;
         };
-        let (node, next) = (self.config.node, self.group.next());
-        let has_all = |voter| voter == node || self.heartbeats.reported(voter) >= last;
-        if !next.has_enough(next.quorums.phase2_size(), has_all) {
+        let (node, next) = (self.config.node, self.group.current_configuration());
+        let has_all_slots =
+            |voter| voter == node || self.heartbeats.highest_reported_chosen(voter) >= last;
+        if !next.has_enough(next.quorums.phase2_size(), has_all_slots) {
             return;
         }
-        self.unsettled = None;
+        self.handover_index = None;
         if !self.group.is_changing() {
-            let (index, members) = self.group.announced();
+            let (index, members) = self.group.reported_membership();
             // Waits for pending writes, because this node counted its own disk.
             effects.emit(Event::MembersChanged { index, members });
         }
@@ -89,8 +92,8 @@ impl MultiPaxos {
     /// Brings heartbeats, windows and promises in line with the new membership, and notifies the application.
     #[cold]
     pub(crate) fn on_membership_changed(&mut self, effects: &mut Effects<Self>) {
-        self.group_changed = false;
-        let has_ended = core::mem::take(&mut self.group_ended);
+        self.membership_changed = false;
+        let has_ended = core::mem::take(&mut self.configuration_ended);
         // Record the chosen index: a restarted node that forgot the change would ask the old
         // members, which may be gone. A disk that joined later must not forget its admission,
         // because the leader promotes it based on its report.
@@ -103,18 +106,19 @@ impl MultiPaxos {
             let through = self.chosen;
             effects.persist(Record::Chosen { through });
         }
-        self.heartbeats.writes.membership = Since::new(effects.last(), effects.durable());
+        self.heartbeats.writes.membership_record = Since::new(effects.last(), effects.durable());
         let nodes = self.group.nodes();
         self.heartbeats.sync_members(&nodes, self.config.node);
         // A transfer to a removed node would pin slots and keep the group from quiescing.
-        self.sending.retain(|sending| nodes.contains(&sending.to));
+        self.snapshot_transfers
+            .retain(|sending| nodes.contains(&sending.to));
         self.sync_acceptors();
         self.send_prepares(effects);
-        if self.unsettled.is_some() && !self.group.is_changing() {
+        if self.handover_index.is_some() && !self.group.is_changing() {
             // The change was already announced, with the outgoing voters, when it was chosen.
-            return self.settle_group(effects);
+            return self.try_complete_handover(effects);
         }
-        let (index, members) = self.group.announced();
+        let (index, members) = self.group.reported_membership();
         // A chosen entry is durable on a quorum.
         effects.emit_early(Event::MembersChanged { index, members }, Early::QuorumHolds);
     }
@@ -135,30 +139,30 @@ impl MultiPaxos {
                     }
                 }
                 leader.windows.sort_by_key(|window| window.peer);
-                self.count_votes();
+                self.update_voting_state();
             }
         }
     }
 
     /// Recomputes which acceptors vote in the next slot, and how far the promises allow this leader
     /// to propose.
-    pub(crate) fn count_votes(&mut self) {
+    pub(crate) fn update_voting_state(&mut self) {
         let node = self.config.node;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let next = self.group.next();
+        let next = self.group.current_configuration();
         for window in &mut leader.windows {
-            window.votes = next.contains(window.peer);
+            window.is_voter = next.contains(window.peer);
         }
-        leader.own_votes = next.contains(node);
-        leader.promised = leader.promises.are_enough(&self.group, Some(node))
+        leader.is_voter = next.contains(node);
+        leader.has_promise_quorum = leader.promises.has_all_quorums(&self.group, Some(node))
             || planted!(self.config.options, NewGroupNotAsked);
-        leader.last_allowed = self.group.leaves_after(node);
-        if !leader.promised {
+        leader.last_allowed = self.group.last_slot_as_voter(node);
+        if !leader.has_promise_quorum {
             let missing = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
             let missing = self.group.active().iter().find(missing);
-            let limit = missing.map_or(Index::ZERO, |missing| missing.from.previous());
+            let limit = missing.map_or(Index::ZERO, |missing| missing.first_slot.previous());
             leader.last_allowed = leader.last_allowed.min(limit);
         }
         leader.fill_through = self.group.fill_through();
@@ -168,12 +172,12 @@ impl MultiPaxos {
     /// The last slot in which this leader may propose. It is less than α beyond the chosen index,
     /// its voters have promised, and this node is still one of them.
     #[inline]
-    pub(crate) fn limit(&self) -> Index {
+    pub(crate) fn proposal_limit(&self) -> Index {
         let Role::Leader(leader) = &self.role else {
             return Index::ZERO;
         };
-        let in_flight = self.config.0.options.alpha - 1;
-        Index(self.chosen.0.saturating_add(in_flight)).min(leader.last_allowed)
+        let in_flight_max = self.config.0.options.alpha - 1;
+        Index(self.chosen.0.saturating_add(in_flight_max)).min(leader.last_allowed)
     }
 
     pub(crate) fn change_members(
@@ -182,7 +186,7 @@ impl MultiPaxos {
         changes: &[MemberChange],
         effects: &mut Effects<Self>,
     ) {
-        match self.changed(changes) {
+        match self.validated_membership(changes) {
             Ok(membership) => self.propose_members(token, Box::new(membership)),
             Err(reason) => reject(Some(token), reason, effects),
         }
@@ -190,24 +194,24 @@ impl MultiPaxos {
 
     /// Applies `changes` to the newest membership, if a change is allowed now. All recovered slots
     /// must be chosen first, because they may contain another change.
-    fn changed(&self, changes: &[MemberChange]) -> Result<Membership, Reason> {
+    fn validated_membership(&self, changes: &[MemberChange]) -> Result<Membership, Reason> {
         let Role::Leader(leader) = &self.role else {
-            let hint = self.leader_known();
+            let hint = self.known_leader();
             return Err(Reason::NotLeader { hint });
         };
         let newest = self.group.newest();
-        let pending = leader.change.max(leader.recovered);
-        if pending > self.chosen {
+        let pending_index = leader.membership_index.max(leader.last_recovered);
+        if pending_index > self.chosen {
             return Err(Reason::ChangePending {
-                index: pending.min(leader.last.next()),
+                index: pending_index.min(leader.last_proposed.next()),
             });
         }
         if self.group.is_changing() || leader.transfer.is_some() {
             return Err(Reason::ChangePending { index: newest.0 });
         }
-        let next = newest.1.changed(changes, |node| self.is_caught_up(node))?;
-        self.check_added(&next)?;
-        match self.missing(&next) {
+        let next = newest.1.changed(changes, |node| self.is_promotable(node))?;
+        self.check_added_nodes(&next)?;
+        match self.blocking_voter(&next) {
             Some(node) => Err(Reason::TooFarBehind { node }),
             None => Ok(next),
         }
@@ -219,15 +223,15 @@ impl MultiPaxos {
     ///   the change, not even its reversal.
     /// - a lagging voter, if lagging voters alone could elect a leader. The departing nodes may
     ///   hold the only other copies of the data, and will be shut down.
-    fn missing(&self, next: &Membership) -> Option<NodeId> {
+    fn blocking_voter(&self, next: &Membership) -> Option<NodeId> {
         let (options, voters) = (&self.config.options, &next.voters);
         let current_voters = &self.group.newest().1.voters;
-        let is_same = voters
+        let has_same_voters = voters
             .iter()
             .map(|m| m.node)
             .eq(current_voters.iter().map(|m| m.node));
         // Without elections there are no heartbeats, so reachability is unknown.
-        if is_same || !options.elections {
+        if has_same_voters || !options.elections {
             return None;
         }
         let next_configuration = Configuration::new(next, Index::ZERO, options);
@@ -235,7 +239,7 @@ impl MultiPaxos {
         if !next_configuration.can_decide(|voter| self.is_responsive(voter)) {
             return voters.find(|voter| !self.is_responsive(*voter));
         }
-        let is_behind = |voter| !self.keeps_up(voter);
+        let is_behind = |voter| !self.is_up_to_date(voter);
         if next_configuration.has_enough(next_configuration.quorums.phase1_size(), is_behind) {
             return voters.find(|voter| is_behind(*voter));
         }
@@ -245,19 +249,20 @@ impl MultiPaxos {
     /// A learner may be promoted when it is at most α slots behind and knows its own admission. The
     /// lag alone is not enough: in a short log even a blank disk is within α, and the last report
     /// may have come from the node's previous disk.
-    fn is_caught_up(&self, node: NodeId) -> bool {
-        let (admitted, _) = self.group.newest();
-        let peer_chosen = self.heartbeats.chosen_at(node);
+    fn is_promotable(&self, node: NodeId) -> bool {
+        let (membership_index, _) = self.group.newest();
+        let peer_chosen = self.heartbeats.recent_chosen_index(node);
         peer_chosen.is_some_and(|peer_chosen| {
-            peer_chosen >= admitted && peer_chosen.0 + self.config.options.alpha >= self.chosen.0
+            peer_chosen >= membership_index
+                && peer_chosen.0 + self.config.options.alpha >= self.chosen.0
         })
     }
 
     /// A leader that is no longer a voter transfers leadership to the most up-to-date voter, and
     /// rejects pending requests.
     #[cold]
-    pub(crate) fn leave(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, authority) = (self.promised, self.promise_record.lsn());
+    pub(crate) fn step_down_as_non_voter(&mut self, effects: &mut Effects<Self>) {
+        let (ballot, promise_lsn) = (self.promised, self.promise_record.lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -266,7 +271,7 @@ impl MultiPaxos {
             best_transfer_target(&leader.windows, &self.heartbeats, &self.config.options)
         {
             let message = Message::Succeed { ballot };
-            effects.send_early(target, message, Early::Authority(authority));
+            effects.send_early(target, message, Early::Authority(promise_lsn));
         }
         self.become_follower(effects);
     }

@@ -2,10 +2,10 @@
 
 use crate::{
     config::Config,
-    group::Group,
+    group::MembershipHistory,
     heartbeat::HeartbeatState,
     node::{MultiPaxos, Role},
-    reclaim::Marks,
+    reclaim::WalMarks,
     record::Record,
     slots::Slots,
 };
@@ -22,15 +22,15 @@ pub(crate) struct Recovery {
     boot: Boot,
     promised: Ballot,
     promise_record: Lsn,
-    newest: Lsn,
+    last_lsn: Lsn,
     slots: Slots,
     chosen: Index,
     /// Records about chosen slots that follow a snapshot whose record has not been replayed yet.
-    early: Vec<ChosenEvidence>,
-    /// The highest slot that `early` concerns.
-    early_through: Index,
+    deferred_evidence: Vec<ChosenEvidence>,
+    /// The highest slot that `deferred_evidence` concerns.
+    deferred_through: Index,
     snapshot: Option<Box<Manifest>>,
-    marks: Marks,
+    marks: WalMarks,
 }
 
 /// A record about chosen entries.
@@ -50,18 +50,18 @@ impl Recovery {
             boot,
             promised: Ballot::ZERO,
             promise_record: Lsn::ZERO,
-            newest: Lsn::ZERO,
+            last_lsn: Lsn::ZERO,
             slots,
             chosen: Index::ZERO,
-            early: Vec::new(),
-            early_through: Index::ZERO,
+            deferred_evidence: Vec::new(),
+            deferred_through: Index::ZERO,
             snapshot: None,
-            marks: Marks::default(),
+            marks: WalMarks::default(),
         }
     }
 
     pub(crate) fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoverError> {
-        self.newest = lsn;
+        self.last_lsn = lsn;
         if let Record::Accepted { run, .. } | Record::Kept { run, .. } | Record::Learned { run } =
             &record
         {
@@ -69,7 +69,7 @@ impl Recovery {
                 .record_write(lsn, run.last(), run.payload_bytes());
         }
         match record {
-            Record::Promised { ballot } => self.promise(lsn, ballot)?,
+            Record::Promised { ballot } => self.replay_promise(lsn, ballot)?,
             Record::Accepted { ballot, run } => {
                 // Only an acceptance proves that this disk used the ballot. A promise may come from
                 // the cluster whose backup bootstrapped this one.
@@ -78,8 +78,8 @@ impl Recovery {
                 // proposes only once its own promise is durable, and the next ballot exceeds that promise.
                 let other_boot = own_boot.filter(|boot| *boot != self.boot);
                 RecoverError::check_boot(self.boot, lsn, other_boot)?;
-                self.promise(lsn, ballot)?;
-                self.forget_from(run.first());
+                self.replay_promise(lsn, ballot)?;
+                self.forget_chosen_from(run.first());
                 self.put(ballot, &run, lsn);
             }
             Record::Kept { ballot, run } => self.put(ballot, &run, lsn),
@@ -91,7 +91,7 @@ impl Recovery {
         Ok(())
     }
 
-    fn promise(&mut self, lsn: Lsn, ballot: Ballot) -> Result<(), RecoverError> {
+    fn replay_promise(&mut self, lsn: Lsn, ballot: Ballot) -> Result<(), RecoverError> {
         if ballot < self.promised {
             let reason = "its ballot is older than the promise before it";
             return Err(RecoverError { lsn, reason });
@@ -107,22 +107,22 @@ impl Recovery {
     /// because its slots may still hold values that were not chosen.
     fn note_chosen(&mut self, evidence: ChosenEvidence) {
         let next = self.chosen.next();
-        let follows = match &evidence {
+        let is_contiguous = match &evidence {
             ChosenEvidence::Learned(run, _) => run.first() <= next,
             ChosenEvidence::Chosen(through) => {
                 *through <= self.slots.filled_through(next, *through)
             }
         };
         match evidence {
-            evidence if !follows || !self.early.is_empty() => {
+            evidence if !is_contiguous || !self.deferred_evidence.is_empty() => {
                 let last = match &evidence {
                     ChosenEvidence::Learned(run, _) => run.last(),
                     ChosenEvidence::Chosen(through) => *through,
                 };
-                self.early_through = self.early_through.max(last);
+                self.deferred_through = self.deferred_through.max(last);
                 // Any number of records may come before the snapshot's, so keep no payloads.
                 let is_limited = self.slots.eviction().bytes_max() < usize::MAX;
-                self.early.push(match evidence {
+                self.deferred_evidence.push(match evidence {
                     ChosenEvidence::Learned(run, lsn) if is_limited => {
                         ChosenEvidence::Learned(Eviction::placeholder_for(run, lsn), lsn)
                     }
@@ -141,26 +141,27 @@ impl Recovery {
     /// them. That normally cannot happen. But the first release lost chosen entries at startup if
     /// the preceding snapshot's record had been rewritten. A group that lost them on all nodes has
     /// chosen other values since, and those count.
-    fn forget_from(&mut self, first: Index) {
+    fn forget_chosen_from(&mut self, first: Index) {
         if first <= self.chosen {
             self.chosen = first.previous().max(self.slots.base());
         }
-        if first > self.early_through {
+        if first > self.deferred_through {
             return;
         }
-        self.early.retain_mut(|evidence| match evidence {
-            ChosenEvidence::Learned(run, _) => match run.cut(run.first()..first) {
-                Some(before) => {
-                    *run = before;
+        self.deferred_evidence
+            .retain_mut(|evidence| match evidence {
+                ChosenEvidence::Learned(run, _) => match run.cut(run.first()..first) {
+                    Some(prefix) => {
+                        *run = prefix;
+                        true
+                    }
+                    None => false,
+                },
+                ChosenEvidence::Chosen(through) => {
+                    *through = first.previous().min(*through);
                     true
                 }
-                None => false,
-            },
-            ChosenEvidence::Chosen(through) => {
-                *through = first.previous().min(*through);
-                true
-            }
-        });
+            });
     }
 
     /// Stores accepted entries, except in chosen slots.
@@ -176,31 +177,31 @@ impl Recovery {
         self.chosen = self.chosen.max(manifest.index);
         self.slots.compact(manifest.index, manifest.epoch);
         self.snapshot = Some(manifest);
-        for evidence in core::mem::take(&mut self.early) {
+        for evidence in core::mem::take(&mut self.deferred_evidence) {
             self.note_chosen(evidence);
         }
     }
 
     /// Rebuilds the memberships from the snapshot and the entries chosen since.
-    fn group(&self, chosen: Index) -> Group {
+    fn rebuild_memberships(&self, chosen: Index) -> MembershipHistory {
         let options = &self.config.options;
         let mut group = match &self.snapshot {
-            Some(manifest) => Group::restored(manifest, options),
-            None => Group::new(self.config.members.clone(), options),
+            Some(manifest) => MembershipHistory::from_manifest(manifest, options),
+            None => MembershipHistory::new(self.config.members.clone(), options),
         };
         let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         self.slots
-            .memberships(snapshot_index.next(), chosen, |entry, members| {
-                group.decide(entry, members, options);
+            .for_each_membership(snapshot_index.next(), chosen, |entry, members| {
+                group.record_membership(entry, members, options);
             });
-        group.chosen(chosen);
+        group.retire_configurations(chosen);
         group
     }
 
     pub(crate) fn finish(self) -> MultiPaxos {
         let base = self.slots.base();
         let chosen = self.chosen.max(base);
-        let group = self.group(chosen);
+        let group = self.rebuild_memberships(chosen);
         MultiPaxos {
             base_ballot: Ballot {
                 round: 0,
@@ -212,31 +213,31 @@ impl Recovery {
             promised: self.promised,
             slots: self.slots,
             snapshot: self.snapshot,
-            marks: IgnoredInEq(self.marks),
+            wal_marks: IgnoredInEq(self.marks),
             group: Arc::new(group),
             own_disk: IgnoredInEq(None),
             admitted_at: Some(Index::ZERO),
             roster_version: IgnoredInEq(0),
-            group_changed: false,
-            group_ended: false,
-            unsettled: None,
-            own_change: Index::ZERO,
-            sending: Vec::new(),
+            membership_changed: false,
+            configuration_ended: false,
+            handover_index: None,
+            own_membership_index: Index::ZERO,
+            snapshot_transfers: Vec::new(),
             chosen,
             delivered_index: base,
             chosen_recorded: chosen,
             leader_chosen: Index::ZERO,
             peer_ahead: (Index::ZERO, NodeId(0)),
             catch_up: crate::replica::CatchUp::new(),
-            deferred: Vec::new(),
-            acknowledge: None,
-            grant: None,
-            promise_record: Since::new(self.promise_record, self.newest),
-            overwrite_record: Since::new(Lsn::ZERO, self.newest),
+            deferred_requests: Vec::new(),
+            pending_ack: None,
+            lease_grant: None,
+            promise_record: Since::new(self.promise_record, self.last_lsn),
+            overwrite_record: Since::new(Lsn::ZERO, self.last_lsn),
             role: Role::Follower,
             leader: Ballot::ZERO,
             reported_leader: None,
-            quiesce_after: None,
+            quiesce_after_rounds: None,
             quiesced_round: None,
         }
     }

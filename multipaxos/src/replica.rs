@@ -25,7 +25,7 @@ pub(crate) struct CatchUp {
     /// The last fetch requested the slots after this one.
     fetched_after: Option<Index>,
     /// Whether entries have arrived since the last heartbeat round.
-    pub(crate) arrived: bool,
+    pub(crate) entries_arrived: bool,
     pub(crate) backoff: Backoff,
     /// Reminders sent to the leader since entries last arrived.
     reminders: u8,
@@ -35,7 +35,7 @@ impl CatchUp {
     pub(crate) const fn new() -> Self {
         Self {
             fetched_after: None,
-            arrived: false,
+            entries_arrived: false,
             backoff: Backoff::new(FETCH_RETRY_ROUNDS),
             reminders: 0,
         }
@@ -54,16 +54,18 @@ impl MultiPaxos {
         // Until an overwrite is durable, the disk still has the replaced entries. A state on disk
         // must not get ahead of it: recovery from this node alone would take those entries for the
         // ones that the state has applied.
-        let is_held = !self.overwrite_record.is_durable();
+        let awaits_overwrite = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
-        self.delivered_index = self.slots.deliver(
-            self.delivered_index.next(),
-            self.chosen,
-            |run| match is_held {
-                true => effects.emit(Event::Committed(run)),
-                false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
-            },
-        );
+        self.delivered_index =
+            self.slots
+                .deliver(
+                    self.delivered_index.next(),
+                    self.chosen,
+                    |run| match awaits_overwrite {
+                        true => effects.emit(Event::Committed(run)),
+                        false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
+                    },
+                );
         if self.chosen.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_EVERY {
             self.record_chosen(effects);
         }
@@ -77,7 +79,7 @@ impl MultiPaxos {
     }
 
     /// Notes that `peer` knows the slots up to `chosen` to be chosen.
-    pub(crate) fn note_ahead(&mut self, peer: NodeId, chosen: Index) {
+    pub(crate) fn note_peer_ahead(&mut self, peer: NodeId, chosen: Index) {
         if chosen > self.peer_ahead.0 {
             self.peer_ahead = (chosen, peer);
         }
@@ -86,18 +88,21 @@ impl MultiPaxos {
     /// Fetches chosen slots that are empty here or hold a value not confirmed by the leader.
     /// Fetches at most once per heartbeat round, and not while the entries may still be in flight.
     pub(crate) fn fetch_missing(&mut self, effects: &mut Effects<Self>) {
-        let arrived = core::mem::take(&mut self.catch_up.arrived);
+        let entries_arrived = core::mem::take(&mut self.catch_up.entries_arrived);
         if matches!(self.role, Role::Leader(_)) {
             return;
         }
         // A peer's report is valid for one round only, because the peer may have failed since.
-        let (ahead, peer_ahead) = core::mem::take(&mut self.peer_ahead);
-        if arrived {
+        let (peer_chosen, peer_ahead) = core::mem::take(&mut self.peer_ahead);
+        if entries_arrived {
             self.catch_up.reminders = 0;
         }
         // Do not fetch from a leader that this node cannot hear.
         let is_leader_reachable = !self.config.options.elections
-            || self.heartbeats.chosen_at(self.promised.node).is_some();
+            || self
+                .heartbeats
+                .recent_chosen_index(self.promised.node)
+                .is_some();
         let backoff = &mut self.catch_up.backoff;
         if self.leader_chosen > self.chosen && is_leader_reachable {
             // The leader sends its chosen index after the accepts, so the missing slots will not
@@ -108,12 +113,12 @@ impl MultiPaxos {
                 return;
             }
             self.fetch(self.promised.node, self.leader_chosen, effects);
-        } else if ahead > self.chosen {
+        } else if peer_chosen > self.chosen {
             // Heartbeats can overtake accepts, so these slots may still be in flight.
-            if arrived {
+            if entries_arrived {
                 backoff.answered();
             } else if backoff.is_due() {
-                self.remind_leader_or_fetch(peer_ahead, ahead, effects);
+                self.remind_leader_or_fetch(peer_ahead, peer_chosen, effects);
             }
         }
     }
@@ -141,7 +146,9 @@ impl MultiPaxos {
         let after = self.chosen;
         // Fetch only the gap: later slots accepted under the leader's ballot need not be resent.
         let gap_end = if known_chosen <= self.leader_chosen {
-            let first_accepted = self.slots.first_under(self.promised, after.next());
+            let first_accepted = self
+                .slots
+                .first_slot_with_ballot(self.promised, after.next());
             first_accepted.map_or(known_chosen, Index::previous)
         } else {
             known_chosen
@@ -164,7 +171,7 @@ impl MultiPaxos {
             if let Role::Leader(leader) = &mut self.role
                 && let Some(window) = leader.window(from)
             {
-                window.announced = None;
+                window.announced_chosen = None;
                 return;
             }
             // This node does not replicate to the sender, so nothing is in flight.
@@ -205,8 +212,8 @@ impl MultiPaxos {
         if matches!(self.role, Role::Leader(_)) {
             return;
         }
-        let before = self.chosen;
-        self.catch_up.arrived = true;
+        let previous_chosen = self.chosen;
+        self.catch_up.entries_arrived = true;
         for run in runs {
             self.learn(run, chosen, effects);
         }
@@ -214,7 +221,7 @@ impl MultiPaxos {
         self.flush_acceptor(effects);
         // Fetch the next part only after progress, so that a duplicate response does not start a
         // second chain of fetches.
-        if self.chosen > before && chosen > self.chosen {
+        if self.chosen > previous_chosen && chosen > self.chosen {
             self.fetch(from, chosen, effects);
         }
     }
@@ -243,9 +250,9 @@ impl MultiPaxos {
         } else {
             effects.persist_lazily(record)
         };
-        self.marks.record_write(lsn, last, run.payload_bytes());
+        self.wal_marks.record_write(lsn, last, run.payload_bytes());
         self.slots.put_written(run.epoch().ballot(), run, lsn);
         self.chosen_recorded = last;
-        self.advance_to(last);
+        self.mark_chosen_through(last);
     }
 }

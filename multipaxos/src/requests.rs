@@ -22,10 +22,13 @@ impl Leader {
     /// transfers continue without their token.
     pub(crate) fn cancel(&mut self, token: Token) {
         self.reads.cancel(token);
-        let proposed = self.proposed.iter_mut().map(|proposed| match proposed {
-            PendingProposal::Commands(pending_token, _)
-            | PendingProposal::Members(pending_token, _) => pending_token,
-        });
+        let proposed = self
+            .pending_proposals
+            .iter_mut()
+            .map(|proposed| match proposed {
+                PendingProposal::Commands(pending_token, _)
+                | PendingProposal::Members(pending_token, _) => pending_token,
+            });
         let transfer = self.transfer.iter_mut().map(|transfer| &mut transfer.token);
         for pending_token in proposed.chain(transfer) {
             pending_token.take_if(|pending_token| *pending_token == token);
@@ -37,7 +40,7 @@ impl Leader {
     pub(crate) fn reject_waiting(mut self, effects: &mut Effects<MultiPaxos>) {
         let reason = Reason::NotLeader { hint: None };
         let tokens = self
-            .proposed
+            .pending_proposals
             .drain(..)
             .filter_map(|proposed| match proposed {
                 PendingProposal::Commands(token, _) | PendingProposal::Members(token, _) => {

@@ -16,7 +16,7 @@
 //! This check does not detect a rolling change, because the nodes with the new settings agree with
 //! each other.
 
-use crate::{config::Options, group::quorums_of, message::Message, node::MultiPaxos};
+use crate::{config::Options, group::quorums_with_sizes, message::Message, node::MultiPaxos};
 use alloc::{
     format,
     string::{String, ToString},
@@ -26,44 +26,44 @@ use consensus_core::NodeId;
 
 /// The two highest bits belong to [`consensus_core::rest`].
 const HAS_SETTINGS: u64 = 1 << 61;
-const PHASE1: u32 = 54;
-const PHASE2: u32 = 47;
-const ALPHA: u32 = 40;
+const PHASE1_SHIFT: u32 = 54;
+const PHASE2_SHIFT: u32 = 47;
+const ALPHA_SHIFT: u32 = 40;
 /// Mask of a seven-bit field. No group has this many members.
-const SIZE_MAX: u64 = (1 << 7) - 1;
+const FIELD_MASK: u64 = (1 << 7) - 1;
 
 /// The round number without flags and settings.
-pub(crate) const fn number(round: u64) -> u64 {
-    round & ((1 << ALPHA) - 1)
+pub(crate) const fn round_number(round: u64) -> u64 {
+    round & ((1 << ALPHA_SHIFT) - 1)
 }
 
 /// Extracts a quorum size from a round. Zero encodes the default, a majority.
-const fn size_in(round: u64, shift: u32) -> Option<usize> {
-    match round >> shift & SIZE_MAX {
+const fn decode_quorum_size(round: u64, shift: u32) -> Option<usize> {
+    match round >> shift & FIELD_MASK {
         0 => None,
         size => Some(size as usize),
     }
 }
 
 /// Extracts the seven-bit hash of α from a round.
-const fn alpha_in(round: u64) -> u64 {
-    round >> ALPHA & SIZE_MAX
+const fn decode_alpha_hash(round: u64) -> u64 {
+    round >> ALPHA_SHIFT & FIELD_MASK
 }
 
 impl Options {
     /// Encodes this node's settings into `round`.
-    fn marked(&self, round: u64) -> u64 {
-        let size = |size: Option<usize>| size.map_or(0, |size| size as u64 & SIZE_MAX);
+    fn encode_into_round(&self, round: u64) -> u64 {
+        let size = |size: Option<usize>| size.map_or(0, |size| size as u64 & FIELD_MASK);
         let alpha = self.alpha.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - 7);
-        let sizes = size(self.phase1) << PHASE1 | size(self.phase2) << PHASE2;
-        round | HAS_SETTINGS | sizes | alpha << ALPHA
+        let sizes = size(self.phase1) << PHASE1_SHIFT | size(self.phase2) << PHASE2_SHIFT;
+        round | HAS_SETTINGS | sizes | alpha << ALPHA_SHIFT
     }
 }
 
 impl MultiPaxos {
     /// Builds a heartbeat that carries this node's settings.
-    pub(crate) fn heartbeat(&self, round: u64) -> Message {
-        let round = self.config.options.marked(round);
+    pub(crate) fn heartbeat_message(&self, round: u64) -> Message {
+        let round = self.config.options.encode_into_round(round);
         Message::Heartbeat { round }
     }
 
@@ -71,40 +71,43 @@ impl MultiPaxos {
     /// settings matches.
     pub(crate) fn compare_settings(&mut self, from: NodeId, round: u64) -> bool {
         let agrees = round & HAS_SETTINGS == 0 || self.has_settings_of(round);
-        let others = &mut self.heartbeats.others;
+        let mismatched_peers = &mut self.heartbeats.mismatched_peers;
         if agrees {
-            others.remove(&from);
+            mismatched_peers.remove(&from);
         } else {
-            others.insert(from);
+            mismatched_peers.insert(from);
         }
         agrees
     }
 
     fn has_settings_of(&self, round: u64) -> bool {
         let options = &self.config.options;
-        if alpha_in(options.marked(0)) != alpha_in(round) {
+        if decode_alpha_hash(options.encode_into_round(0)) != decode_alpha_hash(round) {
             return false;
         }
-        let peer_sizes = (size_in(round, PHASE1), size_in(round, PHASE2));
+        let peer_sizes = (
+            decode_quorum_size(round, PHASE1_SHIFT),
+            decode_quorum_size(round, PHASE2_SHIFT),
+        );
         let own_sizes = (options.phase1, options.phase2);
         // One node may configure a majority explicitly while the other uses the default.
         own_sizes == peer_sizes
             || self.group.active().iter().all(|c| {
-                let peer_quorums = quorums_of(c.quorums.members().clone(), peer_sizes);
+                let peer_quorums = quorums_with_sizes(c.quorums.members().clone(), peer_sizes);
                 peer_quorums == c.quorums
             })
     }
 
     /// A warning for the operator if any member has different settings.
-    pub(crate) fn settings_differ(&self) -> Option<String> {
-        let others = self.heartbeats.others.iter();
-        let others = others.filter(|node| self.heartbeats.has_peer(**node));
-        let others: Vec<_> = others.map(ToString::to_string).collect();
-        (!others.is_empty()).then(|| {
+    pub(crate) fn settings_mismatch_warning(&self) -> Option<String> {
+        let mismatched_peers = self.heartbeats.mismatched_peers.iter();
+        let mismatched_peers = mismatched_peers.filter(|node| self.heartbeats.has_peer(**node));
+        let mismatched_peers: Vec<_> = mismatched_peers.map(ToString::to_string).collect();
+        (!mismatched_peers.is_empty()).then(|| {
             format!(
                 "`phase1`, `phase2` or `alpha` differs between this node and node {}, so neither follows the other: set them as \
                  on most nodes, and restart the node that differed",
-                others.join(", ")
+                mismatched_peers.join(", ")
             )
         })
     }
@@ -112,8 +115,8 @@ impl MultiPaxos {
     /// Whether `message` asks this node to follow a peer whose settings are known to differ.
     #[inline]
     pub(crate) fn is_from_mismatched_peer(&self, from: NodeId, message: &Message) -> bool {
-        !self.heartbeats.others.is_empty()
-            && self.heartbeats.others.contains(&from)
+        !self.heartbeats.mismatched_peers.is_empty()
+            && self.heartbeats.mismatched_peers.contains(&from)
             && (message.leader_ballot().is_some() || matches!(message, Message::Prepare { .. }))
     }
 }

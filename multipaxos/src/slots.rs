@@ -10,7 +10,7 @@ use core::hash::{Hash, Hasher};
 
 /// Entries that were accepted together.
 #[derive(Clone, Debug)]
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedRun {
     /// The ballot under which they were last accepted.
     pub(crate) ballot: Ballot,
     pub(crate) run: Run,
@@ -18,7 +18,7 @@ pub(crate) struct Accepted {
     lsn: Lsn,
 }
 
-impl Evictable for Accepted {
+impl Evictable for AcceptedRun {
     #[inline]
     fn run(&self) -> &Run {
         &self.run
@@ -43,7 +43,7 @@ impl Evictable for Accepted {
 /// Invariant: the runs are in slot order, do not overlap, and lie after `base`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slots {
-    runs: VecDeque<Accepted>,
+    runs: VecDeque<AcceptedRun>,
     base: Index,
     base_epoch: Epoch,
     /// The last occupied slot, or `base` if there is none.
@@ -51,12 +51,12 @@ pub(crate) struct Slots {
     bytes: usize,
     /// An upper bound on the slots that hold membership entries.
     last_membership: Index,
-    spent: Spent<Accepted>,
+    compacted_runs: Spent<AcceptedRun>,
     eviction: Eviction,
 }
 
 impl Slots {
-    pub(crate) const fn after(base: Index, epoch: Epoch) -> Self {
+    pub(crate) const fn with_base(base: Index, epoch: Epoch) -> Self {
         Self {
             runs: VecDeque::new(),
             base,
@@ -64,7 +64,7 @@ impl Slots {
             last: base,
             bytes: 0,
             last_membership: base,
-            spent: Spent::new(),
+            compacted_runs: Spent::new(),
             eviction: Eviction::new(usize::MAX),
         }
     }
@@ -103,7 +103,7 @@ impl Slots {
             .enforce(&mut self.runs, self.bytes, through, durable);
     }
 
-    pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &Accepted> + '_ {
+    pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &AcceptedRun> + '_ {
         self.runs.iter()
     }
 
@@ -152,7 +152,7 @@ impl Slots {
     }
 
     /// The run that contains slot `index`.
-    pub(crate) fn at(&self, index: Index) -> Option<&Accepted> {
+    pub(crate) fn run_at(&self, index: Index) -> Option<&AcceptedRun> {
         self.runs
             .get(self.position(index))
             .filter(|accepted| accepted.run.first() <= index)
@@ -163,7 +163,7 @@ impl Slots {
         if index == self.base {
             return Some(self.base_epoch);
         }
-        self.at(index).map(|accepted| accepted.run.epoch())
+        self.run_at(index).map(|accepted| accepted.run.epoch())
     }
 
     /// Whether storing `run` would replace the value of a slot with another. Entries with the same
@@ -193,8 +193,8 @@ impl Slots {
             self.last = run.last();
             self.bytes += run.payload_bytes();
             self.eviction.added(&run);
-            self.runs.push_back(Accepted { ballot, run, lsn });
-            self.spent.make_way();
+            self.runs.push_back(AcceptedRun { ballot, run, lsn });
+            self.compacted_runs.make_way();
         } else {
             self.replace(ballot, run, lsn);
         }
@@ -206,26 +206,27 @@ impl Slots {
         let start = self.position(first);
         self.last = self.last.max(last);
         let mut end = start;
-        let mut retained = Vec::new();
+        let mut overlapping = Vec::new();
         while let Some(old) = self.runs.get(end)
             && old.run.first() <= last
         {
             self.bytes -= old.run.payload_bytes();
             self.eviction.removed(&old.run);
-            retained.push(old.clone());
+            overlapping.push(old.clone());
             end += 1;
         }
         let mut parts = Vec::new();
-        let piece =
-            |old: &Accepted, from, to| old.run.cut(from..to).map(|run| Accepted { run, ..*old });
+        let piece = |old: &AcceptedRun, from, to| {
+            old.run.cut(from..to).map(|run| AcceptedRun { run, ..*old })
+        };
         parts.extend(
-            retained
+            overlapping
                 .first()
                 .and_then(|old| piece(old, Index::ZERO, first)),
         );
-        parts.push(Accepted { ballot, run, lsn });
+        parts.push(AcceptedRun { ballot, run, lsn });
         parts.extend(
-            retained
+            overlapping
                 .last()
                 .and_then(|old| piece(old, last.next(), old.run.last().next())),
         );
@@ -241,16 +242,16 @@ impl Slots {
     pub(crate) fn put_higher(&mut self, ballot: Ballot, run: &Run) {
         let mut first = run.first();
         while first <= run.last() {
-            let yields = |index| {
-                self.at(index)
+            let is_replaceable = |index| {
+                self.run_at(index)
                     .is_none_or(|existing| existing.ballot < ballot)
             };
-            let same = yields(first);
+            let replaces_range = is_replaceable(first);
             let mut end = first.next();
-            while end <= run.last() && yields(end) == same {
+            while end <= run.last() && is_replaceable(end) == replaces_range {
                 end = end.next();
             }
-            if same && let Some(part) = run.cut(first..end) {
+            if replaces_range && let Some(part) = run.cut(first..end) {
                 self.put(ballot, part);
             }
             first = end;
@@ -261,11 +262,11 @@ impl Slots {
     /// `limit`. Returns the slot before `first` if the range is empty.
     #[inline]
     pub(crate) fn accepted_through(&self, first: Index, limit: Index, ballot: Ballot) -> Index {
-        self.through_while(first, limit, |accepted| accepted.ballot == ballot)
+        self.contiguous_through(first, limit, |accepted| accepted.ballot == ballot)
     }
 
     /// The first slot from `first` on that was accepted under `ballot`.
-    pub(crate) fn first_under(&self, ballot: Ballot, first: Index) -> Option<Index> {
+    pub(crate) fn first_slot_with_ballot(&self, ballot: Ballot, first: Index) -> Option<Index> {
         let mut runs = self.runs.range(self.position(first)..);
         runs.find(|accepted| accepted.ballot == ballot)
             .map(|accepted| accepted.run.first().max(first))
@@ -273,27 +274,27 @@ impl Slots {
 
     /// The end of the contiguous range of occupied slots from `first`, capped at `limit`.
     pub(crate) fn filled_through(&self, first: Index, limit: Index) -> Index {
-        self.through_while(first, limit, |_| true)
+        self.contiguous_through(first, limit, |_| true)
     }
 
     #[inline]
-    fn through_while(
+    fn contiguous_through(
         &self,
         first: Index,
         limit: Index,
-        counts: impl Fn(&Accepted) -> bool,
+        predicate: impl Fn(&AcceptedRun) -> bool,
     ) -> Index {
         if let Some(last_run) = self.runs.back()
             && last_run.run.first() == first
             && first <= limit
-            && counts(last_run)
+            && predicate(last_run)
         {
             return last_run.run.last().min(limit);
         }
         let mut next = first;
         let start = self.position(first);
         for accepted in self.runs.range(start..) {
-            if next > limit || accepted.run.first() > next || !counts(accepted) {
+            if next > limit || accepted.run.first() > next || !predicate(accepted) {
                 break;
             }
             next = accepted.run.last().next();
@@ -305,7 +306,7 @@ impl Slots {
     /// payloads.
     #[inline]
     pub(crate) fn for_each_run(&self, from: Index, to: Index, mut f: impl FnMut(Ballot, &Run)) {
-        if let Some(Accepted { ballot, run, .. }) = self.runs.back()
+        if let Some(AcceptedRun { ballot, run, .. }) = self.runs.back()
             && run.first() == from
             && run.last() == to
         {
@@ -314,7 +315,7 @@ impl Slots {
         if from > to {
             return;
         }
-        for Accepted { ballot, run, .. } in self.runs.range(self.position(from)..) {
+        for AcceptedRun { ballot, run, .. } in self.runs.range(self.position(from)..) {
             if run.first() > to {
                 break;
             }
@@ -350,7 +351,7 @@ impl Slots {
         after: Index,
         evicted_bytes_max: usize,
     ) -> Option<(Ballot, Option<Run>)> {
-        let Accepted { ballot, run, .. } = self.runs.get(self.position(after.next()))?;
+        let AcceptedRun { ballot, run, .. } = self.runs.get(self.position(after.next()))?;
         let from = run.first().max(after.next());
         let bytes_max = match run.is_evicted() {
             true => evicted_bytes_max,
@@ -364,7 +365,12 @@ impl Slots {
 
     /// Calls `f` for each membership entry in `from..=to`.
     #[inline]
-    pub(crate) fn memberships(&self, from: Index, to: Index, f: impl FnMut(Index, Membership)) {
+    pub(crate) fn for_each_membership(
+        &self,
+        from: Index,
+        to: Index,
+        f: impl FnMut(Index, Membership),
+    ) {
         if from <= to.min(self.last_membership) {
             self.find_memberships(from, to, f);
         }
@@ -372,7 +378,7 @@ impl Slots {
 
     #[cold]
     fn find_memberships(&self, from: Index, to: Index, mut f: impl FnMut(Index, Membership)) {
-        for Accepted { run, .. } in self.runs.range(self.position(from)..) {
+        for AcceptedRun { run, .. } in self.runs.range(self.position(from)..) {
             if run.first() > to {
                 break;
             }
@@ -393,7 +399,7 @@ impl Slots {
     /// Merges small runs of the same epoch, so that catching up does not cost one message per run.
     #[inline]
     pub(crate) fn gather(&mut self, from: Index, to: Index, bytes_max: usize) -> Option<Run> {
-        if let Some(Accepted { run, .. }) = self.runs.back()
+        if let Some(AcceptedRun { run, .. }) = self.runs.back()
             && run.first() == from
             && run.last() <= to
             && run.payload_bytes() <= bytes_max
@@ -417,7 +423,7 @@ impl Slots {
     fn merge(&self, first: Run, next: usize, to: Index, bytes_max: usize) -> Run {
         let mut bytes = first.payload_bytes();
         let mut last = first.last();
-        let fits = |accepted: &&Accepted| {
+        let fits = |accepted: &&AcceptedRun| {
             let run = &accepted.run;
             bytes += run.payload_bytes();
             let follows = run.first() == last.next() && run.last() <= to;
@@ -433,12 +439,17 @@ impl Slots {
         if extra_count == 0 {
             return first;
         }
-        let mut all = Commands::default();
-        first.iter().for_each(|payload| all.push(payload));
+        let mut merged_commands = Commands::default();
+        first
+            .iter()
+            .for_each(|payload| merged_commands.push(payload));
         for accepted in self.runs.range(next..next + extra_count) {
-            accepted.run.iter().for_each(|payload| all.push(payload));
+            accepted
+                .run
+                .iter()
+                .for_each(|payload| merged_commands.push(payload));
         }
-        all.place(Place {
+        merged_commands.place(Place {
             first: first.first(),
             epoch: first.epoch(),
             previous: first.previous(),
@@ -449,7 +460,7 @@ impl Slots {
     /// Incrementally frees compacted entries. Called once per batch.
     #[inline]
     pub(crate) fn free_some(&mut self) {
-        self.spent.free_some();
+        self.compacted_runs.free_some();
     }
 
     /// Drops everything up to and including `through`, whose entry had `epoch`.
@@ -457,16 +468,16 @@ impl Slots {
         if through <= self.base {
             return;
         }
-        let covered = self
+        let covered_runs = self
             .runs
             .partition_point(|accepted| accepted.run.last() <= through);
         self.eviction
-            .remove_all(self.runs.range(..covered).map(Accepted::run));
-        let bytes_of = |accepted: &Accepted| accepted.run.payload_bytes();
+            .remove_all(self.runs.range(..covered_runs).map(AcceptedRun::run));
+        let bytes_of = |accepted: &AcceptedRun| accepted.run.payload_bytes();
         self.bytes = self
-            .spent
-            .take(&mut self.runs, covered, self.bytes, bytes_of);
-        if let Some(Accepted { run, .. }) = self.runs.front_mut()
+            .compacted_runs
+            .take(&mut self.runs, covered_runs, self.bytes, bytes_of);
+        if let Some(AcceptedRun { run, .. }) = self.runs.front_mut()
             && let Some(rest) = run.cut(through.next()..run.last().next())
         {
             self.bytes -= run.payload_bytes() - rest.payload_bytes();

@@ -1,7 +1,7 @@
 //! Snapshots: the protocol exchanges manifests, the drivers move the bytes.
 
 use crate::{
-    group::Group,
+    group::MembershipHistory,
     node::{MultiPaxos, Role},
     record::Record,
 };
@@ -13,17 +13,17 @@ use consensus_core::{
 
 /// Heartbeat rounds without progress after which a snapshot is requested again, if the receiver
 /// still needs it. This does not disturb a transfer that is merely stalled.
-const QUIET_ROUNDS: u16 = 20;
+const RETRY_AFTER_ROUNDS: u16 = 20;
 /// Rounds without progress after which a newer snapshot may replace the one in transfer. Ten
 /// minutes by default, so that a receiver resumes after a shorter outage. The log retained
 /// meanwhile is bounded in bytes.
-const ROUNDS_MAX: u16 = 12_000;
+const ABANDON_AFTER_ROUNDS: u16 = 12_000;
 /// Rounds without progress after which the slots retained for a transfer may be reclaimed. All
 /// groups of a node share one write-ahead log, while the byte bound is per group.
 const RECLAIM_AFTER_ROUNDS: u16 = 300;
 /// A receiver makes no progress while its application restores the snapshot. Its log is therefore
 /// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
-const RESTORE_BYTES: u64 = 64 << 20;
+const RESTORE_BYTES_PER_PERIOD: u64 = 64 << 20;
 
 /// A log of up to this many bytes is always retained for a snapshot's receiver.
 const RETAINED_BYTES_MIN: usize = 16 << 20;
@@ -35,16 +35,16 @@ pub(crate) struct SnapshotTransfer {
     pub(crate) to: NodeId,
     manifest: Box<Manifest>,
     /// The highest offset that has arrived.
-    bytes: u64,
-    /// The value of `bytes` at the last failure.
-    failed_at: u64,
+    received_bytes: u64,
+    /// The value of `received_bytes` at the last failure.
+    bytes_at_last_failure: u64,
     /// The receiver's chosen index, once it has installed the snapshot. It now needs the following
     /// slots, or it would be sent another snapshot.
-    reached: Option<Index>,
+    receiver_chosen: Option<Index>,
     /// The transfer has or may have failed, and restarts when the receiver next asks.
-    is_due: bool,
+    needs_send: bool,
     /// Heartbeat rounds without progress: in bytes before the installation, in slots after it.
-    quiet: u16,
+    stalled_rounds: u16,
 }
 
 impl MultiPaxos {
@@ -58,47 +58,51 @@ impl MultiPaxos {
     ) -> Option<Index> {
         let base = self.slots.base();
         // A snapshot is useless once the slots that follow it are trimmed.
-        self.sending
-            .retain(|sending| sending.to != to || sending.manifest.index >= base);
+        self.snapshot_transfers
+            .retain(|transfer| transfer.to != to || transfer.manifest.index >= base);
         // Nothing of a checkpoint is in flight, so the newest snapshot can take its place.
-        let newest = self.snapshot.as_ref().map(|manifest| manifest.id);
-        self.sending.retain(|sending| {
-            let id = sending.manifest.id;
-            sending.to != to || !id.is_checkpoint() || Some(id) == newest
+        let newest_id = self.snapshot.as_ref().map(|manifest| manifest.id);
+        self.snapshot_transfers.retain(|transfer| {
+            let id = transfer.manifest.id;
+            transfer.to != to || !id.is_checkpoint() || Some(id) == newest_id
         });
-        let existing = self.sending.iter().position(|sending| sending.to == to);
+        let existing = self
+            .snapshot_transfers
+            .iter()
+            .position(|transfer| transfer.to == to);
         let position = match existing {
             Some(position) => position,
             None => {
-                self.sending.push(SnapshotTransfer {
+                self.snapshot_transfers.push(SnapshotTransfer {
                     to,
                     manifest: self.snapshot.clone()?,
-                    bytes: 0,
-                    failed_at: 0,
-                    reached: None,
-                    is_due: true,
-                    quiet: 0,
+                    received_bytes: 0,
+                    bytes_at_last_failure: 0,
+                    receiver_chosen: None,
+                    needs_send: true,
+                    stalled_rounds: 0,
                 });
-                self.sending.len() - 1
+                self.snapshot_transfers.len() - 1
             }
         };
-        let sending = &mut self.sending[position];
-        if core::mem::take(&mut sending.is_due) {
-            let manifest = sending.manifest.clone();
+        let transfer = &mut self.snapshot_transfers[position];
+        if core::mem::take(&mut transfer.needs_send) {
+            let manifest = transfer.manifest.clone();
             effects.emit(Event::SendSnapshot { to, manifest });
         }
-        Some(sending.manifest.index)
+        Some(transfer.manifest.index)
     }
 
-    /// Lowers `covered` to retain the slots that follow a snapshot in transfer, until its receiver
+    /// Lowers `covered_index` to retain the slots that follow a snapshot in transfer, until its receiver
     /// has caught up.
-    fn needed_after(&self, covered: Index, rounds: u16) -> Index {
-        let moving = self.sending.iter().filter(|sending| {
-            u64::from(sending.quiet / rounds) <= sending.manifest.size / RESTORE_BYTES
+    fn trim_limit_for_transfers(&self, covered_index: Index, rounds: u16) -> Index {
+        let active_transfers = self.snapshot_transfers.iter().filter(|transfer| {
+            u64::from(transfer.stalled_rounds / rounds)
+                <= transfer.manifest.size / RESTORE_BYTES_PER_PERIOD
         });
-        let needed = moving.map(|sending| {
-            let last = sending.reached.unwrap_or(sending.manifest.index);
-            (last, sending.manifest.size)
+        let needed = active_transfers.map(|transfer| {
+            let last = transfer.receiver_chosen.unwrap_or(transfer.manifest.index);
+            (last, transfer.manifest.size)
         });
         // Retention is bounded, so that a slow receiver cannot fill the disk. Once the first slots after the
         // snapshot are trimmed, the others are useless to the receiver.
@@ -111,7 +115,7 @@ impl MultiPaxos {
         needed
             .filter(is_kept)
             .map(|(last, _)| last)
-            .fold(covered, Index::min)
+            .fold(covered_index, Index::min)
     }
 
     /// Frees log space: trims slots that a snapshot covers and that were retained only to spare
@@ -120,10 +124,10 @@ impl MultiPaxos {
         let Some(manifest) = &self.snapshot else {
             return;
         };
-        let (covered, newest) = (manifest.index, manifest.epoch);
-        let through = self.needed_after(covered.min(last), RECLAIM_AFTER_ROUNDS);
-        let epoch = if through == covered {
-            Some(newest)
+        let (covered_index, snapshot_epoch) = (manifest.index, manifest.epoch);
+        let through = self.trim_limit_for_transfers(covered_index.min(last), RECLAIM_AFTER_ROUNDS);
+        let epoch = if through == covered_index {
+            Some(snapshot_epoch)
         } else {
             self.slots.epoch(through)
         };
@@ -134,32 +138,36 @@ impl MultiPaxos {
 
     /// Whether a snapshot is being sent to `node`.
     pub(crate) fn is_sending_to(&self, node: NodeId) -> bool {
-        let mut sending = self.sending.iter();
-        sending.any(|sending| sending.to == node && sending.reached.is_none())
+        let mut sending = self.snapshot_transfers.iter();
+        sending.any(|sending| sending.to == node && sending.receiver_chosen.is_none())
     }
 
     /// Updates the transfers at the end of a heartbeat round, and marks stalled ones for a retry.
     /// `chosen` is the chosen index at the start of the round.
-    pub(crate) fn snapshot_round_over(&mut self, chosen: Index) {
+    pub(crate) fn tick_snapshot_transfers(&mut self, chosen: Index) {
         let heartbeats = &self.heartbeats;
-        self.sending.retain_mut(|sending| {
-            sending.quiet += 1;
-            sending.is_due |= sending.quiet.is_multiple_of(QUIET_ROUNDS);
-            let reached = heartbeats.chosen_at(sending.to);
-            let reached = reached.filter(|reached| *reached >= sending.manifest.index);
-            if reached > sending.reached {
-                (sending.reached, sending.quiet) = (reached, 0);
+        self.snapshot_transfers.retain_mut(|transfer| {
+            transfer.stalled_rounds += 1;
+            transfer.needs_send |= transfer.stalled_rounds.is_multiple_of(RETRY_AFTER_ROUNDS);
+            let receiver_chosen = heartbeats.recent_chosen_index(transfer.to);
+            let receiver_chosen = receiver_chosen
+                .filter(|receiver_chosen| *receiver_chosen >= transfer.manifest.index);
+            if receiver_chosen > transfer.receiver_chosen {
+                (transfer.receiver_chosen, transfer.stalled_rounds) = (receiver_chosen, 0);
             }
-            sending.quiet < ROUNDS_MAX && sending.reached.is_none_or(|reached| reached < chosen)
+            transfer.stalled_rounds < ABANDON_AFTER_ROUNDS
+                && transfer
+                    .receiver_chosen
+                    .is_none_or(|receiver_chosen| receiver_chosen < chosen)
         });
     }
 
     /// Records that a transfer to or from `peer` has reached offset `bytes`.
     pub(crate) fn on_snapshot_progress(&mut self, peer: NodeId, id: SnapshotId, bytes: u64) {
-        for sending in self.sending.iter_mut().filter(|s| s.to == peer) {
-            sending.quiet = 0;
-            if sending.manifest.id == id {
-                sending.bytes = sending.bytes.max(bytes);
+        for transfer in self.snapshot_transfers.iter_mut().filter(|s| s.to == peer) {
+            transfer.stalled_rounds = 0;
+            if transfer.manifest.id == id {
+                transfer.received_bytes = transfer.received_bytes.max(bytes);
             }
         }
     }
@@ -167,13 +175,14 @@ impl MultiPaxos {
     /// Abandons the snapshot if the transfer got no further than at its previous failure. The file
     /// may be missing or corrupt here, or too large for the receiver.
     pub(crate) fn on_snapshot_failed(&mut self, peer: NodeId) {
-        self.sending.retain_mut(|sending| {
-            if sending.to != peer {
+        self.snapshot_transfers.retain_mut(|transfer| {
+            if transfer.to != peer {
                 return true;
             }
-            sending.is_due = true;
-            let before = core::mem::replace(&mut sending.failed_at, sending.bytes);
-            sending.reached.is_some() || sending.bytes > before
+            transfer.needs_send = true;
+            let previous_bytes =
+                core::mem::replace(&mut transfer.bytes_at_last_failure, transfer.received_bytes);
+            transfer.receiver_chosen.is_some() || transfer.received_bytes > previous_bytes
         });
     }
 
@@ -205,7 +214,7 @@ impl MultiPaxos {
             return;
         }
         (manifest.members, manifest.coming) = self.group.as_of(manifest.index);
-        Arc::make_mut(&mut self.group).forget(manifest.index);
+        Arc::make_mut(&mut self.group).prune_history(manifest.index);
         effects.persist(Record::Snapshot {
             manifest: manifest.clone(),
         });
@@ -223,42 +232,42 @@ impl MultiPaxos {
     /// Sends the new full snapshot to the nodes for which there was only a checkpoint. Waiting for
     /// their next request would let another checkpoint replace it first.
     fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
-        let awaits_snapshot = |sending: &&SnapshotTransfer| {
-            sending.manifest.id.is_checkpoint() && sending.reached.is_none()
+        let awaits_snapshot = |transfer: &&SnapshotTransfer| {
+            transfer.manifest.id.is_checkpoint() && transfer.receiver_chosen.is_none()
         };
         while let Some(to) = self
-            .sending
+            .snapshot_transfers
             .iter()
             .find(awaits_snapshot)
-            .map(|sending| sending.to)
+            .map(|transfer| transfer.to)
         {
             self.send_snapshot(to, effects);
         }
     }
 
-    /// The last slot that may be trimmed: `covered`, minus the slots retained for slightly lagging
+    /// The last slot that may be trimmed: `covered_index`, minus the slots retained for slightly lagging
     /// replicas.
-    fn trimming_point(&self, covered: Index) -> Index {
-        let covered = self.needed_after(covered, ROUNDS_MAX);
+    fn trimming_point(&self, covered_index: Index) -> Index {
+        let covered_index = self.trim_limit_for_transfers(covered_index, ABANDON_AFTER_ROUNDS);
         let Role::Leader(leader) = &self.role else {
-            return covered;
+            return covered_index;
         };
         // A window counts chosen slots as accepted even if the peer lacks them, which only its
         // heartbeat reports reveal. Include silent nodes, which may be restarting. Without elections
         // there are no reports.
-        let reports = self.config.options.elections;
-        let reached = leader.windows.iter().map(|window| match reports {
-            true => window.holds_through(self.heartbeats.reported(window.peer)),
-            false => window.through,
+        let has_heartbeats = self.config.options.elections;
+        let peer_indexes = leader.windows.iter().map(|window| match has_heartbeats {
+            true => window.holds_through(self.heartbeats.highest_reported_chosen(window.peer)),
+            false => window.accepted_through,
         });
-        let slowest = reached.min().unwrap_or(covered);
-        let mut through = covered;
+        let slowest = peer_indexes.min().unwrap_or(covered_index);
+        let mut through = covered_index;
         let mut kept_bytes = 0;
         for accepted in self
             .slots
             .runs()
             .rev()
-            .skip_while(|accepted| accepted.run.first() > covered)
+            .skip_while(|accepted| accepted.run.first() > covered_index)
         {
             kept_bytes += accepted.run.payload_bytes();
             if kept_bytes > self.config.options.keep_bytes || slowest >= accepted.run.last() {
@@ -292,8 +301,11 @@ impl MultiPaxos {
         });
         self.slots.compact(manifest.index, manifest.epoch);
         (self.chosen, self.delivered_index) = (manifest.index, manifest.index);
-        self.group = Arc::new(Group::restored(&manifest, &self.config.options));
-        (self.group_changed, self.unsettled) = (true, None);
+        self.group = Arc::new(MembershipHistory::from_manifest(
+            &manifest,
+            &self.config.options,
+        ));
+        (self.membership_changed, self.handover_index) = (true, None);
         self.update_admission();
         self.discard_stale_promises(None);
         self.chosen_recorded = manifest.index;

@@ -92,7 +92,7 @@ impl Status {
             State::Leader(leader) => {
                 let peer = |window: &crate::window::Window| Peer {
                     node: window.peer,
-                    through: window.through,
+                    through: window.accepted_through,
                     next: window.next,
                 };
                 (Role::Leader, leader.windows.iter().map(peer).collect())
@@ -101,10 +101,16 @@ impl Status {
         Self {
             role,
             promised: node.promised,
-            voters: node.group.next().quorums.members().iter().collect(),
+            voters: node
+                .group
+                .current_configuration()
+                .quorums
+                .members()
+                .iter()
+                .collect(),
             members_entry: node.group.newest().0,
-            leader: node.leader_known(),
-            connected: node.heartbeats.connected,
+            leader: node.known_leader(),
+            connected: node.heartbeats.quorum_connected,
             last: node.slots.last(),
             chosen: node.chosen,
             told: node.delivered_index,

@@ -14,7 +14,7 @@ use consensus_core::{
 };
 
 /// Heartbeat rounds after which a transfer has failed.
-const ROUNDS: u8 = 4;
+const TRANSFER_TIMEOUT_ROUNDS: u8 = 4;
 
 /// A pending leadership transfer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct LeadershipTransfer {
     /// The target has been asked to campaign.
     is_target_notified: bool,
     /// Heartbeat rounds that are left.
-    rounds: u8,
+    remaining_rounds: u8,
 }
 
 /// The reachable voter with the highest chosen index. Accepted slots only break ties, because they
@@ -36,15 +36,17 @@ pub(crate) fn best_transfer_target(
     options: &Options,
 ) -> Option<NodeId> {
     // Without elections there are no heartbeats, so assume that every peer is reachable.
-    let is_responsive = |peer| !options.elections || heartbeats.chosen_at(peer).is_some();
-    let eligible = windows.iter().filter(|w| w.votes && is_responsive(w.peer));
+    let is_responsive = |peer| !options.elections || heartbeats.recent_chosen_index(peer).is_some();
+    let eligible = windows
+        .iter()
+        .filter(|w| w.is_voter && is_responsive(w.peer));
     eligible
-        .max_by_key(|w| (heartbeats.chosen_at(w.peer), w.through))
+        .max_by_key(|w| (heartbeats.recent_chosen_index(w.peer), w.accepted_through))
         .map(|w| w.peer)
 }
 
 impl MultiPaxos {
-    pub(crate) fn transfer(
+    pub(crate) fn transfer_leadership(
         &mut self,
         now: Time,
         token: Token,
@@ -56,37 +58,38 @@ impl MultiPaxos {
             if !self.is_voter() {
                 return reject(Some(token), Reason::Impossible, effects);
             }
-            if !self.is_bound(now, self.base_ballot, Ballot::ZERO) {
+            if !self.lease_forbids_promise(now, self.base_ballot, Ballot::ZERO) {
                 return self.campaign(Ballot::ZERO, effects);
             }
             // Only the leader can release this node from its lease, so the request goes there.
-            let reason = match self.leader_known() {
+            let reason = match self.known_leader() {
                 hint @ Some(_) => Reason::NotLeader { hint },
                 None => Reason::Busy,
             };
             return reject(Some(token), reason, effects);
         }
-        let hint = self.leader_known();
-        let mut refuse = |reason| reject(Some(token), reason, effects);
+        let hint = self.known_leader();
+        let mut reject_with = |reason| reject(Some(token), reason, effects);
         let Role::Leader(leader) = &mut self.role else {
-            return refuse(Reason::NotLeader { hint });
+            return reject_with(Reason::NotLeader { hint });
         };
         if leader.transfer.is_some() {
-            return refuse(Reason::Busy);
+            return reject_with(Reason::Busy);
         }
-        let best = || best_transfer_target(&leader.windows, &self.heartbeats, &self.config.options);
-        let votes = |node| leader.windows.iter().any(|w| w.peer == node && w.votes);
-        let Some(target) = to.or_else(best).filter(|node| votes(*node)) else {
-            return refuse(Reason::Impossible);
+        let best_target =
+            || best_transfer_target(&leader.windows, &self.heartbeats, &self.config.options);
+        let is_voter = |node| leader.windows.iter().any(|w| w.peer == node && w.is_voter);
+        let Some(target) = to.or_else(best_target).filter(|node| is_voter(*node)) else {
+            return reject_with(Reason::Impossible);
         };
         leader.transfer = Some(LeadershipTransfer {
             token: Some(token),
             to: target,
             is_target_notified: false,
-            rounds: ROUNDS,
+            remaining_rounds: TRANSFER_TIMEOUT_ROUNDS,
         });
         // Wait for a lagging target: while it caught up as a candidate, no command would be served.
-        if to.is_none() || self.keeps_up(target) {
+        if to.is_none() || self.is_up_to_date(target) {
             self.ask_target_to_campaign(effects);
         }
     }
@@ -94,30 +97,31 @@ impl MultiPaxos {
     /// Asks the target to campaign. It may be elected at any moment from now on, so the lease is
     /// given up.
     fn ask_target_to_campaign(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, authority) = (self.promised, self.promise_record.lsn());
+        let (ballot, promise_lsn) = (self.promised, self.promise_record.lsn());
         if let Role::Leader(leader) = &mut self.role
             && let Some(transfer) = &mut leader.transfer
         {
-            (transfer.is_target_notified, transfer.rounds) = (true, ROUNDS);
+            (transfer.is_target_notified, transfer.remaining_rounds) =
+                (true, TRANSFER_TIMEOUT_ROUNDS);
             leader.lease.give_up();
             let message = Message::Succeed { ballot };
-            effects.send_early(transfer.to, message, Early::Authority(authority));
+            effects.send_early(transfer.to, message, Early::Authority(promise_lsn));
         }
     }
 
-    /// Fails the transfer if, after [`ROUNDS`] rounds, the target has not caught up or this node
+    /// Fails the transfer if, after [`TRANSFER_TIMEOUT_ROUNDS`] rounds, the target has not caught up or this node
     /// still leads. The leader keeps serving during a transfer.
-    pub(crate) fn transfer_round_over(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn tick_leadership_transfer(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        transfer.rounds -= 1;
-        if transfer.rounds > 0 {
-            let (target, is_asked) = (transfer.to, transfer.is_target_notified);
-            if !is_asked && self.keeps_up(target) {
+        transfer.remaining_rounds -= 1;
+        if transfer.remaining_rounds > 0 {
+            let (target, is_target_notified) = (transfer.to, transfer.is_target_notified);
+            if !is_target_notified && self.is_up_to_date(target) {
                 self.ask_target_to_campaign(effects);
             }
             return;
@@ -142,12 +146,12 @@ impl MultiPaxos {
             && ballot.node == from
             && ballot < self.promised
         {
-            promises.released = ballot;
+            promises.released_ballot = ballot;
             return self.send_prepares(effects);
         }
         if self.accepts_leader(from, ballot, effects)
             && matches!(self.role, Role::Follower)
-            && !self.is_bound(now, self.base_ballot, ballot)
+            && !self.lease_forbids_promise(now, self.base_ballot, ballot)
         {
             self.campaign(ballot, effects);
         }

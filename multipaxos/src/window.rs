@@ -29,32 +29,32 @@ struct InFlightAccept {
 pub(crate) struct Window {
     pub(crate) peer: NodeId,
     /// Whether the acceptor is a voter for the next slot.
-    pub(crate) votes: bool,
+    pub(crate) is_voter: bool,
     /// Every slot up to this one is accepted by the acceptor under this ballot, or chosen.
-    pub(crate) through: Index,
+    pub(crate) accepted_through: Index,
     /// The last slot that counts as accepted only because it is chosen. The acceptor may lack the
     /// slots up to it. Decides only how many slots the leader retains.
-    assumed: IgnoredInEq<Index>,
-    /// Acknowledged ranges beyond `through`: sorted, each preceded by a gap.
-    islands: Vec<(Index, Index)>,
+    assumed_through: IgnoredInEq<Index>,
+    /// Acknowledged ranges beyond `accepted_through`: sorted, each preceded by a gap.
+    acked_ranges: Vec<(Index, Index)>,
     /// The first slot that has never been sent.
     pub(crate) next: Index,
     /// Lost ranges, which are resent before new slots.
-    missing: Vec<(Index, Index)>,
+    lost_ranges: Vec<(Index, Index)>,
     /// Accepts in flight, in send order.
     inflight: VecDeque<InFlightAccept>,
     inflight_bytes: usize,
     /// Whether `inflight` may include retransmissions, and so be out of slot order.
-    resends: bool,
+    has_retransmissions: bool,
     /// Whether the acceptor has acknowledged anything since the last heartbeat.
-    moved: bool,
+    recently_acked: bool,
     backoff: Backoff,
     /// The last chosen index sent to the acceptor.
-    pub(crate) announced: Option<Index>,
+    pub(crate) announced_chosen: Option<Index>,
     /// The latest `Confirm` round that the acceptor has responded to.
-    pub(crate) round: u64,
+    pub(crate) confirmed_round: u64,
     /// The latest round in which it granted a lease.
-    pub(crate) granted: u64,
+    pub(crate) granted_round: u64,
     /// The latest heartbeat round in which it agreed to quiesce.
     pub(crate) accepted_quiesce_round: u64,
 }
@@ -64,20 +64,20 @@ impl Window {
     pub(crate) const fn new(peer: NodeId, chosen: Index) -> Self {
         Self {
             peer,
-            votes: false,
-            through: chosen,
-            assumed: IgnoredInEq(chosen),
-            islands: Vec::new(),
+            is_voter: false,
+            accepted_through: chosen,
+            assumed_through: IgnoredInEq(chosen),
+            acked_ranges: Vec::new(),
             next: chosen.next(),
-            missing: Vec::new(),
+            lost_ranges: Vec::new(),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
-            resends: false,
-            moved: false,
+            has_retransmissions: false,
+            recently_acked: false,
             backoff: Backoff::new(SILENT_ROUNDS),
-            announced: None,
-            round: 0,
-            granted: 0,
+            announced_chosen: None,
+            confirmed_round: 0,
+            granted_round: 0,
             accepted_quiesce_round: 0,
         }
     }
@@ -85,38 +85,38 @@ impl Window {
     /// Whether the acceptor has accepted everything up to `last` and been told that it is chosen,
     /// with nothing in flight.
     pub(crate) fn is_idle(&self, last: Index) -> bool {
-        self.through == last
+        self.accepted_through == last
             && self.inflight.is_empty()
-            && self.missing.is_empty()
-            && self.announced == Some(last)
+            && self.lost_ranges.is_empty()
+            && self.announced_chosen == Some(last)
     }
 
     /// The slot up to which the acceptor needs nothing more from this leader, given the chosen index
     /// that it last `reported`.
     pub(crate) fn holds_through(&self, reported: Index) -> Index {
-        match self.announced {
-            Some(announced) if reported >= *self.assumed => {
-                reported.max(self.through.min(announced))
+        match self.announced_chosen {
+            Some(announced_chosen) if reported >= *self.assumed_through => {
+                reported.max(self.accepted_through.min(announced_chosen))
             }
             _ => reported,
         }
     }
 
-    fn assume(&mut self, last: Index) {
-        *self.assumed = last.max(*self.assumed);
+    fn assume_accepted(&mut self, last: Index) {
+        *self.assumed_through = last.max(*self.assumed_through);
     }
 
     /// The range of slots to send next, lost ranges first. `None` if there is nothing to send or
     /// the window is full.
     #[inline]
-    pub(crate) fn due(
+    pub(crate) fn next_range_to_send(
         &self,
         last: Index,
         accepts_max: usize,
         bytes_max: usize,
     ) -> Option<(Index, Index)> {
         // A probe splits an accept in two, which must not count twice.
-        let splits = match self.missing.is_empty() {
+        let splits = match self.lost_ranges.is_empty() {
             true => 0,
             false => self
                 .inflight
@@ -127,17 +127,17 @@ impl Window {
         if self.inflight.len() - splits >= accepts_max || self.inflight_bytes >= bytes_max {
             return None;
         }
-        let new = (self.next <= last).then_some((self.next, last));
-        self.missing.first().copied().or(new)
+        let unsent_range = (self.next <= last).then_some((self.next, last));
+        self.lost_ranges.first().copied().or(unsent_range)
     }
 
     /// Records that an accept for `first..=last` was sent.
     #[inline]
-    pub(crate) fn sent(&mut self, first: Index, last: Index, bytes: usize) {
+    pub(crate) fn on_sent(&mut self, first: Index, last: Index, bytes: usize) {
         if first >= self.next {
             self.next = last.next();
         } else {
-            self.resent(last);
+            self.on_resent(last);
         }
         self.inflight.push_back(InFlightAccept {
             first,
@@ -150,80 +150,80 @@ impl Window {
     }
 
     #[cold]
-    fn resent(&mut self, last: Index) {
-        self.resends = true;
-        if let Some((first, end)) = self.missing.first_mut() {
+    fn on_resent(&mut self, last: Index) {
+        self.has_retransmissions = true;
+        if let Some((first, end)) = self.lost_ranges.first_mut() {
             *first = last.next();
             if *first > *end {
-                self.missing.remove(0);
+                self.lost_ranges.remove(0);
             }
         }
     }
 
     /// Records an acknowledgement of `first..=last`. Returns whether `through` advanced.
     #[inline]
-    pub(crate) fn accepted(&mut self, first: Index, last: Index) -> bool {
-        let before = self.through;
-        self.moved = true;
-        self.note(first, last);
-        if self.resends || !self.islands.is_empty() {
+    pub(crate) fn on_accepted(&mut self, first: Index, last: Index) -> bool {
+        let previous_through = self.accepted_through;
+        self.recently_acked = true;
+        self.mark_acked(first, last);
+        if self.has_retransmissions || !self.acked_ranges.is_empty() {
             self.find_overtaken();
         }
-        self.through > before
+        self.accepted_through > previous_through
     }
 
     /// Marks `first..=last` as needing no further acknowledgement.
     #[inline]
-    fn note(&mut self, first: Index, last: Index) {
-        if first <= self.through.next() {
-            self.reach(last);
+    fn mark_acked(&mut self, first: Index, last: Index) {
+        if first <= self.accepted_through.next() {
+            self.advance_through(last);
         } else {
-            self.note_beyond(first, last);
+            self.insert_acked_range(first, last);
         }
     }
 
     /// Merges `first..=last` with all overlapping or adjacent ranges, so that memory grows with the
     /// number of gaps and not of acknowledgements.
-    fn note_beyond(&mut self, first: Index, last: Index) {
+    fn insert_acked_range(&mut self, first: Index, last: Index) {
         let from = self
-            .islands
-            .partition_point(|island| island.1.next() < first);
+            .acked_ranges
+            .partition_point(|range| range.1.next() < first);
         let end = self
-            .islands
-            .partition_point(|island| island.0 <= last.next());
-        let touched = &self.islands[from..end];
-        let first = touched.first().map_or(first, |island| island.0.min(first));
-        let last = touched.last().map_or(last, |island| island.1.max(last));
-        self.islands.splice(from..end, [(first, last)]);
+            .acked_ranges
+            .partition_point(|range| range.0 <= last.next());
+        let touched = &self.acked_ranges[from..end];
+        let first = touched.first().map_or(first, |range| range.0.min(first));
+        let last = touched.last().map_or(last, |range| range.1.max(last));
+        self.acked_ranges.splice(from..end, [(first, last)]);
     }
 
-    /// Marks all slots up to `through` as needing no further acknowledgement.
+    /// Marks all slots up to `accepted_through` as needing no further acknowledgement.
     #[inline]
-    fn reach(&mut self, through: Index) {
-        self.through = self.through.max(through);
-        while let Some((first, last)) = self.islands.first().copied()
-            && first <= self.through.next()
+    fn advance_through(&mut self, accepted_through: Index) {
+        self.accepted_through = self.accepted_through.max(accepted_through);
+        while let Some((first, last)) = self.acked_ranges.first().copied()
+            && first <= self.accepted_through.next()
         {
-            self.through = self.through.max(last);
-            self.islands.remove(0);
+            self.accepted_through = self.accepted_through.max(last);
+            self.acked_ranges.remove(0);
         }
         while let Some(accept) = self.inflight.front()
-            && accept.last <= self.through
+            && accept.last <= self.accepted_through
         {
             self.inflight_bytes -= accept.bytes;
             self.inflight.pop_front();
         }
-        self.next = self.next.max(self.through.next());
-        if !self.missing.is_empty() {
-            self.cut_missing();
+        self.next = self.next.max(self.accepted_through.next());
+        if !self.lost_ranges.is_empty() {
+            self.trim_lost_ranges();
         }
     }
 
     /// Drops slots up to `through` from the retransmission list.
     #[cold]
-    fn cut_missing(&mut self) {
-        let next = self.through.next();
-        self.missing.retain_mut(|(first, last)| {
+    fn trim_lost_ranges(&mut self) {
+        let next = self.accepted_through.next();
+        self.lost_ranges.retain_mut(|(first, last)| {
             *first = next.max(*first);
             first <= last
         });
@@ -231,8 +231,9 @@ impl Window {
 
     /// Whether all of `first..=last` is accepted or chosen.
     fn covers(&self, first: Index, last: Index) -> bool {
-        let mut islands = self.islands.iter();
-        last <= self.through || islands.any(|island| island.0 <= first && last <= island.1)
+        let mut acked_ranges = self.acked_ranges.iter();
+        last <= self.accepted_through
+            || acked_ranges.any(|range| range.0 <= first && last <= range.1)
     }
 
     /// Removes acknowledged accepts from `inflight`, and marks unacknowledged ones that were sent
@@ -240,11 +241,11 @@ impl Window {
     #[cold]
     fn find_overtaken(&mut self) {
         let in_flight = core::mem::take(&mut self.inflight);
-        let arrived = |accept: &InFlightAccept| self.covers(accept.first, accept.last);
-        let newest = in_flight.iter().rposition(arrived);
+        let is_acked = |accept: &InFlightAccept| self.covers(accept.first, accept.last);
+        let newest = in_flight.iter().rposition(is_acked);
         let newest = newest.unwrap_or(0);
         let unacknowledged = in_flight.into_iter().enumerate();
-        let unacknowledged = unacknowledged.filter(|(_, accept)| !arrived(accept));
+        let unacknowledged = unacknowledged.filter(|(_, accept)| !is_acked(accept));
         let unacknowledged: VecDeque<_> = unacknowledged
             .map(|(position, accept)| InFlightAccept {
                 overtaken: accept.overtaken || position < newest,
@@ -253,17 +254,17 @@ impl Window {
             .collect();
         self.inflight = unacknowledged;
         self.inflight_bytes = self.inflight.iter().map(|accept| accept.bytes).sum();
-        self.resends &= !self.inflight.is_empty();
+        self.has_retransmissions &= !self.inflight.is_empty();
     }
 
     /// Skips the slots up to `base`, which are chosen and compacted. The acceptor has to obtain
     /// them another way.
     #[inline]
-    pub(crate) fn skip(&mut self, base: Index) {
+    pub(crate) fn skip_compacted(&mut self, base: Index) {
         let is_compacted = |(first, _): &(Index, Index)| *first <= base;
-        if self.next <= base || self.missing.first().is_some_and(is_compacted) {
-            self.assume(base);
-            self.reach(base);
+        if self.next <= base || self.lost_ranges.first().is_some_and(is_compacted) {
+            self.assume_accepted(base);
+            self.advance_through(base);
         }
     }
 
@@ -271,24 +272,24 @@ impl Window {
     /// are resent; the acceptor fetches chosen ones itself. `is_responsive` is whether it has responded
     /// to heartbeats recently.
     pub(crate) fn tick(&mut self, chosen: Index, is_responsive: bool) {
-        let moved = core::mem::take(&mut self.moved);
+        let recently_acked = core::mem::take(&mut self.recently_acked);
         if self.inflight.is_empty() || !is_responsive {
             self.backoff = Backoff::new(SILENT_ROUNDS);
             return;
         }
         if self.inflight.iter().any(|accept| accept.overtaken) {
-            self.lose(chosen, |accept| accept.overtaken);
+            self.declare_lost(chosen, |accept| accept.overtaken);
         }
-        if moved {
+        if recently_acked {
             self.backoff.answered();
         } else if self.backoff.is_due()
             && let Some(newest) = self.inflight.back().copied()
         {
             if newest.last <= chosen {
                 // These slots are chosen. The acceptor is told so, and fetches any that it lacks.
-                self.assume(chosen);
-                self.reach(chosen);
-                if self.resends {
+                self.assume_accepted(chosen);
+                self.advance_through(chosen);
+                if self.has_retransmissions {
                     // Retransmissions of older slots may follow newer ones in `inflight`.
                     self.find_overtaken();
                 }
@@ -313,44 +314,44 @@ impl Window {
             probe.first = newest.last;
             self.inflight.push_back(probe);
         }
-        self.lose(chosen, |accept| *accept == probe);
+        self.declare_lost(chosen, |accept| *accept == probe);
     }
 
     /// Declares the matching accepts lost. Their chosen slots count as accepted, and the rest are
     /// queued for retransmission.
     #[cold]
-    fn lose(&mut self, chosen: Index, is_lost: impl Fn(&InFlightAccept) -> bool) {
+    fn declare_lost(&mut self, chosen: Index, is_lost: impl Fn(&InFlightAccept) -> bool) {
         let in_flight = core::mem::take(&mut self.inflight);
         let (lost, remaining): (VecDeque<_>, VecDeque<_>) =
             in_flight.into_iter().partition(is_lost);
         self.inflight = remaining;
         self.inflight_bytes = self.inflight.iter().map(|accept| accept.bytes).sum();
-        let islands = self.islands.clone();
+        let acked_ranges = self.acked_ranges.clone();
         for accept in lost {
             let mut first = accept.first;
             if first <= chosen {
-                self.assume(accept.last.min(chosen));
-                self.note(first, accept.last.min(chosen));
+                self.assume_accepted(accept.last.min(chosen));
+                self.mark_acked(first, accept.last.min(chosen));
                 first = chosen.next();
             }
-            let later_ranges = islands.iter().filter(|(_, end)| *end >= accept.first);
-            for (island, end) in later_ranges.copied() {
-                if first < island && first <= accept.last {
-                    let last = accept.last.min(island.previous());
-                    self.miss(first, last);
+            let later_ranges = acked_ranges.iter().filter(|(_, end)| *end >= accept.first);
+            for (range_start, end) in later_ranges.copied() {
+                if first < range_start && first <= accept.last {
+                    let last = accept.last.min(range_start.previous());
+                    self.queue_retransmission(first, last);
                 }
                 first = first.max(end.next());
             }
             if first <= accept.last {
-                self.miss(first, accept.last);
+                self.queue_retransmission(first, accept.last);
             }
         }
     }
 
-    fn miss(&mut self, first: Index, last: Index) {
-        match self.missing.last_mut() {
+    fn queue_retransmission(&mut self, first: Index, last: Index) {
+        match self.lost_ranges.last_mut() {
             Some((_, end)) if end.next() == first => *end = last,
-            _ => self.missing.push((first, last)),
+            _ => self.lost_ranges.push((first, last)),
         }
     }
 }
@@ -365,61 +366,64 @@ mod tests {
     #[test]
     fn acknowledged_slots_are_not_retained_unless_earlier_ones_may_be_missing() {
         let mut window = Window::new(NodeId(2), Index(5));
-        window.sent(Index(6), Index(9), 1);
-        window.accepted(Index(6), Index(9));
-        window.announced = Some(Index(8));
+        window.on_sent(Index(6), Index(9), 1);
+        window.on_accepted(Index(6), Index(9));
+        window.announced_chosen = Some(Index(8));
         assert_eq!(window.holds_through(Index(4)), Index(4));
         assert_eq!(window.holds_through(Index(5)), Index(8));
-        window.skip(Index(20));
-        window.announced = Some(Index(20));
+        window.skip_compacted(Index(20));
+        window.announced_chosen = Some(Index(20));
         assert_eq!(window.holds_through(Index(9)), Index(9));
     }
 
     /// A window with ten single-slot accepts in flight.
-    fn of_ten() -> Window {
+    fn window_with_ten_in_flight() -> Window {
         let mut window = Window::new(NodeId(2), Index::ZERO);
-        (1..=10).for_each(|slot| window.sent(Index(slot), Index(slot), 1));
+        (1..=10).for_each(|slot| window.on_sent(Index(slot), Index(slot), 1));
         window
     }
 
     fn resent(window: &mut Window) -> Vec<u64> {
         let mut slots = Vec::new();
-        while let Some((first, last)) = window.due(Index(10), 256, 1 << 20) {
+        while let Some((first, last)) = window.next_range_to_send(Index(10), 256, 1 << 20) {
             slots.extend(first.0..=last.0);
-            window.sent(first, last, 1);
+            window.on_sent(first, last, 1);
         }
         slots
     }
 
     #[test]
     fn only_overtaken_slots_are_resent() {
-        let mut window = of_ten();
+        let mut window = window_with_ten_in_flight();
         for slot in [1, 2, 4, 7] {
-            window.accepted(Index(slot), Index(slot));
+            window.on_accepted(Index(slot), Index(slot));
         }
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), [3, 5, 6]);
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), [0; 0]);
         // 8, 9 and 10 were sent before these retransmissions, so they are lost too.
-        window.accepted(Index(5), Index(6));
+        window.on_accepted(Index(5), Index(6));
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), [8, 9, 10, 3]);
-        window.accepted(Index(3), Index(3));
-        window.accepted(Index(8), Index(10));
-        assert_eq!((window.through, window.inflight_bytes), (Index(10), 0));
+        window.on_accepted(Index(3), Index(3));
+        window.on_accepted(Index(8), Index(10));
+        assert_eq!(
+            (window.accepted_through, window.inflight_bytes),
+            (Index(10), 0)
+        );
     }
 
     #[test]
-    fn where_all_is_lost_the_newest_shows_it() {
-        let mut window = of_ten();
+    fn probing_the_newest_slot_detects_the_loss_of_all_accepts() {
+        let mut window = window_with_ten_in_flight();
         let mut sent = Vec::new();
         for _ in 0..14 {
             window.tick(Index::ZERO, true);
             sent.extend(resent(&mut window));
         }
         assert_eq!(sent, [10, 10, 10]);
-        window.accepted(Index(10), Index(10));
+        window.on_accepted(Index(10), Index(10));
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), (1..10).collect::<Vec<_>>());
     }
@@ -427,28 +431,34 @@ mod tests {
     #[test]
     fn a_full_window_probes_with_one_slot() {
         let mut window = Window::new(NodeId(2), Index::ZERO);
-        window.sent(Index(1), Index(10), 10);
+        window.on_sent(Index(1), Index(10), 10);
         (0..SILENT_ROUNDS).for_each(|_| window.tick(Index::ZERO, true));
-        assert_eq!(window.due(Index(10), 1, 10), Some((Index(10), Index(10))));
-        window.sent(Index(10), Index(10), 1);
-        window.accepted(Index(10), Index(10));
+        assert_eq!(
+            window.next_range_to_send(Index(10), 1, 10),
+            Some((Index(10), Index(10)))
+        );
+        window.on_sent(Index(10), Index(10), 1);
+        window.on_accepted(Index(10), Index(10));
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), (1..10).collect::<Vec<_>>());
     }
 
     #[test]
     fn chosen_slots_are_not_resent() {
-        let mut window = of_ten();
-        window.accepted(Index(6), Index(6));
+        let mut window = window_with_ten_in_flight();
+        window.on_accepted(Index(6), Index(6));
         window.tick(Index(4), true);
-        assert_eq!((window.through, resent(&mut window)), (Index(4), vec![5]));
+        assert_eq!(
+            (window.accepted_through, resent(&mut window)),
+            (Index(4), vec![5])
+        );
     }
 
     /// The newest accept in flight is for an old slot that has been chosen since.
     #[test]
     fn resent_slots_do_not_hide_lost_ones() {
-        let mut window = of_ten();
-        window.accepted(Index(2), Index(2));
+        let mut window = window_with_ten_in_flight();
+        window.on_accepted(Index(2), Index(2));
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), [1]);
         let mut retransmitted = Vec::new();
@@ -462,22 +472,25 @@ mod tests {
     /// The acceptor's heartbeat responses are lost or late, so nothing is resent.
     #[test]
     fn slots_accepted_beyond_a_gap_are_kept_as_one_range() {
-        let mut window = of_ten();
+        let mut window = window_with_ten_in_flight();
         for slot in [2, 3, 5, 4, 4, 9, 8, 10, 7] {
-            window.accepted(Index(slot), Index(slot));
+            window.on_accepted(Index(slot), Index(slot));
             window.tick(Index::ZERO, false);
         }
-        let islands = [(2, 5), (7, 10)].map(|(first, last)| (Index(first), Index(last)));
-        assert_eq!(window.islands, islands);
-        window.accepted(Index(6), Index(6));
-        assert_eq!(window.islands, [(Index(2), Index(10))]);
-        window.accepted(Index(1), Index(1));
-        assert_eq!((window.through, window.islands.len()), (Index(10), 0));
+        let acked_ranges = [(2, 5), (7, 10)].map(|(first, last)| (Index(first), Index(last)));
+        assert_eq!(window.acked_ranges, acked_ranges);
+        window.on_accepted(Index(6), Index(6));
+        assert_eq!(window.acked_ranges, [(Index(2), Index(10))]);
+        window.on_accepted(Index(1), Index(1));
+        assert_eq!(
+            (window.accepted_through, window.acked_ranges.len()),
+            (Index(10), 0)
+        );
     }
 
     #[test]
     fn nothing_is_resent_to_a_silent_acceptor() {
-        let mut window = of_ten();
+        let mut window = window_with_ten_in_flight();
         (0..100).for_each(|_| window.tick(Index::ZERO, false));
         assert_eq!(resent(&mut window), [0; 0]);
         window.tick(Index::ZERO, true);

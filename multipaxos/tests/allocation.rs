@@ -18,15 +18,15 @@ fn group_with_leader() -> Bare<MultiPaxos> {
         ..Options::default()
     };
     let mut group = Bare::<MultiPaxos>::new(3, &options);
-    let lead = Request::TransferLeadership {
+    let transfer_request = Request::TransferLeadership {
         token: Default::default(),
         to: Some(LEADER),
     };
-    group.input(LEADER, Input::Request(lead));
+    group.input(LEADER, Input::Request(transfer_request));
     group
 }
 
-fn counters() -> [usize; 3] {
+fn allocation_counters() -> [usize; 3] {
     let stats = ALLOCATOR.stats();
     [
         stats.allocations,
@@ -36,5 +36,5 @@ fn counters() -> [usize; 3] {
 }
 
 consensus_core::contract_tests! { replicated_log for MultiPaxos:
-    a_batch_of_any_size_is_one_allocation(group_with_leader(), Timer::Heartbeat, counters);
+    a_batch_of_any_size_is_one_allocation(group_with_leader(), Timer::Heartbeat, allocation_counters);
 }

@@ -16,7 +16,7 @@ use std::{
 
 /// Runs one cluster at a time, because more processes would overload the machine and disturb
 /// elections.
-fn exclusive() -> MutexGuard<'static, ()> {
+fn lock_cluster() -> MutexGuard<'static, ()> {
     static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
     CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -27,13 +27,13 @@ fn start(test: &str) -> Processes {
     Processes::start(example("multipaxos", "lock_service"), test, 3)
 }
 
-fn next(client: &mut Listening) -> String {
+fn next_line(client: &mut Listening) -> String {
     client.next_line().expect("it continues")
 }
 
 /// Waits until a client reports that it holds `name`. Returns its token.
-fn token(holder: &mut Listening, name: &str) -> u64 {
-    let line = next(holder);
+fn wait_for_token(holder: &mut Listening, name: &str) -> u64 {
+    let line = next_line(holder);
     let token = line.strip_prefix(&format!("held {name} "));
     token.expect(&line).parse().unwrap()
 }
@@ -42,7 +42,7 @@ fn token(holder: &mut Listening, name: &str) -> u64 {
 #[derive(Default)]
 struct Printer {
     /// The highest token seen.
-    seen: Mutex<u64>,
+    highest_token: Mutex<u64>,
     /// Held while a process is down. The next holder may get the lock before the previous one
     /// learns of its release, and with two processes down neither would get another response.
     outage: Mutex<()>,
@@ -52,28 +52,35 @@ impl Printer {
     /// One client uses the printer. `victim` is killed meanwhile, or just before the client is done.
     fn use_printer(&self, service: &Processes, victim: NodeId, is_killed_first: bool) {
         let mut holder = service.listen(&["hold", "printer", "60"]);
-        let token = token(&mut holder, "printer");
-        let mut seen = self.seen.try_lock().expect("no other client holds it");
-        assert!(*seen < token, "{token} after {seen}");
-        *seen = token;
+        let token = wait_for_token(&mut holder, "printer");
+        let mut highest_token = self
+            .highest_token
+            .try_lock()
+            .expect("no other client holds it");
+        assert!(*highest_token < token, "{token} after {highest_token}");
+        *highest_token = token;
         let _outage = self.outage.lock().unwrap();
         if is_killed_first {
             service.kill(victim);
         }
-        let checked = service.ask(&["check", "printer", &token.to_string()]);
-        assert_eq!(checked, Ok(String::new()), "the holder's token is good");
+        let check_result = service.ask(&["check", "printer", &token.to_string()]);
+        assert_eq!(
+            check_result,
+            Ok(String::new()),
+            "the holder's token is good"
+        );
         if !is_killed_first {
             service.kill(victim);
         }
-        drop(seen);
+        drop(highest_token);
         assert!(holder.finish(), "it has not lost its lease");
         service.run(victim);
     }
 }
 
 #[test]
-fn no_two_hold_a_lock_concurrently_while_each_process_is_killed_in_turn() {
-    let _alone = exclusive();
+fn a_lock_is_exclusive_while_each_process_is_killed_in_turn() {
+    let _cluster_guard = lock_cluster();
     let service = start("kill");
     let printer = Printer::default();
     thread::scope(|scope| {
@@ -93,40 +100,40 @@ fn no_two_hold_a_lock_concurrently_while_each_process_is_killed_in_turn() {
 
 #[test]
 fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let service = start("dead");
     let mut watch = service.listen(&["watch", "leader"]);
-    assert!(next(&mut watch).starts_with("watching from "));
+    assert!(next_line(&mut watch).starts_with("watching from "));
     let mut first = service.listen(&["hold", "leader", "2"]);
-    let old = token(&mut first, "leader");
-    assert_eq!(next(&mut watch), format!("granted leader {old}"));
+    let old_token = wait_for_token(&mut first, "leader");
+    assert_eq!(next_line(&mut watch), format!("granted leader {old_token}"));
 
     let mut second = service.listen(&["hold", "leader", "60"]);
     first.kill();
     service.kill(NODES[0]);
     service.run(NODES[0]);
-    let new = token(&mut second, "leader");
-    assert!(old < new, "{new} after {old}");
-    assert_eq!(next(&mut watch), format!("lost leader {old}"));
-    assert_eq!(next(&mut watch), format!("granted leader {new}"));
-    let stale = service.ask(&["check", "leader", &old.to_string()]);
+    let new_token = wait_for_token(&mut second, "leader");
+    assert!(old_token < new_token, "{new_token} after {old_token}");
+    assert_eq!(next_line(&mut watch), format!("lost leader {old_token}"));
+    assert_eq!(next_line(&mut watch), format!("granted leader {new_token}"));
+    let stale = service.ask(&["check", "leader", &old_token.to_string()]);
     assert!(stale.unwrap_err().contains("stale"));
     assert!(second.finish());
-    assert_eq!(next(&mut watch), format!("lost leader {new}"));
+    assert_eq!(next_line(&mut watch), format!("lost leader {new_token}"));
 }
 
 /// An operator need not wait for the end of a long lease.
 #[test]
 fn the_lock_of_a_lost_client_can_be_freed() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let service = start("freed");
-    let mut lost = service.listen(&["hold", "backup", "3600"]);
-    token(&mut lost, "backup");
-    lost.kill();
+    let mut lost_client = service.listen(&["hold", "backup", "3600"]);
+    wait_for_token(&mut lost_client, "backup");
+    lost_client.kill();
     let session = service.ask(&["holder", "backup"]).unwrap();
     service.ask(&["close", &session]).unwrap();
-    let free = service.ask(&["holder", "backup"]).unwrap_err();
-    assert!(free.contains("the lock is free"), "{free}");
+    let holder_error = service.ask(&["holder", "backup"]).unwrap_err();
+    assert!(holder_error.contains("the lock is free"), "{holder_error}");
 }
 
 fn signal(name: &str, client: &Listening) {
@@ -138,26 +145,26 @@ fn signal(name: &str, client: &Listening) {
 /// The holder's lease expires unnoticed, and its later actions are rejected for their stale token.
 #[test]
 fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let service = start("stopped");
     let mut first = service.listen(&["hold", "disk", "2"]);
-    let old = token(&mut first, "disk");
+    let old_token = wait_for_token(&mut first, "disk");
     signal("-STOP", &first);
     let mut second = service.listen(&["hold", "disk", "60"]);
-    let new = token(&mut second, "disk");
-    assert!(old < new, "{new} after {old}");
+    let new_token = wait_for_token(&mut second, "disk");
+    assert!(old_token < new_token, "{new_token} after {old_token}");
     signal("-CONT", &first);
     assert_eq!(first.next_line(), None, "it holds nothing any more");
     assert!(!first.finish());
-    let good = service.ask(&["check", "disk", &new.to_string()]);
-    assert_eq!(good, Ok(String::new()));
+    let check_result = service.ask(&["check", "disk", &new_token.to_string()]);
+    assert_eq!(check_result, Ok(String::new()));
 }
 
 #[test]
 fn sessions_wait_in_line_and_outlive_all_processes() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let service = start("line");
-    let run_client = |words: &[&str]| service.ask(words);
+    let run_client = |args: &[&str]| service.ask(args);
     let [a, b, c] = ["a", "b", "c"].map(|_| run_client(&["open", "60"]).unwrap());
     let first = run_client(&["lock", &a, "door"]).unwrap();
     assert_eq!(run_client(&["lock", &a, "door"]), Ok(first.clone()));

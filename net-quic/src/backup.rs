@@ -38,7 +38,7 @@ use consensus_core::{
     service::{Answer, Refusal},
 };
 use progress::{Observer, Reporter};
-use source::{Download, Unresponsive};
+use source::{Download, UnresponsiveNodes};
 use std::{
     collections::BTreeSet,
     fs::File,
@@ -55,7 +55,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a leader. Longer than an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause before a retry.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Options for taking a backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -204,14 +204,14 @@ pub enum BackupError {
 }
 
 /// Whether `file` begins with `magic`. False if it cannot be read.
-fn starts_with(file: &Path, magic: [u8; 8]) -> bool {
+fn has_magic(file: &Path, magic: [u8; 8]) -> bool {
     let mut prefix = [0; 8];
     let read = File::open(file).and_then(|mut file| file.read_exact(&mut prefix));
     read.is_ok() && prefix == magic
 }
 
 /// Builds the error of a failed I/O operation on a backup file, for `map_err`.
-fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
+fn io_error(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
     move |error| SnapshotError::Io {
         operation,
         file: file.to_owned(),
@@ -219,10 +219,10 @@ fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Sna
     }
 }
 
-/// Sleeps until `written` bytes since `started_at` are within the rate limit.
-async fn pace(started_at: Instant, written: u64, options: &BackupOptions) {
-    let due = written as f64 / options.bytes_per_second.max(1) as f64;
-    sleep_until(started_at + Duration::from_secs_f64(due)).await;
+/// Sleeps until `bytes_written` bytes since `started_at` are within the rate limit.
+async fn throttle(started_at: Instant, bytes_written: u64, options: &BackupOptions) {
+    let due_seconds = bytes_written as f64 / options.bytes_per_second.max(1) as f64;
+    sleep_until(started_at + Duration::from_secs_f64(due_seconds)).await;
 }
 
 /// The fields of a node's status that a backup needs.
@@ -252,10 +252,10 @@ fn parse_node_status(node: NodeId, status: &str) -> Result<Option<NodeStatus>, B
         return Err(BackupError::NoGroup);
     }
     // A node that has just started reports neither its log nor its protocol status.
-    let is_known = status["status"]
+    let has_protocol_status = status["status"]
         .as_str()
         .is_some_and(|text| !text.is_empty());
-    if log.is_null() && status.get("log").is_some() && is_known {
+    if log.is_null() && status.get("log").is_some() && has_protocol_status {
         return Err(BackupError::NothingKept);
     }
     let parsed = log["applied"].as_u64().map(|applied| NodeStatus {
@@ -288,20 +288,20 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
     ) -> Result<Backup, BackupError> {
-        self.write_log(file, options, &|step| options.progress.report(step))
+        self.write_log_backup(file, options, &|step| options.progress.report(step))
             .await
     }
 
-    async fn write_log(
+    async fn write_log_backup(
         &self,
         file: &Path,
         options: &BackupOptions,
         progress: Observer<'_>,
     ) -> Result<Backup, BackupError> {
-        let (target, unresponsive) = (AsyncTarget::create(file)?, Unresponsive::default());
-        let copied = self.copy_group(&target, 0, options, progress, &unresponsive);
-        let (backup, _) = copied.await?;
-        Ok(backup.moved_to(&target.with(Target::publish).await?))
+        let (target, unresponsive) = (AsyncTarget::create(file)?, UnresponsiveNodes::default());
+        let copy = self.copy_group(&target, 0, options, progress, &unresponsive);
+        let (backup, _) = copy.await?;
+        Ok(backup.moved_to(&target.run_blocking(Target::publish).await?))
     }
 
     /// Appends a snapshot of this client's group to `target`, whose length is `start`. Returns the
@@ -312,7 +312,7 @@ impl Client {
         start: u64,
         options: &BackupOptions,
         observer: Observer<'_>,
-        unresponsive: &Unresponsive,
+        unresponsive: &UnresponsiveNodes,
     ) -> Result<(Backup, u64), BackupError> {
         observer(BackupProgress::AwaitingLeader);
         let timeout = options.patience.min(LEADER_TIMEOUT);
@@ -321,7 +321,7 @@ impl Client {
             options,
             observer,
             unresponsive,
-            from: self.acknowledged(timeout, unresponsive).await?,
+            min_index: self.acknowledged_index(timeout, unresponsive).await?,
             tried_nodes: BTreeSet::new(),
         };
         download.run(target, start).await
@@ -329,10 +329,10 @@ impl Client {
 
     /// Returns an index that covers every write acknowledged so far. Commits a new entry by opening
     /// a session, then reads the leader's applied index.
-    async fn acknowledged(
+    async fn acknowledged_index(
         &self,
         timeout: Duration,
-        unresponsive: &Unresponsive,
+        unresponsive: &UnresponsiveNodes,
     ) -> Result<Index, BackupError> {
         let id = crate::random::bytes().map_err(|source| BackupError::Io {
             file: PathBuf::new(),
@@ -340,28 +340,30 @@ impl Client {
         })?;
         let client = ClientId(u128::from_le_bytes(id));
         let started_at = Instant::now();
-        let until = started_at + timeout;
+        let deadline = started_at + timeout;
         // An unresponsive node is skipped only at first, because it may have returned.
-        let responsive_from = |node| {
+        let first_responsive_from = |node| {
             let is_skipped =
                 |node| unresponsive.contains(node) && started_at.elapsed() < RESPONSE_TIMEOUT;
-            let round = iter::successors(Some(node), |node| Some(self.after(*node)));
-            let candidate = round
+            let rotation = iter::successors(Some(node), |node| Some(self.after(*node)));
+            let candidate = rotation
                 .take(self.nodes().count())
                 .find(|node| !is_skipped(*node));
             candidate.unwrap_or(node)
         };
-        let after = |node| responsive_from(self.after(node));
-        let mut node = responsive_from(self.preferred().ok_or(BackupError::NoLeader)?);
+        let next_responsive = |node| first_responsive_from(self.after(node));
+        let mut node = first_responsive_from(self.preferred_node().ok_or(BackupError::NoLeader)?);
         let mut without_log = BTreeSet::new();
         // A leader that cannot commit because its disk is full.
-        let mut full: Option<NodeId> = None;
+        let mut disk_full_leader: Option<NodeId> = None;
         loop {
-            let opened = self.call_at(node, client, Sequence(0), Bytes::new(), RESPONSE_TIMEOUT);
-            full = full.filter(|full| *full != node);
-            let opened = opened.await;
-            unresponsive.note(node, &opened);
-            node = match opened {
+            let open_result =
+                self.call_at(node, client, Sequence(0), Bytes::new(), RESPONSE_TIMEOUT);
+            disk_full_leader =
+                disk_full_leader.filter(|disk_full_leader| *disk_full_leader != node);
+            let open_result = open_result.await;
+            unresponsive.record_result(node, &open_result);
+            node = match open_result {
                 Ok(Answer::Refused(Refusal::NotLeader(Some(leader)))) if leader != node => leader,
                 // Check the status after any response: a node without a log would reject this call
                 // forever.
@@ -372,8 +374,8 @@ impl Client {
                     (Ok(_), Answer::Done(_)) => node,
                     // The leader may transfer leadership to a node that has space.
                     (Ok(Some(status)), Answer::Refused(Refusal::DiskFull)) if status.is_leader => {
-                        full = Some(node);
-                        after(node)
+                        disk_full_leader = Some(node);
+                        next_responsive(node)
                     }
                     // Other nodes may have group 0.
                     (Err(BackupError::NoGroup), _) => {
@@ -381,15 +383,15 @@ impl Client {
                         if self.nodes().all(|node| without_log.contains(&node)) {
                             return Err(BackupError::NoGroup);
                         }
-                        after(node)
+                        next_responsive(node)
                     }
                     (Err(error), _) => return Err(error),
-                    (Ok(_), _) => after(node),
+                    (Ok(_), _) => next_responsive(node),
                 },
-                Err(_) => after(node),
+                Err(_) => next_responsive(node),
             };
-            if Instant::now() >= until {
-                if let Some(leader) = full {
+            if Instant::now() >= deadline {
+                if let Some(leader) = disk_full_leader {
                     let reason = format!("node {leader} leads, and its disk is full");
                     return Err(BackupError::NotKept(reason));
                 }
@@ -398,7 +400,7 @@ impl Client {
                     false => BackupError::NoLeader,
                 });
             }
-            sleep(PAUSE / 10).await;
+            sleep(RETRY_DELAY / 10).await;
         }
     }
 
@@ -410,10 +412,10 @@ impl Client {
     async fn fetch_status(
         &self,
         node: NodeId,
-        unresponsive: &Unresponsive,
+        unresponsive: &UnresponsiveNodes,
     ) -> Result<Option<NodeStatus>, BackupError> {
         let text = self.inspect(node, RESPONSE_TIMEOUT).await;
-        unresponsive.note(node, &text);
+        unresponsive.record_result(node, &text);
         text.map_or(Ok(None), |text| parse_node_status(node, &text))
     }
 }
@@ -445,8 +447,8 @@ mod tests {
         }
         let leader =
             parse_status(r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#);
-        let is_seen = matches!(&leader, Ok(Some(parse_node_status)) if parse_node_status.is_leader && parse_node_status.applied == 7);
-        assert!(is_seen, "{leader:?}");
+        let is_leader_parsed = matches!(&leader, Ok(Some(parse_node_status)) if parse_node_status.is_leader && parse_node_status.applied == 7);
+        assert!(is_leader_parsed, "{leader:?}");
     }
 
     /// Regression test: the backup failed after 30 s and advised creating a new cluster.
@@ -478,18 +480,18 @@ mod tests {
         let addresses = (1..).map(NodeId).zip(addresses).collect();
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
-        let acknowledged = operator
-            .acknowledged(LEADER_TIMEOUT, &Unresponsive::default())
+        let result = operator
+            .acknowledged_index(LEADER_TIMEOUT, &UnresponsiveNodes::default())
             .await;
         assert!(
-            matches!(acknowledged, Err(BackupError::NothingKept)),
-            "{acknowledged:?}"
+            matches!(result, Err(BackupError::NothingKept)),
+            "{result:?}"
         );
     }
 
     /// Regression test: during a rolling upgrade, success depended on which node was the leader.
     #[tokio::test]
-    async fn a_backup_is_taken_from_no_node_of_the_first_release_while_there_is_another() {
+    async fn a_backup_prefers_sources_newer_than_the_first_release() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let identity = ca.issue(Role::Operator).unwrap();
         let leader = r#"{ "version": "0.1.1", "log": { "role": "leader", "applied": 7 } }"#;
@@ -507,8 +509,8 @@ mod tests {
                 client: &operator,
                 options: &BackupOptions::default(),
                 observer: &|_| {},
-                unresponsive: &Unresponsive::default(),
-                from: Index(7),
+                unresponsive: &UnresponsiveNodes::default(),
+                min_index: Index(7),
                 tried_nodes: BTreeSet::new(),
             };
             assert_eq!(download.best_source().await, Some(NodeId(source)));
@@ -531,14 +533,14 @@ mod tests {
         let addresses = [(NodeId(1), node.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
-        let acknowledged = operator
+        let result = operator
             .unwrap()
-            .acknowledged(Duration::ZERO, &Unresponsive::default())
+            .acknowledged_index(Duration::ZERO, &UnresponsiveNodes::default())
             .await;
-        let names = |reason: &str| reason.contains("node 1 leads, and its disk is full");
+        let names_full_disk = |reason: &str| reason.contains("node 1 leads, and its disk is full");
         assert!(
-            matches!(&acknowledged, Err(BackupError::NotKept(why)) if names(why)),
-            "{acknowledged:?}"
+            matches!(&result, Err(BackupError::NotKept(why)) if names_full_disk(why)),
+            "{result:?}"
         );
     }
 }

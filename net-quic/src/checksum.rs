@@ -33,7 +33,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A replica that does not respond for this long is reported as unknown.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 /// Pause between two status requests.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The checksums of a group's replicas at one log index.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -99,19 +99,23 @@ impl fmt::Display for ChecksumReport {
                 Err(reason) => writeln!(f, "node {node}: unknown: {reason}")?,
             }
         }
-        let list = |nodes: &[NodeId]| {
+        let format_nodes = |nodes: &[NodeId]| {
             let nodes: Vec<_> = nodes.iter().map(|node| format!("node {node}")).collect();
             nodes.join(", ")
         };
         let (index, diverged) = (self.index, self.diverged());
         match (self.majority(), &diverged[..]) {
             _ if self.all_agree() => write!(f, "all replicas agree at index {index}"),
-            (_, []) => write!(f, "unknown at index {index}: {}", list(&self.unknown())),
-            (Some(_), _) => write!(f, "DIVERGED at index {index}: {}", list(&diverged)),
+            (_, []) => write!(
+                f,
+                "unknown at index {index}: {}",
+                format_nodes(&self.unknown())
+            ),
+            (Some(_), _) => write!(f, "DIVERGED at index {index}: {}", format_nodes(&diverged)),
             (None, _) => write!(
                 f,
                 "DIVERGED at index {index}, without a majority: {}",
-                list(&diverged)
+                format_nodes(&diverged)
             ),
         }
     }
@@ -150,15 +154,15 @@ impl Client {
         &self,
         timeout: Duration,
     ) -> Result<ChecksumReport, CompareError> {
-        let until = deadline::from_now(timeout);
+        let deadline = deadline::from_now(timeout);
         let leader_deadline = deadline::from_now(timeout.min(LEADER_TIMEOUT));
         self.check_support(leader_deadline).await?;
         let index = self
             .commit_checksum(Command::Compute, leader_deadline)
             .await?;
         let index = Index::take(&mut Decoder::new(index)).map_err(|_| CompareError::Unsupported)?;
-        let members = self.members_at(index, until).await?;
-        let checksum = async |node| (node, self.checksum_of(node, index, until).await);
+        let members = self.members_at(index, deadline).await?;
+        let checksum = async |node| (node, self.wait_for_checksum(node, index, deadline).await);
         let replicas = join_all(members.into_iter().map(checksum)).await;
         let report = ChecksumReport {
             index,
@@ -167,36 +171,36 @@ impl Client {
         if let Some((node, value)) = report.majority() {
             // Only the nodes' metrics depend on this command; the report is valid without it.
             let command = Command::Compare(Reference::of_majority(index, node, value));
-            let until = deadline::from_now(LEADER_TIMEOUT);
-            if let Err(error) = self.commit_checksum(command, until).await {
+            let deadline = deadline::from_now(LEADER_TIMEOUT);
+            if let Err(error) = self.commit_checksum(command, deadline).await {
                 tracing::warn!("the replicas were not sent the majority's checksum: {error}");
             }
         }
         Ok(report)
     }
 
-    async fn status_of(&self, node: NodeId) -> Result<Value, CallError> {
+    async fn fetch_status_json(&self, node: NodeId) -> Result<Value, CallError> {
         let text = self.inspect(node, REQUEST_TIMEOUT).await?;
         Ok(serde_json::from_str(&text).unwrap_or_default())
     }
 
     /// Any other service would take a checksum command for one of its own operations.
-    async fn check_support(&self, until: Instant) -> Result<(), CompareError> {
+    async fn check_support(&self, deadline: Instant) -> Result<(), CompareError> {
         loop {
             let mut error = None;
             let mut has_responded = false;
             for node in self.nodes() {
-                match self.status_of(node).await {
+                match self.fetch_status_json(node).await {
                     Ok(status) if status["checksums"].is_object() => return Ok(()),
                     Ok(_) => has_responded = true,
-                    Err(failed) => error = Some(failed),
+                    Err(call_error) => error = Some(call_error),
                 }
             }
             match error {
                 _ if has_responded => return Err(CompareError::Unsupported),
                 Some(error @ CallError::Denied(_)) => return Err(error.into()),
-                Some(error) if Instant::now() >= until => return Err(error.into()),
-                Some(_) => sleep(PAUSE).await,
+                Some(error) if Instant::now() >= deadline => return Err(error.into()),
+                Some(_) => sleep(POLL_INTERVAL).await,
                 None => return Err(CompareError::NoLeader),
             }
         }
@@ -206,7 +210,7 @@ impl Client {
     async fn commit_checksum(
         &self,
         command: Command,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<bytes::Bytes, CompareError> {
         loop {
             let call = self.call(CLIENT, Sequence(0), command.encode(), REQUEST_TIMEOUT);
@@ -219,10 +223,10 @@ impl Client {
                 Err(error @ CallError::Denied(_)) => return Err(error.into()),
                 Ok(Answer::Unknown) | Err(_) => {}
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(CompareError::NoLeader);
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -230,45 +234,50 @@ impl Client {
     async fn members_at(
         &self,
         index: Index,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<BTreeSet<NodeId>, CompareError> {
         loop {
-            for node in self.preferred().into_iter().chain(self.nodes()) {
-                let status = self.status_of(node).await.unwrap_or_default();
-                let members = members(&status);
+            for node in self.preferred_node().into_iter().chain(self.nodes()) {
+                let status = self.fetch_status_json(node).await.unwrap_or_default();
+                let members = member_ids(&status);
                 if status["log"]["applied"].as_u64() >= Some(index.0) && !members.is_empty() {
                     return Ok(members);
                 }
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(CallError::Timeout.into());
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn checksum_of(&self, node: NodeId, index: Index, until: Instant) -> Result<u64, String> {
-        let mut responded = Instant::now();
+    async fn wait_for_checksum(
+        &self,
+        node: NodeId,
+        index: Index,
+        deadline: Instant,
+    ) -> Result<u64, String> {
+        let mut last_response_at = Instant::now();
         loop {
-            let obstacle = match self.status_of(node).await {
-                Ok(status) => match progress(&status, index) {
+            let obstacle = match self.fetch_status_json(node).await {
+                Ok(status) => match checksum_progress(&status, index) {
                     Progress::Finished(checksum) => return checksum,
                     Progress::Waiting(reason) => {
-                        responded = Instant::now();
+                        last_response_at = Instant::now();
                         reason.to_owned()
                     }
                 },
                 Err(error) => error.to_string(),
             };
-            if Instant::now() >= until.min(responded + UNREACHABLE_AFTER) {
+            if Instant::now() >= deadline.min(last_response_at + UNREACHABLE_AFTER) {
                 return Err(obstacle);
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn members(status: &Value) -> BTreeSet<NodeId> {
+fn member_ids(status: &Value) -> BTreeSet<NodeId> {
     let lists = ["voters", "outgoing", "learners"].map(|kind| status["members"][kind].as_array());
     let members = lists.into_iter().flatten().flatten();
     let ids = members.filter_map(|member| u16::try_from(member["node"].as_u64()?).ok());
@@ -282,7 +291,7 @@ enum Progress {
     Finished(Result<u64, String>),
 }
 
-fn progress(status: &Value, index: Index) -> Progress {
+fn checksum_progress(status: &Value, index: Index) -> Progress {
     let unknown = |reason: &str| Progress::Finished(Err(reason.to_owned()));
     let Some(recent) = status["checksums"]["recent"].as_array() else {
         return unknown("the node has no replica that supports checksums; upgrade or start it");
@@ -340,11 +349,11 @@ mod tests {
         let status_at =
             |applied| json!({ "log": { "applied": applied }, "checksums": { "recent": [] } });
         assert!(matches!(
-            progress(&status_at(8), Index(9)),
+            checksum_progress(&status_at(8), Index(9)),
             Progress::Waiting(_)
         ));
         for status in [status_at(9), json!({ "log": { "applied": 9 } })] {
-            let progress = progress(&status, Index(9));
+            let progress = checksum_progress(&status, Index(9));
             assert!(matches!(progress, Progress::Finished(Err(_))));
         }
     }

@@ -128,7 +128,7 @@ impl ClusterDir {
     /// # Errors
     /// [`ClusterDirError`].
     pub fn open_or_create(dir: &Path, addresses: &[SocketAddr]) -> Result<Self, ClusterDirError> {
-        let cluster = Self::at(dir, addresses);
+        let cluster = Self::from_path(dir, addresses);
         if !dir.exists() {
             // `Ok(false)` means that another process created the directory first, which is fine.
             cluster.create(|_| Ok::<_, ClusterDirError>(()))?;
@@ -146,7 +146,7 @@ impl ClusterDir {
     /// [`ClusterDirError::NoCluster`].
     pub fn open(dir: &Path, addresses: &[SocketAddr]) -> Result<Self, ClusterDirError> {
         match fs::metadata(dir.join("ca.pem")) {
-            Ok(_) => Ok(Self::at(dir, addresses)),
+            Ok(_) => Ok(Self::from_path(dir, addresses)),
             Err(source) => Err(ClusterDirError::NoCluster {
                 dir: dir.to_owned(),
                 source,
@@ -155,7 +155,7 @@ impl ClusterDir {
     }
 
     /// A handle to `dir`, which need not exist.
-    pub(crate) fn at(dir: &Path, addresses: &[SocketAddr]) -> Self {
+    pub(crate) fn from_path(dir: &Path, addresses: &[SocketAddr]) -> Self {
         Self {
             dir: dir.components().collect(),
             addresses: (1..).map(NodeId).zip(addresses.iter().copied()).collect(),
@@ -172,34 +172,35 @@ impl ClusterDir {
         &self,
         seed: impl FnOnce(&Self) -> Result<(), E>,
     ) -> Result<bool, E> {
-        let failed = |source| ClusterDirError::Io {
+        let io_error = |source| ClusterDirError::Io {
             dir: self.dir.clone(),
             source,
         };
         let staging = Self {
-            dir: naming::unfinished(&self.dir),
+            dir: naming::temporary_path(&self.dir),
             ..self.clone()
         };
         // It holds all keys and data, so only its owner may read it.
-        let mut private = fs::DirBuilder::new();
-        let created = private.recursive(true).mode(0o700).create(&staging.dir);
-        created.map_err(failed)?;
-        let filled = staging
-            .fill()
+        let mut dir_builder = fs::DirBuilder::new();
+        let create_result = dir_builder.recursive(true).mode(0o700).create(&staging.dir);
+        create_result.map_err(io_error)?;
+        let populate_result = staging
+            .populate()
             .map_err(E::from)
             .and_then(|()| seed(&staging));
-        let renamed = filled.and_then(|()| match naming::rename(&staging.dir, &self.dir) {
-            Err(_) if self.dir.exists() && staging.dir.exists() => Ok(false),
-            renamed => Ok(renamed.map(|()| true).map_err(failed)?),
-        });
-        if !matches!(renamed, Ok(true)) {
+        let rename_result =
+            populate_result.and_then(|()| match naming::rename_durably(&staging.dir, &self.dir) {
+                Err(_) if self.dir.exists() && staging.dir.exists() => Ok(false),
+                rename_result => Ok(rename_result.map(|()| true).map_err(io_error)?),
+            });
+        if !matches!(rename_result, Ok(true)) {
             let _ = fs::remove_dir_all(&staging.dir);
         }
-        renamed
+        rename_result
     }
 
     /// Creates all certificates and data directories.
-    fn fill(&self) -> Result<(), ClusterDirError> {
+    fn populate(&self) -> Result<(), ClusterDirError> {
         let id = crate::random::bytes().map_err(|source| ClusterDirError::Io {
             dir: self.dir.clone(),
             source,
@@ -209,7 +210,7 @@ impl ClusterDir {
         authority.save(&self.dir)?;
         let nodes = self.addresses.keys().copied().map(Role::Node);
         for role in nodes.chain([Role::Client, Role::Operator]) {
-            let (certificate, key) = self.files(role);
+            let (certificate, key) = self.identity_paths(role);
             authority.issue(role)?.save(&certificate, &key)?;
         }
         let mut disks = BTreeMap::new();
@@ -219,13 +220,13 @@ impl ClusterDir {
         // Record all disk IDs now, so that no node has to trust the first disk that it meets.
         for node in self.addresses.keys() {
             let dir = self.data(*node);
-            let written = node::write_initial_members(&dir, &disks);
-            written.map_err(|source| ClusterDirError::Io { dir, source })?;
+            let write_result = node::write_initial_members(&dir, &disks);
+            write_result.map_err(|source| ClusterDirError::Io { dir, source })?;
         }
         Ok(())
     }
 
-    fn files(&self, role: Role) -> (PathBuf, PathBuf) {
+    fn identity_paths(&self, role: Role) -> (PathBuf, PathBuf) {
         let name = role.to_string().replace('/', "-");
         (
             self.dir.join(format!("{name}.pem")),
@@ -264,16 +265,21 @@ impl ClusterDir {
     fn client_as(&self, role: Role) -> Result<Client, NetError> {
         let identity = self.identity(role)?;
         let mut nodes = self.addresses.clone();
-        nodes.extend(self.all_joined());
+        nodes.extend(self.joined_nodes());
         nodes.extend(self.contacts.clone());
         let client = Client::connect(nodes, &identity, Limits::default(), None)?;
-        let (expiry, owner) = client.certificate();
+        let (expiry, owner) = client.renewal_handles();
         let cluster = self.clone();
-        let revoked = Connector::revoked;
+        let current_crls = Connector::crls;
         let reload: renewal::Reload<Connector> =
             |client, identity| Box::pin(async { client.reload(identity) });
         tokio::spawn(renewal::watch(
-            cluster, role, expiry, owner, revoked, reload,
+            cluster,
+            role,
+            expiry,
+            owner,
+            current_crls,
+            reload,
         ));
         Ok(client)
     }
@@ -290,7 +296,7 @@ impl ClusterDir {
         let mut settings = Settings::new(cluster, node, identity, members);
         settings.durability = Durability::fsync(self.data(node));
         settings.runtime.placement = runtime::Placement::Apart;
-        if let Some(address) = self.joined_at(node) {
+        if let Some(address) = self.joined_address(node) {
             (settings.joins, settings.listen) = (Joins::New, Some(address));
         }
         Ok(settings)
@@ -358,7 +364,7 @@ impl ClusterDir {
         node: NodeId,
         machine: S,
     ) -> Result<ReplicaNode<A>, StartError> {
-        if !self.addresses.contains_key(&node) && self.joined_at(node).is_none() {
+        if !self.addresses.contains_key(&node) && self.joined_address(node).is_none() {
             // Check this first, because the error about its missing certificate would not name the
             // remedy.
             return Err(StartError::Members { node, source: None });
@@ -396,9 +402,9 @@ impl ClusterDir {
         limits: replicated_log::Limits,
         machine: S,
     ) -> Result<ReplicaNode<A>, StartError> {
-        let started = node::start_replica(settings, limits, machine).await?;
-        self.keep_renewed(&started);
-        Ok(started)
+        let running_node = node::start_replica(settings, limits, machine).await?;
+        self.keep_renewed(&running_node);
+        Ok(running_node)
     }
 
     /// Starts a node for transactions over several resources, such as databases. `resource` is this
@@ -457,9 +463,9 @@ impl ClusterDir {
         A: Runnable<Request = atomic_commit::Request, Event = atomic_commit::Event>,
         R: Resource + 'static,
     {
-        let started = start_participant(settings, resource).await?;
-        self.keep_renewed(&started);
-        Ok(started)
+        let running_node = start_participant(settings, resource).await?;
+        self.keep_renewed(&running_node);
+        Ok(running_node)
     }
 
     /// Starts a node with many groups, with its [settings](Self::host_settings). Give its replicas these
@@ -529,12 +535,12 @@ mod tests {
         assert_eq!(names().count(), 1, "nothing is left beside it");
 
         // A directory that has appeared meanwhile is kept.
-        let before = fs::read(with_trailing_slash.join("ca.pem")).unwrap();
-        let created = cluster.create(|_| Ok::<_, ClusterDirError>(()));
-        assert!(!created.unwrap());
+        let original_ca = fs::read(with_trailing_slash.join("ca.pem")).unwrap();
+        let create_result = cluster.create(|_| Ok::<_, ClusterDirError>(()));
+        assert!(!create_result.unwrap());
         assert_eq!(
             fs::read(with_trailing_slash.join("ca.pem")).unwrap(),
-            before
+            original_ca
         );
         assert_eq!(names().count(), 1);
     }

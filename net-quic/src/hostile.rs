@@ -11,9 +11,9 @@ use rustls::{
 use std::{fmt, io, net::SocketAddr, sync::Arc};
 
 /// The ALPN protocol of peers.
-pub const PEER: &[u8] = crate::pki::tls::PEER;
+pub const PEER: &[u8] = crate::pki::tls::PEER_ALPN;
 /// The ALPN protocol of clients.
-pub const CLIENT: &[u8] = crate::pki::tls::CLIENT;
+pub const CLIENT: &[u8] = crate::pki::tls::CLIENT_ALPN;
 
 /// Why an operation of the client failed.
 #[derive(Debug, thiserror::Error)]
@@ -117,24 +117,24 @@ pub fn frame(payload: &[u8]) -> Vec<u8> {
 /// If the TLS library rejects the certificates.
 pub fn config(
     identity: &Identity,
-    shows_certificate: bool,
+    presents_certificate: bool,
     alpn: &[u8],
     store: Option<Arc<dyn ClientSessionStore>>,
 ) -> Result<quinn::ClientConfig, HostileError> {
-    let local = |error: &dyn fmt::Display| HostileError::Local(error.to_string());
+    let local_error = |error: &dyn fmt::Display| HostileError::Local(error.to_string());
     let mut roots = RootCertStore::empty();
     for authority in identity.trust() {
-        roots.add(authority.clone()).map_err(|e| local(&e))?;
+        roots.add(authority.clone()).map_err(|e| local_error(&e))?;
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|e| local(&e))?
+        .map_err(|e| local_error(&e))?
         .with_root_certificates(roots);
-    let mut config = if shows_certificate {
+    let mut config = if presents_certificate {
         config
             .with_client_auth_cert(identity.chain().to_vec(), identity.key().clone_key())
-            .map_err(|e| local(&e))?
+            .map_err(|e| local_error(&e))?
     } else {
         config.with_no_client_auth()
     };
@@ -143,7 +143,7 @@ pub fn config(
         config.enable_early_data = true;
         config.resumption = Resumption::store(store).tls12_resumption(Tls12Resumption::Disabled);
     }
-    let config = QuicClientConfig::try_from(config).map_err(|e| local(&e))?;
+    let config = QuicClientConfig::try_from(config).map_err(|e| local_error(&e))?;
     Ok(quinn::ClientConfig::new(Arc::new(config)))
 }
 
@@ -173,7 +173,7 @@ pub async fn dial(
     (cluster, node): (ClusterId, NodeId),
     config: quinn::ClientConfig,
 ) -> Result<Raw, HostileError> {
-    let name = crate::pki::identity::dns(cluster, node);
+    let name = crate::pki::identity::dns_name(cluster, node);
     let connecting = endpoint
         .connect_with(config, address, &name)
         .map_err(|error| HostileError::Local(error.to_string()))?;

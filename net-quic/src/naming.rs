@@ -17,26 +17,26 @@ pub(crate) fn sibling(path: &Path, suffix: &str) -> PathBuf {
 
 /// A unique temporary name beside `path`. It is random, because containers that share a directory
 /// may have the same process ID.
-pub(crate) fn unfinished(path: &Path) -> PathBuf {
+pub(crate) fn temporary_path(path: &Path) -> PathBuf {
     let suffix: u64 = rand::RngExt::random(&mut crate::random::generator());
     sibling(path, &format!(".new-{suffix:016x}"))
 }
 
 /// Durably renames `from` to its sibling `to`.
-pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    sync_name(to)
+    sync_parent_dir(to)
 }
 
 /// Makes the directory entry of `path` durable by syncing its parent.
-pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Whether an error of [`sync_name`] means that the file system cannot sync directories at all,
+/// Whether an error of [`sync_parent_dir`] means that the file system cannot sync directories at all,
 /// like CIFS and the shared directories of virtual machines.
-pub(crate) fn is_never_durable(error: &io::Error) -> bool {
+pub(crate) fn is_dir_sync_unsupported(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported

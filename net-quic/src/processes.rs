@@ -34,9 +34,9 @@ const NON_EPHEMERAL_PORTS: Range<u32> = 10_000..32_000;
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
     // Concurrent test processes start at different ports.
-    let first = std::process::id().wrapping_mul(499);
+    let start_offset = std::process::id().wrapping_mul(499);
     let candidates = NON_EPHEMERAL_PORTS.filter_map(|_| {
-        let number = first.wrapping_add(NEXT_OFFSET.fetch_add(1, Relaxed));
+        let number = start_offset.wrapping_add(NEXT_OFFSET.fetch_add(1, Relaxed));
         let port = NON_EPHEMERAL_PORTS.start
             + number % (NON_EPHEMERAL_PORTS.end - NON_EPHEMERAL_PORTS.start);
         let port = u16::try_from(port).expect("a port");
@@ -67,16 +67,21 @@ pub fn example(package: &str, name: &str) -> PathBuf {
 /// If it cannot be built, or the test is not run by cargo.
 #[must_use]
 pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("the test itself");
-    if let Some(built) = built(&test, name).filter(|built| is_current(built)) {
-        return built;
+    let test_executable = std::env::current_exe().expect("the test itself");
+    if let Some(binary) =
+        built_example_path(&test_executable, name).filter(|binary| is_up_to_date(binary))
+    {
+        return binary;
     }
     let cargo = std::env::var_os("CARGO").expect("cargo runs the tests");
     let mut build = Command::new(cargo);
     build.args(["build", "--quiet", "--offline", "--package", package]);
     build.args(["--features", &features.join(","), "--example", name]);
     build.arg("--message-format=json-render-diagnostics");
-    if test.iter().any(|directory| directory == "release") {
+    if test_executable
+        .iter()
+        .any(|directory| directory == "release")
+    {
         build.arg("--release");
     }
     // Cargo sets these variables for the test. Passing them on would rerun the build script of
@@ -90,13 +95,14 @@ pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
     let output = build.stderr(Stdio::inherit()).output();
     let output = output.expect("cargo can be run");
     assert!(output.status.success(), "{name} cannot be built");
-    let reported_path = executable(&String::from_utf8_lossy(&output.stdout), name);
+    let reported_path =
+        executable_from_cargo_output(&String::from_utf8_lossy(&output.stdout), name);
     reported_path.expect("cargo says where it has put an example")
 }
 
 /// Finds an example's path in the output of `cargo build --message-format=json`.
-fn executable(printed: &str, name: &str) -> Option<PathBuf> {
-    printed.lines().find_map(|line| {
+fn executable_from_cargo_output(cargo_output: &str, name: &str) -> Option<PathBuf> {
+    cargo_output.lines().find_map(|line| {
         let message: Value = serde_json::from_str(line).ok()?;
         let is_match = message["target"]["name"] == name;
         let path = message["executable"].as_str().filter(|_| is_match)?;
@@ -106,31 +112,31 @@ fn executable(printed: &str, name: &str) -> Option<PathBuf> {
 
 /// Whether a program exists and is no older than its sources. Cargo cannot be asked: building one
 /// package resolves other features for its dependencies, and rebuilds them all.
-fn is_current(program: &Path) -> bool {
-    let changed = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+fn is_up_to_date(program: &Path) -> bool {
+    let mtime_of = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
     // Cargo's dep-info file has the form `PROGRAM: SOURCE SOURCE…`, with spaces escaped as `\ `.
-    let Ok(list) = fs::read_to_string(program.with_extension("d")) else {
+    let Ok(dep_info) = fs::read_to_string(program.with_extension("d")) else {
         return false;
     };
-    let Some((_, sources)) = list.trim_end().split_once(": ") else {
+    let Some((_, sources)) = dep_info.trim_end().split_once(": ") else {
         return false;
     };
     let sources = sources.replace("\\ ", "\0");
-    let built = changed(program);
-    built.is_some()
+    let built_at = mtime_of(program);
+    built_at.is_some()
         && sources.split(' ').all(|source| {
             let source = source.replace('\0', " ");
-            changed(Path::new(&source)).is_some_and(|source| Some(source) <= built)
+            mtime_of(Path::new(&source)).is_some_and(|source| Some(source) <= built_at)
         })
 }
 
 /// Derives an example's path from that of the test, which is in `PROFILE/deps/`, or since Rust
 /// 1.100 in `PROFILE/build/PACKAGE/HASH/out/`. This does not work with a separate `build-dir`.
-fn built(test: &Path, name: &str) -> Option<PathBuf> {
+fn built_example_path(test: &Path, name: &str) -> Option<PathBuf> {
     let mut directories = test.ancestors().skip(1);
-    let tests = directories
+    let tests_dir = directories
         .find(|directory| directory.ends_with("deps") || directory.ends_with("build"))?;
-    Some(tests.parent()?.join("examples").join(name))
+    Some(tests_dir.parent()?.join("examples").join(name))
 }
 
 /// A child process that is killed with SIGKILL on drop, so that it cannot outlive a failed test.
@@ -191,12 +197,12 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Prepares a cluster of `nodes` nodes in `dir`, without starting any. `dir` is removed now and
+    /// Prepares a cluster of `node_count` nodes in `dir`, without starting any. `dir` is removed now and
     /// on drop.
     #[must_use]
-    pub fn new(example: PathBuf, dir: PathBuf, nodes: u16) -> Self {
+    pub fn new(example: PathBuf, dir: PathBuf, node_count: u16) -> Self {
         let _ = fs::remove_dir_all(&dir);
-        let addresses = free_addresses(nodes.into());
+        let addresses = free_addresses(node_count.into());
         let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
         Self {
             example,
@@ -213,13 +219,13 @@ impl Processes {
     /// # Panics
     /// If the directory cannot be created, or a process cannot be started.
     #[must_use]
-    pub fn start(example: PathBuf, test: &str, nodes: u16) -> Self {
+    pub fn start(example: PathBuf, test: &str, node_count: u16) -> Self {
         let name = example.file_name().unwrap_or_default().to_string_lossy();
         let temp = TempDir::with_prefix(format!("{name}-{test}-"));
         let temp = temp.expect("the temporary directory is writable");
-        let mut processes = Self::new(example, temp.path().join("cluster"), nodes);
+        let mut processes = Self::new(example, temp.path().join("cluster"), node_count);
         processes.temp = Some(temp);
-        (1..=nodes).for_each(|node| processes.run(NodeId(node)));
+        (1..=node_count).for_each(|node| processes.run(NodeId(node)));
         processes
     }
 
@@ -251,8 +257,8 @@ impl Processes {
     /// If that fails, or the node is already running.
     pub fn run_as(&self, node: NodeId, mut command: Command) {
         let child = Process::spawn(&mut command);
-        let before = self.running().insert(node, child);
-        assert!(before.is_none(), "node {node} runs twice");
+        let previous_process = self.running().insert(node, child);
+        assert!(previous_process.is_none(), "node {node} runs twice");
     }
 
     /// Whether a node is not running, for any reason.
@@ -372,8 +378,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_example_is_found_from_where_any_cargo_puts_tests() {
-        let example_path = |test: &str| built(Path::new(test), "counter");
+    fn the_example_path_is_derived_for_both_cargo_layouts() {
+        let example_path = |test: &str| built_example_path(Path::new(test), "counter");
         let example = Some(PathBuf::from("/build/t/debug/examples/counter"));
         assert_eq!(example_path("/build/t/debug/deps/suite-1f"), example);
         assert_eq!(
@@ -384,11 +390,14 @@ mod tests {
     }
 
     #[test]
-    fn cargo_is_believed_where_it_has_put_an_example() {
-        let printed = r#"{"reason":"compiler-artifact","target":{"name":"raft"},"executable":null}
+    fn the_example_path_is_read_from_cargo_output() {
+        let cargo_output = r#"{"reason":"compiler-artifact","target":{"name":"raft"},"executable":null}
 {"reason":"compiler-artifact","target":{"name":"counter"},"executable":"/far/counter"}
 {"reason":"build-finished","success":true}"#;
-        assert_eq!(executable(printed, "counter"), Some("/far/counter".into()));
-        assert_eq!(executable(printed, "raft"), None);
+        assert_eq!(
+            executable_from_cargo_output(cargo_output, "counter"),
+            Some("/far/counter".into())
+        );
+        assert_eq!(executable_from_cargo_output(cargo_output, "raft"), None);
     }
 }

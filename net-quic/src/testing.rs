@@ -27,14 +27,14 @@ use tokio::{
 const SNAPSHOT_BYTES: usize = 16 << 10;
 /// Worker threads per node, the same on every machine. With one, an application that blocks a tokio
 /// thread would go unnoticed; one per core would be too many for concurrent tests.
-const THREADS: usize = 2;
+const THREADS_PER_NODE: usize = 2;
 /// Longer than an election on the busiest machine.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a hung application may delay the end of the test.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates the state machine for a start of a node.
-type NewState<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
+type StateFactory<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
 
 /// A cluster of real nodes for testing a service, with sockets, certificates and disks. Its
 /// temporary directory is removed on drop. Tests can run concurrently.
@@ -87,7 +87,7 @@ pub struct TestCluster<A: LogProtocol, S> {
     dir: ClusterDir,
     /// Removed after `drop` has closed the disks.
     temp: TestDir,
-    state: Box<NewState<S>>,
+    make_state: Box<StateFactory<S>>,
     nodes: BTreeMap<NodeId, ReplicaNode<A>>,
     /// `None` only during `drop`.
     runtime: Option<Runtime>,
@@ -103,27 +103,27 @@ impl<A: LogProtocol, S> fmt::Debug for TestCluster<A, S> {
 }
 
 impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluster<A, S> {
-    /// Starts nodes 1 to `nodes`, each with a new `state`. Does not wait for the election; a client
+    /// Starts nodes 1 to `nodes`, each with a new `make_state`. Does not wait for the election; a client
     /// does.
     ///
-    /// `state` is called at each start of a node. Open an on-disk state there, at a per-node path
+    /// `make_state` is called at each start of a node. Open an on-disk state there, at a per-node path
     /// such as `dir.data(node).with_extension("sqlite")`.
     ///
     /// # Panics
     /// If a node does not start.
     pub async fn start(
         nodes: u16,
-        state: impl Fn(&ClusterDir, NodeId) -> S + Send + Sync + 'static,
+        make_state: impl Fn(&ClusterDir, NodeId) -> S + Send + Sync + 'static,
     ) -> Self {
         let temp = TestDir::new(nodes);
         let runtime = Builder::new_multi_thread()
-            .worker_threads(THREADS * usize::from(nodes))
+            .worker_threads(THREADS_PER_NODE * usize::from(nodes))
             .enable_all()
             .build();
         let mut cluster = Self {
             dir: ClusterDir::clone(&temp).with_snapshot_every(SNAPSHOT_BYTES),
             temp,
-            state: Box::new(state),
+            make_state: Box::new(make_state),
             nodes: BTreeMap::new(),
             runtime: Some(runtime.expect("the system has threads left")),
         };
@@ -143,11 +143,11 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
             !self.nodes.contains_key(&node),
             "node {node} was started before: call `stop` first, or `ended` if it ends by itself"
         );
-        let (dir, state) = (self.dir.clone(), (self.state)(&self.dir, node));
+        let (dir, make_state) = (self.dir.clone(), (self.make_state)(&self.dir, node));
         let settings = self.temp.small_settings::<A>(node);
         let started = self
             .runtime()
-            .spawn(async move { dir.start_with(settings, dir.log_limits(), state).await });
+            .spawn(async move { dir.start_with(settings, dir.log_limits(), make_state).await });
         let started = started.await.expect("a start does not panic");
         let started =
             started.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
@@ -161,10 +161,10 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     /// # Panics
     /// If the node is not running, or has failed.
     pub async fn stop(&mut self, node: NodeId) {
-        let running = self.take(node);
-        let stopped = self.runtime().spawn(running.shutdown()).await;
-        let stopped = stopped.expect("a shutdown does not panic");
-        stopped.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
+        let running = self.take_node(node);
+        let shutdown_result = self.runtime().spawn(running.shutdown()).await;
+        let shutdown_result = shutdown_result.expect("a shutdown does not panic");
+        shutdown_result.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
     }
 
     /// Waits until a node stops by itself, for a test that expects this. Its data is kept.
@@ -180,11 +180,11 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         let running = running.unwrap_or_else(|| panic!("node {node} does not run"));
         // Remove the node only afterwards, because the caller may cancel this future.
         let result = running.wait().await;
-        drop(self.take(node));
+        drop(self.take_node(node));
         result
     }
 
-    fn take(&mut self, node: NodeId) -> ReplicaNode<A> {
+    fn take_node(&mut self, node: NodeId) -> ReplicaNode<A> {
         let running = self.nodes.remove(&node);
         running.unwrap_or_else(|| panic!("node {node} does not run"))
     }
@@ -219,13 +219,13 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         let started_at = Instant::now();
         loop {
             let leaderships = self.nodes.values().map(|node| node.progress().leadership);
-            let newest = leaderships.max_by_key(|leadership| leadership.epoch);
+            let newest_leadership = leaderships.max_by_key(|leadership| leadership.epoch);
             // Followers may still name a former leader that has been restarted since.
             let is_leader = |id: &NodeId| {
                 let node = self.nodes.get(id);
-                node.is_some_and(|node| Some(node.progress().leadership) == newest)
+                node.is_some_and(|node| Some(node.progress().leadership) == newest_leadership)
             };
-            if let Some(leader) = newest
+            if let Some(leader) = newest_leadership
                 .and_then(|leadership| leadership.leader)
                 .filter(is_leader)
             {
@@ -242,33 +242,36 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
 }
 
 /// Waits until each node has stopped or reached the highest applied index.
-fn catch_up<A: LogProtocol>(nodes: &BTreeMap<NodeId, ReplicaNode<A>>) {
+fn wait_until_caught_up<A: LogProtocol>(nodes: &BTreeMap<NodeId, ReplicaNode<A>>) {
     let applied = |node: &ReplicaNode<A>| node.progress().applied;
-    let all = nodes.values().map(applied).max().unwrap_or_default();
+    let applied_max = nodes.values().map(applied).max().unwrap_or_default();
     let started_at = Instant::now();
     for node in nodes.values() {
-        while applied(node) < all && !has_ended(node) && started_at.elapsed() < SHUTDOWN_TIMEOUT {
+        while applied(node) < applied_max
+            && !has_stopped(node)
+            && started_at.elapsed() < SHUTDOWN_TIMEOUT
+        {
             thread::sleep(Duration::from_millis(1));
         }
     }
 }
 
 /// Whether a node's application has stopped.
-fn has_ended<A: LogProtocol>(node: &ReplicaNode<A>) -> bool {
+fn has_stopped<A: LogProtocol>(node: &ReplicaNode<A>) -> bool {
     let never_applied = node.watch().wait_until_applied(Index(u64::MAX));
     unconstrained(never_applied).now_or_never().is_some()
 }
 
 /// The failure that stopped a node. `None` while it runs.
-fn failure<A: LogProtocol>(node: &mut ReplicaNode<A>) -> Option<NodeError> {
-    let exit = has_ended(node);
+fn stop_error<A: LogProtocol>(node: &mut ReplicaNode<A>) -> Option<NodeError> {
+    let is_stopped = has_stopped(node);
     let started_at = Instant::now();
     loop {
         if let Some(result) = unconstrained(node.node.stopped()).now_or_never() {
             return result.err();
         }
         // The application stops first, and the node reports the reason only after closing its disk.
-        if !exit || started_at.elapsed() > SHUTDOWN_TIMEOUT {
+        if !is_stopped || started_at.elapsed() > SHUTDOWN_TIMEOUT {
             return None;
         }
         thread::sleep(Duration::from_millis(1));
@@ -279,11 +282,11 @@ impl<A: LogProtocol, S> Drop for TestCluster<A, S> {
     fn drop(&mut self) {
         if !thread::panicking() {
             // A follower may still fail on the test's last command.
-            catch_up(&self.nodes);
+            wait_until_caught_up(&self.nodes);
         }
         let mut failures = Vec::new();
         for (id, node) in &mut self.nodes {
-            if let Some(reason) = failure(node) {
+            if let Some(reason) = stop_error(node) {
                 failures.push(format!("node {id}: {}", crate::explain(&reason)));
             }
         }

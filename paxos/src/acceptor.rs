@@ -54,7 +54,7 @@ pub(crate) struct Register {
     pub(crate) promised: Ballot,
     /// Invariant: accepted.version ≤ version.
     pub(crate) accepted: Option<(Version, Acceptance)>,
-    pub(crate) oldest: OldestRecord,
+    pub(crate) oldest_record: OldestRecord,
 }
 
 /// The LSN of the oldest record needed to rebuild a register. Ignored by `Eq` and `Hash`, because
@@ -78,7 +78,7 @@ impl hash::Hash for OldestRecord {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
     /// The request is granted. `changed` is true if the state changed and a record was appended.
-    Yes { changed: bool },
+    Granted { changed: bool },
     /// The acceptor has promised a higher ballot.
     Reject { promised: Ballot },
     /// The acceptor participates in a newer version.
@@ -90,7 +90,7 @@ pub(crate) enum Verdict {
 
 impl Register {
     /// The rejection for a request at (`version`, `ballot`), or `None` if it may be granted.
-    fn verdict(&self, version: Version, ballot: Ballot) -> Option<Verdict> {
+    fn rejection_for(&self, version: Version, ballot: Ballot) -> Option<Verdict> {
         if version < self.version {
             return Some(Verdict::Superseded { by: self.version });
         }
@@ -100,10 +100,10 @@ impl Register {
     }
 
     /// The acceptance of `version`, which a promise for that version reports.
-    pub(crate) fn accepted_of(&self, version: Version) -> Option<&Acceptance> {
+    pub(crate) fn acceptance_for(&self, version: Version) -> Option<&Acceptance> {
         self.accepted
             .as_ref()
-            .filter(|(accepted, _)| *accepted == version)
+            .filter(|(accepted_version, _)| *accepted_version == version)
             .map(|(_, acceptance)| acceptance)
     }
 
@@ -125,7 +125,7 @@ impl Register {
     fn promise(&mut self, version: Version, ballot: Ballot, lsn: Lsn) {
         (self.version, self.promised) = (version, ballot);
         if self.accepted.is_none() {
-            self.oldest = OldestRecord(lsn);
+            self.oldest_record = OldestRecord(lsn);
         }
     }
 }
@@ -140,21 +140,21 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) -> Verdict {
         let register = self.slots.register_for_request(slot);
-        if let Some(rejection) = register.verdict(instance.version, ballot) {
+        if let Some(rejection) = register.rejection_for(instance.version, ballot) {
             return rejection;
         }
         if (register.version, register.promised) == (instance.version, ballot) {
-            return Verdict::Yes { changed: false };
+            return Verdict::Granted { changed: false };
         }
         let lsn = effects.persist(Record::Promised {
             instance: instance.clone(),
             ballot,
         });
         register.promise(instance.version, ballot, lsn);
-        if let Some(cursor) = &mut self.cursor {
-            cursor.logged(&instance.key, &[]);
+        if let Some(cursor) = &mut self.reclaim_cursor {
+            cursor.on_record_logged(&instance.key, &[]);
         }
-        Verdict::Yes { changed: true }
+        Verdict::Granted { changed: true }
     }
 
     /// Phase 2b. Accepting a ballot raises the promise to that ballot
@@ -169,19 +169,19 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) -> Verdict {
         let register = self.slots.register_for_request(slot);
-        if let Some(rejection) = register.verdict(instance.version, ballot) {
+        if let Some(rejection) = register.rejection_for(instance.version, ballot) {
             return rejection;
         }
-        if let Some(held) = register.accepted_of(instance.version)
-            && held.ballot == ballot
+        if let Some(existing) = register.acceptance_for(instance.version)
+            && existing.ballot == ballot
         {
-            return match held.value == value {
-                true => Verdict::Yes { changed: false },
+            return match existing.value == value {
+                true => Verdict::Granted { changed: false },
                 false => Verdict::Conflict,
             };
         }
-        if let Some(cursor) = &mut self.cursor {
-            cursor.logged(&instance.key, &value);
+        if let Some(cursor) = &mut self.reclaim_cursor {
+            cursor.on_record_logged(&instance.key, &value);
         }
         let acceptance = Acceptance {
             ballot,
@@ -194,12 +194,12 @@ impl Paxos {
         if !planted!(self.config, AcceptDoesNotRaisePromise) {
             register.promised = ballot;
         }
-        register.oldest = OldestRecord(effects.persist(Record::Accepted {
+        register.oldest_record = OldestRecord(effects.persist(Record::Accepted {
             instance: instance.clone(),
             ballot,
             value,
         }));
-        Verdict::Yes { changed: true }
+        Verdict::Granted { changed: true }
     }
 }
 
@@ -209,7 +209,7 @@ impl Slots {
         &mut self,
         lsn: Lsn,
         record: Record,
-        raise: bool,
+        accept_raises_promise: bool,
     ) -> Result<(), &'static str> {
         let (instance, ballot, value) = match record {
             Record::Promised { instance, ballot } => (instance, ballot, None),
@@ -220,8 +220,8 @@ impl Slots {
             } => (instance, ballot, Some(value)),
         };
         let is_valid = match value {
-            Some(_) => is_acceptable(instance.version, ballot),
-            None => is_sound(instance.version) && ballot.is_sound(),
+            Some(_) => is_valid_proposal(instance.version, ballot),
+            None => is_valid_version(instance.version) && ballot.is_sound(),
         };
         if !is_valid {
             return Err("a version or ballot that no correct node can have written");
@@ -246,10 +246,12 @@ impl Slots {
             // older record of that higher promise is then still needed, so advance `oldest` only if
             // this acceptance covers the promise.
             if (register.version, register.promised) <= (instance.version, ballot) {
-                register.oldest = OldestRecord(lsn);
+                register.oldest_record = OldestRecord(lsn);
             }
         }
-        if raise && (register.version, register.promised) < (instance.version, ballot) {
+        if accept_raises_promise
+            && (register.version, register.promised) < (instance.version, ballot)
+        {
             (register.version, register.promised) = (instance.version, ballot);
         }
         Ok(())
@@ -257,15 +259,15 @@ impl Slots {
 }
 
 /// Whether a correct node can have produced this version: versions start at 1 and never reach 2^62.
-pub(crate) const fn is_sound(version: Version) -> bool {
+pub(crate) const fn is_valid_version(version: Version) -> bool {
     version.0 > 0 && version.0 < 1 << 62
 }
 
 /// Whether a correct node can have proposed a value for `version` under `ballot`. Round 0 belongs to
 /// the winner of the previous version (see `sticky.rs`).
-pub(crate) const fn is_acceptable(version: Version, ballot: Ballot) -> bool {
+pub(crate) const fn is_valid_proposal(version: Version, ballot: Ballot) -> bool {
     let is_round_zero = ballot.round == 0 && ballot.node.0 > 0 && version.0 > 1;
-    is_sound(version) && (ballot.is_sound() || is_round_zero)
+    is_valid_version(version) && (ballot.is_sound() || is_round_zero)
 }
 
 impl Paxos {
@@ -277,7 +279,7 @@ impl Paxos {
         ballot: Ballot,
         effects: &mut Effects<Self>,
     ) {
-        let is_in_range = is_sound(instance.version) && ballot.is_sound();
+        let is_in_range = is_valid_version(instance.version) && ballot.is_sound();
         if !self.validate_request(from, ballot, is_in_range) {
             return;
         }
@@ -287,15 +289,15 @@ impl Paxos {
             return;
         }
         let message = match self.try_promise(slot, &instance, ballot, effects) {
-            Verdict::Yes { .. } => Message::Promise {
+            Verdict::Granted { .. } => Message::Promise {
                 accepted: self.slots[slot]
                     .register
-                    .accepted_of(instance.version)
+                    .acceptance_for(instance.version)
                     .cloned(),
                 instance,
                 ballot,
             },
-            rejection => match self.rejection(rejection, instance, ballot) {
+            rejection => match self.rejection_message(rejection, instance, ballot) {
                 Some(message) => message,
                 None => return,
             },
@@ -313,7 +315,7 @@ impl Paxos {
         value: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        if !self.validate_request(from, ballot, is_acceptable(instance.version, ballot)) {
+        if !self.validate_request(from, ballot, is_valid_proposal(instance.version, ballot)) {
             return;
         }
         let slot = self.slots.find_or_create(&instance.key);
@@ -321,8 +323,8 @@ impl Paxos {
             return;
         }
         let message = match self.try_accept(slot, &instance, ballot, value, effects) {
-            Verdict::Yes { .. } => Message::Accepted { instance, ballot },
-            rejection => match self.rejection(rejection, instance, ballot) {
+            Verdict::Granted { .. } => Message::Accepted { instance, ballot },
+            rejection => match self.rejection_message(rejection, instance, ballot) {
                 Some(message) => message,
                 None => return,
             },
@@ -341,16 +343,16 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) -> Verdict {
         let verdict = self.try_promise(slot, instance, ballot, effects);
-        if verdict == (Verdict::Yes { changed: true }) {
+        if verdict == (Verdict::Granted { changed: true }) {
             let version = instance.version;
-            let accepted = self.slots[slot].register.accepted_of(version).cloned();
+            let accepted = self.slots[slot].register.acceptance_for(version).cloned();
             let response = LocalResponse::Promise {
                 slot,
                 version,
                 ballot,
                 accepted,
             };
-            self.unsynced.push(effects.last(), response);
+            self.unsynced_responses.push(effects.last(), response);
         }
         verdict
     }
@@ -365,13 +367,13 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) -> Verdict {
         let verdict = self.try_accept(slot, instance, ballot, value.clone(), effects);
-        if verdict == (Verdict::Yes { changed: true }) {
+        if verdict == (Verdict::Granted { changed: true }) {
             let response = LocalResponse::Acceptance {
                 slot,
                 version: instance.version,
                 ballot,
             };
-            self.unsynced.push(effects.last(), response);
+            self.unsynced_responses.push(effects.last(), response);
         }
         verdict
     }
@@ -389,7 +391,7 @@ impl Paxos {
         false
     }
 
-    fn rejection(
+    fn rejection_message(
         &mut self,
         verdict: Verdict,
         instance: Instance,
@@ -402,7 +404,7 @@ impl Paxos {
                 promised,
             }),
             Verdict::Superseded { by } => Some(Message::Superseded { instance, by }),
-            Verdict::Conflict | Verdict::Yes { .. } => {
+            Verdict::Conflict | Verdict::Granted { .. } => {
                 self.counters.refused.second_values += 1;
                 None
             }
@@ -434,16 +436,19 @@ mod tests {
         let config = Config::new(NodeId(1), members, Options::default()).expect("the defaults");
         let mut node = Paxos::recover(config, Boot(1), []).expect("an empty log");
         let mut effects = Effects::new(Lsn::ZERO);
-        let arrived = Bytes::from(alloc::vec![7; 1 << 10]);
+        let receive_buffer = Bytes::from(alloc::vec![7; 1 << 10]);
         let instance = |key_bytes| Instance {
-            key: arrived.slice(..key_bytes),
+            key: receive_buffer.slice(..key_bytes),
             version: Version(1),
         };
-        let (ballot, value) = (Ballot::first(NodeId(2), Boot(1)), arrived.slice(8..100));
+        let (ballot, value) = (
+            Ballot::first(NodeId(2), Boot(1)),
+            receive_buffer.slice(8..100),
+        );
         node.on_accept(NodeId(2), instance(7), ballot, value.clone(), &mut effects);
         node.on_chosen(instance(8), ballot, Some(value), &mut effects);
         drop(effects);
-        assert!(arrived.is_unique());
+        assert!(receive_buffer.is_unique());
         assert_eq!((node.status().keys, node.status().learned), (1, 1));
     }
 }

@@ -40,12 +40,12 @@ impl Algorithm for Paxos {
     }
 
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
-        let count = members.count() as u64;
+        let member_count = members.count() as u64;
         let mut options = Options::default();
         if rng(0..=2) == 0 {
-            let phase2 = rng(1..=count);
+            let phase2 = rng(1..=member_count);
             options.phase2 = usize::try_from(phase2).ok();
-            options.phase1 = usize::try_from(rng(count - phase2 + 1..=count)).ok();
+            options.phase1 = usize::try_from(rng(member_count - phase2 + 1..=member_count)).ok();
         }
         options.thrifty = rng(0..=3) == 0;
         options.backoff = match rng(0..=5) {
@@ -78,8 +78,8 @@ impl Algorithm for Paxos {
 
     fn needed(options: &Options, members: &Members) -> usize {
         let majority = consensus_core::majority(members.count());
-        let size = |quorum: Option<usize>| quorum.unwrap_or(majority);
-        size(options.phase1).max(size(options.phase2))
+        let quorum_size = |quorum: Option<usize>| quorum.unwrap_or(majority);
+        quorum_size(options.phase1).max(quorum_size(options.phase2))
     }
 
     /// Paxos works with any round-trip time, because a timeout that is too short only causes

@@ -135,13 +135,13 @@ impl Config {
             options.phase1.unwrap_or(majority),
             options.phase2.unwrap_or(majority),
         )?;
-        let positive = [
+        let nonzero_checks = [
             ("attempts", options.attempts != Some(0)),
             ("resend", !options.resend.is_zero()),
             ("running_max", options.running_max > 0),
             ("reclaim_step", options.reclaim_step > 0),
         ];
-        if let Some((field, _)) = positive.iter().find(|(_, is_positive)| !is_positive) {
+        if let Some((field, _)) = nonzero_checks.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
         Ok(Self {

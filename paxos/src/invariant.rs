@@ -5,7 +5,7 @@
 //! | `agreement` | at most one value is chosen per instance, that is, durably accepted by a phase 2 quorum at one ballot |
 //! | `validity` | only proposed values are accepted |
 //! | `one_value_per_ballot` | all acceptances of one ballot carry one value |
-//! | `promise_monotone` | no acceptor persists a promise or acceptance below its promise, even across restarts |
+//! | `check_promise_monotone` | no acceptor persists a promise or acceptance below its promise, even across restarts |
 //! | `accept_needs_promises` | no `Accept` is sent before a phase 1 quorum has durably promised its ballot; in round 0, only by the owner of the lowest ballot that chose the previous version |
 //! | `succession` | no version is started before the previous one is chosen |
 //! | `told_is_chosen` | a value reported to a learner or an application as chosen is chosen |
@@ -34,33 +34,33 @@ enum Property {
 
 /// The durable history of one instance.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-struct History {
+struct InstanceHistory {
     promises: BTreeMap<Ballot, Tally>,
     acceptances: BTreeMap<Ballot, (Bytes, Tally)>,
     chosen: Option<(Ballot, Bytes)>,
     /// The values that applications have proposed.
-    proposed: Vec<Bytes>,
+    proposed_values: Vec<Bytes>,
 }
 
 /// The checker's state for one key: the (version, ballot) of each member's highest promise and
 /// newest acceptance, and the history of each version.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Register {
+struct RegisterHistory {
     promised: Vec<(Version, Ballot)>,
     accepted: Vec<(Version, Ballot)>,
-    versions: BTreeMap<Version, History>,
+    versions: BTreeMap<Version, InstanceHistory>,
 }
 
 /// Checks the invariants of one cluster. Each call touches one instance.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct PaxosInvariants {
     quorums: Flexible,
-    registers: BTreeMap<Key, Register>,
+    registers: BTreeMap<Key, RegisterHistory>,
     /// The newest proposal number seen in each member's current incarnation, so that each proposal
     /// is recorded once. `None` until the member is observed at the start of an incarnation.
-    seen: Vec<Option<u64>>,
+    last_seen_numbers: Vec<Option<u64>>,
     /// The last incarnation of each member whose recovered state was checked.
-    started: Vec<Boot>,
+    checked_boots: Vec<Boot>,
     check_counts: [u64; 8],
 }
 
@@ -81,10 +81,10 @@ impl PaxosInvariants {
         })
     }
 
-    fn register(&mut self, key: &Key) -> &mut Register {
+    fn register_mut(&mut self, key: &Key) -> &mut RegisterHistory {
         if !self.registers.contains_key(key) {
             let no_promises = vec![(Version::ZERO, Ballot::ZERO); self.quorums.members().count()];
-            let register = Register {
+            let register = RegisterHistory {
                 promised: no_promises.clone(),
                 accepted: no_promises,
                 versions: BTreeMap::new(),
@@ -96,7 +96,7 @@ impl PaxosInvariants {
             .expect("it was there or has just been put there")
     }
 
-    fn history(&self, instance: &Instance) -> Option<&History> {
+    fn history(&self, instance: &Instance) -> Option<&InstanceHistory> {
         let register = self.registers.get(&instance.key)?;
         register.versions.get(&instance.version)
     }
@@ -105,31 +105,31 @@ impl PaxosInvariants {
         self.history(instance).is_some_and(|h| h.chosen.is_some())
     }
 
-    /// Checks a durable promise or acceptance of `ballot`. `repeat` is true if the node has
+    /// Checks a durable promise or acceptance of `ballot`. `is_repeat` is true if the node has
     /// persisted the same record before.
-    fn promise_monotone(
+    fn check_promise_monotone(
         &mut self,
         node: NodeId,
         instance: &Instance,
         ballot: Ballot,
-        repeat: bool,
+        is_repeat: bool,
     ) -> Result<(), Violation> {
         let Some(position) = self.quorums.members().position(node) else {
             return Ok(());
         };
         let promise_key = (instance.version, ballot);
-        let promised = &mut self.register(&instance.key).promised[position];
-        let before = *promised;
-        *promised = before.max(promise_key);
-        self.check(Property::PromiseMonotone, repeat || promise_key >= before, || {
+        let promised = &mut self.register_mut(&instance.key).promised[position];
+        let previous_promise = *promised;
+        *promised = previous_promise.max(promise_key);
+        self.check(Property::PromiseMonotone, is_repeat || promise_key >= previous_promise, || {
             format!(
                 "acceptor {node} took {instance} at ballot {ballot} after promising {} of version {}",
-                before.1, before.0
+                previous_promise.1, previous_promise.0
             )
         })
     }
 
-    fn promised(
+    fn on_durable_promise(
         &mut self,
         node: NodeId,
         instance: &Instance,
@@ -137,19 +137,19 @@ impl PaxosInvariants {
     ) -> Result<(), Violation> {
         let members = self.quorums.members().clone();
         let history = self
-            .register(&instance.key)
+            .register_mut(&instance.key)
             .versions
             .entry(instance.version);
-        let changed = history
+        let is_new = history
             .or_default()
             .promises
             .entry(ballot)
             .or_default()
             .add(&members, node);
-        self.promise_monotone(node, instance, ballot, !changed)
+        self.check_promise_monotone(node, instance, ballot, !is_new)
     }
 
-    fn accepted(
+    fn on_durable_acceptance(
         &mut self,
         node: NodeId,
         instance: &Instance,
@@ -157,61 +157,61 @@ impl PaxosInvariants {
         value: &Bytes,
     ) -> Result<(), Violation> {
         let quorums = self.quorums.clone();
-        let all_seen = self.seen.iter().all(Option::is_some);
-        let register = self.register(&instance.key);
+        let all_members_observed = self.last_seen_numbers.iter().all(Option::is_some);
+        let register = self.register_mut(&instance.key);
         if let Some(position) = quorums.members().position(node) {
             let newest = &mut register.accepted[position];
             *newest = (*newest).max((instance.version, ballot));
         }
         let history = register.versions.entry(instance.version).or_default();
-        let proposed = !all_seen || history.proposed.contains(value);
-        let durable = history
+        let was_proposed = !all_members_observed || history.proposed_values.contains(value);
+        let ballot_acceptances = history
             .acceptances
             .entry(ballot)
             .or_insert_with(|| (value.clone(), Tally::EMPTY));
-        let same = durable.0 == *value;
-        let changed = durable.1.add(quorums.members(), node);
-        let mut other = None;
-        if same && quorums.is_phase2(durable.1) {
+        let is_same_value = ballot_acceptances.0 == *value;
+        let is_new = ballot_acceptances.1.add(quorums.members(), node);
+        let mut conflicting_choice = None;
+        if is_same_value && quorums.is_phase2(ballot_acceptances.1) {
             match &history.chosen {
                 None => history.chosen = Some((ballot, value.clone())),
-                Some((earlier, chosen)) if chosen != value => {
-                    other = Some((*earlier, chosen.clone()));
+                Some((earlier_ballot, chosen)) if chosen != value => {
+                    conflicting_choice = Some((*earlier_ballot, chosen.clone()));
                 }
                 Some(_) => {}
             }
         }
-        self.check(Property::OneValuePerBallot, same, || {
+        self.check(Property::OneValuePerBallot, is_same_value, || {
             format!("acceptor {node} holds a second value for {instance} at ballot {ballot}")
         })?;
-        self.promise_monotone(node, instance, ballot, !changed)?;
-        if all_seen {
-            self.check(Property::Validity, proposed, || {
+        self.check_promise_monotone(node, instance, ballot, !is_new)?;
+        if all_members_observed {
+            self.check(Property::Validity, was_proposed, || {
                 format!(
                     "acceptor {node} accepted for {instance} a value that was never proposed: \
                      {value:?}"
                 )
             })?;
         }
-        self.check(Property::Agreement, other.is_none(), || {
-            format!("{instance}: ballot {ballot} chose {value:?}, another before it {other:?}")
+        self.check(Property::Agreement, conflicting_choice.is_none(), || {
+            format!("{instance}: ballot {ballot} chose {value:?}, another before it {conflicting_choice:?}")
         })
     }
 
     /// Checks that the version before `instance` is chosen, unless `instance` is the first version.
-    fn succession(&mut self, node: NodeId, instance: &Instance) -> Result<(), Violation> {
-        let before = Instance {
+    fn check_succession(&mut self, node: NodeId, instance: &Instance) -> Result<(), Violation> {
+        let previous = Instance {
             key: instance.key.clone(),
             version: instance.version.previous(),
         };
-        let is_valid = before.version == Version::ZERO || self.is_chosen(&before);
+        let is_valid = previous.version == Version::ZERO || self.is_chosen(&previous);
         self.check(Property::Succession, is_valid, || {
-            format!("node {node} began {instance} before {before} was chosen")
+            format!("node {node} began {instance} before {previous} was chosen")
         })
     }
 
     /// Checks that `ballot` has the same owner as the lowest ballot that chose the previous version.
-    fn owns_round_zero(
+    fn check_round_zero_owner(
         &mut self,
         node: NodeId,
         instance: &Instance,
@@ -226,13 +226,13 @@ impl PaxosInvariants {
             .into_iter()
             .flat_map(|h| &h.acceptances);
         let lowest = acceptances.find(|(_, (_, tally))| self.quorums.is_phase2(*tally));
-        let holds = lowest.is_some_and(|(lowest, _)| {
+        let is_owner = lowest.is_some_and(|(lowest, _)| {
             Ballot {
                 round: 0,
                 ..*lowest
             } == ballot
         });
-        self.check(Property::AcceptNeedsPromises, holds, || {
+        self.check(Property::AcceptNeedsPromises, is_owner, || {
             format!("node {node} used round 0 of {instance}, but this incarnation did not win {previous}")
         })
     }
@@ -240,11 +240,11 @@ impl PaxosInvariants {
     /// Checks that a restarted acceptor's promises and acceptances are at least as high as any that
     /// it ever persisted, including those whose records were released or rewritten.
     fn check_recovered(&mut self, position: usize, state: &Paxos) -> Result<(), Violation> {
-        let boot = core::mem::replace(&mut self.started[position], state.boot);
-        if boot == state.boot {
+        let last_checked_boot = core::mem::replace(&mut self.checked_boots[position], state.boot);
+        if last_checked_boot == state.boot {
             return Ok(());
         }
-        let is_lost = |(key, durable): &(&Key, &Register)| {
+        let is_lost = |(key, durable): &(&Key, &RegisterHistory)| {
             let recovered = state.slots.get(key).map(|slot| &slot.register);
             let promised = recovered.map(|recovered| (recovered.version, recovered.promised));
             let accepted = recovered.and_then(|recovered| recovered.accepted.as_ref());
@@ -252,11 +252,11 @@ impl PaxosInvariants {
             promised.unwrap_or_default() < durable.promised[position]
                 || accepted.unwrap_or_default() < durable.accepted[position]
         };
-        let lost = self.registers.iter().find(is_lost);
-        let lost = lost.map(|(key, _)| key.clone());
-        self.check(Property::Kept, lost.is_none(), || {
+        let lost_key = self.registers.iter().find(is_lost);
+        let lost_key = lost_key.map(|(key, _)| key.clone());
+        self.check(Property::Kept, lost_key.is_none(), || {
             let node = state.config.node();
-            format!("acceptor {node} starts without its durable state of key {lost:?}")
+            format!("acceptor {node} starts without its durable state of key {lost_key:?}")
         })
     }
 
@@ -292,29 +292,31 @@ impl Invariants<Paxos> for PaxosInvariants {
         Self {
             quorums: config.quorums().clone(),
             registers: BTreeMap::new(),
-            seen: vec![None; config.quorums().members().count()],
-            started: vec![Boot::default(); config.quorums().members().count()],
+            last_seen_numbers: vec![None; config.quorums().members().count()],
+            checked_boots: vec![Boot::default(); config.quorums().members().count()],
             check_counts: [0; 8],
         }
     }
 
     fn durable(&mut self, node: NodeId, record: &Record) -> Result<(), Violation> {
         match record {
-            Record::Promised { instance, ballot } => self.promised(node, instance, *ballot),
+            Record::Promised { instance, ballot } => {
+                self.on_durable_promise(node, instance, *ballot)
+            }
             Record::Accepted {
                 instance,
                 ballot,
                 value,
-            } => self.accepted(node, instance, *ballot, value),
+            } => self.on_durable_acceptance(node, instance, *ballot, value),
         }
     }
 
     fn sent(&mut self, node: NodeId, message: &Message) -> Result<(), Violation> {
         match message {
-            Message::Prepare { instance, .. } => self.succession(node, instance),
+            Message::Prepare { instance, .. } => self.check_succession(node, instance),
             Message::Accept {
                 instance, ballot, ..
-            } if ballot.round == 0 => self.owns_round_zero(node, instance, *ballot),
+            } if ballot.round == 0 => self.check_round_zero_owner(node, instance, *ballot),
             Message::Accept {
                 instance, ballot, ..
             } => {
@@ -369,30 +371,32 @@ impl Invariants<Paxos> for PaxosInvariants {
             return Ok(());
         };
         self.check_recovered(position, state)?;
-        let newest = state.last_number;
-        let seen = match self.seen[position] {
+        let last_number = state.last_number;
+        let last_seen_numbers = match self.last_seen_numbers[position] {
             // This incarnation has not started any proposal or read yet.
-            _ if newest == 0 => {
-                self.seen[position] = Some(0);
+            _ if last_number == 0 => {
+                self.last_seen_numbers[position] = Some(0);
                 return Ok(());
             }
             None => return Ok(()),
-            Some(seen) if seen >= newest => return Ok(()),
-            Some(seen) => seen,
+            Some(last_seen_numbers) if last_seen_numbers >= last_number => return Ok(()),
+            Some(last_seen_numbers) => last_seen_numbers,
         };
-        self.seen[position] = Some(newest);
-        for slot in (seen + 1..=newest).filter_map(|number| state.proposals.get(&number)) {
+        self.last_seen_numbers[position] = Some(last_number);
+        for slot in (last_seen_numbers + 1..=last_number)
+            .filter_map(|number| state.proposal_slots.get(&number))
+        {
             let key = &state.slots[*slot].key;
             let Some(proposal) = state.slots.proposal(*slot) else {
                 continue;
             };
             // A repair proposes a value that it found, which an application must already have
             // proposed.
-            if !proposal.repair {
+            if !proposal.is_repair {
                 let (version, value) = (proposal.version, proposal.value.clone());
-                let history = self.register(key).versions.entry(version).or_default();
-                if !history.proposed.contains(&value) {
-                    history.proposed.push(value);
+                let history = self.register_mut(key).versions.entry(version).or_default();
+                if !history.proposed_values.contains(&value) {
+                    history.proposed_values.push(value);
                 }
             }
         }

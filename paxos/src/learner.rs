@@ -1,7 +1,7 @@
 //! The learner: the values that this node knows to be chosen, one per key. This state is volatile.
 //! After a restart, a read or a proposal recovers it from the acceptors.
 
-use crate::{Message, Paxos, acceptor::is_acceptable, message::Acceptance, slots::SlotId};
+use crate::{Message, Paxos, acceptor::is_valid_proposal, message::Acceptance, slots::SlotId};
 use bytes::Bytes;
 use consensus_core::{
     Ballot, Early, Effects, NodeId,
@@ -11,24 +11,24 @@ use consensus_core::{
 
 /// The newest chosen version of a key that this node knows, with its value.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Learned {
+pub(crate) struct LearnedValue {
     pub(crate) version: Version,
     pub(crate) acceptance: Acceptance,
 }
 
 /// How a node learned that a value is chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Source {
+pub(crate) enum LearnSource {
     /// The local proposer counted a quorum of acceptances.
-    Counted,
+    LocalQuorum,
     /// Another node sent `Chosen`.
-    Told,
+    ChosenMessage,
     /// A read found the value and returns it.
-    Found,
+    Read,
 }
 
 impl Paxos {
-    pub(crate) fn learned(&self, key: &Key) -> Option<&Learned> {
+    pub(crate) fn learned(&self, key: &Key) -> Option<&LearnedValue> {
         self.slots.get(key)?.learned.as_ref()
     }
 
@@ -38,28 +38,28 @@ impl Paxos {
         slot: SlotId,
         instance: &Instance,
         acceptance: Acceptance,
-        source: Source,
+        source: LearnSource,
         effects: &mut Effects<Self>,
     ) {
         let existing = self.slots[slot].learned.as_ref();
         if existing.is_some_and(|existing| existing.version >= instance.version) {
             return;
         }
-        let acceptance = self.shared(slot, instance.version, acceptance);
+        let acceptance = self.share_or_copy_value(slot, instance.version, acceptance);
         let value = acceptance.value.clone();
         let version = instance.version;
         self.slots.set_learned(
             slot,
-            Some(Learned {
+            Some(LearnedValue {
                 version,
                 acceptance,
             }),
         );
-        let has_responded = self.settle_proposal(slot, instance, &value, effects);
+        let has_responded = self.complete_proposal(slot, instance, &value, effects);
         // Do not report a version older than the local acceptor's newest acceptance: it may be a
         // duplicate that arrived after `Forget`.
-        let overtaken = self.slots[slot].register.accepted_version() > version;
-        if !has_responded && !overtaken && source != Source::Found {
+        let is_superseded = self.slots[slot].register.accepted_version() > version;
+        if !has_responded && !is_superseded && source != LearnSource::Read {
             let event = Event::Chosen {
                 token: None,
                 instance: instance.clone(),
@@ -67,25 +67,30 @@ impl Paxos {
             };
             effects.emit_early(event, Early::QuorumHolds);
         }
-        self.review_reads(&instance.key, effects);
+        self.advance_reads(&instance.key, effects);
     }
 
     /// Shares the local acceptor's copy of the value if it is equal, and copies the value
     /// otherwise.
-    fn shared(&self, slot: SlotId, version: Version, acceptance: Acceptance) -> Acceptance {
+    fn share_or_copy_value(
+        &self,
+        slot: SlotId,
+        version: Version,
+        acceptance: Acceptance,
+    ) -> Acceptance {
         let accepted = self.slots[slot]
             .register
-            .accepted_of(version)
+            .acceptance_for(version)
             .filter(|accepted| {
                 // Usually both are the same buffer, which has left the cache during the sync.
                 core::ptr::eq(&accepted.value[..], &acceptance.value[..])
                     || accepted.value == acceptance.value
             });
-        let copied = || Acceptance {
+        let copy_acceptance = || Acceptance {
             value: kept(&acceptance.value),
             ..acceptance
         };
-        accepted.cloned().unwrap_or_else(copied)
+        accepted.cloned().unwrap_or_else(copy_acceptance)
     }
 
     pub(crate) fn on_chosen(
@@ -95,13 +100,13 @@ impl Paxos {
         value: Option<Bytes>,
         effects: &mut Effects<Self>,
     ) {
-        if !is_acceptable(instance.version, ballot) {
+        if !is_valid_proposal(instance.version, ballot) {
             self.counters.refused.unsound_numbers += 1;
             return;
         }
         let slot = self.slots.find_or_create(&instance.key);
         let accepted = || {
-            let accepted = self.slots[slot].register.accepted_of(instance.version)?;
+            let accepted = self.slots[slot].register.acceptance_for(instance.version)?;
             (accepted.ballot == ballot).then(|| accepted.value.clone())
         };
         // If the message omits the value, only an acceptance of that exact ballot identifies it.
@@ -112,7 +117,7 @@ impl Paxos {
             slot,
             &instance,
             Acceptance { ballot, value },
-            Source::Told,
+            LearnSource::ChosenMessage,
             effects,
         );
     }

@@ -4,10 +4,10 @@ use crate::{
     Config, Message, Record,
     proposer::{LocalResponse, Proposal},
     reader::{Read, Report},
-    reclaim::Cursor,
+    reclaim::ReclaimCursor,
     slots::{SlotId, Slots},
     status::{Counters, Status},
-    sticky::{Negotiation, PROBE_NUMBER},
+    sticky::{PROBE_NUMBER, StickyNegotiation},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{
@@ -20,7 +20,7 @@ use consensus_core::{
 use core::time::Duration;
 
 /// Size in bytes above which a value counts as large: its retransmissions can saturate a slow link.
-pub(crate) const LARGE_VALUE: usize = 16 << 10;
+pub(crate) const LARGE_VALUE_BYTES: usize = 16 << 10;
 
 /// One node of single-decree Paxos, for any number of instances.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -34,22 +34,22 @@ pub struct Paxos {
     pub(crate) slots: Slots,
 
     // Volatile.
-    pub(crate) cursor: Option<Cursor>,
+    pub(crate) reclaim_cursor: Option<ReclaimCursor>,
     pub(crate) reads: HashedMap<u64, Read>,
     /// The numbers of the pending reads of each key.
-    pub(crate) readers: HashedMap<Key, Vec<u64>>,
+    pub(crate) reads_by_key: HashedMap<Key, Vec<u64>>,
     /// Maps the number of each pending proposal, which its timers carry, to its slot.
-    pub(crate) proposals: HashedMap<u64, SlotId>,
+    pub(crate) proposal_slots: HashedMap<u64, SlotId>,
     /// The proposal or read that each pending request waits for.
-    pub(crate) tokens: HashedMap<Token, Work>,
+    pub(crate) pending_requests: HashedMap<Token, PendingOperation>,
     /// Responses of the local acceptor. Each counts only once its record is durable.
-    pub(crate) unsynced: Unsynced<LocalResponse>,
+    pub(crate) unsynced_responses: Unsynced<LocalResponse>,
     /// Peers that have sent nothing since their connection was lost or, in thrifty mode, since they
     /// failed to respond to a request. A thrifty proposer prefers the other peers.
-    pub(crate) silent: SortedSet<NodeId>,
+    pub(crate) silent_peers: SortedSet<NodeId>,
     /// The last proposal or read number allocated in this incarnation.
     pub(crate) last_number: u64,
-    pub(crate) negotiation: Negotiation,
+    pub(crate) sticky_negotiation: StickyNegotiation,
     /// The numbers of the proposals that start in round 0 at the end of this batch.
     pub(crate) round_zero_claims: VecDeque<u64>,
     #[cfg(feature = "faults")]
@@ -59,7 +59,7 @@ pub struct Paxos {
 
 /// The operation that serves a request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Work {
+pub(crate) enum PendingOperation {
     Proposal(SlotId),
     Read(u64),
 }
@@ -89,18 +89,18 @@ impl Protocol for Paxos {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
-        let raise = !planted!(config, AcceptDoesNotRaisePromise);
+        let accept_raises_promise = !planted!(config, AcceptDoesNotRaisePromise);
         let mut slots = Slots::default();
-        let mut last = Lsn::ZERO;
+        let mut last_lsn = Lsn::ZERO;
         for (lsn, record) in records {
             RecoverError::check_boot(boot, lsn, record.boot_of(config.node()))?;
             slots
-                .restore(lsn, record, raise)
+                .restore(lsn, record, accept_raises_promise)
                 .map_err(|reason| RecoverError { lsn, reason })?;
-            last = lsn;
+            last_lsn = lsn;
         }
         let forgets_boot = planted!(config, BallotReused);
-        let own_ballot = Ballot {
+        let ballot_template = Ballot {
             round: 0,
             node: config.node(),
             boot: if forgets_boot { Boot(1) } else { boot },
@@ -108,17 +108,17 @@ impl Protocol for Paxos {
         Ok(Self {
             config,
             boot,
-            ballot_template: own_ballot,
+            ballot_template,
             slots,
-            cursor: None,
-            proposals: HashedMap::new(),
+            reclaim_cursor: None,
+            proposal_slots: HashedMap::new(),
             reads: HashedMap::new(),
-            readers: HashedMap::new(),
-            tokens: HashedMap::new(),
-            unsynced: Unsynced::new(last),
-            silent: SortedSet::new(),
+            reads_by_key: HashedMap::new(),
+            pending_requests: HashedMap::new(),
+            unsynced_responses: Unsynced::new(last_lsn),
+            silent_peers: SortedSet::new(),
             last_number: 0,
-            negotiation: Negotiation::default(),
+            sticky_negotiation: StickyNegotiation::default(),
             round_zero_claims: VecDeque::new(),
             #[cfg(feature = "faults")]
             sticky_bug: None,
@@ -130,13 +130,13 @@ impl Protocol for Paxos {
         match input {
             // Proposals do not survive a crash, and acceptors only respond to requests.
             Input::Start => self.probe_peers(effects),
-            Input::Receive { from, message } => self.receive(from, message, effects),
-            Input::Request(request) => self.request(request, effects),
+            Input::Receive { from, message } => self.on_message(from, message, effects),
+            Input::Request(request) => self.on_request(request, effects),
             Input::Timer(Timer::Resend(number)) => self.on_resend(number, effects),
             Input::Timer(Timer::Retry(number)) => self.on_retry(number, effects),
-            Input::Timer(Timer::Ask(number)) => self.on_ask(number, effects),
+            Input::Timer(Timer::Ask(number)) => self.on_read_timeout(number, effects),
             Input::Durable(lsn) => loop {
-                let Some(response) = self.unsynced.settle(lsn).next() else {
+                let Some(response) = self.unsynced_responses.settle(lsn).next() else {
                     break;
                 };
                 self.on_local_response(response, effects);
@@ -156,12 +156,12 @@ impl Protocol for Paxos {
 }
 
 impl Paxos {
-    fn receive(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
+    fn on_message(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
         if from == self.config.node() || !self.config.quorums().members().contains(from) {
             self.counters.refused.strangers += 1;
             return;
         }
-        self.silent.remove(&from);
+        self.silent_peers.remove(&from);
         match message {
             Message::Prepare { instance, ballot } => {
                 self.on_prepare(from, instance, ballot, effects);
@@ -232,7 +232,7 @@ impl Paxos {
         }
     }
 
-    fn request(&mut self, request: Request, effects: &mut Effects<Self>) {
+    fn on_request(&mut self, request: Request, effects: &mut Effects<Self>) {
         match request {
             Request::Propose {
                 token,
@@ -245,11 +245,15 @@ impl Paxos {
         }
     }
 
-    /// Selects the peers to contact for a quorum of `needed` nodes, including this one: all peers,
+    /// Selects the peers to contact for a quorum of `quorum_size` nodes, including this one: all peers,
     /// or just enough in thrifty mode. Responsive peers rank before silent ones, then members of
-    /// `first` before the rest. Ties start at the next higher ID, which spreads the load of
+    /// `preferred` before the rest. Ties start at the next higher ID, which spreads the load of
     /// different proposers evenly.
-    pub(crate) fn select_peers(&self, needed: usize, first: Tally) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn select_peers(
+        &self,
+        quorum_size: usize,
+        preferred: Tally,
+    ) -> impl Iterator<Item = NodeId> {
         let (me, members) = (self.config.node(), self.config.quorums().members());
         let is_thrifty = self.config.options().thrifty;
         let mut peers = [me; Members::MAX];
@@ -257,16 +261,25 @@ impl Paxos {
             *peer = node;
         }
         peers[..members.count() - 1].sort_unstable_by_key(|node| {
-            let silent = is_thrifty && self.silent.contains(node);
-            (silent, !first.has(members, *node), *node < me, *node)
+            let silent_peers = is_thrifty && self.silent_peers.contains(node);
+            (
+                silent_peers,
+                !preferred.has(members, *node),
+                *node < me,
+                *node,
+            )
         });
-        let count = if is_thrifty { needed } else { members.count() };
+        let count = if is_thrifty {
+            quorum_size
+        } else {
+            members.count()
+        };
         peers.into_iter().take(count - 1)
     }
 
     /// The slots of the proposals that satisfy `predicate`, oldest first.
     pub(crate) fn proposals_where(&self, predicate: impl Fn(&Proposal) -> bool) -> Vec<SlotId> {
-        let slots = self.proposals.values().copied();
+        let slots = self.proposal_slots.values().copied();
         slots
             .filter(|slot| self.slots.proposal(*slot).is_some_and(&predicate))
             .collect()
@@ -274,50 +287,50 @@ impl Paxos {
 
     /// In thrifty mode, marks the peers that are in `contacted` but not in `responded` as silent.
     /// Called when a request has timed out or is cancelled.
-    pub(crate) fn suspect(&mut self, contacted: Tally, responded: Tally) {
+    pub(crate) fn mark_silent_peers(&mut self, contacted: Tally, responded: Tally) {
         if self.config.options().thrifty {
             let members = self.config.quorums().members();
-            let silent = contacted
+            let silent_peers = contacted
                 .iter(members)
                 .filter(|n| !responded.has(members, *n));
-            self.silent.extend(silent);
+            self.silent_peers.extend(silent_peers);
         }
     }
 
     /// Allocates the number of a new proposal or read.
-    pub(crate) fn number(&mut self) -> u64 {
+    pub(crate) fn allocate_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
 
     /// Whether the limit on proposals and reads in flight is reached.
-    pub(crate) fn is_full(&self) -> bool {
-        self.proposals.len() + self.reads.len() >= self.config.options().running_max
+    pub(crate) fn is_at_capacity(&self) -> bool {
+        self.proposal_slots.len() + self.reads.len() >= self.config.options().running_max
     }
 
-    /// Sets the retransmission timer for a request that has been resent `repeats` times. `bytes` is
+    /// Sets the retransmission timer for a request that has been resent `retransmissions` times. `value_bytes` is
     /// the size of the value in the request or its responses.
-    pub(crate) fn arm(
+    pub(crate) fn set_retransmit_timer(
         &self,
         timer: Timer,
-        bytes: usize,
-        repeats: u32,
+        value_bytes: usize,
+        retransmissions: u32,
         effects: &mut Effects<Self>,
     ) {
         let options = self.config.options();
         // In thrifty mode, the first attempt reaches only a minimal quorum and the retry goes to
         // all peers, so do not delay that retry.
-        let is_narrow = options.thrifty && repeats == 0;
-        let after = match bytes > LARGE_VALUE && !is_narrow {
+        let is_first_thrifty_attempt = options.thrifty && retransmissions == 0;
+        let timeout = match value_bytes > LARGE_VALUE_BYTES && !is_first_thrifty_attempt {
             true => {
                 // The first copy may still be in transit. Allow 1 ms per KiB, as on an 8 Mbit/s
                 // link.
-                let transit_time = Duration::from_millis((bytes >> 10) as u64);
-                let after = options.resend.saturating_add(transit_time);
-                after.saturating_mul(1 << repeats.min(3))
+                let transit_time = Duration::from_millis((value_bytes >> 10) as u64);
+                let timeout = options.resend.saturating_add(transit_time);
+                timeout.saturating_mul(1 << retransmissions.min(3))
             }
             false => options.resend,
         };
-        effects.set_timer(timer, after..=after.saturating_mul(2));
+        effects.set_timer(timer, timeout..=timeout.saturating_mul(2));
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::{
     GiveUp, Message, Paxos, Timer,
-    node::{LARGE_VALUE, Work},
-    proposer::{MY_BALLOT, Phase, Proposal},
+    node::{LARGE_VALUE_BYTES, PendingOperation},
+    proposer::{OWN_BALLOT_AUTHORITY, Phase, Proposal},
     slots::SlotId,
 };
 use alloc::boxed::Box;
@@ -29,40 +29,47 @@ impl Paxos {
     ) {
         let quorums = self.config.quorums();
         let give_up = self.config.options().give_up;
-        let Some(proposal) = self.slots[slot].current(version, ballot) else {
+        let Some(proposal) = self.slots[slot].current_proposal(version, ballot) else {
             return; // The rejection is for an older ballot.
         };
-        proposal.seen = proposal.seen.max(promised);
-        proposal.rejected.add(quorums.members(), from);
-        let needed = match proposal.phase {
+        proposal.highest_seen_ballot = proposal.highest_seen_ballot.max(promised);
+        proposal.rejected_by.add(quorums.members(), from);
+        let quorum_size = match proposal.phase {
             Phase::Preparing { .. } => quorums.phase1_size(),
             Phase::Accepting { .. } => quorums.phase2_size(),
             Phase::Waiting => return,
         };
-        let remaining = quorums.members().count() - proposal.rejected.count();
-        if give_up == GiveUp::FirstReject || remaining < needed {
-            self.lose(slot, effects);
+        let remaining = quorums.members().count() - proposal.rejected_by.count();
+        if give_up == GiveUp::FirstReject || remaining < quorum_size {
+            self.abandon_ballot(slot, effects);
         }
     }
 
     /// Abandons the current ballot and schedules the next one according to the backoff policy.
-    fn lose(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+    fn abandon_ballot(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
         let Some(proposal) = self.slots.proposal_mut(slot) else {
             return;
         };
         self.counters.preempted += 1;
         proposal.phase = Phase::Waiting;
-        proposal.lost = proposal.lost.saturating_add(1);
-        let (number, rival, lost) = (proposal.number, proposal.seen, proposal.lost);
-        if self.has_given_up(slot) {
-            self.undecided(slot, effects);
+        proposal.preemptions = proposal.preemptions.saturating_add(1);
+        let (number, rival_ballot, preemptions) = (
+            proposal.number,
+            proposal.highest_seen_ballot,
+            proposal.preemptions,
+        );
+        if self.is_out_of_attempts(slot) {
+            self.end_as_undecided(slot, effects);
             return;
         }
         effects.cancel_timer(Timer::Resend(number));
-        effects.set_timer(Timer::Retry(number), self.retry_delay(rival, lost));
+        effects.set_timer(
+            Timer::Retry(number),
+            self.retry_delay(rival_ballot, preemptions),
+        );
     }
 
-    fn has_given_up(&self, slot: SlotId) -> bool {
+    fn is_out_of_attempts(&self, slot: SlotId) -> bool {
         let limit = self.config.options().attempts;
         let attempts = self.slots.proposal(slot).map_or(0, |p| p.attempts);
         limit.is_some_and(|limit| attempts >= limit)
@@ -70,7 +77,7 @@ impl Paxos {
 
     /// Starts the next ballot once the backoff has elapsed.
     pub(crate) fn on_retry(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(&slot) = self.proposals.get(&number) else {
+        let Some(&slot) = self.proposal_slots.get(&number) else {
             return;
         };
         if self
@@ -78,7 +85,7 @@ impl Paxos {
             .proposal(slot)
             .is_some_and(|proposal| proposal.phase == Phase::Waiting)
         {
-            self.prepare(slot, effects);
+            self.start_phase1(slot, effects);
         }
     }
 
@@ -86,11 +93,11 @@ impl Paxos {
     /// any acceptor has rejected the ballot, abandons it instead, because the remaining acceptors
     /// may be down.
     pub(crate) fn on_resend(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(&slot) = self.proposals.get(&number) else {
+        let Some(&slot) = self.proposal_slots.get(&number) else {
             return;
         };
-        if self.has_given_up(slot) {
-            self.undecided(slot, effects);
+        if self.is_out_of_attempts(slot) {
+            self.end_as_undecided(slot, effects);
             return;
         }
         let all_are_sticky = self.all_members_are_sticky();
@@ -100,18 +107,18 @@ impl Paxos {
         if proposal.phase == Phase::Waiting {
             return; // The timer fired while it was being cancelled.
         }
-        if proposal.rejected != Tally::EMPTY {
-            self.lose(slot, effects);
+        if proposal.rejected_by != Tally::EMPTY {
+            self.abandon_ballot(slot, effects);
             return;
         }
         if proposal.ballot.round == 0 && !all_are_sticky {
             // A peer has withdrawn its consent, and may be dropping the request.
-            return self.prepare(slot, effects);
+            return self.start_phase1(slot, effects);
         }
         proposal.attempts = proposal.attempts.saturating_add(1);
-        proposal.repeats.0 = proposal.repeats.0.saturating_add(1);
+        proposal.retransmissions.0 = proposal.retransmissions.0.saturating_add(1);
         let (contacted, responded) = (proposal.contacted, proposal.responded());
-        self.suspect(contacted, responded);
+        self.mark_silent_peers(contacted, responded);
         self.resend_to(slot, |_| true, effects);
         self.arm_resend_timer(slot, effects);
     }
@@ -119,31 +126,31 @@ impl Paxos {
     /// Starts a new ballot for each proposal of a large value that cannot reach a phase 2 quorum
     /// without the silent peers. The value may have been lost with a connection, and its
     /// retransmission timeout is long. A `Prepare` is small and is retransmitted sooner.
-    fn restart_stalled(&mut self, effects: &mut Effects<Self>) {
+    fn restart_stalled_proposals(&mut self, effects: &mut Effects<Self>) {
         let quorums = self.config.quorums();
         let members = quorums.members();
         let is_stuck = |proposal: &Proposal| {
             let Phase::Accepting { value, .. } = &proposal.phase else {
                 return false;
             };
-            let has_accepted = |node| proposal.accepted.has(members, node);
+            let has_accepted = |node| proposal.accepted_by.has(members, node);
             let remaining = members
                 .iter()
-                .filter(|node| has_accepted(*node) || !self.silent.contains(node));
-            value.len() > LARGE_VALUE && remaining.count() < quorums.phase2_size()
+                .filter(|node| has_accepted(*node) || !self.silent_peers.contains(node));
+            value.len() > LARGE_VALUE_BYTES && remaining.count() < quorums.phase2_size()
         };
         for slot in self.proposals_where(is_stuck) {
-            self.prepare(slot, effects);
+            self.start_phase1(slot, effects);
         }
     }
 
     /// Handles a peer that may be down. A thrifty proposer that has sent it a request immediately
     /// contacts the remaining peers.
     pub(crate) fn on_unreachable(&mut self, node: NodeId, effects: &mut Effects<Self>) {
-        self.silent.insert(node);
-        self.negotiation.on_unreachable(node);
+        self.silent_peers.insert(node);
+        self.sticky_negotiation.on_unreachable(node);
         self.skip_turns_of(node, effects);
-        self.restart_stalled(effects);
+        self.restart_stalled_proposals(effects);
         if !self.config.options().thrifty {
             return;
         }
@@ -184,14 +191,14 @@ impl Paxos {
                     ballot,
                     value,
                 };
-                (proposal.accepted, message)
+                (proposal.accepted_by, message)
             }
             Phase::Waiting => return,
         };
         for node in members.others(self.config.node()) {
             if !responded.has(members, node) && is_recipient(node) {
                 proposal.contacted.add(members, node);
-                effects.send_early(node, message.clone(), MY_BALLOT);
+                effects.send_early(node, message.clone(), OWN_BALLOT_AUTHORITY);
             }
         }
     }
@@ -223,15 +230,15 @@ impl Paxos {
         newer_version: Version,
         effects: &mut Effects<Self>,
     ) {
-        let Some(proposal) = self.end(slot, effects) else {
+        let Some(proposal) = self.remove_proposal(slot, effects) else {
             return;
         };
-        for (token, same) in &proposal.waiting {
+        for (token, is_same_value) in &proposal.waiters {
             effects.emit(Event::Superseded {
                 token: *token,
                 instance: self.slots[slot].instance(proposal.version),
                 by: newer_version,
-                offered: proposal.offered && *same,
+                offered: proposal.was_offered && *is_same_value,
             });
         }
         self.restart_reads(&self.slots[slot].key.clone(), newer_version, effects);
@@ -239,30 +246,30 @@ impl Paxos {
 
     /// Completes the local proposal for `instance`, or for an older version of the key, now that
     /// `value` is chosen. Returns whether any request was completed with this value.
-    pub(crate) fn settle_proposal(
+    pub(crate) fn complete_proposal(
         &mut self,
         slot: SlotId,
         instance: &Instance,
         value: &Bytes,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let Some(running) = self.slots.proposal(slot) else {
+        let Some(pending_proposal) = self.slots.proposal(slot) else {
             return false;
         };
-        if running.version > instance.version {
+        if pending_proposal.version > instance.version {
             return false;
         }
-        if running.version < instance.version {
+        if pending_proposal.version < instance.version {
             self.supersede(slot, instance.version, effects);
             return false;
         }
-        let Some(proposal) = self.end(slot, effects) else {
+        let Some(proposal) = self.remove_proposal(slot, effects) else {
             return false;
         };
-        if !proposal.repair && proposal.value == *value {
+        if !proposal.is_repair && proposal.value == *value {
             self.slots[slot].seniority = 0;
         }
-        for (token, _) in &proposal.waiting {
+        for (token, _) in &proposal.waiters {
             let event = Event::Chosen {
                 token: Some(*token),
                 instance: instance.clone(),
@@ -270,15 +277,15 @@ impl Paxos {
             };
             effects.emit_early(event, Early::QuorumHolds);
         }
-        self.release_reads(&instance.key);
-        !proposal.waiting.is_empty()
+        self.clear_repair_waits(&instance.key);
+        !proposal.waiters.is_empty()
     }
 
-    fn undecided(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.end(slot, effects) else {
+    fn end_as_undecided(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        let Some(proposal) = self.remove_proposal(slot, effects) else {
             return;
         };
-        for (token, _) in &proposal.waiting {
+        for (token, _) in &proposal.waiters {
             effects.emit(Event::Undecided { token: *token });
         }
         self.give_up_reads(&self.slots[slot].key.clone(), effects);
@@ -286,13 +293,13 @@ impl Paxos {
 
     /// Ends a proposal that has run out of ballots. A value that was never sent to an acceptor is
     /// certainly not chosen, so its request is rejected instead of left undecided.
-    pub(crate) fn exhausted(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.end(slot, effects) else {
+    pub(crate) fn end_as_exhausted(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        let Some(proposal) = self.remove_proposal(slot, effects) else {
             return;
         };
-        for (token, same) in &proposal.waiting {
+        for (token, is_same_value) in &proposal.waiters {
             let token = *token;
-            effects.emit(if proposal.offered && *same {
+            effects.emit(if proposal.was_offered && *is_same_value {
                 Event::Undecided { token }
             } else {
                 let reason = Reason::Exhausted;
@@ -303,15 +310,15 @@ impl Paxos {
     }
 
     /// Removes the proposal for `slot`, with its timer and tokens.
-    pub(crate) fn end(
+    pub(crate) fn remove_proposal(
         &mut self,
         slot: SlotId,
         effects: &mut Effects<Self>,
     ) -> Option<Box<Proposal>> {
         let proposal = self.slots[slot].proposal.take()?;
-        self.proposals.remove(&proposal.number);
-        for (token, _) in &proposal.waiting {
-            self.tokens.remove(token);
+        self.proposal_slots.remove(&proposal.number);
+        for (token, _) in &proposal.waiters {
+            self.pending_requests.remove(token);
         }
         effects.cancel_timer(match proposal.phase {
             Phase::Waiting => Timer::Retry(proposal.number),
@@ -322,21 +329,23 @@ impl Paxos {
 
     /// Cancels the request `token`. The value that it proposed may still be chosen.
     pub(crate) fn on_cancel(&mut self, token: Token, effects: &mut Effects<Self>) {
-        match self.tokens.remove(&token) {
+        match self.pending_requests.remove(&token) {
             None => {}
-            Some(Work::Read(number)) => self.cancel_read(number, effects),
-            Some(Work::Proposal(slot)) => {
+            Some(PendingOperation::Read(number)) => self.cancel_read(number, effects),
+            Some(PendingOperation::Proposal(slot)) => {
                 let Some(proposal) = self.slots.proposal_mut(slot) else {
                     return;
                 };
-                proposal.waiting.retain(|(waiting, _)| *waiting != token);
+                proposal
+                    .waiters
+                    .retain(|(waiter_token, _)| *waiter_token != token);
                 // Suspect the acceptors that have not responded, even though the retransmission
                 // timer has not fired: the client's timeout may be shorter than this node's.
                 let (contacted, responded) = (proposal.contacted, proposal.responded());
-                let idle = proposal.waiting.is_empty();
-                self.suspect(contacted, responded);
-                if idle && !self.wants_repair(&self.slots[slot].key) {
-                    self.end(slot, effects);
+                let has_no_waiters = proposal.waiters.is_empty();
+                self.mark_silent_peers(contacted, responded);
+                if has_no_waiters && !self.has_reads_awaiting_repair(&self.slots[slot].key) {
+                    self.remove_proposal(slot, effects);
                 }
             }
         }

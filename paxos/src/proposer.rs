@@ -2,15 +2,15 @@
 //!
 //! `Prepare` and `Accept` are sent without waiting for the disk. They are requests under a ballot,
 //! and a ballot needs no record: it contains the boot number, which is durable before the node
-//! starts. [`MY_BALLOT`] is therefore valid from the first input. Neither message binds this node,
+//! starts. [`OWN_BALLOT_AUTHORITY`] is therefore valid from the first input. Neither message binds this node,
 //! whose own promise and acceptance count only once they are durable ([`LocalResponse`]). `Chosen`
 //! does not wait either, because it reports a value that is durable on a quorum.
 
-use crate::node::Work;
+use crate::node::PendingOperation;
 use crate::{
     Ballots, Message, Paxos, Timer,
-    acceptor::{Verdict, is_acceptable, is_sound},
-    learner::{Source, is_uncontended},
+    acceptor::{Verdict, is_valid_proposal, is_valid_version},
+    learner::{LearnSource, is_uncontended},
     message::Acceptance,
     slots::{Slot, SlotId},
 };
@@ -23,7 +23,7 @@ use consensus_core::{
 
 /// Why requests may be sent early: their ballot or read ID contains this incarnation's boot number,
 /// which was durable before the first record.
-pub(crate) const MY_BALLOT: Early = Early::Authority(Lsn::ZERO);
+pub(crate) const OWN_BALLOT_AUTHORITY: Early = Early::Authority(Lsn::ZERO);
 
 /// A response of the local acceptor. It counts only once the record behind it is durable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -51,10 +51,13 @@ pub(crate) enum Phase {
     /// Phase 1: the promises received so far, and the highest acceptance that they report.
     Preparing {
         promised: Tally,
-        highest: Option<Acceptance>,
+        highest_acceptance: Option<Acceptance>,
     },
     /// Phase 2: the only value that this ballot may propose, and whether no promise reported one.
-    Accepting { value: Bytes, is_free: bool },
+    Accepting {
+        value: Bytes,
+        is_unconstrained: bool,
+    },
     /// No ballot is running: the last one was abandoned, or the first has not started.
     Waiting,
 }
@@ -69,28 +72,28 @@ pub(crate) struct Proposal {
     /// The value to propose if no promise reports an acceptance.
     pub(crate) value: Bytes,
     /// Whether this proposal completes a value that a read found, instead of proposing a new one.
-    pub(crate) repair: bool,
+    pub(crate) is_repair: bool,
     /// Whether `value` has been sent to acceptors. If not, this node cannot have caused it to be
     /// chosen.
-    pub(crate) offered: bool,
+    pub(crate) was_offered: bool,
     /// The waiting requests, each with whether its value equals `value`.
-    pub(crate) waiting: Vec<(Token, bool)>,
+    pub(crate) waiters: Vec<(Token, bool)>,
     pub(crate) ballot: Ballot,
     /// The highest ballot seen for this instance.
-    pub(crate) seen: Ballot,
+    pub(crate) highest_seen_ballot: Ballot,
     pub(crate) phase: Phase,
     /// The acceptors that have accepted this ballot.
-    pub(crate) accepted: Tally,
+    pub(crate) accepted_by: Tally,
     /// The acceptors that were sent this phase's request.
     pub(crate) contacted: Tally,
     /// The acceptors that have rejected this ballot.
-    pub(crate) rejected: Tally,
+    pub(crate) rejected_by: Tally,
     /// Number of rounds started plus retransmissions.
     pub(crate) attempts: u32,
     /// Number of ballots abandoned.
-    pub(crate) lost: u32,
+    pub(crate) preemptions: u32,
     /// Number of retransmissions in this phase. Affects only the next timeout.
-    pub(crate) repeats: IgnoredInEq<u32>,
+    pub(crate) retransmissions: IgnoredInEq<u32>,
 }
 
 impl Proposal {
@@ -98,7 +101,7 @@ impl Proposal {
     pub(crate) fn responded(&self) -> Tally {
         match &self.phase {
             Phase::Preparing { promised, .. } => *promised,
-            Phase::Accepting { .. } => self.accepted,
+            Phase::Accepting { .. } => self.accepted_by,
             Phase::Waiting => self.contacted,
         }
     }
@@ -106,7 +109,11 @@ impl Proposal {
 
 impl Slot {
     /// The pending proposal for `version`, if `ballot` is its current ballot.
-    pub(crate) fn current(&mut self, version: Version, ballot: Ballot) -> Option<&mut Proposal> {
+    pub(crate) fn current_proposal(
+        &mut self,
+        version: Version,
+        ballot: Ballot,
+    ) -> Option<&mut Proposal> {
         let proposal = self.proposal.as_deref_mut();
         proposal.filter(|proposal| proposal.version == version && proposal.ballot == ballot)
     }
@@ -129,35 +136,39 @@ impl Paxos {
         value: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        if !is_sound(instance.version) {
+        if !is_valid_version(instance.version) {
             let reason = Reason::NoSuchVersion;
             effects.emit(Event::Rejected { token, reason });
             return;
         }
         // A request that is rejected as busy must not leave a slot behind.
-        let known = self.slots.find(&instance.key);
-        if let Some(slot) = known {
+        let existing_slot = self.slots.find(&instance.key);
+        if let Some(slot) = existing_slot {
             if self.respond_if_decided(token, slot, &instance, effects) {
                 return;
             }
-            if let Some(running) = self.slots.proposal_mut(slot) {
-                if running.version == instance.version {
-                    running.waiting.push((token, running.value == value));
-                    self.tokens.insert(token, Work::Proposal(slot));
+            if let Some(pending_proposal) = self.slots.proposal_mut(slot) {
+                if pending_proposal.version == instance.version {
+                    pending_proposal
+                        .waiters
+                        .push((token, pending_proposal.value == value));
+                    self.pending_requests
+                        .insert(token, PendingOperation::Proposal(slot));
                     return;
                 }
                 // The application proposes this version, so it knows that the older one is chosen.
                 self.supersede(slot, instance.version, effects);
             }
         }
-        if self.is_full() {
+        if self.is_at_capacity() {
             let reason = Reason::Busy;
             effects.emit(Event::Rejected { token, reason });
             return;
         }
-        let slot = known.unwrap_or_else(|| self.slots.find_or_create(&instance.key));
-        self.tokens.insert(token, Work::Proposal(slot));
-        self.begin(slot, instance.version, value, Some(token), effects);
+        let slot = existing_slot.unwrap_or_else(|| self.slots.find_or_create(&instance.key));
+        self.pending_requests
+            .insert(token, PendingOperation::Proposal(slot));
+        self.start_proposal(slot, instance.version, value, Some(token), effects);
     }
 
     /// Responds immediately and returns true if this node knows the chosen value, or knows that the
@@ -182,11 +193,13 @@ impl Paxos {
             effects.emit_early(event, Early::QuorumHolds);
             return true;
         }
-        let running = state.proposal.as_ref();
+        let pending_proposal = state.proposal.as_ref();
         let newest_version = learned
             .map_or(Version::ZERO, |learned| learned.version)
             .max(state.register.version)
-            .max(running.map_or(Version::ZERO, |running| running.version));
+            .max(
+                pending_proposal.map_or(Version::ZERO, |pending_proposal| pending_proposal.version),
+            );
         if newest_version <= instance.version {
             return false;
         }
@@ -200,7 +213,7 @@ impl Paxos {
     }
 
     /// Starts a proposal that completes a value found by a read.
-    pub(crate) fn repair(
+    pub(crate) fn start_repair(
         &mut self,
         slot: SlotId,
         version: Version,
@@ -208,11 +221,11 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) {
         if self.slots.proposal(slot).is_none() {
-            self.begin(slot, version, value, None, effects);
+            self.start_proposal(slot, version, value, None, effects);
         }
     }
 
-    fn begin(
+    fn start_proposal(
         &mut self,
         slot: SlotId,
         version: Version,
@@ -220,24 +233,24 @@ impl Paxos {
         token: Option<Token>,
         effects: &mut Effects<Self>,
     ) {
-        let number = self.number();
-        self.proposals.insert(number, slot);
+        let number = self.allocate_number();
+        self.proposal_slots.insert(number, slot);
         let proposal = Proposal {
             number,
             version,
             value,
-            repair: token.is_none(),
-            offered: false,
-            waiting: token.map(|token| (token, true)).into_iter().collect(),
+            is_repair: token.is_none(),
+            was_offered: false,
+            waiters: token.map(|token| (token, true)).into_iter().collect(),
             ballot: self.ballot_template,
-            seen: self.slots[slot].register.promised_for(version),
+            highest_seen_ballot: self.slots[slot].register.promised_for(version),
             phase: Phase::Waiting,
-            accepted: Tally::EMPTY,
+            accepted_by: Tally::EMPTY,
             contacted: Tally::EMPTY,
-            rejected: Tally::EMPTY,
+            rejected_by: Tally::EMPTY,
             attempts: 0,
-            lost: 0,
-            repeats: IgnoredInEq(0),
+            preemptions: 0,
+            retransmissions: IgnoredInEq(0),
         };
         self.slots[slot].proposal = Some(Box::new(proposal));
         self.probe_peers(effects);
@@ -249,7 +262,7 @@ impl Paxos {
     }
 
     /// Phase 1a under the next ballot.
-    pub(crate) fn prepare(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+    pub(crate) fn start_phase1(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
         let state = &mut self.slots[slot];
         let Some(proposal) = &mut state.proposal else {
             return;
@@ -257,20 +270,27 @@ impl Paxos {
         let version = proposal.version;
         // The first ballot must exceed the local promise, and thereby every ballot that an earlier
         // proposal of this incarnation has used.
-        let outrank = proposal.lost == 0 || self.config.options().ballots == Ballots::Outrank;
-        proposal.seen = proposal.seen.max(state.register.promised_for(version));
-        let seen = if outrank { proposal.seen } else { Ballot::ZERO };
-        let Some(ballot) = proposal.ballot.above(seen) else {
-            self.exhausted(slot, effects);
+        let should_outrank =
+            proposal.preemptions == 0 || self.config.options().ballots == Ballots::Outrank;
+        proposal.highest_seen_ballot = proposal
+            .highest_seen_ballot
+            .max(state.register.promised_for(version));
+        let ballot_to_exceed = if should_outrank {
+            proposal.highest_seen_ballot
+        } else {
+            Ballot::ZERO
+        };
+        let Some(ballot) = proposal.ballot.above(ballot_to_exceed) else {
+            self.end_as_exhausted(slot, effects);
             return;
         };
         proposal.ballot = ballot;
         proposal.attempts += 1;
-        proposal.repeats.0 = 0;
-        proposal.rejected = Tally::EMPTY;
+        proposal.retransmissions.0 = 0;
+        proposal.rejected_by = Tally::EMPTY;
         proposal.phase = Phase::Preparing {
             promised: Tally::EMPTY,
-            highest: None,
+            highest_acceptance: None,
         };
         self.counters.rounds += 1;
         let instance = state.instance(version);
@@ -288,11 +308,11 @@ impl Paxos {
     }
 
     /// Sends this phase's request to all peers or, in thrifty mode, to a minimal quorum that
-    /// prefers the members of `first`.
+    /// prefers the members of `preferred`.
     fn send_phase_request(
         &mut self,
         slot: SlotId,
-        first: Tally,
+        preferred: Tally,
         message: &Message,
         effects: &mut Effects<Self>,
     ) {
@@ -300,14 +320,14 @@ impl Paxos {
         let Some(proposal) = self.slots.proposal(slot) else {
             return;
         };
-        let needed = match proposal.phase {
+        let quorum_size = match proposal.phase {
             Phase::Preparing { .. } => quorums.phase1_size(),
             Phase::Accepting { .. } | Phase::Waiting => quorums.phase2_size(),
         };
         let mut contacted = Tally::EMPTY;
-        for node in self.select_peers(needed, first) {
+        for node in self.select_peers(quorum_size, preferred) {
             contacted.add(quorums.members(), node);
-            effects.send_early(node, message.clone(), MY_BALLOT);
+            effects.send_early(node, message.clone(), OWN_BALLOT_AUTHORITY);
         }
         if let Some(proposal) = self.slots.proposal_mut(slot) {
             proposal.contacted = contacted;
@@ -319,14 +339,14 @@ impl Paxos {
         let Some(proposal) = self.slots.proposal(slot) else {
             return;
         };
-        let bytes = match &proposal.phase {
+        let value_bytes = match &proposal.phase {
             Phase::Accepting { value, .. } => value.len(),
             // Promises carry the accepted value, which is the value that a repair proposes.
-            Phase::Preparing { .. } if proposal.repair => proposal.value.len(),
+            Phase::Preparing { .. } if proposal.is_repair => proposal.value.len(),
             Phase::Preparing { .. } | Phase::Waiting => 0,
         };
         let timer = Timer::Resend(proposal.number);
-        self.arm(timer, bytes, proposal.repeats.0, effects);
+        self.set_retransmit_timer(timer, value_bytes, proposal.retransmissions.0, effects);
     }
 
     pub(crate) fn on_promise(
@@ -340,7 +360,7 @@ impl Paxos {
     ) {
         if accepted
             .as_ref()
-            .is_some_and(|a| a.ballot >= ballot || !is_acceptable(version, a.ballot))
+            .is_some_and(|a| a.ballot >= ballot || !is_valid_proposal(version, a.ballot))
         {
             // Either a late duplicate from an acceptor that has since accepted this ballot, or a
             // faulty peer.
@@ -348,10 +368,14 @@ impl Paxos {
         }
         let first_wins = planted!(self.config, WrongPromiseValue);
         let quorums = self.config.quorums();
-        let Some(proposal) = self.slots[slot].current(version, ballot) else {
+        let Some(proposal) = self.slots[slot].current_proposal(version, ballot) else {
             return; // The ballot was abandoned, or the proposal has ended.
         };
-        let Phase::Preparing { promised, highest } = &mut proposal.phase else {
+        let Phase::Preparing {
+            promised,
+            highest_acceptance,
+        } = &mut proposal.phase
+        else {
             return; // Phase 1 is over, so further promises do not matter.
         };
         if !promised.add(quorums.members(), from) {
@@ -359,42 +383,44 @@ impl Paxos {
         }
         // Adopt the value of the highest ballot, whatever the order in which the promises arrive
         // [Lamport01 §2.2, P2c].
-        let higher = accepted.as_ref().map(|a| a.ballot) > highest.as_ref().map(|a| a.ballot);
-        if higher && !(first_wins && highest.is_some()) {
-            *highest = accepted;
+        let is_higher =
+            accepted.as_ref().map(|a| a.ballot) > highest_acceptance.as_ref().map(|a| a.ballot);
+        if is_higher && !(first_wins && highest_acceptance.is_some()) {
+            *highest_acceptance = accepted;
         }
         if quorums.is_phase1(*promised) {
-            let (promised, highest) = (*promised, highest.take());
-            self.accept(slot, promised, highest, effects);
+            let (promised, highest_acceptance) = (*promised, highest_acceptance.take());
+            self.start_phase2(slot, promised, highest_acceptance, effects);
         }
     }
 
-    /// Phase 2a. Called once a phase 1 quorum has promised, or in round 0. `highest` is the highest
+    /// Phase 2a. Called once a phase 1 quorum has promised, or in round 0. `highest_acceptance` is the highest
     /// acceptance that the promises report.
-    pub(crate) fn accept(
+    pub(crate) fn start_phase2(
         &mut self,
         slot: SlotId,
         promised: Tally,
-        highest: Option<Acceptance>,
+        highest_acceptance: Option<Acceptance>,
         effects: &mut Effects<Self>,
     ) {
-        let mixes = planted!(self.config, LearnerMixesBallots);
+        let mixes_ballots = planted!(self.config, LearnerMixesBallots);
         let Some(proposal) = self.slots.proposal_mut(slot) else {
             return;
         };
-        let is_free = highest.is_none();
-        let value = highest.map_or_else(|| proposal.value.clone(), |accepted| accepted.value);
-        proposal.offered |= is_free || value == proposal.value;
+        let is_unconstrained = highest_acceptance.is_none();
+        let value =
+            highest_acceptance.map_or_else(|| proposal.value.clone(), |accepted| accepted.value);
+        proposal.was_offered |= is_unconstrained || value == proposal.value;
         // A value is chosen by a quorum at a single ballot, so discard the acceptances of earlier
         // ballots.
-        if !mixes {
-            proposal.accepted = Tally::EMPTY;
+        if !mixes_ballots {
+            proposal.accepted_by = Tally::EMPTY;
         }
         proposal.phase = Phase::Accepting {
             value: value.clone(),
-            is_free,
+            is_unconstrained,
         };
-        proposal.repeats.0 = 0;
+        proposal.retransmissions.0 = 0;
         let (version, ballot) = (proposal.version, proposal.ballot);
         let instance = self.slots[slot].instance(version);
         let verdict = self.accept_local(slot, &instance, ballot, &value, effects);
@@ -422,7 +448,7 @@ impl Paxos {
     ) {
         let me = self.config.node();
         match verdict {
-            Verdict::Yes { .. } => {
+            Verdict::Granted { .. } => {
                 if planted!(self.config, WrongEarly) {
                     self.on_accepted(me, slot, version, ballot, effects);
                     let accepted = None;
@@ -446,25 +472,37 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) {
         let quorums = self.config.quorums();
-        let Some(proposal) = self.slots[slot].current(version, ballot) else {
+        let Some(proposal) = self.slots[slot].current_proposal(version, ballot) else {
             return; // The ballot was abandoned, or the proposal has ended.
         };
-        let Phase::Accepting { value, is_free } = &proposal.phase else {
+        let Phase::Accepting {
+            value,
+            is_unconstrained,
+        } = &proposal.phase
+        else {
             return; // This proposer has abandoned the ballot.
         };
-        if proposal.accepted.add(quorums.members(), from) && quorums.is_phase2(proposal.accepted) {
-            let (value, is_free) = (value.clone(), *is_free);
+        if proposal.accepted_by.add(quorums.members(), from)
+            && quorums.is_phase2(proposal.accepted_by)
+        {
+            let (value, is_unconstrained) = (value.clone(), *is_unconstrained);
             let instance = self.slots[slot].instance(version);
-            self.grant_round_zero(slot, version, is_free);
-            self.announce(slot, &instance, &value, effects);
+            self.grant_round_zero(slot, version, is_unconstrained);
+            self.broadcast_chosen(slot, &instance, &value, effects);
             let acceptance = Acceptance { ballot, value };
-            self.learn(slot, &instance, acceptance, Source::Counted, effects);
+            self.learn(
+                slot,
+                &instance,
+                acceptance,
+                LearnSource::LocalQuorum,
+                effects,
+            );
         }
     }
 
     /// Sends `Chosen` to the other learners. Omits the value for those that have accepted it, or will
     /// have when the message arrives. A learner that lacks it after all ignores the message.
-    fn announce(
+    fn broadcast_chosen(
         &self,
         slot: SlotId,
         instance: &Instance,
@@ -475,26 +513,30 @@ impl Paxos {
             return;
         };
         let (ballot, members) = (proposal.ballot, self.config.quorums().members());
-        let is_undisturbed = is_uncontended(ballot) && proposal.rejected == Tally::EMPTY;
-        let holders = if is_undisturbed {
+        let is_undisturbed = is_uncontended(ballot) && proposal.rejected_by == Tally::EMPTY;
+        let value_holders = if is_undisturbed {
             proposal.contacted
         } else {
-            proposal.accepted
+            proposal.accepted_by
         };
         for node in members.others(self.config.node()) {
             let message = Message::Chosen {
                 instance: instance.clone(),
                 ballot,
-                value: (!holders.has(members, node)).then(|| value.clone()),
+                value: (!value_holders.has(members, node)).then(|| value.clone()),
             };
             effects.send_early(node, message, Early::QuorumHolds);
         }
     }
 
     /// Counts a response of the local acceptor whose record has become durable.
-    pub(crate) fn on_local_response(&mut self, fact: LocalResponse, effects: &mut Effects<Self>) {
+    pub(crate) fn on_local_response(
+        &mut self,
+        response: LocalResponse,
+        effects: &mut Effects<Self>,
+    ) {
         let me = self.config.node();
-        match fact {
+        match response {
             LocalResponse::Promise {
                 slot,
                 version,

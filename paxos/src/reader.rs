@@ -30,11 +30,11 @@
 
 use crate::{
     Message, Paxos, Timer,
-    acceptor::is_acceptable,
-    learner::Source,
+    acceptor::is_valid_proposal,
+    learner::LearnSource,
     message::{Acceptance, ReadId},
-    node::Work,
-    proposer::{LocalResponse, MY_BALLOT},
+    node::PendingOperation,
+    proposer::{LocalResponse, OWN_BALLOT_AUTHORITY},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -53,7 +53,7 @@ pub(crate) struct Report {
 
 impl Report {
     /// The size of the reported value.
-    fn bytes(&self) -> usize {
+    fn value_len(&self) -> usize {
         let accepted = self.accepted.as_ref();
         accepted.map_or(0, |(_, acceptance)| acceptance.value.len())
     }
@@ -66,7 +66,7 @@ pub(crate) struct Read {
     token: Token,
     id: ReadId,
     /// A version known to have been chosen before this round began.
-    floor: Version,
+    chosen_floor: Version,
     contacted: Tally,
     responded: Tally,
     reports: Vec<(NodeId, Report)>,
@@ -82,19 +82,19 @@ enum ReadDecision {
     /// More reports are needed.
     Wait,
     /// Nothing was chosen when the read began.
-    Nothing,
+    NothingChosen,
     /// The local learner knows a chosen version that is recent enough.
-    Known,
+    AlreadyLearned,
     /// This version is chosen with this value.
     Chosen(Version, Acceptance),
     /// Version `floor` is chosen, but the reports may be too old to show its value.
-    Again { floor: Version },
+    NewRound { floor: Version },
     /// Some acceptors have accepted this value, which may or may not be chosen.
-    Open(Version, Bytes),
+    MaybeChosen(Version, Bytes),
 }
 
 impl Read {
-    fn newest(&self) -> Version {
+    fn newest_accepted_version(&self) -> Version {
         let accepted = self.reports.iter().filter_map(|(_, r)| r.accepted.as_ref());
         accepted.map(|(v, _)| *v).max().unwrap_or_default()
     }
@@ -102,22 +102,23 @@ impl Read {
     /// The reported acceptances of `version`, each with whether its sender knows that it is chosen.
     fn acceptances(&self, version: Version) -> impl Iterator<Item = (&Acceptance, bool)> {
         self.reports.iter().filter_map(move |(_, report)| {
-            let (accepted, acceptance) = report.accepted.as_ref()?;
-            (*accepted == version).then_some((acceptance, report.chosen))
+            let (accepted_version, acceptance) = report.accepted.as_ref()?;
+            (*accepted_version == version).then_some((acceptance, report.chosen))
         })
     }
 }
 
 impl Paxos {
     pub(crate) fn on_read(&mut self, token: Token, key: Key, effects: &mut Effects<Self>) {
-        if self.is_full() {
+        if self.is_at_capacity() {
             let reason = Reason::Busy;
             effects.emit(Event::Rejected { token, reason });
             return;
         }
-        let number = self.number();
-        self.tokens.insert(token, Work::Read(number));
-        self.readers.get_or_default(key.clone()).push(number);
+        let number = self.allocate_number();
+        self.pending_requests
+            .insert(token, PendingOperation::Read(number));
+        self.reads_by_key.get_or_default(key.clone()).push(number);
         let read = Read {
             key,
             token,
@@ -126,7 +127,7 @@ impl Paxos {
                 number,
                 round: 0,
             },
-            floor: Version::ZERO,
+            chosen_floor: Version::ZERO,
             contacted: Tally::EMPTY,
             responded: Tally::EMPTY,
             reports: Vec::new(),
@@ -135,16 +136,16 @@ impl Paxos {
             repairing: false,
         };
         self.reads.insert(number, read);
-        self.query(number, Version::ZERO, effects);
+        self.start_read_round(number, Version::ZERO, effects);
     }
 
     /// Starts a new round. Version `floor` is known to be chosen.
-    fn query(&mut self, number: u64, floor: Version, effects: &mut Effects<Self>) {
+    fn start_read_round(&mut self, number: u64, floor: Version, effects: &mut Effects<Self>) {
         let Some(read) = self.reads.get_mut(&number) else {
             return;
         };
         read.id.round += 1;
-        read.floor = read.floor.max(floor);
+        read.chosen_floor = read.chosen_floor.max(floor);
         read.responded = Tally::EMPTY;
         read.reports.clear();
         read.attempts = read.attempts.saturating_add(1);
@@ -155,17 +156,17 @@ impl Paxos {
         for node in self.select_peers(self.config.quorums().phase1_size(), Tally::EMPTY) {
             contacted.add(self.config.quorums().members(), node);
             let (key, read) = (key.clone(), id);
-            effects.send_early(node, Message::Query { key, read }, MY_BALLOT);
+            effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
         }
         if let Some(read) = self.reads.get_mut(&number) {
             read.contacted = contacted;
         }
-        let report = self.report(&key);
+        let report = self.local_report(&key);
         // Estimate the size of the peers' reports from the local one.
-        self.arm(Timer::Ask(number), report.bytes(), 0, effects);
+        self.set_retransmit_timer(Timer::Ask(number), report.value_len(), 0, effects);
         if effects.last() > effects.durable() {
             // The local report may include state that is not yet durable, so count it later.
-            self.unsynced
+            self.unsynced_responses
                 .push(effects.last(), LocalResponse::Report { read: id, report });
         } else {
             self.on_report(me, id, report, effects);
@@ -174,14 +175,14 @@ impl Paxos {
 
     /// The local report for `key`: the value known to be chosen, or the accepted value if its
     /// version is newer.
-    fn report(&self, key: &Key) -> Report {
+    fn local_report(&self, key: &Key) -> Report {
         let slot = self.slots.get(key);
         let register = slot.map(|slot| &slot.register);
         let accepted = register.and_then(|register| register.accepted.clone());
         let version = register.map_or(Version::ZERO, |register| register.version);
-        let newest = accepted.as_ref().map_or(Version::ZERO, |(v, _)| *v);
+        let newest_accepted = accepted.as_ref().map_or(Version::ZERO, |(v, _)| *v);
         match slot.and_then(|slot| slot.learned.as_ref()) {
-            Some(learned) if learned.version >= newest => Report {
+            Some(learned) if learned.version >= newest_accepted => Report {
                 version: version.max(learned.version),
                 accepted: Some((learned.version, learned.acceptance.clone())),
                 chosen: true,
@@ -205,7 +206,7 @@ impl Paxos {
             version,
             accepted,
             chosen,
-        } = self.report(&key);
+        } = self.local_report(&key);
         let message = Message::Report {
             key,
             read,
@@ -227,7 +228,7 @@ impl Paxos {
             && report
                 .accepted
                 .as_ref()
-                .is_none_or(|(v, a)| *v <= report.version && is_acceptable(*v, a.ballot));
+                .is_none_or(|(v, a)| *v <= report.version && is_valid_proposal(*v, a.ballot));
         if !is_valid {
             self.counters.refused.unsound_numbers += 1;
             return;
@@ -238,7 +239,7 @@ impl Paxos {
         };
         if read.responded.add(members, from) {
             read.reports.push((from, report));
-            self.review(id.number, effects);
+            self.advance_read(id.number, effects);
         }
     }
 
@@ -248,59 +249,60 @@ impl Paxos {
         if !quorums.is_phase1(read.responded) {
             return ReadDecision::Wait;
         }
-        let newest = read.newest();
+        let newest_accepted = read.newest_accepted_version();
         let learned_version = self.learned(&read.key).map(|learned| learned.version);
-        if learned_version.is_some_and(|learned_version| learned_version >= newest) {
-            return ReadDecision::Known;
+        if learned_version.is_some_and(|learned_version| learned_version >= newest_accepted) {
+            return ReadDecision::AlreadyLearned;
         }
-        if newest == Version::ZERO {
-            return ReadDecision::Nothing;
+        if newest_accepted == Version::ZERO {
+            return ReadDecision::NothingChosen;
         }
-        let highest = read.acceptances(newest).map(|(a, _)| a).max();
-        let highest = highest.expect("somebody has accepted the newest version");
+        let highest_acceptance = read.acceptances(newest_accepted).map(|(a, _)| a).max();
+        let highest_acceptance =
+            highest_acceptance.expect("somebody has accepted the newest version");
         // Rule 2: a phase 2 quorum reports one ballot, or an acceptor knows the outcome.
         let is_chosen = |a: &Acceptance| {
             let same_ballot = read
-                .acceptances(newest)
+                .acceptances(newest_accepted)
                 .filter(|(b, _)| b.ballot == a.ballot);
             same_ballot.count() >= quorums.phase2_size()
         };
         let chosen = read
-            .acceptances(newest)
+            .acceptances(newest_accepted)
             .find(|(a, is_learned)| *is_learned || is_chosen(a));
         if let Some((acceptance, _)) = chosen {
-            return ReadDecision::Chosen(newest, acceptance.clone());
+            return ReadDecision::Chosen(newest_accepted, acceptance.clone());
         }
         // Rule 3: the floor was chosen before every report, so the highest ballot has its value.
-        if newest == read.floor || planted!(self.config, ReadUnchosen) {
-            return ReadDecision::Chosen(newest, highest.clone());
+        if newest_accepted == read.chosen_floor || planted!(self.config, ReadUnchosen) {
+            return ReadDecision::Chosen(newest_accepted, highest_acceptance.clone());
         }
         let highest_started = read.reports.iter().map(|(_, r)| r.version).max();
         let highest_started = highest_started.unwrap_or_default();
-        if highest_started > newest {
+        if highest_started > newest_accepted {
             let floor = highest_started.previous();
             // If the floor does not advance, a version was started before its predecessor was
             // chosen: an application violated succession. Retry on the timer, not immediately.
-            return if floor > read.floor {
-                ReadDecision::Again { floor }
+            return if floor > read.chosen_floor {
+                ReadDecision::NewRound { floor }
             } else {
                 ReadDecision::Wait
             };
         }
-        ReadDecision::Open(newest, highest.value.clone())
+        ReadDecision::MaybeChosen(newest_accepted, highest_acceptance.value.clone())
     }
 
     /// Advances a read according to its current reports.
-    fn review(&mut self, number: u64, effects: &mut Effects<Self>) {
+    fn advance_read(&mut self, number: u64, effects: &mut Effects<Self>) {
         let Some(read) = self.reads.get(&number) else {
             return;
         };
         match self.decide_read(read) {
             ReadDecision::Wait => {}
-            ReadDecision::Nothing => {
+            ReadDecision::NothingChosen => {
                 self.complete_read(number, Version::ZERO, Bytes::new(), effects)
             }
-            ReadDecision::Known => {
+            ReadDecision::AlreadyLearned => {
                 let learned = self.learned(&read.key).expect("this node knows it");
                 let (version, value) = (learned.version, learned.acceptance.value.clone());
                 self.complete_read(number, version, value, effects);
@@ -311,49 +313,52 @@ impl Paxos {
                 // including this one.
                 let instance = Instance { key, version };
                 let slot = self.slots.find_or_create(&instance.key);
-                self.learn(slot, &instance, acceptance, Source::Found, effects);
+                self.learn(slot, &instance, acceptance, LearnSource::Read, effects);
             }
-            ReadDecision::Again { floor } => self.query(number, floor, effects),
-            ReadDecision::Open(..) => {
+            ReadDecision::NewRound { floor } => self.start_read_round(number, floor, effects),
+            ReadDecision::MaybeChosen(..) => {
                 let read = self.reads.get_mut(&number).expect("it is under review");
                 if !read.awaiting_proposer && !read.repairing {
                     read.awaiting_proposer = true;
-                    let wait = self.config.options().repair;
-                    effects.set_timer(Timer::Ask(number), wait..=wait.saturating_mul(2));
+                    let repair_delay = self.config.options().repair;
+                    effects.set_timer(
+                        Timer::Ask(number),
+                        repair_delay..=repair_delay.saturating_mul(2),
+                    );
                 }
             }
         }
     }
 
     /// Re-evaluates the reads of `key` after the learner has changed.
-    pub(crate) fn review_reads(&mut self, key: &Key, effects: &mut Effects<Self>) {
-        for number in self.readers_of(key).to_vec() {
-            self.review(number, effects);
+    pub(crate) fn advance_reads(&mut self, key: &Key, effects: &mut Effects<Self>) {
+        for number in self.pending_reads_of(key).to_vec() {
+            self.advance_read(number, effects);
         }
     }
 
     /// Handles a read's timer: responses are overdue, or the proposer of the value found has not
     /// finished in time.
-    pub(crate) fn on_ask(&mut self, number: u64, effects: &mut Effects<Self>) {
+    pub(crate) fn on_read_timeout(&mut self, number: u64, effects: &mut Effects<Self>) {
         let Some(read) = self.reads.get(&number) else {
             return;
         };
         if read.repairing {
             return; // The proposal has timers of its own.
         }
-        if let ReadDecision::Open(version, value) = self.decide_read(read) {
+        if let ReadDecision::MaybeChosen(version, value) = self.decide_read(read) {
             let slot = self.slots.find_or_create(&read.key);
             if self
                 .slots
                 .proposal(slot)
-                .is_some_and(|running| running.version != version)
+                .is_some_and(|proposal| proposal.version != version)
             {
-                self.query(number, Version::ZERO, effects);
+                self.start_read_round(number, Version::ZERO, effects);
                 return;
             }
             let read = self.reads.get_mut(&number).expect("it was there");
             read.repairing = true;
-            self.repair(slot, version, value, effects);
+            self.start_repair(slot, version, value, effects);
             return;
         }
         let limit = self.config.options().attempts;
@@ -366,17 +371,17 @@ impl Paxos {
         read.attempts = read.attempts.saturating_add(1);
         let (key, id) = (read.key.clone(), read.id);
         let (contacted, responded) = (read.contacted, read.responded);
-        let repeats = read.attempts.saturating_sub(1);
+        let retransmissions = read.attempts.saturating_sub(1);
         for node in members.others(self.config.node()) {
             if !responded.has(members, node) {
                 read.contacted.add(members, node);
                 let (key, read) = (key.clone(), id);
-                effects.send_early(node, Message::Query { key, read }, MY_BALLOT);
+                effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
             }
         }
-        self.suspect(contacted, responded);
-        let bytes = self.report(&key).bytes();
-        self.arm(Timer::Ask(number), bytes, repeats, effects);
+        self.mark_silent_peers(contacted, responded);
+        let value_bytes = self.local_report(&key).value_len();
+        self.set_retransmit_timer(Timer::Ask(number), value_bytes, retransmissions, effects);
     }
 
     /// Restarts the reads whose repair was superseded by version `newer_version`. The version
@@ -388,7 +393,7 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) {
         for number in self.reads_awaiting_repair(key) {
-            self.query(number, newer_version.previous(), effects);
+            self.start_read_round(number, newer_version.previous(), effects);
         }
     }
 
@@ -401,7 +406,7 @@ impl Paxos {
 
     /// Clears the waiting state of the reads whose repair has ended, so that their reports are
     /// evaluated again.
-    pub(crate) fn release_reads(&mut self, key: &Key) {
+    pub(crate) fn clear_repair_waits(&mut self, key: &Key) {
         for number in self.reads_awaiting_repair(key) {
             if let Some(read) = self.reads.get_mut(&number) {
                 (read.repairing, read.awaiting_proposer) = (false, false);
@@ -409,27 +414,27 @@ impl Paxos {
         }
     }
 
-    fn readers_of(&self, key: &Key) -> &[u64] {
+    fn pending_reads_of(&self, key: &Key) -> &[u64] {
         // Every write asks, so do not hash the key while there are no reads.
-        match self.readers.is_empty() {
+        match self.reads_by_key.is_empty() {
             true => &[],
-            false => self.readers.get(key).map_or(&[], Vec::as_slice),
+            false => self.reads_by_key.get(key).map_or(&[], Vec::as_slice),
         }
     }
 
     fn reads_awaiting_repair(&self, key: &Key) -> Vec<u64> {
-        let readers = self.readers_of(key).iter();
+        let readers = self.pending_reads_of(key).iter();
         let repairing = |number: &&u64| self.reads.get(number).is_some_and(|read| read.repairing);
         readers.filter(repairing).copied().collect()
     }
 
     /// Whether a read waits for the proposal of `key`.
-    pub(crate) fn wants_repair(&self, key: &Key) -> bool {
+    pub(crate) fn has_reads_awaiting_repair(&self, key: &Key) -> bool {
         !self.reads_awaiting_repair(key).is_empty()
     }
 
     fn give_up_read(&mut self, number: u64, effects: &mut Effects<Self>) {
-        if let Some(read) = self.end_read(number, effects) {
+        if let Some(read) = self.remove_read(number, effects) {
             effects.emit(Event::Undecided { token: read.token });
         }
     }
@@ -441,7 +446,7 @@ impl Paxos {
         value: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        if let Some(Read { key, token, .. }) = self.end_read(number, effects) {
+        if let Some(Read { key, token, .. }) = self.remove_read(number, effects) {
             let event = Event::Newest {
                 token,
                 key,
@@ -453,28 +458,28 @@ impl Paxos {
     }
 
     pub(crate) fn cancel_read(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(read) = self.end_read(number, effects) else {
+        let Some(read) = self.remove_read(number, effects) else {
             return;
         };
-        self.suspect(read.contacted, read.responded);
+        self.mark_silent_peers(read.contacted, read.responded);
         if let Some(slot) = self.slots.find(&read.key)
             && self
                 .slots
                 .proposal(slot)
-                .is_some_and(|proposal| proposal.waiting.is_empty())
-            && !self.wants_repair(&read.key)
+                .is_some_and(|proposal| proposal.waiters.is_empty())
+            && !self.has_reads_awaiting_repair(&read.key)
         {
-            self.end(slot, effects);
+            self.remove_proposal(slot, effects);
         }
     }
 
-    fn end_read(&mut self, number: u64, effects: &mut Effects<Self>) -> Option<Read> {
+    fn remove_read(&mut self, number: u64, effects: &mut Effects<Self>) -> Option<Read> {
         let read = self.reads.remove(&number)?;
-        self.tokens.remove(&read.token);
-        if let Some(readers) = self.readers.get_mut(&read.key) {
+        self.pending_requests.remove(&read.token);
+        if let Some(readers) = self.reads_by_key.get_mut(&read.key) {
             readers.retain(|reader| *reader != number);
             if readers.is_empty() {
-                self.readers.remove(&read.key);
+                self.reads_by_key.remove(&read.key);
             }
         }
         effects.cancel_timer(Timer::Ask(number));

@@ -20,7 +20,7 @@ use consensus_core::{
 };
 
 /// Approximate size in bytes of a register and its record, excluding key and value.
-const OVERHEAD: usize = 32;
+const RECORD_OVERHEAD_BYTES: usize = 32;
 /// Bytes of rewrite debt that the minimum step of a call is assumed to cover.
 const MIN_STEP_BYTES: usize = 16 << 10;
 /// Maximum bytes that one call rewrites beyond its minimum step. Other records queue behind them.
@@ -28,70 +28,80 @@ const MAX_CALL_BYTES: usize = 4 << 20;
 
 /// The progress of a reclamation pass.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Cursor {
+pub(crate) struct ReclaimCursor {
     /// The number of slots visited.
     visited: usize,
     /// The pass rewrites the registers that depend on records below this LSN.
-    before: Lsn,
+    before_lsn: Lsn,
     /// Bytes that must be rewritten to keep up with new records.
-    debt: IgnoredInEq<usize>,
+    debt_bytes: IgnoredInEq<usize>,
 }
 
-impl Cursor {
+impl ReclaimCursor {
     /// Accounts for a new record of `key`.
-    pub(crate) fn logged(&mut self, key: &Key, value: &[u8]) {
-        let bytes = OVERHEAD + key.len() + value.len();
-        *self.debt = self.debt.saturating_add(2 * bytes);
+    pub(crate) fn on_record_logged(&mut self, key: &Key, value: &[u8]) {
+        let bytes = RECORD_OVERHEAD_BYTES + key.len() + value.len();
+        *self.debt_bytes = self.debt_bytes.saturating_add(2 * bytes);
     }
 }
 
 impl Paxos {
     /// Rewrites the live state in old records, a bounded amount per call.
-    pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        let step = self.config.options().reclaim_step;
-        if let Some(unneeded) = self.reclaim(before, step, effects) {
-            effects.release(unneeded);
+    pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
+        let min_rewrites = self.config.options().reclaim_step;
+        if let Some(release_lsn) = self.reclaim(before_lsn, min_rewrites, effects) {
+            effects.release(release_lsn);
         }
     }
 
-    /// Rewrites `step` registers that depend on a record older than `before`, visiting at most
+    /// Rewrites `min_rewrites` registers that depend on a record older than `before_lsn`, visiting at most
     /// about 16 times as many, and continues further if needed to keep up with the log.
     ///
-    /// At the end of a pass, returns the LSN below which no record is needed. This is the `before`
+    /// At the end of a pass, returns the LSN below which no record is needed. This is the `before_lsn`
     /// with which the pass began, because the first registers were not checked against a later one.
-    fn reclaim(&mut self, before: Lsn, step: usize, effects: &mut Effects<Paxos>) -> Option<Lsn> {
-        let (start, before, debt) = match self.cursor.take() {
-            Some(Cursor {
+    fn reclaim(
+        &mut self,
+        before_lsn: Lsn,
+        min_rewrites: usize,
+        effects: &mut Effects<Paxos>,
+    ) -> Option<Lsn> {
+        let (start, before_lsn, debt_bytes) = match self.reclaim_cursor.take() {
+            Some(ReclaimCursor {
                 visited,
-                before,
-                debt,
-            }) => (visited, before, *debt),
-            None => (0, before, 0),
+                before_lsn,
+                debt_bytes,
+            }) => (visited, before_lsn, *debt_bytes),
+            None => (0, before_lsn, 0),
         };
-        let due = debt.saturating_sub(MIN_STEP_BYTES).min(MAX_CALL_BYTES);
-        let (mut written, mut done) = (0, 0);
+        let due_bytes = debt_bytes
+            .saturating_sub(MIN_STEP_BYTES)
+            .min(MAX_CALL_BYTES);
+        let (mut rewritten_count, mut work_bytes) = (0, 0);
         for (visited, id) in (start..self.slots.len()).enumerate() {
             let Slot { key, register, .. } = &mut self.slots[SlotId(id)];
-            if register.oldest.0 < before {
+            if register.oldest_record.0 < before_lsn {
                 register.rewrite(key, effects);
-                written += 1;
-                let value = register.accepted.as_ref().map(|(_, a)| a.value.len());
-                done += OVERHEAD + key.len() + value.unwrap_or_default();
+                rewritten_count += 1;
+                let value_len = register.accepted.as_ref().map(|(_, a)| a.value.len());
+                work_bytes += RECORD_OVERHEAD_BYTES + key.len() + value_len.unwrap_or_default();
             } else {
                 // Visiting a register also counts as work.
-                done += OVERHEAD / 4;
+                work_bytes += RECORD_OVERHEAD_BYTES / 4;
             }
-            if (written >= step || visited >= step.saturating_mul(16)) && done >= due {
-                let (visited, debt) = (id + 1, IgnoredInEq(debt.saturating_sub(done)));
-                self.cursor = Some(Cursor {
+            if (rewritten_count >= min_rewrites || visited >= min_rewrites.saturating_mul(16))
+                && work_bytes >= due_bytes
+            {
+                let (visited, debt_bytes) =
+                    (id + 1, IgnoredInEq(debt_bytes.saturating_sub(work_bytes)));
+                self.reclaim_cursor = Some(ReclaimCursor {
                     visited,
-                    before,
-                    debt,
+                    before_lsn,
+                    debt_bytes,
                 });
                 return None;
             }
         }
-        Some(before)
+        Some(before_lsn)
     }
 }
 
@@ -100,9 +110,9 @@ impl Register {
     /// records then holds an acceptance with its implied promise, which is a valid state. The older
     /// records are released only after the new ones are durable.
     fn rewrite(&mut self, key: &Key, effects: &mut Effects<Paxos>) {
-        let mut first = None;
+        let mut first_lsn = None;
         if let Some((version, acceptance)) = &self.accepted {
-            first = Some(effects.persist(Record::Accepted {
+            first_lsn = Some(effects.persist(Record::Accepted {
                 instance: Instance {
                     key: key.clone(),
                     version: *version,
@@ -111,11 +121,11 @@ impl Register {
                 value: acceptance.value.clone(),
             }));
         }
-        let covered = self
+        let acceptance_implies_promise = self
             .accepted
             .as_ref()
             .is_some_and(|(v, a)| (*v, a.ballot) == (self.version, self.promised));
-        if !covered && self.promised > Ballot::ZERO {
+        if !acceptance_implies_promise && self.promised > Ballot::ZERO {
             let lsn = effects.persist(Record::Promised {
                 instance: Instance {
                     key: key.clone(),
@@ -123,8 +133,8 @@ impl Register {
                 },
                 ballot: self.promised,
             });
-            first = first.or(Some(lsn));
+            first_lsn = first_lsn.or(Some(lsn));
         }
-        self.oldest = OldestRecord(first.unwrap_or(effects.last()));
+        self.oldest_record = OldestRecord(first_lsn.unwrap_or(effects.last()));
     }
 }

@@ -17,28 +17,28 @@ use consensus_core::{
 const INITIAL_BALLOT: Ballot = Ballot::first(NodeId(1), Boot(0));
 
 impl RegisterRecovery for Paxos {
-    fn recovery_quorum(members: usize, settings: &BTreeMap<String, String>) -> Option<usize> {
+    fn recovery_quorum(member_count: usize, settings: &BTreeMap<String, String>) -> Option<usize> {
         match settings.get("phase1")?.as_str() {
-            "majority" => Some(majority(members)),
+            "majority" => Some(majority(member_count)),
             size => size.parse().ok(),
         }
     }
 
     fn merge(nodes: &[Self]) -> Result<Vec<Record>, Key> {
         let rank = |(version, acceptance): &(Version, Acceptance)| (*version, acceptance.ballot);
-        let mut newest = BTreeMap::new();
+        let mut newest_by_key = BTreeMap::new();
         for Slot { key, register, .. } in nodes.iter().flat_map(|node| node.slots.iter()) {
             let Some(accepted) = &register.accepted else {
                 continue;
             };
-            let best = newest.entry(key).or_insert(accepted);
+            let best = newest_by_key.entry(key).or_insert(accepted);
             if rank(accepted) > rank(best) {
                 *best = accepted;
             } else if rank(accepted) == rank(best) && accepted != *best {
                 return Err(key.clone());
             }
         }
-        let records = newest
+        let records = newest_by_key
             .into_iter()
             .map(|(key, (version, acceptance))| Record::Accepted {
                 instance: Instance {
@@ -58,7 +58,7 @@ mod tests {
     use crate::{Config, Options};
     use consensus_core::{Lsn, Members, Protocol as _};
 
-    fn accepted(key: &'static str, version: u64, round: u64, value: &'static str) -> Record {
+    fn accepted_record(key: &'static str, version: u64, round: u64, value: &'static str) -> Record {
         Record::Accepted {
             instance: Instance {
                 key: key.into(),
@@ -72,7 +72,7 @@ mod tests {
         }
     }
 
-    fn node(records: &[Record]) -> Paxos {
+    fn recover_node(records: &[Record]) -> Paxos {
         let members = Members::new([NodeId(1)]).expect("one member");
         let config = Config::new(NodeId(1), members, Options::default()).expect("the defaults");
         let records = (1..).map(Lsn).zip(records.iter().cloned());
@@ -82,18 +82,24 @@ mod tests {
     #[test]
     fn each_key_takes_the_highest_version_and_then_the_highest_ballot() {
         let nodes = [
-            node(&[accepted("a", 2, 1, "new"), accepted("b", 1, 2, "old")]),
-            node(&[accepted("a", 1, 9, "old"), accepted("b", 1, 3, "new")]),
-            node(&[accepted("c", 4, 7, "new")]),
+            recover_node(&[
+                accepted_record("a", 2, 1, "new"),
+                accepted_record("b", 1, 2, "old"),
+            ]),
+            recover_node(&[
+                accepted_record("a", 1, 9, "old"),
+                accepted_record("b", 1, 3, "new"),
+            ]),
+            recover_node(&[accepted_record("c", 4, 7, "new")]),
         ];
-        let expected =
-            [("a", 2), ("b", 1), ("c", 4)].map(|(key, version)| accepted(key, version, 1, "new"));
+        let expected = [("a", 2), ("b", 1), ("c", 4)]
+            .map(|(key, version)| accepted_record(key, version, 1, "new"));
         assert_eq!(Paxos::merge(&nodes), Ok(expected.into()));
     }
 
     #[test]
     fn two_values_under_one_ballot_are_rejected() {
-        let nodes = ["one", "two"].map(|value| node(&[accepted("a", 1, 1, value)]));
+        let nodes = ["one", "two"].map(|value| recover_node(&[accepted_record("a", 1, 1, value)]));
         assert_eq!(Paxos::merge(&nodes), Err("a".into()));
     }
 }

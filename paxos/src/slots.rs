@@ -1,7 +1,9 @@
 //! The state of all three roles, by key. A handler looks its key up once, and then uses a
 //! [`SlotId`]. Slots are never removed, because an acceptor never forgets a key.
 
-use crate::{acceptor::Register, learner::Learned, proposer::Proposal, sticky::Tenure};
+use crate::{
+    acceptor::Register, learner::LearnedValue, proposer::Proposal, sticky::RoundZeroClaim,
+};
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{
     contract::register::{Key, Version},
@@ -22,11 +24,11 @@ pub(crate) struct SlotId(pub(crate) usize);
 pub(crate) struct Slot {
     pub(crate) key: Key,
     pub(crate) register: Register,
-    pub(crate) learned: Option<Learned>,
+    pub(crate) learned: Option<LearnedValue>,
     pub(crate) proposal: Option<Box<Proposal>>,
     /// Proposals since this node's value was last chosen. See `turns.rs`.
     pub(crate) seniority: u32,
-    pub(crate) tenure: Tenure,
+    pub(crate) tenure: RoundZeroClaim,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -58,17 +60,17 @@ impl Slots {
 
     pub(crate) fn find_or_create(&mut self, key: &Key) -> SlotId {
         self.find(key).unwrap_or_else(|| {
-            let next = self.len();
-            if next.is_multiple_of(PAGE_SLOTS) {
+            let next_id = self.len();
+            if next_id.is_multiple_of(PAGE_SLOTS) {
                 self.pages.push(Vec::new());
             }
             let key = kept(key);
-            self.ids.insert(&key, next);
-            self.pages[next / PAGE_SLOTS].push(Slot {
+            self.ids.insert(&key, next_id);
+            self.pages[next_id / PAGE_SLOTS].push(Slot {
                 key,
                 ..Slot::default()
             });
-            SlotId(next)
+            SlotId(next_id)
         })
     }
 
@@ -78,7 +80,7 @@ impl Slots {
         &mut self[slot].register
     }
 
-    pub(crate) fn set_learned(&mut self, slot: SlotId, learned: Option<Learned>) {
+    pub(crate) fn set_learned(&mut self, slot: SlotId, learned: Option<LearnedValue>) {
         self.learned_count += usize::from(learned.is_some());
         self.learned_count -= usize::from(self[slot].learned.is_some());
         self[slot].learned = learned;

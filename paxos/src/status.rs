@@ -70,10 +70,10 @@ impl Paxos {
             boot: self.boot,
             keys: self.slots.register_count,
             learned: self.slots.learned_count,
-            proposals: self.proposals.len(),
+            proposals: self.proposal_slots.len(),
             reads: self.reads.len(),
             ballot: self
-                .proposals
+                .proposal_slots
                 .max_of(|_, slot| Some(self.slots.proposal(*slot)?.ballot)),
             rounds: self.counters.rounds,
             preempted: self.counters.preempted,

@@ -21,7 +21,7 @@
 //! read number 0, which no read has. A sticky node responds with a `Report` of the next round. Any
 //! other node treats it as a read, and echoes the round.
 
-use crate::{Message, Paxos, ReadId, proposer::MY_BALLOT, slots::SlotId};
+use crate::{Message, Paxos, ReadId, proposer::OWN_BALLOT_AUTHORITY, slots::SlotId};
 use consensus_core::{
     Effects, IgnoredInEq, NodeId, Tally,
     contract::register::{Key, Version},
@@ -38,7 +38,7 @@ const PROBE_INTERVAL_MAX: u32 = 256;
 
 /// A proposer's claim to round 0 of one key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Tenure {
+pub(crate) struct RoundZeroClaim {
     /// The version whose round 0 this incarnation may use, or zero.
     version: Version,
     /// Whether another node has sent a `Prepare` since this node's last proposal began.
@@ -47,23 +47,23 @@ pub(crate) struct Tenure {
 
 /// Which peers accept round 0.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Negotiation {
-    consenting: SortedSet<NodeId>,
+pub(crate) struct StickyNegotiation {
+    consenting_peers: SortedSet<NodeId>,
     /// The consenting peers that have not been unreachable since. The others are asked again,
     /// because they may have restarted with other options.
-    confirmed: SortedSet<NodeId>,
+    confirmed_peers: SortedSet<NodeId>,
     /// Proposals since a peer was last unreachable. Affects only when probes are repeated.
-    proposals: IgnoredInEq<u32>,
+    proposal_count: IgnoredInEq<u32>,
 }
 
-impl Negotiation {
+impl StickyNegotiation {
     pub(crate) fn on_unreachable(&mut self, node: NodeId) {
-        self.confirmed.remove(&node);
-        self.proposals.0 = 0;
+        self.confirmed_peers.remove(&node);
+        self.proposal_count.0 = 0;
     }
 
-    fn record(&mut self, node: NodeId, consents: bool) {
-        for peers in [&mut self.consenting, &mut self.confirmed] {
+    fn record_consent(&mut self, node: NodeId, consents: bool) {
+        for peers in [&mut self.consenting_peers, &mut self.confirmed_peers] {
             match consents {
                 true => peers.insert(node),
                 false => peers.remove(&node),
@@ -109,7 +109,8 @@ impl Paxos {
     }
 
     pub(crate) fn all_members_are_sticky(&self) -> bool {
-        self.negotiation.consenting.len() + 1 == self.config.quorums().members().count()
+        self.sticky_negotiation.consenting_peers.len() + 1
+            == self.config.quorums().members().count()
     }
 
     /// Called when a ballot of this node has chosen `version`.
@@ -143,7 +144,7 @@ impl Paxos {
     /// costs no time, and a proposal that has ended or has been preempted by then offers no value.
     pub(crate) fn start_round_zero(&mut self, effects: &mut Effects<Self>) {
         while let Some(number) = self.round_zero_claims.pop_front() {
-            let Some(&slot) = self.proposals.get(&number) else {
+            let Some(&slot) = self.proposal_slots.get(&number) else {
                 continue;
             };
             let state = &mut self.slots[slot];
@@ -153,12 +154,12 @@ impl Paxos {
             if (state.register.version, state.register.promised)
                 > (proposal.version, self.ballot_template)
             {
-                proposal.seen = state.register.promised_for(proposal.version);
+                proposal.highest_seen_ballot = state.register.promised_for(proposal.version);
                 self.take_turn(slot, effects);
             } else {
                 proposal.attempts = 1;
                 self.counters.rounds += 1;
-                self.accept(slot, Tally::EMPTY, None, effects);
+                self.start_phase2(slot, Tally::EMPTY, None, effects);
             }
         }
     }
@@ -169,9 +170,9 @@ impl Paxos {
         if !self.is_sticky() {
             return;
         }
-        let count = self.negotiation.proposals.wrapping_add(1);
-        self.negotiation.proposals.0 = count;
-        if !count.is_power_of_two() && !count.is_multiple_of(PROBE_INTERVAL_MAX) {
+        let proposal_count = self.sticky_negotiation.proposal_count.wrapping_add(1);
+        self.sticky_negotiation.proposal_count.0 = proposal_count;
+        if !proposal_count.is_power_of_two() && !proposal_count.is_multiple_of(PROBE_INTERVAL_MAX) {
             return;
         }
         let read = ReadId {
@@ -180,15 +181,15 @@ impl Paxos {
             round: PROBE_ROUND,
         };
         for node in self.config.quorums().members().others(self.config.node()) {
-            if !self.negotiation.confirmed.contains(&node) {
+            if !self.sticky_negotiation.confirmed_peers.contains(&node) {
                 let key = Key::new();
-                effects.send_early(node, Message::Query { key, read }, MY_BALLOT);
+                effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
             }
         }
     }
 
     pub(crate) fn on_probe(&mut self, from: NodeId, read: ReadId, effects: &mut Effects<Self>) {
-        self.negotiation.record(from, true);
+        self.sticky_negotiation.record_consent(from, true);
         let consent = Message::Report {
             key: Key::new(),
             read: ReadId {
@@ -204,7 +205,8 @@ impl Paxos {
 
     pub(crate) fn on_probe_response(&mut self, from: NodeId, read: ReadId) {
         if read.boot == self.boot {
-            self.negotiation.record(from, read.round == CONSENT_ROUND);
+            self.sticky_negotiation
+                .record_consent(from, read.round == CONSENT_ROUND);
         }
     }
 }

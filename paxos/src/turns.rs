@@ -16,34 +16,38 @@ impl Paxos {
         let Some(proposal) = &mut state.proposal else {
             return;
         };
-        if self.config.options().backoff.takes_turns() && !proposal.repair {
+        if self.config.options().backoff.takes_turns() && !proposal.is_repair {
             // `prepare` picks a round above this one.
             proposal.ballot.round = state.seniority.into();
             state.seniority = state.seniority.saturating_add(1);
-            let (number, rival) = (proposal.number, proposal.seen);
-            if rival.round > u64::from(state.seniority) && self.yields_to(rival) {
-                return effects.set_timer(Timer::Retry(number), self.retry_delay(rival, 0));
+            let (number, rival_ballot) = (proposal.number, proposal.highest_seen_ballot);
+            if rival_ballot.round > u64::from(state.seniority) && self.yields_to(rival_ballot) {
+                return effects.set_timer(Timer::Retry(number), self.retry_delay(rival_ballot, 0));
             }
         }
-        self.prepare(slot, effects);
+        self.start_phase1(slot, effects);
     }
 
     /// Whether to let the owner of a higher ballot finish.
-    fn yields_to(&self, rival: Ballot) -> bool {
+    fn yields_to(&self, rival_ballot: Ballot) -> bool {
         self.config.options().backoff.takes_turns()
-            && rival.node != self.config.node()
-            && !self.silent.contains(&rival.node)
+            && rival_ballot.node != self.config.node()
+            && !self.silent_peers.contains(&rival_ballot.node)
     }
 
-    /// The delay of the next ballot after `lost` ballots, of which `rival` preempted the last.
-    pub(crate) fn retry_delay(&self, rival: Ballot, lost: u32) -> RangeInclusive<Duration> {
+    /// The delay of the next ballot after `preemptions` ballots, of which `rival_ballot` preempted the last.
+    pub(crate) fn retry_delay(
+        &self,
+        rival_ballot: Ballot,
+        preemptions: u32,
+    ) -> RangeInclusive<Duration> {
         let options = self.config.options();
-        if !self.yields_to(rival) {
-            return options.backoff.wait(lost);
+        if !self.yields_to(rival_ballot) {
+            return options.backoff.wait(preemptions);
         }
         // The rival's `Chosen` ends this wait, so the timer only covers a rival that has failed. It
         // grows in case the rival is merely slow.
-        let timeout = options.resend.saturating_mul(lost.clamp(1, 8));
+        let timeout = options.resend.saturating_mul(preemptions.clamp(1, 8));
         timeout..=timeout.saturating_mul(2)
     }
 
@@ -53,12 +57,16 @@ impl Paxos {
         if !backoff.takes_turns() {
             return;
         }
-        let waiting = self.proposals_where(|p| p.phase == Phase::Waiting && p.seen.node == node);
-        for proposal in waiting
+        let waiting_slots = self
+            .proposals_where(|p| p.phase == Phase::Waiting && p.highest_seen_ballot.node == node);
+        for proposal in waiting_slots
             .into_iter()
             .filter_map(|slot| self.slots.proposal(slot))
         {
-            effects.set_timer(Timer::Retry(proposal.number), backoff.wait(proposal.lost));
+            effects.set_timer(
+                Timer::Retry(proposal.number),
+                backoff.wait(proposal.preemptions),
+            );
         }
     }
 }

@@ -9,12 +9,12 @@ fn registers_lose_nothing_when_each_process_is_killed_in_turn() {
     let registers = Processes::start(example("paxos", "registers"), "kill", 3);
     assert_eq!(registers.ask(&["get", "db"]), Ok("0".into()));
     assert_eq!(registers.ask(&["set", "db", "0", "ann"]), Ok("1".into()));
-    let rejected = registers.ask(&["set", "db", "0", "bob"]).unwrap_err();
-    assert!(rejected.contains("the newest version is 1"), "{rejected}");
-    for (node, [before, after]) in [(1, ["1", "2"]), (2, ["2", "3"]), (3, ["3", "4"])] {
+    let error = registers.ask(&["set", "db", "0", "bob"]).unwrap_err();
+    assert!(error.contains("the newest version is 1"), "{error}");
+    for (node, [old_version, new_version]) in [(1, ["1", "2"]), (2, ["2", "3"]), (3, ["3", "4"])] {
         registers.kill(NodeId(node));
-        let written = registers.ask(&["set", "db", before, after]);
-        assert_eq!(written, Ok(after.into()));
+        let set_result = registers.ask(&["set", "db", old_version, new_version]);
+        assert_eq!(set_result, Ok(new_version.into()));
         registers.run(NodeId(node));
     }
     assert_eq!(registers.ask(&["get", "db"]), Ok("4 4".into()));

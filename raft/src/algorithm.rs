@@ -80,12 +80,12 @@ impl Default for Options {
 
 impl Options {
     /// Sets the election timeout to `shortest..=2 * shortest` and the heartbeat interval to a third of
-    /// `shortest`: the proportions of the defaults.
+    /// `min_timeout`: the proportions of the defaults.
     #[must_use]
-    pub fn with_election_timeout(self, shortest: Duration) -> Self {
+    pub fn with_election_timeout(self, min_timeout: Duration) -> Self {
         Self {
-            election_timeout: shortest..=shortest * 2,
-            heartbeat: shortest / 3,
+            election_timeout: min_timeout..=min_timeout * 2,
+            heartbeat: min_timeout / 3,
             ..self
         }
     }
@@ -201,11 +201,11 @@ impl Algorithm for Raft {
     }
 
     fn draw(_: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
-        let shortest = Duration::from_millis(rng(50..=300));
-        let range = Duration::from_millis(rng(20..=300));
+        let min_timeout = Duration::from_millis(rng(50..=300));
+        let timeout_spread = Duration::from_millis(rng(20..=300));
         Options {
-            election_timeout: shortest..=shortest + range,
-            heartbeat: shortest / rng(2..=5) as u32,
+            election_timeout: min_timeout..=min_timeout + timeout_spread,
+            heartbeat: min_timeout / rng(2..=5) as u32,
             pre_vote: rng(0..=3) > 0,
             // Without it, a leader that receives no responses never steps down. That case has its
             // own test.
@@ -243,12 +243,12 @@ impl Algorithm for Raft {
     }
 
     fn draw_for_node(
-        cluster: &Options,
+        cluster_options: &Options,
         rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Options {
         let mut options = Options {
             unrest: Churn::default(),
-            ..cluster.clone()
+            ..cluster_options.clone()
         };
         if rng(0..=1) == 0 {
             return options;
@@ -261,9 +261,9 @@ impl Algorithm for Raft {
         options.snapshot_bytes = rng(0..=1) as usize * rng(30..=1_000) as usize;
         // A lease relies on the same shortest election timeout at all nodes.
         if options.lease_percent.is_none() {
-            let longer = Duration::from_millis(rng(0..=100));
-            let (shortest, longest) = options.election_timeout.into_inner();
-            options.election_timeout = shortest + longer..=longest + longer;
+            let extra_timeout = Duration::from_millis(rng(0..=100));
+            let (min_timeout, max_timeout) = options.election_timeout.into_inner();
+            options.election_timeout = min_timeout + extra_timeout..=max_timeout + extra_timeout;
         }
         options
     }
@@ -283,9 +283,9 @@ impl Algorithm for Raft {
     /// lengthens a follower's timeout, so it never elects another leader before the lease expires.
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
-        let shortest = *options.election_timeout.start();
-        let limit = Timeouts::fixed("election_timeout", shortest, shortest / 3);
-        Some(limit.stretched_when(
+        let min_timeout = *options.election_timeout.start();
+        let timeouts = Timeouts::fixed("election_timeout", min_timeout, min_timeout / 3);
+        Some(timeouts.stretched_when(
             options.election_timeout == defaults.election_timeout
                 && options.heartbeat == defaults.heartbeat,
         ))
@@ -348,7 +348,7 @@ impl Algorithm for Raft {
 
     fn set_own_disk(&mut self, disk: OwnDisk) {
         *self.own_disk = Some(disk);
-        self.members.changed();
+        self.members.mark_changed();
     }
 
     fn rosters(&self) -> Vec<Roster> {
@@ -365,7 +365,7 @@ impl Algorithm for Raft {
     }
 
     fn needs_disk(&self) -> bool {
-        self.may_commit_by_own_disk()
+        self.may_commit_after_local_sync()
     }
 
     fn warning(&self) -> Option<String> {

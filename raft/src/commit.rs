@@ -29,14 +29,14 @@ impl Raft {
     /// Whether a local sync could complete a quorum. The leader sends entries before writing them,
     /// and its sync usually finishes before the first acknowledgement arrives.
     #[inline]
-    pub(crate) fn may_commit_by_own_disk(&self) -> bool {
+    pub(crate) fn may_commit_after_local_sync(&self) -> bool {
         let Role::Leader(leader) = &self.role else {
             return true;
         };
-        let last = self.log.last();
+        let last_index = self.log.last();
         // If everything is committed, no outstanding response may be left to wake this node.
-        self.commit == last || {
-            let own_progress = (self.config.node, last);
+        self.commit == last_index || {
+            let own_progress = (self.config.node, last_index);
             quorum_index(self.members.voters(), own_progress, &leader.progress) > self.commit
         }
     }
@@ -55,28 +55,30 @@ impl Raft {
         }
         // The leader counts only its durable entries, like any other voter. It sends entries before
         // it has written them, so the followers alone may form the quorum.
-        let reached = quorum_index(voters, (node, leader.persisted_index), &leader.progress);
+        let quorum_match = quorum_index(voters, (node, leader.persisted_index), &leader.progress);
         // An entry of an older term can be overwritten even if a quorum stores it: a node whose
         // last entry has a later term could still be elected without it.
-        let is_own_term = self.log.epoch(reached).map(|epoch| epoch.round()) == Some(term);
-        if reached <= self.commit || !(is_own_term || planted!(self.config, CountsOldTerms)) {
+        let is_own_term = self.log.epoch(quorum_match).map(|epoch| epoch.round()) == Some(term);
+        if quorum_match <= self.commit || !(is_own_term || planted!(self.config, CountsOldTerms)) {
             return;
         }
-        let mut bytes = 0;
-        self.log.each(self.commit.next(), reached, |run| {
-            bytes += run.payload_bytes()
+        let mut newly_committed_bytes = 0;
+        self.log.each(self.commit.next(), quorum_match, |run| {
+            newly_committed_bytes += run.payload_bytes()
         });
-        leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
-        leader.committed_bytes += bytes;
+        leader.uncommitted_bytes = leader
+            .uncommitted_bytes
+            .saturating_sub(newly_committed_bytes);
+        leader.committed_bytes += newly_committed_bytes;
         // The term's first commit also commits every inherited entry. Only from then on is the
         // commit index a safe read index.
-        let is_first_commit = self.commit < reached && !leader.reads.may_serve();
-        self.commit = reached;
+        let is_first_commit = self.commit < quorum_match && !leader.reads.may_serve();
+        self.commit = quorum_match;
         if is_first_commit {
-            leader.reads.serve_from_now();
+            leader.reads.enable_serving();
             self.confirm_rounds(effects);
         }
-        self.membership_committed(effects);
+        self.leave_joint_if_committed(effects);
     }
 
     /// Reports newly committed entries to the application. Also persists the commit index
@@ -90,19 +92,20 @@ impl Raft {
         // Until an overwrite is durable, the disk still has the replaced entries. A state on disk
         // must not get ahead of it: recovery from this node alone would mistake those entries for
         // the ones that the state has applied.
-        let is_held = !self.overwrite_record.is_durable();
+        let is_overwrite_pending = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
-        self.delivered_index =
-            self.log.deliver(
+        self.delivered_index = self
+            .log
+            .deliver(
                 self.delivered_index.next(),
                 self.commit,
-                |run| match is_held {
+                |run| match is_overwrite_pending {
                     true => effects.emit(Event::Committed(run)),
                     false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
                 },
             );
-        if self.commit.0 - self.commit_recorded.0 >= 4096 {
-            self.commit_recorded = self.commit;
+        if self.commit.0 - self.recorded_commit.0 >= 4096 {
+            self.recorded_commit = self.commit;
             // Losing this record is harmless, because the commit index can be learned again.
             effects.persist_lazily(Record::Commit { index: self.commit });
         }

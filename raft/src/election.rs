@@ -4,7 +4,7 @@ use crate::{
     message::Message,
     node::{Leader, Raft, Role, Timer},
     progress::Progress,
-    read::Reads,
+    read::LeaderReads,
     record::Record,
 };
 use alloc::{boxed::Box, vec, vec::Vec};
@@ -19,17 +19,17 @@ impl Raft {
     pub(crate) fn start(&mut self, effects: &mut Effects<Self>) {
         self.term_record.settle(effects.durable());
         // A leader heard just before the restart may hold a lease that relies on this node ignoring candidates.
-        self.sticky = self.config.lease_percent.is_some();
+        self.has_recent_leader = self.config.lease_percent.is_some();
         self.report_members(effects);
         if let Some(manifest) = self.members.snapshot() {
             effects.emit(Event::Restore(Box::new(manifest.clone())));
         }
-        self.await_leader(effects);
+        self.reset_election_timeout(effects);
     }
 
     /// The record that a leader's messages depend on: its term, which is already durable.
     #[inline]
-    pub(crate) fn authority(&self) -> Lsn {
+    pub(crate) fn term_record_lsn(&self) -> Lsn {
         if planted!(self.config, LeadsBeforeDisk) {
             Lsn::ZERO
         } else {
@@ -39,50 +39,52 @@ impl Raft {
 
     /// Restarts the election timeout. It has a fixed part, during which candidates are ignored, and
     /// a random remainder. Their sum is uniform over the configured range.
-    pub(crate) fn await_leader(&self, effects: &mut Effects<Self>) {
-        self.await_quiet(effects);
+    pub(crate) fn reset_election_timeout(&self, effects: &mut Effects<Self>) {
+        self.set_quiet_timer(effects);
         effects.cancel_timer(Timer::Election);
     }
 
     #[inline]
-    pub(crate) fn await_quiet(&self, effects: &mut Effects<Self>) {
-        let shortest = *self.config.election_timeout.start();
-        effects.set_timer(Timer::Quiet, shortest..=shortest);
+    pub(crate) fn set_quiet_timer(&self, effects: &mut Effects<Self>) {
+        let min_election_timeout = *self.config.election_timeout.start();
+        effects.set_timer(Timer::Quiet, min_election_timeout..=min_election_timeout);
     }
 
-    pub(crate) fn on_quiet(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn on_quiet_timeout(&mut self, effects: &mut Effects<Self>) {
         if matches!(self.role, Role::Leader(_)) {
             return;
         }
-        self.sticky = false;
+        self.has_recent_leader = false;
         effects.set_timer(Timer::Election, self.election_delay());
     }
 
     pub(crate) fn on_election_timeout(&mut self, effects: &mut Effects<Self>) {
         // Only the end of stickiness arms this timer. If the node is sticky, the timer is stale: it
         // had already expired when the leader was heard.
-        if self.sticky || matches!(self.role, Role::Leader(_)) || self.wake_follower(true, effects)
+        if self.has_recent_leader
+            || matches!(self.role, Role::Leader(_))
+            || self.wake_follower(true, effects)
         {
             return;
         }
         if self.heard_from_leader {
             // This node responded to the leader in this batch, so the leader may count it toward a
             // lease.
-            return self.await_leader(effects);
+            return self.reset_election_timeout(effects);
         }
         self.leader = None;
-        self.sticky = false;
-        self.await_leader(effects);
+        self.has_recent_leader = false;
+        self.reset_election_timeout(effects);
         // A candidate whose last vote is still not durable could not become leader. This does not
         // apply to a follower, whose term may just have come from another node's request.
         let is_vote_stalled =
             matches!(self.role, Role::Candidate { .. }) && !self.term_record.is_durable();
-        let unfit = is_vote_stalled || self.stalled_write.is_some() || self.is_removed;
-        let may_lead = self.may_lead();
-        if unfit || !(may_lead || self.blocks_election) {
+        let is_ineligible = is_vote_stalled || self.stalled_write.is_some() || self.is_removed;
+        let may_lead = self.may_campaign();
+        if is_ineligible || !(may_lead || self.blocks_election) {
             return;
         }
-        if self.config.pre_vote || self.is_outdated || !may_lead {
+        if self.config.pre_vote || self.has_stale_membership || !may_lead {
             self.pre_campaign(effects);
         } else {
             self.campaign(false, effects);
@@ -109,7 +111,7 @@ impl Raft {
     /// Starts an election. Vote requests are sent in parallel with the write of the new term, but
     /// the node becomes leader only once that is durable. Otherwise it could lead the same term
     /// twice.
-    pub(crate) fn campaign(&mut self, transfer: bool, effects: &mut Effects<Self>) {
+    pub(crate) fn campaign(&mut self, is_transfer: bool, effects: &mut Effects<Self>) {
         let Some(term) = self.term.checked_add(1) else {
             return;
         };
@@ -120,20 +122,20 @@ impl Raft {
             granted.push(self.config.node);
         }
         self.role = Role::Candidate { granted };
-        let request = self.vote_request(term, false, transfer);
+        let request = self.vote_request(term, false, is_transfer);
         for peer in self.voting_peers() {
             effects.send_early(peer, request.clone(), Early::Campaign);
         }
     }
 
-    fn vote_request(&self, term: u64, pre: bool, transfer: bool) -> Message {
+    fn vote_request(&self, term: u64, is_pre_vote: bool, is_transfer: bool) -> Message {
         let (last, last_term) = (self.log.last(), self.log.last_epoch().round());
         Message::RequestVote {
             term,
             last,
             last_term,
-            pre,
-            transfer,
+            pre: is_pre_vote,
+            transfer: is_transfer,
         }
     }
 
@@ -154,7 +156,7 @@ impl Raft {
         );
         if term > self.term {
             // A match with the previous leader's log says nothing about the next leader's.
-            self.verified = Index::ZERO;
+            self.verified_index = Index::ZERO;
             self.leader_commit = Index::ZERO;
             self.must_acknowledge = false;
             // Keep `heard_from_leader`: this node responded to the previous leader in this batch, which may
@@ -165,7 +167,7 @@ impl Raft {
             effects.persist(Record::HardState { term, vote });
         }
         let lsn = effects.persist(Record::HardState { term, vote });
-        self.marks.hard_state(lsn);
+        self.wal_positions.set_hard_state_lsn(lsn);
         (self.term, self.vote) = (term, vote);
         self.term_record = Since::new(lsn, effects.durable());
     }
@@ -176,11 +178,11 @@ impl Raft {
             self.enter_term(term, None, effects);
             self.leader = None;
         }
-        self.resign(effects);
+        self.step_down(effects);
     }
 
     /// Steps down as leader or candidate. A leader rejects its pending requests.
-    pub(crate) fn resign(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn step_down(&mut self, effects: &mut Effects<Self>) {
         match core::mem::replace(&mut self.role, Role::Follower) {
             Role::Leader(leader) => {
                 effects.cancel_timer(Timer::Heartbeat);
@@ -189,9 +191,9 @@ impl Raft {
                 if self.leader == Some(self.config.node) {
                     self.leader = None;
                 }
-                self.sticky = false;
-                self.reject_waiting(*leader, effects);
-                self.await_leader(effects);
+                self.has_recent_leader = false;
+                self.reject_pending_requests(*leader, effects);
+                self.reset_election_timeout(effects);
             }
             Role::Follower | Role::PreCandidate { .. } | Role::Candidate { .. } => {}
         }
@@ -209,11 +211,11 @@ impl Raft {
         if term == self.term {
             return true;
         }
-        self.other_term(from, term, message, effects)
+        self.on_term_mismatch(from, term, message, effects)
     }
 
     #[cold]
-    fn other_term(
+    fn on_term_mismatch(
         &mut self,
         from: NodeId,
         term: u64,
@@ -292,18 +294,19 @@ impl Raft {
 
     /// A leader is known and was heard within the shortest election timeout [Ongaro14 §4.2.3].
     fn ignores_candidates(&self) -> bool {
-        let has_leader =
-            self.sticky || self.heard_from_leader || matches!(self.role, Role::Leader(_));
+        let has_leader = self.has_recent_leader
+            || self.heard_from_leader
+            || matches!(self.role, Role::Leader(_));
         self.config.check_quorum && has_leader
     }
 
-    fn reject_vote(&self, to: NodeId, pre: bool, effects: &mut Effects<Self>) {
+    fn reject_vote(&self, to: NodeId, is_pre_vote: bool, effects: &mut Effects<Self>) {
         effects.send(
             to,
             Message::Vote {
                 term: self.term,
                 granted: false,
-                pre,
+                pre: is_pre_vote,
             },
         );
     }
@@ -312,17 +315,17 @@ impl Raft {
         &mut self,
         from: NodeId,
         term: u64,
-        (last, last_term): (Index, u64),
-        pre: bool,
-        transfer: bool,
+        (last_index, last_term): (Index, u64),
+        is_pre_vote: bool,
+        is_transfer: bool,
         effects: &mut Effects<Self>,
     ) {
         // Compare the last term first, then the length; a tie is up to date [Ongaro14 §3.6.1].
-        let own_last = (self.log.last_epoch().round(), self.log.last());
+        let own_log_position = (self.log.last_epoch().round(), self.log.last());
         // The log of a disk that is not admitted may lack entries that this node has acknowledged.
-        let up_to_date = (last_term, last) >= own_last && self.is_admitted();
+        let up_to_date = (last_term, last_index) >= own_log_position && self.is_admitted();
         self.note_outranked_candidate(last_term);
-        if pre {
+        if is_pre_vote {
             // A pre-vote is not recorded, so several candidates may get one for the same term.
             let may_vote = term > self.term && term < Self::TERM_LIMIT;
             if may_vote && up_to_date && !self.ignores_candidates() {
@@ -331,38 +334,38 @@ impl Raft {
                     Message::Vote {
                         term,
                         granted: true,
-                        pre,
+                        pre: is_pre_vote,
                     },
                 );
             } else {
-                self.reject_vote(from, pre, effects);
+                self.reject_vote(from, is_pre_vote, effects);
             }
             return;
         }
-        if self.ignores_candidates() && !transfer {
+        if self.ignores_candidates() && !is_transfer {
             return;
         }
         // One vote per term. The same candidate may get it again, because the first response may
         // have been lost.
         let may_vote = self.vote.is_none_or(|vote| vote == from) && self.leader.is_none();
         if !(may_vote && up_to_date) {
-            return self.reject_vote(from, pre, effects);
+            return self.reject_vote(from, is_pre_vote, effects);
         }
         if self.vote.is_none() {
             self.enter_term(term, Some(from), effects);
         }
-        let granted = Message::Vote {
+        let vote_response = Message::Vote {
             term,
             granted: true,
-            pre,
+            pre: is_pre_vote,
         };
         if planted!(self.config, VoteBeforeDisk) {
-            effects.send_early(from, granted, Early::QuorumHolds);
+            effects.send_early(from, vote_response, Early::QuorumHolds);
         } else {
             // The persistence gate holds this message until the vote is durable.
-            effects.send(from, granted);
+            effects.send(from, vote_response);
         }
-        self.await_leader(effects);
+        self.reset_election_timeout(effects);
     }
 
     pub(crate) fn on_vote(
@@ -370,21 +373,21 @@ impl Raft {
         from: NodeId,
         term: u64,
         granted: bool,
-        pre: bool,
+        is_pre_vote: bool,
         effects: &mut Effects<Self>,
     ) {
         if !granted {
             return;
         }
         // A pre-vote is for the term that this node would start, not for its current one.
-        let expected = if pre {
+        let expected_term = if is_pre_vote {
             self.term.saturating_add(1)
         } else {
             self.term
         };
         let granted = match &mut self.role {
-            Role::PreCandidate { granted } if pre && term == expected => granted,
-            Role::Candidate { granted } if !pre && term == expected => granted,
+            Role::PreCandidate { granted } if is_pre_vote && term == expected_term => granted,
+            Role::Candidate { granted } if !is_pre_vote && term == expected_term => granted,
             _ => return,
         };
         // Ignore duplicate votes.
@@ -394,7 +397,7 @@ impl Raft {
         granted.push(from);
         granted.sort_unstable();
         if self.is_elected() {
-            if pre {
+            if is_pre_vote {
                 self.campaign(false, effects)
             } else {
                 self.become_leader(effects)
@@ -414,9 +417,10 @@ impl Raft {
     pub(crate) fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
         self.term_record.settle(lsn);
         self.overwrite_record.settle(lsn);
-        if let Some(hung) = &mut self.stalled_write {
-            hung.settle(lsn);
-            self.stalled_write = Some(*hung).filter(|hung| !hung.is_durable());
+        if let Some(stalled_write) = &mut self.stalled_write {
+            stalled_write.settle(lsn);
+            self.stalled_write =
+                Some(*stalled_write).filter(|stalled_write| !stalled_write.is_durable());
         }
         #[cfg(feature = "faults")]
         if let Some(manifest) = self.late_restore.take() {
@@ -424,10 +428,10 @@ impl Raft {
         }
         match &mut self.role {
             Role::Leader(leader) => {
-                if let Some((waiting, _)) = &mut leader.waiting {
-                    waiting.settle(lsn);
+                if let Some((pending_write, _)) = &mut leader.pending_write {
+                    pending_write.settle(lsn);
                 }
-                if let Some(index) = leader.unsynced.settle_newest(lsn) {
+                if let Some(index) = leader.unsynced_appends.settle_newest(lsn) {
                     leader.persisted_index = index;
                     leader.match_advanced = true;
                 }
@@ -451,7 +455,7 @@ impl Raft {
             "a term led twice: term {} is not on disk",
             self.term
         );
-        let last = self.log.last();
+        let last_index = self.log.last();
         assert_eq!(
             self.vote,
             Some(self.config.node),
@@ -460,55 +464,58 @@ impl Raft {
         let progress = self
             .peers()
             .into_iter()
-            .map(|peer| Progress::new(peer, last))
+            .map(|peer| Progress::new(peer, last_index))
             .collect();
         self.role = Role::Leader(Box::new(Leader {
             progress,
-            proposed: Vec::new(),
-            unsynced: Unsynced::new(effects.durable()),
+            pending_proposals: Vec::new(),
+            unsynced_appends: Unsynced::new(effects.durable()),
             // The vote is durable, and so are the entries that were written before it.
-            persisted_index: last,
+            persisted_index: last_index,
             match_advanced: false,
             uncommitted_bytes: 0,
             committed_bytes: 0,
-            waiting: None,
+            pending_write: None,
             idle_checks: 0,
-            reads: Reads::default(),
+            reads: LeaderReads::default(),
             quiescence: LeaderRest::default(),
             transfer: None,
-            leaving: false,
+            is_leaving: false,
         }));
         self.leader = Some(self.config.node);
         self.blocks_election = false;
-        self.sticky = false;
+        self.has_recent_leader = false;
         self.must_acknowledge = false;
         effects.cancel_timer(Timer::Quiet);
         effects.cancel_timer(Timer::Election);
-        let shortest = *self.config.election_timeout.start();
+        let min_election_timeout = *self.config.election_timeout.start();
         effects.set_timer(
             Timer::Heartbeat,
             self.config.heartbeat..=self.config.heartbeat,
         );
-        effects.set_timer(Timer::CheckQuorum, shortest..=shortest);
+        effects.set_timer(
+            Timer::CheckQuorum,
+            min_election_timeout..=min_election_timeout,
+        );
         // Append an entry of the new term, so that earlier entries can be committed
         // [Ongaro14 §6.4].
         let place = Place {
             kind: EntryKind::Noop,
             ..self.log.next_place(self.epoch())
         };
-        self.append_own(Run::single(place, b""), effects);
+        self.append_as_leader(Run::single(place, b""), effects);
     }
 
     /// Quorum checks after which an idle leader writes a record, because only a write detects a
     /// hung or full disk.
-    const IDLE_CHECKS: u8 = 8;
+    const IDLE_CHECKS_PER_DISK_PROBE: u8 = 8;
 
     /// Runs once per election timeout. The leader steps down if it has not heard from a quorum
     /// [Ongaro14 §6.2], or if a local write has been pending for the maximum election timeout. The
     /// minimum timeout would be too strict: disks occasionally stall that long, and the next
     /// leader's may be no better.
     pub(crate) fn on_check_quorum(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let shortest = *self.config.election_timeout.start();
+        let min_election_timeout = *self.config.election_timeout.start();
         let (node, commit) = (self.config.node, self.commit);
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -516,45 +523,55 @@ impl Raft {
         if leader.quiescence.is_resting() {
             return;
         }
-        leader.waiting = leader.waiting.filter(|(record, _)| !record.is_durable());
-        if let Some((record, checks)) = &mut leader.waiting {
+        leader.pending_write = leader
+            .pending_write
+            .filter(|(record, _)| !record.is_durable());
+        if let Some((record, checks)) = &mut leader.pending_write {
             *checks += 1;
-            if shortest * *checks >= *self.config.election_timeout.end() {
+            if min_election_timeout * *checks >= *self.config.election_timeout.end() {
                 self.stalled_write = Some(*record);
                 self.wake_followers(now, effects);
-                return self.resign(effects);
+                return self.step_down(effects);
             }
         }
         leader.idle_checks += 1;
-        if leader.idle_checks >= Self::IDLE_CHECKS {
+        if leader.idle_checks >= Self::IDLE_CHECKS_PER_DISK_PROBE {
             effects.persist(Record::Commit { index: commit });
         }
-        let (last, durable) = (effects.last(), effects.durable());
-        if last > durable {
-            let last_checked = (Since::new(last, durable), 0);
-            leader.waiting.get_or_insert(last_checked);
+        let (last_lsn, durable_lsn) = (effects.last(), effects.durable());
+        if last_lsn > durable_lsn {
+            let pending_write = (Since::new(last_lsn, durable_lsn), 0);
+            leader.pending_write.get_or_insert(pending_write);
             leader.idle_checks = 0;
         }
         let responsive = leader
             .progress
             .iter_mut()
-            .filter_map(|p| p.check().then_some(p.peer));
-        let active: Vec<NodeId> = responsive.collect();
+            .filter_map(|p| p.begin_check_period().then_some(p.peer));
+        let active_peers: Vec<NodeId> = responsive.collect();
         if !self.config.check_quorum
             || self
                 .voters()
-                .is_quorum(|n| n == node || active.contains(&n))
+                .is_quorum(|n| n == node || active_peers.contains(&n))
         {
-            effects.set_timer(Timer::CheckQuorum, shortest..=shortest);
+            effects.set_timer(
+                Timer::CheckQuorum,
+                min_election_timeout..=min_election_timeout,
+            );
         } else {
             self.wake_followers(now, effects);
-            self.resign(effects);
+            self.step_down(effects);
         }
     }
 
     /// Reports that a request was certainly not executed. This depends on no durable state, so the
     /// application can look for the leader even while this node's disk hangs.
-    pub(crate) fn reject(&self, token: Option<Token>, reason: Reason, effects: &mut Effects<Self>) {
+    pub(crate) fn reject_request(
+        &self,
+        token: Option<Token>,
+        reason: Reason,
+        effects: &mut Effects<Self>,
+    ) {
         let justification = Early::Authority(Lsn::ZERO);
         effects.emit_early(Event::Rejected { token, reason }, justification);
     }
@@ -569,7 +586,7 @@ impl Raft {
     /// A term that is not durable yet is reported only together with its leader. Until then, a
     /// former leader's application learns only that it no longer leads.
     fn report_leader_change(&mut self, effects: &mut Effects<Self>) {
-        self.reject_forwarded(effects);
+        self.reject_forwarded_reads(effects);
         let node = self.config.node;
         let (term, leader) = match self.reported_leader {
             _ if self.leader.is_some() || self.term_record.is_durable() => (self.term, self.leader),
@@ -581,7 +598,7 @@ impl Raft {
         let event = Event::LeaderChanged { epoch, leader };
         match leader {
             Some(leader) if leader == node => {
-                effects.emit_early(event, Early::Authority(self.authority()));
+                effects.emit_early(event, Early::Authority(self.term_record_lsn()));
             }
             // The leader was elected, so its term is durable on a quorum.
             Some(_) => effects.emit_early(event, Early::QuorumHolds),

@@ -9,7 +9,7 @@ use consensus_core::{
 
 impl Raft {
     /// Whether the membership at `index` lists this node, with its current disk, as a voter.
-    pub(crate) fn votes_in(&self, index: Index, members: &Membership) -> bool {
+    pub(crate) fn is_voter_in(&self, index: Index, members: &Membership) -> bool {
         let mut voters = members.voters.iter().chain(&members.outgoing);
         let own_entry = voters.find(|voter| voter.node == self.config.node);
         own_entry.is_some_and(|own_entry| {
@@ -41,7 +41,7 @@ impl Raft {
 
     pub(crate) fn roster(&self) -> Roster {
         let (index, members) = self.members.newest();
-        let committed = self.commit.max(self.members.certainly_committed());
+        let committed = self.commit.max(self.members.known_committed_index());
         let standing = self.own_disk.map_or(Standing::Initial, |disk| {
             disk.standing(self.config.node, self.members.history(), committed)
         });
@@ -52,19 +52,19 @@ impl Raft {
 
     /// The leader's commit index, as far as this node knows it.
     fn leader_committed(&self) -> Option<Index> {
-        let announced = match self.role {
+        let announced_commit = match self.role {
             Role::Leader(_) => self.commit,
             _ => self.leader.map(|_| self.leader_commit)?,
         };
         // A new leader's commit index may be stale until it commits an entry of its own term.
         let is_current =
-            announced > Index::ZERO && self.log.epoch(self.commit) == Some(self.epoch());
-        (announced > self.commit || is_current).then_some(announced.max(self.commit))
+            announced_commit > Index::ZERO && self.log.epoch(self.commit) == Some(self.epoch());
+        (announced_commit > self.commit || is_current).then_some(announced_commit.max(self.commit))
     }
 
     #[inline]
     pub(crate) fn roster_version(&self) -> u64 {
         let is_committed = self.members.newest().0 <= self.commit;
-        2 * self.members.changes() + u64::from(is_committed)
+        2 * self.members.change_count() + u64::from(is_committed)
     }
 }

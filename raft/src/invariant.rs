@@ -44,35 +44,35 @@ pub struct RaftInvariants {
     /// The term of each node.
     terms: BTreeMap<NodeId, u64>,
     /// The durable state of each node.
-    disks: BTreeMap<NodeId, Disk>,
+    disks: BTreeMap<NodeId, DurableState>,
     /// Disks that were replaced. A stale leader may still count their acknowledgements.
-    lost: Vec<(NodeId, Disk)>,
+    replaced_disks: Vec<(NodeId, DurableState)>,
     /// Each leader's term, last index and commit index.
     leader_positions: BTreeMap<NodeId, (u64, Index, Index)>,
     /// The number of voters, until any log contains a membership change, durable or not.
-    voters: Option<usize>,
+    voter_count: Option<usize>,
     /// The nodes whose disks were replaced.
-    replaced: BTreeSet<NodeId>,
+    replaced_nodes: BTreeSet<NodeId>,
     /// The initial membership, and every committed one by its index.
     memberships: BTreeMap<Index, Membership>,
     /// The incarnation and roster version with which each node was last compared with these.
-    compared: BTreeMap<NodeId, (Boot, u64)>,
+    compared_versions: BTreeMap<NodeId, (Boot, u64)>,
     check_counts: [u64; 9],
 }
 
 /// A node's durable state: a snapshot up to `covered`, and the entries after it.
 #[derive(Clone, Debug, Default)]
-struct Disk {
-    covered: Index,
+struct DurableState {
+    snapshot_index: Index,
     entries: BTreeMap<Index, Epoch>,
     term: u64,
     /// The last incarnation that was checked against this state.
-    boot: Option<Boot>,
+    checked_boot: Option<Boot>,
 }
 
-impl Disk {
+impl DurableState {
     fn contains(&self, index: Index, epoch: Epoch) -> bool {
-        index <= self.covered || self.entries.get(&index) == Some(&epoch)
+        index <= self.snapshot_index || self.entries.get(&index) == Some(&epoch)
     }
 }
 
@@ -81,9 +81,9 @@ fn digest(run: &Run, payload: &[u8]) -> u64 {
 }
 
 /// The entries of a run: index, digest and the epoch of the preceding entry.
-fn entries(run: &Run) -> impl Iterator<Item = (Index, u64, Epoch)> + '_ {
+fn entry_digests(run: &Run) -> impl Iterator<Item = (Index, u64, Epoch)> + '_ {
     run.iter().enumerate().map(move |(offset, payload)| {
-        let previous = if offset == 0 {
+        let previous_epoch = if offset == 0 {
             run.previous()
         } else {
             run.epoch()
@@ -91,7 +91,7 @@ fn entries(run: &Run) -> impl Iterator<Item = (Index, u64, Epoch)> + '_ {
         (
             Index(run.first().0 + offset as u64),
             digest(run, payload),
-            previous,
+            previous_epoch,
         )
     })
 }
@@ -114,13 +114,13 @@ impl RaftInvariants {
     }
 
     /// If two logs have an entry with the same index and term, they are identical up to that entry.
-    fn log_matching(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
-        for (index, digest, previous) in entries(run) {
+    fn check_log_matching(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
+        for (index, digest, previous_epoch) in entry_digests(run) {
             let existing = *self
                 .entries
                 .entry((index, run.epoch()))
-                .or_insert((digest, previous));
-            self.check(LOG_MATCHING, existing == (digest, previous), || {
+                .or_insert((digest, previous_epoch));
+            self.check(LOG_MATCHING, existing == (digest, previous_epoch), || {
                 format!(
                     "node {node} wrote another entry at {index} of term {}",
                     run.epoch()
@@ -135,11 +135,11 @@ impl RaftInvariants {
     }
 
     /// No two applications are given different entries for the same index.
-    fn state_machine_safety(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
+    fn check_state_machine_safety(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         let term = self.terms.get(&node).copied().unwrap_or(u64::MAX);
-        for (index, digest, _) in entries(run) {
-            let first = (run.epoch(), digest, term);
-            let existing = *self.committed.entry(index).or_insert(first);
+        for (index, digest, _) in entry_digests(run) {
+            let delivered_entry = (run.epoch(), digest, term);
+            let existing = *self.committed.entry(index).or_insert(delivered_entry);
             self.check(STATE_MACHINE_SAFETY, existing.1 == digest, || {
                 format!("node {node} delivered an entry at {index} that differs from an earlier delivery")
             })?;
@@ -148,35 +148,46 @@ impl RaftInvariants {
     }
 
     /// An entry reported as committed is actually durable on a majority.
-    fn quorum_on_disk(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
-        let Some(voters) = self.voters else {
+    fn check_quorum_on_disk(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
+        let Some(voter_count) = self.voter_count else {
             return Ok(());
         };
         let (last, epoch) = (run.last(), run.epoch());
-        let lost = self.lost.iter().map(|(_, disk)| disk);
-        let disks = self.disks.values().chain(lost);
-        let holding = disks.filter(|disk| disk.contains(last, epoch)).count();
-        self.check(QUORUM_ON_DISK, holding >= majority(voters), || {
-            format!("node {node} delivered {last} of term {epoch}, which {holding} disks hold")
-        })
+        let replaced_disks = self.replaced_disks.iter().map(|(_, disk)| disk);
+        let disks = self.disks.values().chain(replaced_disks);
+        let holder_count = disks.filter(|disk| disk.contains(last, epoch)).count();
+        self.check(
+            QUORUM_ON_DISK,
+            holder_count >= majority(voter_count),
+            || {
+                format!(
+                    "node {node} delivered {last} of term {epoch}, which {holder_count} disks hold"
+                )
+            },
+        )
     }
 
     /// A leader commits only entries that are durable on a quorum of its voters. A membership takes
     /// effect when it is appended [Ongaro14 §4.1], even before it is durable anywhere.
-    fn committed_by_quorum(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
+    fn check_committed_by_quorum(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let index = state.commit;
         // Entries of earlier terms may have been committed by a leader with other voters.
         let Some(epoch) = state.log.epoch(index).filter(|e| e.round() == state.term) else {
             return Ok(());
         };
         let is_durable_on = |voter| {
-            let lost = self.lost.iter().filter(|(node, _)| *node == voter);
-            let mut disks = lost.map(|(_, disk)| disk).chain(self.disks.get(&voter));
+            let replaced_disks = self
+                .replaced_disks
+                .iter()
+                .filter(|(node, _)| *node == voter);
+            let mut disks = replaced_disks
+                .map(|(_, disk)| disk)
+                .chain(self.disks.get(&voter));
             disks.any(|disk| disk.contains(index, epoch))
         };
         let is_quorum = state
             .members
-            .any_since(index, |voters| voters.is_quorum(is_durable_on));
+            .any_voters_since(index, |voter_count| voter_count.is_quorum(is_durable_on));
         self.check(QUORUM_ON_DISK, is_quorum, || {
             format!("node {node} committed {index} of term {epoch}, which no quorum's disks hold")
         })
@@ -187,20 +198,20 @@ impl RaftInvariants {
     /// have truncated durable entries.
     fn check_recovered(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let disk = self.disks.entry(node).or_default();
-        let before = disk.boot.replace(state.config.boot());
-        if before.is_none() || before == disk.boot {
+        let previous_boot = disk.checked_boot.replace(state.config.boot());
+        if previous_boot.is_none() || previous_boot == disk.checked_boot {
             return Ok(());
         }
         let snapshot = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
         let is_found = |(index, epoch): (&Index, &Epoch)| {
             *index <= state.log.base() || state.log.epoch(*index) == Some(*epoch)
         };
-        let is_recovered = disk.covered <= snapshot
+        let is_recovered = disk.snapshot_index <= snapshot
             && disk.term <= state.term
             && disk.entries.iter().all(is_found);
         let durable = (
             disk.term,
-            disk.covered,
+            disk.snapshot_index,
             disk.entries.keys().next_back().copied(),
         );
         self.check(DURABLE_RECOVERED, is_recovered, || {
@@ -213,16 +224,18 @@ impl RaftInvariants {
 
     /// Every node has the same membership at a committed index, whether it took that membership
     /// from an entry or from a snapshot.
-    fn same_membership(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
+    fn check_same_membership(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         // Only the memberships in entries that some node has reported are known here.
-        let reported = self.committed.last_key_value().map(|(index, _)| *index);
+        let last_reported_index = self.committed.last_key_value().map(|(index, _)| *index);
         let version = (state.config.boot(), state.roster_version());
-        if Some(state.commit) > reported || self.compared.insert(node, version) == Some(version) {
+        if Some(state.commit) > last_reported_index
+            || self.compared_versions.insert(node, version) == Some(version)
+        {
             return Ok(());
         }
         for (index, members) in state.members.history() {
             // A readmitted node only guesses the initial membership, and decides nothing by it.
-            let is_guess = index == Index::ZERO && self.replaced.contains(&node);
+            let is_guess = index == Index::ZERO && self.replaced_nodes.contains(&node);
             if index > state.commit || is_guess {
                 continue;
             }
@@ -236,7 +249,7 @@ impl RaftInvariants {
     }
 
     /// At most one leader per term.
-    fn election_safety(&mut self, node: NodeId, term: u64) -> Result<(), Violation> {
+    fn check_election_safety(&mut self, node: NodeId, term: u64) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(node);
         self.check(ELECTION_SAFETY, leader == node, || {
             format!("nodes {leader} and {node} both lead term {term}")
@@ -245,13 +258,14 @@ impl RaftInvariants {
 
     /// A leader holds every entry committed under earlier terms. An entry of an earlier term may have been
     /// committed under a later one: a leader that receives its votes late need not know that entry.
-    fn leader_completeness(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
-        let newest = self
+    fn check_leader_completeness(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
+        let newest_committed = self
             .committed
             .iter()
             .rev()
             .find(|(_, (_, _, commit_term))| *commit_term < state.term);
-        let Some((index, (epoch, _, _))) = newest.map(|(index, entry)| (*index, *entry)) else {
+        let Some((index, (epoch, _, _))) = newest_committed.map(|(index, entry)| (*index, *entry))
+        else {
             return Ok(());
         };
         let has_entry = index <= state.log.base() || state.log.epoch(index) == Some(epoch);
@@ -264,22 +278,22 @@ impl RaftInvariants {
     }
 
     /// A leader never overwrites or drops entries of its own log.
-    fn leader_append_only(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
-        let end = (state.term, state.log.last(), state.commit);
-        let before = self.leader_positions.insert(node, end);
-        if before.is_none_or(|(_, _, commit)| commit != state.commit) {
-            self.committed_by_quorum(node, state)?;
+    fn check_leader_append_only(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
+        let position = (state.term, state.log.last(), state.commit);
+        let previous_position = self.leader_positions.insert(node, position);
+        if previous_position.is_none_or(|(_, _, commit)| commit != state.commit) {
+            self.check_committed_by_quorum(node, state)?;
         }
-        match before {
+        match previous_position {
             Some((term, last, _)) if term == state.term => {
-                self.check(LEADER_APPEND_ONLY, last <= end.1, || {
+                self.check(LEADER_APPEND_ONLY, last <= position.1, || {
                     format!(
                         "node {node} leads term {term} and went back from {last} to {}",
-                        end.1
+                        position.1
                     )
                 })
             }
-            _ => self.leader_completeness(node, state),
+            _ => self.check_leader_completeness(node, state),
         }
     }
 }
@@ -305,12 +319,12 @@ impl Invariants<Raft> for RaftInvariants {
             committed: BTreeMap::new(),
             terms: BTreeMap::new(),
             disks: BTreeMap::new(),
-            lost: Vec::new(),
+            replaced_disks: Vec::new(),
             leader_positions: BTreeMap::new(),
-            voters: Some(config.members.voters.len()),
+            voter_count: Some(config.members.voters.len()),
             memberships: [(Index::ZERO, config.members.clone())].into(),
-            compared: BTreeMap::new(),
-            replaced: BTreeSet::new(),
+            compared_versions: BTreeMap::new(),
+            replaced_nodes: BTreeSet::new(),
             check_counts: [0; 9],
         }
     }
@@ -331,16 +345,16 @@ impl Invariants<Raft> for RaftInvariants {
             }
             Record::Append { run } => {
                 if run.kind() == EntryKind::Membership {
-                    self.voters = None;
+                    self.voter_count = None;
                 }
-                self.log_matching(node, run)
+                self.check_log_matching(node, run)
             }
             Record::Snapshot { manifest } => {
                 let disk = self.disks.entry(node).or_default();
                 if !disk.contains(manifest.index, manifest.epoch) {
                     disk.entries.clear();
                 }
-                disk.covered = disk.covered.max(manifest.index);
+                disk.snapshot_index = disk.snapshot_index.max(manifest.index);
                 disk.entries.retain(|index, _| *index > manifest.index);
                 Ok(())
             }
@@ -352,7 +366,7 @@ impl Invariants<Raft> for RaftInvariants {
         match message {
             Message::Append { term, .. }
             | Message::Heartbeat { term, .. }
-            | Message::Commit { term, .. } => self.election_safety(node, *term),
+            | Message::Commit { term, .. } => self.check_election_safety(node, *term),
             _ => Ok(()),
         }
     }
@@ -360,9 +374,9 @@ impl Invariants<Raft> for RaftInvariants {
     fn told(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
             Event::Committed(run) => {
-                self.state_machine_safety(node, run)?;
+                self.check_state_machine_safety(node, run)?;
                 self.memberships.extend(run.memberships());
-                self.quorum_on_disk(node, run)
+                self.check_quorum_on_disk(node, run)
             }
             _ => Ok(()),
         }
@@ -371,14 +385,14 @@ impl Invariants<Raft> for RaftInvariants {
     fn stepped(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         debug_assert!(state.delivered_index <= state.commit && state.commit <= state.log.last());
         self.check_recovered(node, state)?;
-        self.same_membership(node, state)?;
+        self.check_same_membership(node, state)?;
         self.terms.insert(node, state.term);
         let snapshot = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
         if state.members.newest().0 > snapshot {
-            self.voters = None;
+            self.voter_count = None;
         }
         match state.role {
-            Role::Leader(_) => self.leader_append_only(node, state),
+            Role::Leader(_) => self.check_leader_append_only(node, state),
             _ => {
                 self.leader_positions.remove(&node);
                 Ok(())
@@ -388,9 +402,9 @@ impl Invariants<Raft> for RaftInvariants {
 
     fn disk_replaced(&mut self, node: NodeId) {
         self.votes.retain(|(voter, _), _| *voter != node);
-        self.compared.remove(&node);
-        self.replaced.insert(node);
-        self.lost
+        self.compared_versions.remove(&node);
+        self.replaced_nodes.insert(node);
+        self.replaced_disks
             .extend(self.disks.remove(&node).map(|disk| (node, disk)));
     }
 

@@ -15,7 +15,7 @@ use consensus_core::{
 /// The memberships in the log, in log order. The last one takes effect as soon as it is appended
 /// [Ongaro14 §4.1]; truncating it restores the previous one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Configurations {
+pub(crate) struct MembershipHistory {
     /// The snapshot's membership, or the initial one.
     base: (Index, Membership),
     appended: Vec<(Index, Membership)>,
@@ -23,30 +23,33 @@ pub(crate) struct Configurations {
     voters: Joint,
     snapshot: Option<Box<Manifest>>,
     /// Counts the changes of this value, so that a driver notices them cheaply.
-    changes: IgnoredInEq<u64>,
+    change_count: IgnoredInEq<u64>,
 }
 
-fn joint(membership: &Membership) -> Joint {
-    let members = |list: &[_]| {
+fn joint_voters(membership: &Membership) -> Joint {
+    let to_members = |list: &[_]| {
         Members::new(list.iter().map(|member: &Member| member.node))
             .expect("a membership is validated before it is logged")
     };
     if membership.outgoing.is_empty() {
-        Joint::simple(members(&membership.voters))
+        Joint::simple(to_members(&membership.voters))
     } else {
-        Joint::both(members(&membership.voters), members(&membership.outgoing))
+        Joint::both(
+            to_members(&membership.voters),
+            to_members(&membership.outgoing),
+        )
     }
 }
 
-impl Configurations {
+impl MembershipHistory {
     pub(crate) fn new(initial: Membership) -> Self {
-        let voters = joint(&initial);
+        let voters = joint_voters(&initial);
         Self {
             base: (Index::ZERO, initial),
             appended: vec![],
             voters,
             snapshot: None,
-            changes: IgnoredInEq(0),
+            change_count: IgnoredInEq(0),
         }
     }
 
@@ -62,38 +65,42 @@ impl Configurations {
     /// Like [`as_of`](Self::as_of), with the index of the entry or snapshot that holds the
     /// membership.
     pub(crate) fn entry_as_of(&self, index: Index) -> &(Index, Membership) {
-        let before = |(entry_index, _): &&(Index, Membership)| *entry_index <= index;
-        let newest = self.appended.iter().rev().find(before);
+        let is_at_or_before = |(entry_index, _): &&(Index, Membership)| *entry_index <= index;
+        let newest = self.appended.iter().rev().find(is_at_or_before);
         newest.unwrap_or(&self.base)
     }
 
     /// All memberships with their indexes, oldest first.
     pub(crate) fn history(&self) -> impl Iterator<Item = (Index, &Membership)> {
-        let all = core::iter::once(&self.base).chain(&self.appended);
-        all.map(|(index, members)| (*index, members))
+        let memberships = core::iter::once(&self.base).chain(&self.appended);
+        memberships.map(|(index, members)| (*index, members))
     }
 
     /// The index of the last membership but one. A leader appends a change only after the previous
     /// one is committed, so this holds also after a restart, when the commit index is out of date.
-    pub(crate) fn certainly_committed(&self) -> Index {
+    pub(crate) fn known_committed_index(&self) -> Index {
         let previous = self.appended.iter().rev().nth(1);
         previous.unwrap_or(&self.base).0
     }
 
     #[inline]
-    pub(crate) const fn changes(&self) -> u64 {
-        self.changes.0
+    pub(crate) const fn change_count(&self) -> u64 {
+        self.change_count.0
     }
 
     /// Notes that the memberships, or the disk that they are compared with, have changed.
-    pub(crate) fn changed(&mut self) {
-        self.voters = joint(&self.newest().1);
-        self.changes.0 += 1;
+    pub(crate) fn mark_changed(&mut self) {
+        self.voters = joint_voters(&self.newest().1);
+        self.change_count.0 += 1;
     }
 
     /// Whether `predicate` is true for the voters as of `index`, or for any later voters. `index`
     /// must not be older than the base.
-    pub(crate) fn any_since(&self, index: Index, predicate: impl Fn(&Joint) -> bool) -> bool {
+    pub(crate) fn any_voters_since(
+        &self,
+        index: Index,
+        predicate: impl Fn(&Joint) -> bool,
+    ) -> bool {
         let newer = self
             .appended
             .iter()
@@ -101,7 +108,7 @@ impl Configurations {
         let newer = newer.map(|(_, membership)| membership);
         core::iter::once(self.as_of(index))
             .chain(newer)
-            .any(|membership| predicate(&joint(membership)))
+            .any(|membership| predicate(&joint_voters(membership)))
     }
 
     pub(crate) const fn voters(&self) -> &Joint {
@@ -115,38 +122,38 @@ impl Configurations {
     /// All members, in ascending order.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let newest = &self.newest().1;
-        let all = newest
+        let all_members = newest
             .voters
             .iter()
             .chain(&newest.outgoing)
             .chain(&newest.learners);
-        let mut nodes: Vec<NodeId> = all.map(|member| member.node).collect();
+        let mut nodes: Vec<NodeId> = all_members.map(|member| member.node).collect();
         nodes.sort_unstable();
         nodes.dedup();
         nodes.into_iter()
     }
 
-    pub(crate) fn appended(&mut self, run: &Run) {
+    pub(crate) fn on_append(&mut self, run: &Run) {
         if run.kind() != EntryKind::Membership {
             return;
         }
         self.appended.extend(run.memberships());
-        self.changed();
+        self.mark_changed();
     }
 
     /// Drops the memberships at index `from` and later. Returns whether there were any.
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
-        let before = self.appended.len();
+        let len_before = self.appended.len();
         self.appended.retain(|(index, _)| *index < from);
-        self.changed();
-        before != self.appended.len()
+        self.mark_changed();
+        len_before != self.appended.len()
     }
 
     /// Replaces the memberships that a snapshot covers with the snapshot's membership.
-    pub(crate) fn restored(&mut self, manifest: Box<Manifest>) {
+    pub(crate) fn apply_snapshot(&mut self, manifest: Box<Manifest>) {
         self.appended.retain(|(index, _)| *index > manifest.index);
         self.base = (manifest.index, manifest.members.clone());
-        self.changed();
+        self.mark_changed();
         self.snapshot = Some(manifest);
     }
 }
@@ -159,14 +166,14 @@ impl Raft {
         changes: &[MemberChange],
         effects: &mut Effects<Self>,
     ) {
-        match self.changed(changes) {
+        match self.next_membership(changes) {
             Ok(membership) => self.append_membership(&membership, effects),
-            Err(reason) => self.reject(Some(token), reason, effects),
+            Err(reason) => self.reject_request(Some(token), reason, effects),
         }
     }
 
     /// Applies `changes` to the newest membership, if a change is allowed now.
-    fn changed(&self, changes: &[MemberChange]) -> Result<Membership, Reason> {
+    fn next_membership(&self, changes: &[MemberChange]) -> Result<Membership, Reason> {
         let Role::Leader(leader) = &self.role else {
             return Err(Reason::NotLeader { hint: self.leader });
         };
@@ -185,43 +192,46 @@ impl Raft {
                 index: self.log.last(),
             });
         }
-        let mut next = newest.changed(changes, |node| self.is_caught_up(node))?;
+        let mut next_membership = newest.changed(changes, |node| self.is_caught_up(node))?;
         let count_missing = |a: &[Member], b: &[Member]| {
             a.iter()
                 .filter(|m| b.iter().all(|n| n.node != m.node))
                 .count()
         };
-        let changed_voters = count_missing(&next.voters, &newest.voters)
-            + count_missing(&newest.voters, &next.voters);
+        let changed_voters = count_missing(&next_membership.voters, &newest.voters)
+            + count_missing(&newest.voters, &next_membership.voters);
         // If one voter is added or removed, any old and new majorities overlap [Ongaro14 §4.1]. A
         // larger change needs joint consensus [Ongaro14 §4.3].
         if changed_voters > 1 {
-            next.outgoing.clone_from(&newest.voters);
+            next_membership.outgoing.clone_from(&newest.voters);
         }
         // The new voters take effect on append. Without a responsive majority of them, the entry
         // would never commit, the leader would step down, and nodes without the entry could not be
         // elected.
         if changed_voters > 0
             && !skips_checks
-            && let Some(node) = self.missing(&next)
+            && let Some(node) = self.lagging_voter_blocking_quorum(&next_membership)
         {
             return Err(Reason::TooFarBehind { node });
         }
-        Ok(next)
+        Ok(next_membership)
     }
 
-    /// Returns a lagging voter if the voters that keep up are not a quorum of `next`.
-    fn missing(&self, next: &Membership) -> Option<NodeId> {
+    /// Returns a lagging voter if the voters that keep up are not a quorum of `next_membership`.
+    fn lagging_voter_blocking_quorum(&self, next_membership: &Membership) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
         let up_to_date = leader.progress.iter().filter(|p| p.keeps_up());
         let up_to_date: Vec<NodeId> = up_to_date.map(|p| p.peer).collect();
         let keeps_up = |node| node == self.config.node || up_to_date.contains(&node);
-        if joint(next).is_quorum(keeps_up) {
+        if joint_voters(next_membership).is_quorum(keeps_up) {
             return None;
         }
-        let mut voters = next.voters.iter().chain(&next.outgoing);
+        let mut voters = next_membership
+            .voters
+            .iter()
+            .chain(&next_membership.outgoing);
         voters
             .find(|member| !keeps_up(member.node))
             .map(|member| member.node)
@@ -238,7 +248,7 @@ impl Raft {
         let window = self.config.inflight_appends_max as u64;
         leader.progress.iter().any(|p| {
             p.peer == node
-                && p.is_heard()
+                && p.is_responsive()
                 && p.matched > Index::ZERO
                 && p.matched >= self.members.newest().0
                 && p.matched.0.saturating_add(window) >= self.log.last().0
@@ -251,15 +261,15 @@ impl Raft {
             ..self.log.next_place(self.epoch())
         };
         let run = Run::single(place, &membership.to_entry());
-        self.membership_appended(&run, effects);
-        self.append_own(run, effects);
+        self.on_membership_appended(&run, effects);
+        self.append_as_leader(run, effects);
         self.sync_progress_with_members();
     }
 
     /// A leader keeps one `Progress` for every member. A new member is sent the entry that adds it:
     /// with nothing to send, an idle leader would never find out which entries the member lacks.
     fn sync_progress_with_members(&mut self) {
-        let (peers, before) = (self.peers(), self.log.last().previous());
+        let (peers, previous_index) = (self.peers(), self.log.last().previous());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -268,7 +278,7 @@ impl Raft {
             .retain(|progress| peers.contains(&progress.peer));
         for peer in peers {
             if leader.progress.iter().all(|progress| progress.peer != peer) {
-                leader.progress.push(Progress::new(peer, before));
+                leader.progress.push(Progress::new(peer, previous_index));
             }
         }
         leader.progress.sort_by_key(|progress| progress.peer);
@@ -276,40 +286,40 @@ impl Raft {
     }
 
     /// Leaves a joint membership once it is committed [Ongaro14 §4.3].
-    pub(crate) fn membership_committed(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn leave_joint_if_committed(&mut self, effects: &mut Effects<Self>) {
         let (index, newest) = self.members.newest();
         if *index > self.commit || !matches!(self.role, Role::Leader(_)) {
             return;
         }
         if !newest.outgoing.is_empty() {
-            let mut next = newest.clone();
-            next.outgoing.clear();
-            self.append_membership(&next, effects);
+            let mut next_membership = newest.clone();
+            next_membership.outgoing.clear();
+            self.append_membership(&next_membership, effects);
         }
     }
 
     /// Whether this node may campaign. Voters may. So may a node whose newest membership removes
     /// its vote, until it knows that entry to be committed [Ongaro14 §4.2.2]: the remaining voters
     /// may lack the entry, and then cannot get the votes of the nodes that have it.
-    pub(crate) fn may_lead(&self) -> bool {
+    pub(crate) fn may_campaign(&self) -> bool {
         let (index, newest) = self.members.newest();
         let (previous_index, previous) = self.members.entry_as_of(index.previous());
-        self.votes_in(*index, newest)
-            || *index > self.commit && self.votes_in(*previous_index, previous)
+        self.is_voter_in(*index, newest)
+            || *index > self.commit && self.is_voter_in(*previous_index, previous)
     }
 
     /// A leader that is no longer a voter keeps leading until that change and all entries that it
     /// accepted are committed, and then steps down [Ongaro14 §4.2.2]. If it left earlier, it would
     /// never learn the outcome of those entries, and could not respond to their clients.
     #[inline]
-    pub(crate) fn leave_when_removed(&mut self, effects: &mut Effects<Self>) {
-        let leaving =
+    pub(crate) fn step_down_if_removed(&mut self, effects: &mut Effects<Self>) {
+        let is_leaving =
             !self.voters().contains(self.config.node) && self.members.newest().0 <= self.commit;
         if let Role::Leader(leader) = &mut self.role {
-            leader.leaving = leaving;
-            if leaving && self.commit == self.log.last() {
+            leader.is_leaving = is_leaving;
+            if is_leaving && self.commit == self.log.last() {
                 self.transfer_before_leaving(effects);
-                self.resign(effects);
+                self.step_down(effects);
             }
         }
     }
@@ -330,9 +340,9 @@ impl Raft {
             return;
         };
         let (index, members) = self.members.newest();
-        let own_last = (self.log.last_epoch().round(), self.log.last());
+        let own_log_position = (self.log.last_epoch().round(), self.log.last());
         let is_removal_certain =
-            *index <= self.commit && *index > Index::ZERO && (*last_term, *last) < own_last;
+            *index <= self.commit && *index > Index::ZERO && (*last_term, *last) < own_log_position;
         if is_removal_certain && !members.nodes().contains(&from) {
             let (term, index, members) = (self.term, *index, Box::new(members.clone()));
             effects.send(
@@ -354,8 +364,9 @@ impl Raft {
             last, last_term, ..
         } = message
         {
-            let own_last = (self.log.last_epoch().round(), self.log.last());
-            self.is_outdated |= (*last_term, *last) > own_last && !self.voters().contains(from);
+            let own_log_position = (self.log.last_epoch().round(), self.log.last());
+            self.has_stale_membership |=
+                (*last_term, *last) > own_log_position && !self.voters().contains(from);
         }
     }
 
@@ -375,7 +386,7 @@ impl Raft {
             && last_term < self.log.last_epoch().round()
             && is_needed
             && self.is_admitted()
-            && !self.may_lead();
+            && !self.may_campaign();
     }
 
     /// Handles a removal notice from a node with a more complete log. This node's log will never
@@ -386,11 +397,12 @@ impl Raft {
         members: Box<Membership>,
         effects: &mut Effects<Self>,
     ) {
-        let newest = self.members.newest().0;
+        let newest_index = self.members.newest().0;
         // After a restart, a node may have the entry but no longer know that it is committed.
-        let is_news = index > newest || (index == newest && index > self.commit);
-        let newer = is_news && !self.is_removed;
-        if newer && self.leader.is_none() && !members.nodes().contains(&self.config.node) {
+        let is_newly_committed =
+            index > newest_index || (index == newest_index && index > self.commit);
+        let is_new_removal = is_newly_committed && !self.is_removed;
+        if is_new_removal && self.leader.is_none() && !members.nodes().contains(&self.config.node) {
             self.is_removed = true;
             self.role = Role::Follower;
             effects.emit(Event::MembersChanged { index, members });
@@ -405,8 +417,8 @@ impl Raft {
         });
     }
 
-    pub(crate) fn membership_appended(&mut self, run: &Run, effects: &mut Effects<Self>) {
-        self.members.appended(run);
+    pub(crate) fn on_membership_appended(&mut self, run: &Run, effects: &mut Effects<Self>) {
+        self.members.on_append(run);
         self.report_members(effects);
     }
 

@@ -212,13 +212,13 @@ impl fmt::Debug for Message {
 impl Message {
     /// Whether `earlier` only announces a commit index, which this message announces too.
     pub(crate) fn repeats_commit(&self, earlier: &Self) -> bool {
-        let (term, reaches) = match self {
+        let (term, announced_commit) = match self {
             // A follower commits no further than the append's last entry.
             Self::Append { term, run, commit } => (term, run.last().min(*commit)),
             Self::Commit { term, commit } => (term, *commit),
             _ => return false,
         };
-        matches!(earlier, Self::Commit { term: of, commit } if of == term && *commit <= reaches)
+        matches!(earlier, Self::Commit { term: of, commit } if of == term && *commit <= announced_commit)
     }
 
     /// The sender's term. For a pre-vote request, the proposed term, which the sender has not

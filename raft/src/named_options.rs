@@ -4,36 +4,36 @@ use crate::Options;
 use alloc::{vec, vec::Vec};
 use consensus_core::options::NamedOption;
 
-type Named = NamedOption<Options>;
+type RaftOption = NamedOption<Options>;
 
 /// The lease of `reads=lease` as a share of the election timeout. The rest is the margin for clock
 /// drift.
 const LEASE_PERCENT: u8 = 80;
 
-pub(crate) fn all() -> Vec<Named> {
+pub(crate) fn all() -> Vec<RaftOption> {
     vec![
-        Named::choice("reads", "leader|lease|follower", |options, value| {
+        RaftOption::choice("reads", "leader|lease|follower", |options, value| {
             options.reads_anywhere = value == "follower";
             options.lease_percent = (value == "lease").then_some(LEASE_PERCENT);
         }),
-        Named::choice("pre_vote", "on|off", |options, value| {
+        RaftOption::choice("pre_vote", "on|off", |options, value| {
             options.pre_vote = value == "on"
         }),
-        Named::choice("check_quorum", "on|off", |options, value| {
+        RaftOption::choice("check_quorum", "on|off", |options, value| {
             options.check_quorum = value == "on"
         }),
-        Named::percent("lease_percent", |options, value| {
+        RaftOption::percent("lease_percent", |options, value| {
             options.lease_percent = Some(value)
         }),
-        Named::choice("parallel_write", "on|off", |options, value| {
+        RaftOption::choice("parallel_write", "on|off", |options, value| {
             options.parallel_write = value == "on"
         }),
-        Named::bytes("append_bytes_max", |options, value| {
+        RaftOption::bytes("append_bytes_max", |options, value| {
             options.append_bytes_max = value
         }),
-        Named::number("inflight_appends_max", |options, value| {
+        RaftOption::number("inflight_appends_max", |options, value| {
             options.inflight_appends_max = value
         }),
-        Named::bytes("keep_bytes", |options, value| options.keep_bytes = value),
+        RaftOption::bytes("keep_bytes", |options, value| options.keep_bytes = value),
     ]
 }

@@ -4,7 +4,7 @@ use crate::{
     config::Config,
     message::Message,
     progress::Progress,
-    read::{Forwarded, Reads},
+    read::{ForwardedReads, LeaderReads},
     record::Record,
     status::{Role as RoleStatus, Status},
 };
@@ -41,9 +41,9 @@ pub enum Timer {
 pub(crate) struct Leader {
     pub(crate) progress: Vec<Progress>,
     /// Commands of this batch, which become one run at its end.
-    pub(crate) proposed: Vec<(Option<Token>, Commands)>,
+    pub(crate) pending_proposals: Vec<(Option<Token>, Commands)>,
     /// Local appends that are not durable yet.
-    pub(crate) unsynced: Unsynced<Index>,
+    pub(crate) unsynced_appends: Unsynced<Index>,
     /// Highest index that is durable on this node.
     pub(crate) persisted_index: Index,
     /// A follower's `matched` or this node's `persisted_index` advanced in this batch.
@@ -52,17 +52,17 @@ pub(crate) struct Leader {
     pub(crate) uncommitted_bytes: usize,
     /// Payload bytes committed since the last heartbeat.
     pub(crate) committed_bytes: usize,
-    pub(crate) reads: Reads,
+    pub(crate) reads: LeaderReads,
     pub(crate) quiescence: LeaderRest,
     /// A record that is not durable yet, and the number of quorum checks that it has waited.
-    pub(crate) waiting: Option<(Since, u32)>,
+    pub(crate) pending_write: Option<(Since, u32)>,
     /// Quorum checks since the last local disk write.
     pub(crate) idle_checks: u8,
     /// The pending leadership transfer.
     pub(crate) transfer: Option<crate::transfer::LeadershipTransfer>,
     /// The leader is no longer a voter. It commits the entries that it has accepted, and accepts no
     /// new ones.
-    pub(crate) leaving: bool,
+    pub(crate) is_leaving: bool,
 }
 
 /// A node's role in its current term.
@@ -98,43 +98,43 @@ pub struct Raft {
     /// Highest index delivered to the application.
     pub(crate) delivered_index: Index,
     /// The commit index that was last written to the log.
-    pub(crate) commit_recorded: Index,
+    pub(crate) recorded_commit: Index,
     pub(crate) role: Role,
     pub(crate) leader: Option<NodeId>,
     /// The leadership last reported to the application.
     pub(crate) reported_leader: Option<(u64, Option<NodeId>)>,
     /// Heard from the leader within the shortest election timeout: candidates are ignored.
-    pub(crate) sticky: bool,
+    pub(crate) has_recent_leader: bool,
     /// The leader was heard in this batch, so the election timeout restarts at the end of the
     /// batch.
     pub(crate) heard_from_leader: bool,
     /// Snapshot progress reports since the leader's last message.
     pub(crate) snapshot_reports: u8,
     /// Highest index known to match the current leader's log [Ongaro14 §3.5].
-    pub(crate) verified: Index,
+    pub(crate) verified_index: Index,
     /// The current leader's commit index.
     pub(crate) leader_commit: Index,
     /// An acknowledgement to the leader is due.
     pub(crate) must_acknowledge: bool,
-    pub(crate) members: crate::membership::Configurations,
+    pub(crate) members: crate::membership::MembershipHistory,
     /// `None` if the driver has not supplied this node's disk ID.
     pub(crate) own_disk: IgnoredInEq<Option<OwnDisk>>,
     /// Reads forwarded to the leader.
-    pub(crate) forwarded: Forwarded,
+    pub(crate) forwarded_reads: ForwardedReads,
     /// A node with a more complete log has reported that this node was removed. It does not
     /// campaign until it hears a leader.
     pub(crate) is_removed: bool,
     /// This node has missed a membership change: it asks for pre-votes until it hears a leader.
-    pub(crate) is_outdated: bool,
+    pub(crate) has_stale_membership: bool,
     /// This node is not a voter in its own log, but has rejected a candidate that needs its vote.
     /// It campaigns itself until there is a leader.
     pub(crate) blocks_election: bool,
     /// The record on which the disk hung while this node led. It does not campaign until that
     /// record is durable.
     pub(crate) stalled_write: Option<Since>,
-    pub(crate) marks: IgnoredInEq<crate::reclaim::Marks>,
+    pub(crate) wal_positions: IgnoredInEq<crate::reclaim::WalPositions>,
     /// Idle heartbeats after which a leader offers to quiesce. `None` disables quiescence.
-    pub(crate) quiesce_after: Option<u8>,
+    pub(crate) quiesce_after_heartbeats: Option<u8>,
     /// On a quiesced follower: the newest round whose offer it accepted.
     pub(crate) quiesced_round: Option<u64>,
     #[cfg(feature = "faults")]
@@ -183,10 +183,10 @@ impl Protocol for Raft {
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             Input::Start => self.start(effects),
-            Input::Receive { from, message } => self.receive(now, from, message, effects),
-            Input::Request(request) => self.request(now, request, effects),
+            Input::Receive { from, message } => self.on_message(now, from, message, effects),
+            Input::Request(request) => self.on_request(now, request, effects),
             Input::Timer(timer) => match timer {
-                Timer::Quiet => self.on_quiet(effects),
+                Timer::Quiet => self.on_quiet_timeout(effects),
                 Timer::Election => self.on_election_timeout(effects),
                 Timer::Heartbeat => self.on_heartbeat_due(now, effects),
                 Timer::CheckQuorum => self.on_check_quorum(now, effects),
@@ -212,15 +212,15 @@ impl Protocol for Raft {
         self.forward_reads(effects);
         self.log.free_some();
         // A leader needs the exact sizes of uncommitted entries, which have their own limit.
-        let evictable = match self.role {
+        let last_evictable = match self.role {
             Role::Leader(_) => self.commit,
             _ => self.log.last(),
         };
-        self.log.evict(evictable, effects.durable());
+        self.log.evict(last_evictable, effects.durable());
     }
 
-    fn may_rest(&mut self, after: u8) {
-        self.quiesce_after = Some(after);
+    fn may_rest(&mut self, idle_heartbeats: u8) {
+        self.quiesce_after_heartbeats = Some(idle_heartbeats);
     }
 
     fn status(&self) -> Status {
@@ -249,8 +249,14 @@ impl Protocol for Raft {
 
 impl Raft {
     #[inline(never)]
-    fn receive(&mut self, now: Time, from: NodeId, message: Message, effects: &mut Effects<Self>) {
-        if self.quiesce_after.is_some() {
+    fn on_message(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        message: Message,
+        effects: &mut Effects<Self>,
+    ) {
+        if self.quiesce_after_heartbeats.is_some() {
             self.unquiesce_on_message(now, from, &message, effects);
         }
         if !self.accepts_term(from, &message, effects) {
@@ -283,7 +289,7 @@ impl Raft {
             Message::Heartbeat { commit, round, .. } => {
                 self.on_heartbeat(from, commit, round, effects);
             }
-            Message::Heard { round, .. } => self.on_heard(now, from, round, effects),
+            Message::Heard { round, .. } => self.on_heartbeat_response(now, from, round, effects),
             Message::InstallSnapshot { manifest, .. } => {
                 self.on_install_snapshot(from, &manifest, effects);
             }
@@ -302,8 +308,8 @@ impl Raft {
     }
 
     #[inline(never)]
-    fn request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
-        if self.quiesce_after.is_some() {
+    fn on_request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
+        if self.quiesce_after_heartbeats.is_some() {
             self.unquiesce_on_request(now, &request, effects);
         }
         match request {
@@ -312,7 +318,7 @@ impl Raft {
             Request::ChangeMembers { token, changes } => {
                 self.change_members(token, &changes, effects);
             }
-            Request::TransferLeadership { token, to } => self.transfer(token, to, effects),
+            Request::TransferLeadership { token, to } => self.start_transfer(token, to, effects),
             Request::Cancel { token } => self.cancel(token),
             Request::SnapshotTaken(manifest) => self.on_snapshot_taken(manifest, effects),
             Request::SnapshotProgress { peer, id, bytes } => {

@@ -12,21 +12,21 @@ const CATCH_UP_BYTES_MIN: usize = 64 << 10;
 /// bytes and at least twice the bytes committed.
 const CATCH_UP_RATE_MIN: usize = 1 << 20;
 /// Maximum doublings of the in-flight limit. More would exceed any window.
-const DOUBLINGS_MAX: u32 = 16;
+const WINDOW_DOUBLINGS_MAX: u32 = 16;
 
 /// After this many heartbeat rounds without snapshot progress, the leader probes whether the
 /// follower still needs the snapshot.
-const QUIET_ROUNDS: u16 = 20;
+const SNAPSHOT_PROBE_ROUNDS: u16 = 20;
 /// After this many rounds without progress, a newer snapshot may replace the offered one. That is
 /// ten minutes by default, so a receiver resumes its transfer after a shorter outage. The log
 /// retained for it meanwhile is bounded in bytes.
-pub(crate) const ROUNDS_MAX: u16 = 12_000;
+pub(crate) const SNAPSHOT_OFFER_ROUNDS_MAX: u16 = 12_000;
 /// After this many rounds without progress, the log retained for a transfer is released if the disk
 /// needs space. All groups of a node share one WAL, but the byte bound is per group.
 pub(crate) const RECLAIM_AFTER_ROUNDS: u16 = 300;
 /// A receiver makes no progress while its application restores the snapshot. Its log is therefore
 /// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
-const RESTORE_BYTES: u64 = 64 << 20;
+const RESTORE_BYTES_PER_PERIOD: u64 = 64 << 20;
 
 /// A voter has lost its entries if it rejects them in this many heartbeat rounds without
 /// acknowledging them again. A single rejection may be older than the acknowledgement.
@@ -42,7 +42,7 @@ struct Contradictions {
 
 /// The replication state of one follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Flow {
+pub(crate) enum ReplicationState {
     /// The match point is unknown, so appends are sent one at a time. `true` if one is in flight.
     Probe(bool),
     /// The match point is known, so appends are pipelined within the window.
@@ -57,15 +57,15 @@ pub(crate) enum Flow {
 struct SnapshotOffer {
     manifest: Box<Manifest>,
     /// The highest byte offset that has arrived.
-    bytes: u64,
-    /// The value of `bytes` at the last transfer failure.
-    failed_at: u64,
+    received_bytes: u64,
+    /// The value of `received_bytes` at the last transfer failure.
+    bytes_at_last_failure: u64,
     /// The follower has installed the snapshot and needs the log after it. If that log were
     /// compacted, it would need yet another snapshot.
     is_installed: bool,
     /// Heartbeat rounds since the transfer last progressed or, once installed, since `matched` last
     /// advanced.
-    quiet: u16,
+    stalled_rounds: u16,
 }
 
 /// A leader's view of one follower.
@@ -79,12 +79,12 @@ pub(crate) struct Progress {
     pub(crate) matched: Index,
     /// The next index to send.
     pub(crate) next: Index,
-    pub(crate) flow: Flow,
+    pub(crate) state: ReplicationState,
     /// Appends in flight: the last index and payload size of each.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
     /// The commit index last sent to the follower.
-    pub(crate) announced: Index,
+    pub(crate) announced_commit: Index,
     /// Whether the follower has responded since the last quorum check.
     pub(crate) active: bool,
     /// Whether it responded between the last two quorum checks.
@@ -97,7 +97,7 @@ pub(crate) struct Progress {
     stalled_at: Option<(Index, u64)>,
     backoff: Backoff,
     /// The latest heartbeat round that the follower has responded to.
-    pub(crate) round: u64,
+    pub(crate) acked_round: u64,
     /// The latest round in which the follower agreed to quiesce.
     pub(crate) accepted_quiesce_round: u64,
     /// An entry to resend although the follower may have it. The response reveals how far the logs
@@ -109,10 +109,10 @@ pub(crate) struct Progress {
     window_doublings: u32,
     /// When the newest append was sent, and `next` at the last heartbeat. Omitting a heartbeat is
     /// like losing it, so the model checker need not tell these states apart.
-    pub(crate) appended_at: IgnoredInEq<Time>,
+    pub(crate) last_append_at: IgnoredInEq<Time>,
     next_at_heartbeat: IgnoredInEq<Index>,
-    /// Invariant: `Some` while `flow` is [`Flow::Snapshot`].
-    offered: Option<SnapshotOffer>,
+    /// Invariant: `Some` while `state` is [`ReplicationState::Snapshot`].
+    snapshot_offer: Option<SnapshotOffer>,
     /// The model checker's disks lose nothing, so it need not tell these states apart.
     contradictions: IgnoredInEq<Contradictions>,
     /// The voter has lost acknowledged entries in this term, as on an old copy of its disk.
@@ -125,23 +125,23 @@ impl Progress {
             peer,
             matched: Index::ZERO,
             next: last.next(),
-            flow: Flow::Probe(false),
+            state: ReplicationState::Probe(false),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
-            announced: Index::ZERO,
+            announced_commit: Index::ZERO,
             active: true,
             was_recently_active: false,
             is_needed: false,
             stalled_at: None,
             backoff: Backoff::new(1),
-            round: 0,
+            acked_round: 0,
             accepted_quiesce_round: 0,
             resend_entry: None,
             recently_acked_bytes: 0,
             window_doublings: 0,
-            appended_at: IgnoredInEq(Time::ZERO),
+            last_append_at: IgnoredInEq(Time::ZERO),
             next_at_heartbeat: IgnoredInEq(last.next()),
-            offered: None,
+            snapshot_offer: None,
             contradictions: IgnoredInEq(Contradictions {
                 rounds: 0,
                 last_round: None,
@@ -153,31 +153,33 @@ impl Progress {
     /// Whether flow control allows another append.
     #[inline]
     pub(crate) fn has_room(&self, appends_max: usize, bytes_max: usize) -> bool {
-        match self.flow {
-            Flow::Probe(waiting) => !waiting,
-            Flow::Replicate => self.inflight.len() < appends_max && self.inflight_bytes < bytes_max,
-            Flow::Snapshot(_) => false,
+        match self.state {
+            ReplicationState::Probe(has_append_in_flight) => !has_append_in_flight,
+            ReplicationState::Replicate => {
+                self.inflight.len() < appends_max && self.inflight_bytes < bytes_max
+            }
+            ReplicationState::Snapshot(_) => false,
         }
     }
 
     /// Records that an append ending at `last` was sent.
     #[inline]
-    pub(crate) fn sent(&mut self, last: Index, bytes: usize) {
-        match &mut self.flow {
-            Flow::Probe(waiting) => *waiting = true,
-            Flow::Replicate => {
+    pub(crate) fn on_append_sent(&mut self, last: Index, bytes: usize) {
+        match &mut self.state {
+            ReplicationState::Probe(has_append_in_flight) => *has_append_in_flight = true,
+            ReplicationState::Replicate => {
                 self.next = last.next();
                 self.inflight.push_back((last, bytes));
                 self.inflight_bytes += bytes;
             }
-            Flow::Snapshot(_) => {}
+            ReplicationState::Snapshot(_) => {}
         }
     }
 
     /// Handles an acknowledgement that the follower's log matches up to `matched`. Returns whether
     /// the match index advanced.
     #[inline]
-    pub(crate) fn accepted(&mut self, matched: Index) -> bool {
+    pub(crate) fn on_append_acked(&mut self, matched: Index) -> bool {
         self.active = true;
         if matched >= self.matched {
             *self.contradictions = Contradictions::default();
@@ -185,10 +187,10 @@ impl Progress {
         let advanced = matched > self.matched;
         if advanced {
             self.matched = matched;
-            if let Some(offered) = &mut self.offered
-                && offered.is_installed
+            if let Some(snapshot_offer) = &mut self.snapshot_offer
+                && snapshot_offer.is_installed
             {
-                offered.quiet = 0;
+                snapshot_offer.stalled_rounds = 0;
             }
         }
         while let Some((last, bytes)) = self.inflight.front()
@@ -198,25 +200,32 @@ impl Progress {
             self.recently_acked_bytes += bytes;
             self.inflight.pop_front();
         }
-        match self.flow {
+        match self.state {
             // Keep probing: this acknowledgement does not reveal the match point. A restarted node
             // sends one before it receives the probe.
-            Flow::Probe(_) if !advanced => {}
-            Flow::Probe(_) => self.replicate(),
-            Flow::Snapshot(through) if self.matched >= through => self.replicate(),
-            Flow::Replicate | Flow::Snapshot(_) => self.next = self.next.max(self.matched.next()),
+            ReplicationState::Probe(_) if !advanced => {}
+            ReplicationState::Probe(_) => self.become_replicate(),
+            ReplicationState::Snapshot(snapshot_index) if self.matched >= snapshot_index => {
+                self.become_replicate()
+            }
+            ReplicationState::Replicate | ReplicationState::Snapshot(_) => {
+                self.next = self.next.max(self.matched.next())
+            }
         }
         advanced
     }
 
-    fn replicate(&mut self) {
+    fn become_replicate(&mut self) {
         self.clear_inflight();
         self.next = self.matched.next();
-        self.flow = Flow::Replicate;
+        self.state = ReplicationState::Replicate;
         let matched = self.matched;
-        self.offered = self.offered.take().filter(|o| matched >= o.manifest.index);
-        if let Some(offered) = &mut self.offered {
-            (offered.is_installed, offered.quiet) = (true, 0);
+        self.snapshot_offer = self
+            .snapshot_offer
+            .take()
+            .filter(|o| matched >= o.manifest.index);
+        if let Some(snapshot_offer) = &mut self.snapshot_offer {
+            (snapshot_offer.is_installed, snapshot_offer.stalled_rounds) = (true, 0);
         }
     }
 
@@ -227,41 +236,46 @@ impl Progress {
 
     /// Handles a rejection: the follower's log does not match at `rejected_index`, but may match at
     /// `hint`. Returns false, and leaves `next` unchanged, if the rejection is stale.
-    pub(crate) fn on_rejected(&mut self, rejected_index: Index, hint: Index, votes: bool) -> bool {
+    pub(crate) fn on_rejected(
+        &mut self,
+        rejected_index: Index,
+        hint: Index,
+        is_voter: bool,
+    ) -> bool {
         self.active = true;
-        let is_current = match self.flow {
-            Flow::Probe(_) => rejected_index == self.next.previous(),
-            Flow::Replicate => true,
-            Flow::Snapshot(_) => false,
+        let is_current = match self.state {
+            ReplicationState::Probe(_) => rejected_index == self.next.previous(),
+            ReplicationState::Replicate => true,
+            ReplicationState::Snapshot(_) => false,
         };
-        if is_current && !votes && rejected_index <= self.matched {
+        if is_current && !is_voter && rejected_index <= self.matched {
             // The learner has lost its disk, and with it the entries it acknowledged. Resetting is
             // safe, because a learner's acknowledgements commit nothing.
             self.matched = Index::ZERO;
         }
-        if is_current && votes && (Index(1)..=self.matched).contains(&rejected_index) {
+        if is_current && is_voter && (Index(1)..=self.matched).contains(&rejected_index) {
             self.on_contradiction();
         }
-        let fresh = is_current && rejected_index > self.matched;
-        if fresh {
+        let is_fresh = is_current && rejected_index > self.matched;
+        if is_fresh {
             // The rejection proves that appends were lost, not slow. Without this reset, every loss
             // would double the wait, and a lossy link would end up with seconds between appends.
             self.backoff = Backoff::new(1);
             self.clear_inflight();
-            self.flow = Flow::Probe(false);
+            self.state = ReplicationState::Probe(false);
             self.next = hint
                 .min(rejected_index.previous())
                 .next()
                 .max(self.matched.next());
         }
-        fresh
+        is_fresh
     }
 
     /// Handles a voter's rejection of an entry that it has acknowledged.
     #[cold]
     fn on_contradiction(&mut self) {
         let contradictions = &mut *self.contradictions;
-        if contradictions.last_round.replace(self.round) == Some(self.round) {
+        if contradictions.last_round.replace(self.acked_round) == Some(self.acked_round) {
             return;
         }
         contradictions.rounds += 1;
@@ -276,7 +290,7 @@ impl Progress {
         }
     }
 
-    /// Detects lost appends. Called once per heartbeat interval, just before `round` is sent.
+    /// Detects lost appends. Called once per heartbeat interval, just before `acked_round` is sent.
     ///
     /// Appends are suspect only if they have made no progress since a heartbeat that the follower
     /// has responded to. Until then they may still be in flight, because a round trip can span many
@@ -284,39 +298,39 @@ impl Progress {
     ///
     /// The link may also just be slow, so only the newest in-flight entry is resent. The response
     /// shows which earlier entries are missing, and the others are not sent twice.
-    pub(crate) fn tick(&mut self, round: u64) {
-        if let Some(offered) = &mut self.offered {
-            offered.quiet += 1;
-            let quiet = offered.quiet;
-            if quiet.is_multiple_of(QUIET_ROUNDS) {
+    pub(crate) fn tick(&mut self, acked_round: u64) {
+        if let Some(snapshot_offer) = &mut self.snapshot_offer {
+            snapshot_offer.stalled_rounds += 1;
+            let stalled_rounds = snapshot_offer.stalled_rounds;
+            if stalled_rounds.is_multiple_of(SNAPSHOT_PROBE_ROUNDS) {
                 // The follower may have crashed after receiving the last byte but before recording
                 // the snapshot. No transfer fails then, and the follower requests nothing. Probing
                 // does not disturb a transfer that is merely stalled.
                 self.restart_probe();
             }
-            if quiet >= ROUNDS_MAX {
-                self.offered = None;
+            if stalled_rounds >= SNAPSHOT_OFFER_ROUNDS_MAX {
+                self.snapshot_offer = None;
             }
         }
-        let waiting = match self.flow {
-            Flow::Probe(waiting) => waiting,
-            Flow::Replicate => !self.inflight.is_empty(),
-            Flow::Snapshot(_) => false,
+        let has_append_in_flight = match self.state {
+            ReplicationState::Probe(has_append_in_flight) => has_append_in_flight,
+            ReplicationState::Replicate => !self.inflight.is_empty(),
+            ReplicationState::Snapshot(_) => false,
         };
-        let stall = self.stalled_at.filter(|_| waiting);
+        let stall = self.stalled_at.filter(|_| has_append_in_flight);
         let is_stalled = stall.is_some_and(|(matched, _)| matched == self.matched);
         if !is_stalled {
             if stall.is_some() {
                 self.backoff.answered();
             }
-            self.stalled_at = waiting.then_some((self.matched, round));
-        } else if stall.is_some_and(|(_, stall_round)| self.round >= stall_round)
+            self.stalled_at = has_append_in_flight.then_some((self.matched, acked_round));
+        } else if stall.is_some_and(|(_, stall_round)| self.acked_round >= stall_round)
             && self.backoff.is_due()
         {
             self.stalled_at = None;
-            match self.flow {
-                Flow::Replicate => self.resend_entry = Some(self.next.previous()),
-                _ => self.flow = Flow::Probe(false),
+            match self.state {
+                ReplicationState::Replicate => self.resend_entry = Some(self.next.previous()),
+                _ => self.state = ReplicationState::Probe(false),
             }
         }
     }
@@ -324,32 +338,32 @@ impl Progress {
     /// Whether the follower has acknowledged an append that was sent since the last call, and so is
     /// reading its appends. Called once per heartbeat interval.
     pub(crate) fn take_streaming(&mut self) -> bool {
-        let before = core::mem::replace(&mut *self.next_at_heartbeat, self.next);
-        self.flow == Flow::Replicate && self.matched >= before
+        let previous_next = core::mem::replace(&mut *self.next_at_heartbeat, self.next);
+        self.state == ReplicationState::Replicate && self.matched >= previous_next
     }
 
     /// Starts a new quorum check period. Returns whether the follower responded in the last one.
-    pub(crate) const fn check(&mut self) -> bool {
+    pub(crate) const fn begin_check_period(&mut self) -> bool {
         self.was_recently_active = self.active;
         self.active = false;
         self.was_recently_active
     }
 
     /// Marks the follower as unreachable.
-    pub(crate) const fn lose(&mut self) {
+    pub(crate) const fn mark_unreachable(&mut self) {
         (self.active, self.was_recently_active) = (false, false);
     }
 
     /// Whether the follower has responded recently. Includes the previous check period, because
     /// `active` is false for everyone right after a check.
-    pub(crate) const fn is_heard(&self) -> bool {
+    pub(crate) const fn is_responsive(&self) -> bool {
         self.active || self.was_recently_active
     }
 
     /// Whether the follower is responsive, has a known match index, and needs no snapshot.
     pub(crate) fn keeps_up(&self) -> bool {
-        let needs_snapshot = matches!(self.flow, Flow::Snapshot(_));
-        self.is_heard() && self.matched > Index::ZERO && !needs_snapshot
+        let needs_snapshot = matches!(self.state, ReplicationState::Snapshot(_));
+        self.is_responsive() && self.matched > Index::ZERO && !needs_snapshot
     }
 
     /// The in-flight byte limit for this follower.
@@ -358,23 +372,23 @@ impl Progress {
     /// entries, which no client waits for and which compete with other nodes for network, CPU and
     /// possibly disk. The limit then starts low, and grows only if the follower does not catch up.
     #[inline]
-    pub(crate) const fn pace(&self, commit: Index) -> usize {
+    pub(crate) const fn inflight_bytes_limit(&self, commit: Index) -> usize {
         if self.next.0 > commit.0 || self.is_needed {
             return usize::MAX;
         }
         CATCH_UP_BYTES_MIN.saturating_mul(1 << self.window_doublings)
     }
 
-    /// Adjusts the in-flight limit after a heartbeat interval in which `committed` bytes were
+    /// Adjusts the in-flight limit after a heartbeat interval in which `committed_bytes` bytes were
     /// committed.
-    pub(crate) fn measure(&mut self, commit: Index, committed: usize) {
+    pub(crate) fn adjust_window(&mut self, commit: Index, committed_bytes: usize) {
         let acked_bytes = core::mem::take(&mut self.recently_acked_bytes);
         if self.next > commit {
             self.window_doublings = 0;
-            self.offered = self.offered.take().filter(|o| !o.is_installed);
+            self.snapshot_offer = self.snapshot_offer.take().filter(|o| !o.is_installed);
         } else if acked_bytes > 0
-            && acked_bytes < CATCH_UP_RATE_MIN.max(2 * committed)
-            && self.window_doublings < DOUBLINGS_MAX
+            && acked_bytes < CATCH_UP_RATE_MIN.max(2 * committed_bytes)
+            && self.window_doublings < WINDOW_DOUBLINGS_MAX
         {
             // A higher limit would not help a follower that acknowledges nothing, for example while
             // it restores a snapshot.
@@ -384,73 +398,80 @@ impl Progress {
 
     /// Whether the follower has everything up to `last`, with nothing in flight.
     pub(crate) fn is_idle(&self, last: Index) -> bool {
-        self.flow == Flow::Replicate && self.inflight.is_empty() && self.matched == last
+        self.state == ReplicationState::Replicate
+            && self.inflight.is_empty()
+            && self.matched == last
     }
 
     /// Whether the group may quiesce without this follower: it is unresponsive, and has no offered
     /// snapshot whose timeouts need heartbeat rounds.
     pub(crate) fn is_unresponsive(&self) -> bool {
-        !self.is_heard() && self.offered.is_none()
+        !self.is_responsive() && self.snapshot_offer.is_none()
     }
 
     /// Offers a snapshot, keeping the transfer's progress if it is the same one as before.
-    pub(crate) fn needs_snapshot(&mut self, manifest: Box<Manifest>) {
+    pub(crate) fn offer_snapshot(&mut self, manifest: Box<Manifest>) {
         self.clear_inflight();
-        self.flow = Flow::Snapshot(manifest.index);
-        let previous_offer = self.offered.take();
+        self.state = ReplicationState::Snapshot(manifest.index);
+        let previous_offer = self.snapshot_offer.take();
         let previous_offer = previous_offer.filter(|o| !o.is_installed && o.manifest == manifest);
-        self.offered = previous_offer.or(Some(SnapshotOffer {
+        self.snapshot_offer = previous_offer.or(Some(SnapshotOffer {
             manifest,
-            bytes: 0,
-            failed_at: 0,
+            received_bytes: 0,
+            bytes_at_last_failure: 0,
             is_installed: false,
-            quiet: 0,
+            stalled_rounds: 0,
         }));
     }
 
     /// The offered snapshot that is not installed yet. The follower may have part of it.
-    pub(crate) fn offered(&self) -> Option<&Manifest> {
-        let offered = self.offered.as_ref().filter(|o| !o.is_installed);
-        offered.map(|offered| &*offered.manifest)
+    pub(crate) fn offered_snapshot(&self) -> Option<&Manifest> {
+        let snapshot_offer = self.snapshot_offer.as_ref().filter(|o| !o.is_installed);
+        snapshot_offer.map(|snapshot_offer| &*snapshot_offer.manifest)
     }
 
     /// Returns the index after which the log must be retained for this follower, and the size of
     /// its snapshot. The index is the last one that it has, or will have once the snapshot is
-    /// installed. `None` if it has no offered snapshot, or has made no progress for `rounds`
+    /// installed. `None` if it has no offered snapshot, or has made no progress for `max_stalled_rounds`
     /// rounds, or longer for a [large snapshot](RESTORE_BYTES).
-    pub(crate) fn needs_log_after(&self, rounds: u16) -> Option<(Index, u64)> {
-        let is_moving =
-            |o: &&SnapshotOffer| u64::from(o.quiet / rounds) <= o.manifest.size / RESTORE_BYTES;
-        let offered = self.offered.as_ref().filter(is_moving)?;
-        let last = if offered.is_installed {
+    pub(crate) fn needs_log_after(&self, max_stalled_rounds: u16) -> Option<(Index, u64)> {
+        let is_progressing = |o: &&SnapshotOffer| {
+            u64::from(o.stalled_rounds / max_stalled_rounds)
+                <= o.manifest.size / RESTORE_BYTES_PER_PERIOD
+        };
+        let snapshot_offer = self.snapshot_offer.as_ref().filter(is_progressing)?;
+        let last = if snapshot_offer.is_installed {
             self.matched
         } else {
-            offered.manifest.index
+            snapshot_offer.manifest.index
         };
-        Some((last, offered.manifest.size))
+        Some((last, snapshot_offer.manifest.size))
     }
 
     /// Records that `bytes` bytes of a snapshot have arrived, which also shows that the follower is
     /// alive.
     pub(crate) fn record_snapshot_progress(&mut self, id: SnapshotId, bytes: u64) {
         self.active = true;
-        if let Some(offered) = &mut self.offered {
-            offered.quiet = 0;
-            if offered.manifest.id == id {
-                offered.bytes = offered.bytes.max(bytes);
+        if let Some(snapshot_offer) = &mut self.snapshot_offer {
+            snapshot_offer.stalled_rounds = 0;
+            if snapshot_offer.manifest.id == id {
+                snapshot_offer.received_bytes = snapshot_offer.received_bytes.max(bytes);
             }
         }
     }
 
     /// Handles a failed transfer. If it got no further than the previous failure, the offer is
     /// dropped: the snapshot may be deleted or corrupt here, or too large for the follower.
-    pub(crate) fn snapshot_failed(&mut self) {
-        if let Some(offered) = &mut self.offered
-            && !offered.is_installed
+    pub(crate) fn on_snapshot_failed(&mut self) {
+        if let Some(snapshot_offer) = &mut self.snapshot_offer
+            && !snapshot_offer.is_installed
         {
-            let before = core::mem::replace(&mut offered.failed_at, offered.bytes);
-            if offered.bytes <= before {
-                self.offered = None;
+            let previous_failure_bytes = core::mem::replace(
+                &mut snapshot_offer.bytes_at_last_failure,
+                snapshot_offer.received_bytes,
+            );
+            if snapshot_offer.received_bytes <= previous_failure_bytes {
+                self.snapshot_offer = None;
             }
         }
         self.restart_probe();
@@ -459,8 +480,8 @@ impl Progress {
     /// Leaves the snapshot state, and probes the follower again after a heartbeat. Without that
     /// delay, a transfer that fails immediately would be retried in a tight loop.
     pub(crate) fn restart_probe(&mut self) {
-        if matches!(self.flow, Flow::Snapshot(_)) {
-            self.flow = Flow::Probe(true);
+        if matches!(self.state, ReplicationState::Snapshot(_)) {
+            self.state = ReplicationState::Probe(true);
             self.stalled_at = None;
             self.next = self.matched.next();
         }
@@ -477,33 +498,37 @@ mod tests {
     /// A follower that matches up to `matched` and is receiving committed entries.
     fn straggler(matched: u64) -> Progress {
         let mut progress = Progress::new(NodeId(2), Index(matched));
-        progress.accepted(Index(matched));
+        progress.on_append_acked(Index(matched));
         progress
     }
 
     /// Sends and acknowledges an append of `bytes`, then ends a heartbeat interval in which
-    /// `committed` bytes were committed.
-    fn heartbeat(progress: &mut Progress, bytes: usize, committed: usize) -> usize {
+    /// `committed_bytes` bytes were committed.
+    fn run_heartbeat_interval(
+        progress: &mut Progress,
+        bytes: usize,
+        committed_bytes: usize,
+    ) -> usize {
         let next = progress.next;
-        progress.sent(next, bytes);
-        progress.accepted(next);
-        progress.measure(COMMIT, committed);
-        progress.pace(COMMIT)
+        progress.on_append_sent(next, bytes);
+        progress.on_append_acked(next);
+        progress.adjust_window(COMMIT, committed_bytes);
+        progress.inflight_bytes_limit(COMMIT)
     }
 
     #[test]
     fn repeated_losses_do_not_delay_the_retransmission() {
         let (mut progress, mut round) = (straggler(10), 0);
         let mut rounds_until_resent = || {
-            let (lost, first_round) = (progress.next, round);
-            progress.sent(lost.next(), 1);
+            let (lost_index, first_round) = (progress.next, round);
+            progress.on_append_sent(lost_index.next(), 1);
             while progress.resend_entry.take().is_none() {
                 round += 1;
                 progress.tick(round);
-                progress.round = round;
+                progress.acked_round = round;
             }
-            progress.on_rejected(lost, lost.previous(), true);
-            progress.accepted(lost.next());
+            progress.on_rejected(lost_index, lost_index.previous(), true);
+            progress.on_append_acked(lost_index.next());
             round - first_round
         };
         assert_eq!([(); 8].map(|()| rounds_until_resent()), [2; 8]);
@@ -511,32 +536,35 @@ mod tests {
 
     #[test]
     fn follower_needed_for_the_commit_has_the_whole_window() {
-        assert_eq!(straggler(COMMIT.0).pace(COMMIT), usize::MAX);
-        assert_eq!(straggler(COMMIT.0 - 1).pace(COMMIT), CATCH_UP_BYTES_MIN);
+        assert_eq!(straggler(COMMIT.0).inflight_bytes_limit(COMMIT), usize::MAX);
+        assert_eq!(
+            straggler(COMMIT.0 - 1).inflight_bytes_limit(COMMIT),
+            CATCH_UP_BYTES_MIN
+        );
     }
 
     #[test]
     fn straggler_is_sent_more_only_until_it_gains_ground() {
         let mut progress = straggler(1);
-        for doubled in 1..=3 {
+        for doublings in 1..=3 {
             assert_eq!(
-                heartbeat(&mut progress, CATCH_UP_RATE_MIN, CATCH_UP_RATE_MIN),
-                CATCH_UP_BYTES_MIN << doubled
+                run_heartbeat_interval(&mut progress, CATCH_UP_RATE_MIN, CATCH_UP_RATE_MIN),
+                CATCH_UP_BYTES_MIN << doublings
             );
         }
         for _ in 0..10 {
             assert_eq!(
-                heartbeat(&mut progress, 2 * CATCH_UP_RATE_MIN, CATCH_UP_RATE_MIN),
+                run_heartbeat_interval(&mut progress, 2 * CATCH_UP_RATE_MIN, CATCH_UP_RATE_MIN),
                 CATCH_UP_BYTES_MIN << 3
             );
         }
         // A link with a long round trip, while nothing else is committed.
         assert_eq!(
-            heartbeat(&mut progress, CATCH_UP_BYTES_MIN, 0),
+            run_heartbeat_interval(&mut progress, CATCH_UP_BYTES_MIN, 0),
             CATCH_UP_BYTES_MIN << 4
         );
-        progress.accepted(COMMIT);
-        progress.measure(COMMIT, 1_000);
+        progress.on_append_acked(COMMIT);
+        progress.adjust_window(COMMIT, 1_000);
         assert_eq!(
             progress.window_doublings, 0,
             "the next catch-up starts from zero"
@@ -547,7 +575,7 @@ mod tests {
     #[test]
     fn straggler_that_falls_behind_gets_the_full_window() {
         let mut progress = straggler(1);
-        let last = (0..20).map(|_| heartbeat(&mut progress, 1 << 20, 1 << 30));
+        let last = (0..20).map(|_| run_heartbeat_interval(&mut progress, 1 << 20, 1 << 30));
         assert!(last.last() >= Some(1 << 30));
     }
 
@@ -555,17 +583,17 @@ mod tests {
     #[test]
     fn append_is_lost_only_when_a_later_heartbeat_is_acknowledged() {
         let mut progress = straggler(10);
-        progress.sent(Index(11), 1);
+        progress.on_append_sent(Index(11), 1);
         for round in 1..=12 {
             progress.tick(round);
             assert_eq!(progress.resend_entry, None);
         }
-        progress.round = 1;
+        progress.acked_round = 1;
         progress.tick(13);
         assert_eq!(progress.resend_entry, Some(Index(11)));
         assert_eq!(
-            (&progress.flow, progress.next),
-            (&Flow::Replicate, Index(12))
+            (&progress.state, progress.next),
+            (&ReplicationState::Replicate, Index(12))
         );
     }
 
@@ -573,12 +601,12 @@ mod tests {
     #[test]
     fn slow_link_causes_almost_no_retransmission() {
         let mut progress = straggler(10);
-        (11..=26).for_each(|entry| progress.sent(Index(entry), 1 << 20));
+        (11..=26).for_each(|entry| progress.on_append_sent(Index(entry), 1 << 20));
         let mut resent = Vec::new();
         for round in 1..=200 {
             progress.tick(round);
             resent.extend(progress.resend_entry.take());
-            progress.round = round;
+            progress.acked_round = round;
         }
         assert_eq!(progress.next, Index(27));
         assert!(resent.len() < 10 && resent.iter().all(|entry| *entry == Index(26)));
@@ -588,16 +616,16 @@ mod tests {
     fn unresponsive_straggler_is_not_sent_more() {
         let mut progress = straggler(10);
         for _ in 0..20 {
-            progress.measure(COMMIT, 1 << 30);
+            progress.adjust_window(COMMIT, 1 << 30);
         }
-        assert_eq!(progress.pace(COMMIT), CATCH_UP_BYTES_MIN);
+        assert_eq!(progress.inflight_bytes_limit(COMMIT), CATCH_UP_BYTES_MIN);
     }
 
     #[test]
     fn the_log_is_retained_longer_for_a_follower_that_restores_a_larger_snapshot() {
         let rounds_retained = |size| {
             let mut progress = Progress::new(NodeId(2), COMMIT);
-            progress.needs_snapshot(Box::new(Manifest {
+            progress.offer_snapshot(Box::new(Manifest {
                 id: SnapshotId(1),
                 index: Index(10),
                 epoch: consensus_core::Epoch::of_term(1),
@@ -613,6 +641,9 @@ mod tests {
         };
         assert_eq!(rounds_retained(1 << 20), Some(300));
         assert_eq!(rounds_retained(1 << 30), Some(17 * 300));
-        assert_eq!(rounds_retained(1 << 40), Some(ROUNDS_MAX.into()));
+        assert_eq!(
+            rounds_retained(1 << 40),
+            Some(SNAPSHOT_OFFER_ROUNDS_MAX.into())
+        );
     }
 }

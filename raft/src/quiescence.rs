@@ -68,12 +68,12 @@ impl Raft {
             return;
         }
         if let Role::Leader(leader) = &mut self.role {
-            let may_quiesce = leader.quiescence.may_followers_rest();
+            let followers_may_be_quiescent = leader.quiescence.may_followers_rest();
             leader.quiescence.busy();
             // The messages for the request are sent at the end of the batch, and wake the
             // followers.
             self.wake_leader(effects);
-            if may_quiesce
+            if followers_may_be_quiescent
                 && self.config.lease_percent.is_some()
                 && matches!(request, Request::Read { .. })
             {
@@ -95,13 +95,14 @@ impl Raft {
         message: &Message,
         effects: &mut Effects<Self>,
     ) {
-        let own_term = message.term() == self.term;
+        let is_current_term = message.term() == self.term;
         match &mut self.role {
             Role::Leader(leader) => {
                 // Late heartbeat responses do not wake the leader. Round 0 does: a woken follower
                 // sends it.
-                let is_answer = matches!(message, Message::Heard { round, .. } if *round > 0);
-                if own_term && is_answer {
+                let is_heartbeat_response =
+                    matches!(message, Message::Heard { round, .. } if *round > 0);
+                if is_current_term && is_heartbeat_response {
                     return;
                 }
                 leader.quiescence.interrupt();
@@ -110,7 +111,7 @@ impl Raft {
                 }
             }
             _ if self.quiesced_round.is_some() => {
-                let is_from_leader = own_term && self.leader == Some(from);
+                let is_from_leader = is_current_term && self.leader == Some(from);
                 match message {
                     // `on_heartbeat` decides by the round number.
                     Message::Heartbeat { .. } if is_from_leader => {}
@@ -142,25 +143,25 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
-        let last = self.log.last();
+        let last_index = self.log.last();
         let mut followers = leader.progress.iter();
-        leader.persisted_index == last
-            && self.commit == last
-            && leader.proposed.is_empty()
+        leader.persisted_index == last_index
+            && self.commit == last_index
+            && leader.pending_proposals.is_empty()
             && leader.reads.is_idle()
             && leader.transfer.is_none()
-            && !leader.leaving
-            && followers.all(|p| p.is_idle(last) || self.is_unresponsive(p))
+            && !leader.is_leaving
+            && followers.all(|p| p.is_idle(last_index) || self.is_unresponsive(p))
     }
 
     /// Called once per heartbeat interval. Returns whether the next heartbeat offers to quiesce.
     pub(crate) fn offers_quiescence(&mut self) -> bool {
-        let Some(after) = self.quiesce_after else {
+        let Some(idle_heartbeats) = self.quiesce_after_heartbeats else {
             return false;
         };
         let is_idle = self.is_idle();
         match &mut self.role {
-            Role::Leader(leader) => leader.quiescence.offers(is_idle, after),
+            Role::Leader(leader) => leader.quiescence.offers(is_idle, idle_heartbeats),
             _ => false,
         }
     }
@@ -172,9 +173,9 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (rest, followers, skips_consent) =
+        let (quiescence, followers, skips_consent) =
             (leader.quiescence, &leader.progress, self.skips_consent());
-        let accepts = |p: &Progress| rest.counts(p.accepted_quiesce_round) || skips_consent;
+        let accepts = |p: &Progress| quiescence.counts(p.accepted_quiesce_round) || skips_consent;
         let has_accepted = |node| followers.iter().any(|p| p.peer == node && accepts(p));
         let is_agreed = followers
             .iter()
@@ -182,7 +183,7 @@ impl Raft {
             && self
                 .voters()
                 .is_quorum(|n| n == self.config.node || has_accepted(n));
-        if rest.is_resting() || !is_agreed || !self.is_idle() {
+        if quiescence.is_resting() || !is_agreed || !self.is_idle() {
             return;
         }
         let Role::Leader(leader) = &mut self.role else {
@@ -205,7 +206,7 @@ impl Raft {
         (from, round, accepts): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
     ) {
-        let (skips_consent, last) = (self.skips_consent(), self.log.last());
+        let (skips_consent, last_index) = (self.skips_consent(), self.log.last());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -213,7 +214,7 @@ impl Raft {
             return;
         }
         let follower = leader.progress.iter_mut().find(|p| p.peer == from);
-        if let Some(progress) = follower.filter(|p| accepts && p.matched == last) {
+        if let Some(progress) = follower.filter(|p| accepts && p.matched == last_index) {
             progress.accepted_quiesce_round = progress.accepted_quiesce_round.max(round);
             self.quiesce_if_all_accept(effects);
         } else {
@@ -229,7 +230,7 @@ impl Raft {
     /// Sends a last heartbeat before a voluntary step-down, to restart quiesced followers' timers.
     /// The leader's node stays alive, so no host would report it as unreachable.
     pub(crate) fn wake_followers(&mut self, now: Time, effects: &mut Effects<Self>) {
-        if self.quiesce_after.is_some() {
+        if self.quiesce_after_heartbeats.is_some() {
             self.send_heartbeats(now, false, effects);
         }
     }
@@ -242,25 +243,33 @@ impl Raft {
         if !leader.quiescence.end() {
             return false;
         }
-        let (heartbeat, shortest) = (self.config.heartbeat, *self.config.election_timeout.start());
+        let (heartbeat, min_election_timeout) =
+            (self.config.heartbeat, *self.config.election_timeout.start());
         effects.set_timer(Timer::Heartbeat, heartbeat..=heartbeat);
-        effects.set_timer(Timer::CheckQuorum, shortest..=shortest);
+        effects.set_timer(
+            Timer::CheckQuorum,
+            min_election_timeout..=min_election_timeout,
+        );
         true
     }
 }
 
 /// The follower's side.
 impl Raft {
-    /// Handles an offer to quiesce, which states that the leader's log ends at `last` and is fully
+    /// Handles an offer to quiesce, which states that the leader's log ends at `last_index` and is fully
     /// committed. Returns whether this node accepts.
-    pub(crate) fn accepts_quiescence(&mut self, round: u64, last: Index) -> bool {
+    pub(crate) fn accepts_quiescence(&mut self, round: u64, last_index: Index) -> bool {
         // A last entry from the leader's term at the same index implies that the logs match
         // [Ongaro14 §3.5].
-        let agrees = self.log.last() == last && self.log.last_epoch().round() == self.term;
-        if self.quiesce_after.is_none() || !agrees || !self.forwarded.is_empty() {
+        let logs_match =
+            self.log.last() == last_index && self.log.last_epoch().round() == self.term;
+        if self.quiesce_after_heartbeats.is_none()
+            || !logs_match
+            || !self.forwarded_reads.is_empty()
+        {
             return false;
         }
-        self.verified = last;
+        self.verified_index = last_index;
         self.quiesced_round = self.quiesced_round.max(Some(round));
         true
     }
@@ -268,7 +277,10 @@ impl Raft {
     /// Unquiesces after heartbeat `round`, which made no offer or whose offer was declined. Ignores
     /// a delayed heartbeat from before the accepted round.
     pub(crate) fn unquiesce_after_round(&mut self, round: u64) {
-        if self.quiesced_round.is_some_and(|accepted| round > accepted) {
+        if self
+            .quiesced_round
+            .is_some_and(|accepted_round| round > accepted_round)
+        {
             self.quiesced_round = None;
         }
     }
@@ -297,8 +309,8 @@ impl Raft {
         if let Some(leader) = self.leader.filter(|_| notify_leader) {
             self.respond_to_heartbeat(leader, 0, effects);
         }
-        self.sticky = true;
-        self.await_leader(effects);
+        self.has_recent_leader = true;
+        self.reset_election_timeout(effects);
         true
     }
 
@@ -309,7 +321,7 @@ impl Raft {
         let term = self.term;
         let response = Message::Heard { term, round };
         if self.term_record.is_durable() {
-            effects.send_early(to, response, Early::Authority(self.authority()));
+            effects.send_early(to, response, Early::Authority(self.term_record_lsn()));
         } else {
             effects.send(to, response);
         }
@@ -318,9 +330,9 @@ impl Raft {
 
 /// Liveness reports from the host.
 impl Raft {
-    /// Handles the host's report that the liveness probes of node `lost` are missing.
+    /// Handles the host's report that the liveness probes of node `lost_peer` are missing.
     ///
-    /// If `lost` is the leader, a follower wakes and waits a full election timeout, because the
+    /// If `lost_peer` is the leader, a follower wakes and waits a full election timeout, because the
     /// host's timeout may be shorter than the group's.
     ///
     /// A lost follower was up to date, so it wakes the leader only if the quorum is now in doubt.
@@ -329,14 +341,14 @@ impl Raft {
     pub(crate) fn on_peer_unreachable(
         &mut self,
         now: Time,
-        lost: NodeId,
+        lost_peer: NodeId,
         effects: &mut Effects<Self>,
     ) {
-        if self.leader == Some(lost) && self.wake_follower(true, effects) {
+        if self.leader == Some(lost_peer) && self.wake_follower(true, effects) {
             return;
         }
         let (node, term, commit) = (self.config.node, self.term, self.commit);
-        let justification = Early::Authority(self.authority());
+        let justification = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -344,11 +356,11 @@ impl Raft {
             return;
         }
         let progress = &mut leader.progress;
-        let Some(lost) = progress.iter_mut().find(|p| p.peer == lost) else {
+        let Some(lost_peer) = progress.iter_mut().find(|p| p.peer == lost_peer) else {
             return;
         };
-        lost.lose();
-        let lost = lost.peer;
+        lost_peer.mark_unreachable();
+        let lost_peer = lost_peer.peer;
         let is_alive = |n| n == node || progress.iter().any(|p| p.peer == n && p.active);
         if !self.members.voters().is_quorum(is_alive) {
             if self.wake_leader(effects) {
@@ -362,6 +374,6 @@ impl Raft {
             commit,
             round,
         };
-        effects.send_early(lost, heartbeat, justification);
+        effects.send_early(lost_peer, heartbeat, justification);
     }
 }

@@ -19,9 +19,9 @@ use consensus_core::{
 
 /// The origin of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Reader {
+enum ReadOrigin {
     /// This node's application.
-    Own(Token),
+    Local(Token),
     /// Another node's request, identified by node, incarnation and request number.
     Peer(NodeId, Boot, u64),
 }
@@ -29,7 +29,7 @@ enum Reader {
 /// A read waiting for proof that this node was still the leader after the read arrived.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct PendingRead {
-    reader: Reader,
+    origin: ReadOrigin,
     /// The commit index when the read arrived. `None` if no entry of this term was committed yet.
     index: Option<Index>,
     /// The first heartbeat round that began after the read arrived. `None` until that round begins.
@@ -38,34 +38,34 @@ struct PendingRead {
 
 /// A leader's reads and heartbeat rounds.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Reads {
+pub(crate) struct LeaderReads {
     round: u64,
-    waiting: VecDeque<PendingRead>,
+    pending: VecDeque<PendingRead>,
     /// Whether an entry of this term is committed. Only then does the commit index cover all
     /// earlier terms' commits.
     may_serve: bool,
     /// Start times of unconfirmed rounds. Tracked only if leases are enabled.
     round_starts: VecDeque<(u64, Time)>,
     /// Start time of the latest confirmed round, from which the lease is measured.
-    confirmed: Option<Time>,
+    lease_start: Option<Time>,
     /// Whether lease reads are disabled for the rest of this term.
-    lease_void: bool,
+    is_lease_revoked: bool,
     #[cfg(feature = "faults")]
     requests_count_as_heartbeats: bool,
 }
 
-impl Reads {
+impl LeaderReads {
     pub(crate) const fn may_serve(&self) -> bool {
         self.may_serve
     }
 
-    pub(crate) const fn serve_from_now(&mut self) {
+    pub(crate) const fn enable_serving(&mut self) {
         self.may_serve = true;
     }
 
     /// Whether reads can be served and none is pending.
     pub(crate) fn is_idle(&self) -> bool {
-        self.may_serve && self.waiting.is_empty()
+        self.may_serve && self.pending.is_empty()
     }
 
     /// The latest round started.
@@ -78,76 +78,78 @@ impl Reads {
         self.round + 1
     }
 
-    pub(crate) fn begin_round(&mut self, now: Time, lease: bool) -> u64 {
+    pub(crate) fn begin_round(&mut self, now: Time, leases_enabled: bool) -> u64 {
         self.round += 1;
-        for read in &mut self.waiting {
+        for read in &mut self.pending {
             // A round that began before the read cannot confirm it: another leader may have been
             // elected, and committed a write, in between.
             read.round.get_or_insert(self.round);
         }
-        if lease && !self.lease_void {
+        if leases_enabled && !self.is_lease_revoked {
             self.round_starts.push_back((self.round, now));
         }
         self.round
     }
 
-    pub(crate) fn take_all(&mut self) -> Vec<Token> {
+    pub(crate) fn drain_local_tokens(&mut self) -> Vec<Token> {
         // Other nodes detect the leader change themselves, and reject their own reads.
-        let local_token = |read: PendingRead| match read.reader {
-            Reader::Own(token) => Some(token),
-            Reader::Peer(..) => None,
+        let local_token = |read: PendingRead| match read.origin {
+            ReadOrigin::Local(token) => Some(token),
+            ReadOrigin::Peer(..) => None,
         };
-        self.waiting.drain(..).filter_map(local_token).collect()
+        self.pending.drain(..).filter_map(local_token).collect()
     }
 
     pub(crate) fn cancel(&mut self, token: Token) {
-        self.waiting
-            .retain(|read| read.reader != Reader::Own(token));
+        self.pending
+            .retain(|read| read.origin != ReadOrigin::Local(token));
     }
 
     /// Gives up the lease for the rest of this term.
-    pub(crate) fn void_lease(&mut self) {
-        self.lease_void = true;
-        self.confirmed = None;
+    pub(crate) fn revoke_lease(&mut self) {
+        self.is_lease_revoked = true;
+        self.lease_start = None;
         self.round_starts.clear();
     }
 
     /// Records that a quorum has responded to `round`, and moves the reads that this confirms to
-    /// `ready`.
-    fn confirm(&mut self, round: u64, commit: Index, ready: &mut Vec<(Reader, Index)>) {
+    /// `ready_reads`.
+    fn confirm(&mut self, round: u64, commit: Index, ready_reads: &mut Vec<(ReadOrigin, Index)>) {
         while let Some((started_round, started_at)) = self.round_starts.front().copied()
             && started_round <= round
         {
             // Measure the lease from the start of the round. Each follower restarted its election
             // timeout later than that, so the lease expires first.
-            self.confirmed = Some(started_at);
+            self.lease_start = Some(started_at);
             self.round_starts.pop_front();
         }
         if !self.may_serve {
             return;
         }
-        while let Some(read) = self.waiting.front()
-            && read.round.is_some_and(|needed| needed <= round)
+        while let Some(read) = self.pending.front()
+            && read
+                .round
+                .is_some_and(|required_round| required_round <= round)
         {
-            ready.push((read.reader, read.index.unwrap_or(commit)));
-            self.waiting.pop_front();
+            ready_reads.push((read.origin, read.index.unwrap_or(commit)));
+            self.pending.pop_front();
         }
     }
 
-    /// Moves the reads of other nodes to `ready` if the sender and the voters that have responded
+    /// Moves the reads of other nodes to `ready_reads` if the sender and the voters that have responded
     /// to the read's round form a quorum.
     fn confirm_forwarded(
         &mut self,
         is_quorum: impl Fn(NodeId, u64) -> bool,
         commit: Index,
-        ready: &mut Vec<(Reader, Index)>,
+        ready_reads: &mut Vec<(ReadOrigin, Index)>,
     ) {
         if !self.may_serve {
             return;
         }
-        self.waiting.retain(|read| match (read.reader, read.round) {
-            (Reader::Peer(sender, ..), Some(round)) if is_quorum(sender, round) => {
-                ready.push((read.reader, read.index.unwrap_or(commit)));
+        self.pending.retain(|read| match (read.origin, read.round) {
+            (ReadOrigin::Peer(sender, ..), Some(round)) if is_quorum(sender, round) => {
+                ready_reads.push((read.origin, read.index.unwrap_or(commit)));
                 false
             }
             _ => true,
@@ -167,8 +169,8 @@ impl Raft {
 
     pub(crate) fn on_read(&mut self, now: Time, token: Token, effects: &mut Effects<Self>) {
         match self.role {
-            Role::Leader(_) => self.read(now, Reader::Own(token), effects),
-            _ => self.forwarded.waiting.push_back((token, None)),
+            Role::Leader(_) => self.serve_or_queue_read(now, ReadOrigin::Local(token), effects),
+            _ => self.forwarded_reads.pending.push_back((token, None)),
         }
     }
 
@@ -184,14 +186,14 @@ impl Raft {
             && leader.reads.requests_count_as_heartbeats
         {
             let round = leader.reads.round;
-            self.on_heard(now, from, round, effects);
+            self.on_heartbeat_response(now, from, round, effects);
         }
-        self.read(now, Reader::Peer(from, boot, number), effects);
+        self.serve_or_queue_read(now, ReadOrigin::Peer(from, boot, number), effects);
     }
 
     /// Serves a read that the lease or its sender confirms, or queues it for the next heartbeat round.
-    fn read(&mut self, now: Time, reader: Reader, effects: &mut Effects<Self>) {
-        let (commit, shortest) = (self.commit, *self.config.election_timeout.start());
+    fn serve_or_queue_read(&mut self, now: Time, origin: ReadOrigin, effects: &mut Effects<Self>) {
+        let (commit, min_election_timeout) = (self.commit, *self.config.election_timeout.start());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -199,30 +201,30 @@ impl Raft {
         // election timeout.
         if let Some(percent) = self.config.lease_percent
             && leader.reads.may_serve
-            && let Some(confirmed) = leader.reads.confirmed
-            && now < confirmed + shortest * u32::from(percent) / 100
+            && let Some(lease_start) = leader.reads.lease_start
+            && now < lease_start + min_election_timeout * u32::from(percent) / 100
         {
             let justification = Early::LeaseHolds;
-            return self.complete_read(reader, commit, justification, effects);
+            return self.complete_read(origin, commit, justification, effects);
         }
-        if planted!(self.config, AnswersUnconfirmed) && matches!(reader, Reader::Peer(..)) {
-            return self.complete_read(reader, commit, Early::QuorumHolds, effects);
+        if planted!(self.config, AnswersUnconfirmed) && matches!(origin, ReadOrigin::Peer(..)) {
+            return self.complete_read(origin, commit, Early::QuorumHolds, effects);
         }
         if planted!(self.config, ReadBeforeOwnCommit) {
             leader.reads.may_serve = true;
         }
-        if let Reader::Peer(sender, ..) = reader
+        if let ReadOrigin::Peer(sender, ..) = origin
             && leader.reads.may_serve
             && self
                 .members
                 .voters()
                 .is_quorum(|voter| voter == sender || voter == self.config.node)
         {
-            return self.complete_read(reader, commit, Early::QuorumHolds, effects);
+            return self.complete_read(origin, commit, Early::QuorumHolds, effects);
         }
         let index = leader.reads.may_serve.then_some(commit);
-        leader.reads.waiting.push_back(PendingRead {
-            reader,
+        leader.reads.pending.push_back(PendingRead {
+            origin,
             index,
             round: None,
         });
@@ -236,7 +238,7 @@ impl Raft {
         };
         if leader
             .reads
-            .waiting
+            .pending
             .back()
             .is_some_and(|read| read.round.is_none())
         {
@@ -245,7 +247,7 @@ impl Raft {
         }
     }
 
-    pub(crate) fn on_heard(
+    pub(crate) fn on_heartbeat_response(
         &mut self,
         now: Time,
         from: NodeId,
@@ -261,7 +263,7 @@ impl Raft {
         let (accepts_quiescence, round) = (rest::is_acceptance(round), rest::number(round));
         progress.active = true;
         // Responses may be reordered, and a faulty peer must not confirm a future round.
-        progress.round = progress.round.max(round.min(leader.reads.round));
+        progress.acked_round = progress.acked_round.max(round.min(leader.reads.round));
         self.confirm_rounds(effects);
         self.on_quiesce_response(now, (from, round, accepts_quiescence), effects);
     }
@@ -282,36 +284,36 @@ impl Raft {
                 progress
                     .iter()
                     .find(|p| p.peer == voter)
-                    .map_or(0, |p| p.round)
+                    .map_or(0, |p| p.acked_round)
             }
         };
-        let mut ready = Vec::new();
+        let mut ready_reads = Vec::new();
         leader
             .reads
-            .confirm(voters.reached(round_of), commit, &mut ready);
+            .confirm(voters.reached(round_of), commit, &mut ready_reads);
         let is_quorum =
             |sender, round| voters.is_quorum(|voter| voter == sender || round_of(voter) >= round);
         leader
             .reads
-            .confirm_forwarded(is_quorum, commit, &mut ready);
-        for (reader, index) in ready {
+            .confirm_forwarded(is_quorum, commit, &mut ready_reads);
+        for (origin, index) in ready_reads {
             // No need to wait for the local disk: committed entries are durable on a quorum.
-            self.complete_read(reader, index, Early::QuorumHolds, effects);
+            self.complete_read(origin, index, Early::QuorumHolds, effects);
         }
     }
 
     fn complete_read(
         &self,
-        reader: Reader,
+        origin: ReadOrigin,
         index: Index,
         justification: Early,
         effects: &mut Effects<Self>,
     ) {
-        match reader {
-            Reader::Own(token) => {
+        match origin {
+            ReadOrigin::Local(token) => {
                 effects.emit_early(Event::ReadReady { token, index }, justification)
             }
-            Reader::Peer(node, boot, number) => {
+            ReadOrigin::Peer(node, boot, number) => {
                 let response = Message::ReadIndexed {
                     term: self.term,
                     boot,
@@ -326,20 +328,20 @@ impl Raft {
     /// Cancels any kind of request that the application no longer awaits. Proposals and leadership
     /// transfers continue without their token.
     pub(crate) fn cancel(&mut self, token: Token) {
-        self.forwarded
-            .waiting
+        self.forwarded_reads
+            .pending
             .retain(|(pending_token, _)| *pending_token != token);
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.cancel(token);
-            let proposed = leader
-                .proposed
+            let proposal_tokens = leader
+                .pending_proposals
                 .iter_mut()
                 .map(|(pending_token, _)| pending_token);
             let transfer = leader
                 .transfer
                 .iter_mut()
                 .map(|transfer| &mut transfer.token);
-            for pending_token in proposed.chain(transfer) {
+            for pending_token in proposal_tokens.chain(transfer) {
                 pending_token.take_if(|pending_token| *pending_token == token);
             }
         }
@@ -349,17 +351,17 @@ impl Raft {
 /// Reads pending at a non-leader. Each has the number of the `ReadIndex` request that covers it, or
 /// `None` until the end of the batch.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Forwarded {
-    number: u64,
-    waiting: VecDeque<(Token, Option<u64>)>,
+pub(crate) struct ForwardedReads {
+    last_request_number: u64,
+    pending: VecDeque<(Token, Option<u64>)>,
     /// Consecutive retries without a response.
     retries: u32,
 }
 
-impl Forwarded {
+impl ForwardedReads {
     /// Whether no read is pending.
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending.is_empty()
     }
 }
 
@@ -368,30 +370,30 @@ impl Raft {
     /// Sends one `ReadIndex` request for all reads of a batch.
     #[inline]
     pub(crate) fn forward_reads(&mut self, effects: &mut Effects<Self>) {
-        let newest = self.forwarded.waiting.back();
+        let newest = self.forwarded_reads.pending.back();
         if newest.is_some_and(|(_, number)| number.is_none()) {
-            self.forward(effects);
+            self.forward_pending_reads(effects);
         }
     }
 
-    fn forward(&mut self, effects: &mut Effects<Self>) {
+    fn forward_pending_reads(&mut self, effects: &mut Effects<Self>) {
         let remote_leader = self.leader.filter(|leader| *leader != self.config.node);
         let Some(leader) = remote_leader else {
-            return self.reject_forwarded(effects);
+            return self.reject_forwarded_reads(effects);
         };
         // One timer covers all outstanding requests. New reads must not postpone it.
-        let has_unsent = self
-            .forwarded
-            .waiting
+        let has_request_in_flight = self
+            .forwarded_reads
+            .pending
             .front()
             .is_some_and(|(_, number)| number.is_some());
-        self.forwarded.number += 1;
-        for (_, number) in &mut self.forwarded.waiting {
-            number.get_or_insert(self.forwarded.number);
+        self.forwarded_reads.last_request_number += 1;
+        for (_, number) in &mut self.forwarded_reads.pending {
+            number.get_or_insert(self.forwarded_reads.last_request_number);
         }
         self.send_read_index(leader, effects);
-        if !has_unsent {
-            self.await_read_index(effects);
+        if !has_request_in_flight {
+            self.set_read_index_timer(effects);
         }
     }
 
@@ -399,17 +401,17 @@ impl Raft {
     /// reads. After the maximum election timeout, rejects the reads with the leader as hint: the
     /// client may be able to reach the leader even if this node cannot.
     pub(crate) fn retry_forwarded_reads(&mut self, effects: &mut Effects<Self>) {
-        if self.forwarded.waiting.is_empty() {
+        if self.forwarded_reads.pending.is_empty() {
             return;
         }
-        self.forwarded.retries += 1;
-        let asked_for = self.config.heartbeat * self.forwarded.retries;
+        self.forwarded_reads.retries += 1;
+        let time_waited = self.config.heartbeat * self.forwarded_reads.retries;
         match self.leader {
-            Some(leader) if asked_for < *self.config.election_timeout.end() => {
+            Some(leader) if time_waited < *self.config.election_timeout.end() => {
                 self.send_read_index(leader, effects);
-                self.await_read_index(effects);
+                self.set_read_index_timer(effects);
             }
-            _ => self.reject_forwarded(effects),
+            _ => self.reject_forwarded_reads(effects),
         }
     }
 
@@ -419,16 +421,16 @@ impl Raft {
         let request = Message::ReadIndex {
             term: self.term,
             boot: self.config.boot(),
-            number: self.forwarded.number,
+            number: self.forwarded_reads.last_request_number,
         };
         if self.term_record.is_durable() {
-            effects.send_early(leader, request, Early::Authority(self.authority()));
+            effects.send_early(leader, request, Early::Authority(self.term_record_lsn()));
         } else {
             effects.send(leader, request);
         }
     }
 
-    fn await_read_index(&self, effects: &mut Effects<Self>) {
+    fn set_read_index_timer(&self, effects: &mut Effects<Self>) {
         effects.set_timer(Timer::Reads, self.config.heartbeat..=self.config.heartbeat);
     }
 
@@ -445,28 +447,28 @@ impl Raft {
         if boot != self.config.boot() && !planted!(self.config, AnswersAcrossRuns) {
             return;
         }
-        self.forwarded.retries = 0;
-        while let Some((token, request_number)) = self.forwarded.waiting.front().copied()
+        self.forwarded_reads.retries = 0;
+        while let Some((token, request_number)) = self.forwarded_reads.pending.front().copied()
             && request_number.is_some_and(|request_number| request_number <= number)
         {
             effects.emit_early(Event::ReadReady { token, index }, Early::QuorumHolds);
-            self.forwarded.waiting.pop_front();
+            self.forwarded_reads.pending.pop_front();
         }
-        if self.forwarded.waiting.is_empty() {
+        if self.forwarded_reads.pending.is_empty() {
             effects.cancel_timer(Timer::Reads);
         }
     }
 
     /// Rejects all forwarded reads, because the leader has changed, is unknown or does not respond.
-    pub(crate) fn reject_forwarded(&mut self, effects: &mut Effects<Self>) {
-        if self.forwarded.waiting.is_empty() {
+    pub(crate) fn reject_forwarded_reads(&mut self, effects: &mut Effects<Self>) {
+        if self.forwarded_reads.pending.is_empty() {
             return;
         }
         effects.cancel_timer(Timer::Reads);
-        self.forwarded.retries = 0;
+        self.forwarded_reads.retries = 0;
         let hint = self.leader;
-        while let Some((token, _)) = self.forwarded.waiting.pop_front() {
-            self.reject(Some(token), Reason::NotLeader { hint }, effects);
+        while let Some((token, _)) = self.forwarded_reads.pending.pop_front() {
+            self.reject_request(Some(token), Reason::NotLeader { hint }, effects);
         }
     }
 }

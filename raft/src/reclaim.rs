@@ -10,11 +10,11 @@ use alloc::{boxed::Box, collections::VecDeque};
 use consensus_core::{Effects, Index, Lsn};
 
 /// Usual distance between two marks, in entries.
-const MARK_INTERVAL: u64 = 64;
+const MARK_INTERVAL_ENTRIES: u64 = 64;
 /// A mark also follows this many bytes of entries, or this many records of other logs on the same
 /// disk. Otherwise a few large or rare ones would pin the space that a snapshot should free.
-const MARK_BYTES: usize = 16 << 10;
-const MARK_RECORDS: u64 = 128;
+const MARK_INTERVAL_BYTES: usize = 16 << 10;
+const MARK_INTERVAL_RECORDS: u64 = 128;
 /// A log on disk may be far larger than memory. At this many marks, every second one is dropped,
 /// which only makes the WAL keep some records longer.
 const MARKS_MAX: usize = 1 << 15;
@@ -22,93 +22,104 @@ const MARKS_MAX: usize = 1 << 15;
 /// The WAL positions of live state, used only by [`Raft::on_reclaim`]. Excluded from comparisons,
 /// because nodes that differ only in absolute positions are equivalent.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Marks {
+pub(crate) struct WalPositions {
     /// `(lsn, index)` pairs, ascending in both. Entries from `index` on are stored in records from
     /// `lsn` on.
-    entries: VecDeque<(Lsn, Index)>,
+    entry_marks: VecDeque<(Lsn, Index)>,
     /// Bytes of the entries from the last mark on.
     unmarked_bytes: usize,
-    hard_state: Lsn,
-    snapshot: Lsn,
+    hard_state_lsn: Lsn,
+    snapshot_lsn: Lsn,
     /// Records before this position have been released.
-    released: Lsn,
+    released_lsn: Lsn,
 }
 
-impl Marks {
+impl WalPositions {
     /// Notes that record `lsn` holds entries starting at `first`, replacing any earlier entries
     /// from that index on.
     #[inline]
-    pub(crate) fn appended(&mut self, lsn: Lsn, first: Index, bytes: usize) {
-        while self.entries.back().is_some_and(|(_, mark)| *mark >= first) {
-            self.entries.pop_back();
+    pub(crate) fn on_append(&mut self, lsn: Lsn, first: Index, bytes: usize) {
+        while self
+            .entry_marks
+            .back()
+            .is_some_and(|(_, mark_index)| *mark_index >= first)
+        {
+            self.entry_marks.pop_back();
         }
         self.unmarked_bytes += bytes;
-        let is_due = self.entries.back().is_none_or(|(mark_lsn, mark)| {
-            let is_far = self.unmarked_bytes > MARK_BYTES || mark_lsn.0 + MARK_RECORDS <= lsn.0;
-            // In a long log, additional marks would only displace the older ones.
-            mark.0 + MARK_INTERVAL <= first.0 || (is_far && self.entries.len() < MARKS_MAX / 4)
-        });
+        let is_due = self
+            .entry_marks
+            .back()
+            .is_none_or(|(mark_lsn, mark_index)| {
+                let is_far = self.unmarked_bytes > MARK_INTERVAL_BYTES
+                    || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0;
+                // In a long log, additional marks would only displace the older ones.
+                mark_index.0 + MARK_INTERVAL_ENTRIES <= first.0
+                    || (is_far && self.entry_marks.len() < MARKS_MAX / 4)
+            });
         if is_due {
             self.unmarked_bytes = bytes;
-            self.entries.push_back((lsn, first));
-            if self.entries.len() > MARKS_MAX {
-                self.entries = self.entries.iter().copied().step_by(2).collect();
+            self.entry_marks.push_back((lsn, first));
+            if self.entry_marks.len() > MARKS_MAX {
+                self.entry_marks = self.entry_marks.iter().copied().step_by(2).collect();
             }
         }
     }
 
-    /// An upper bound on the indexes stored in records before `before`.
-    fn last_before(&self, before: Lsn) -> Index {
-        let next_mark = self.entries.iter().find(|(lsn, _)| *lsn >= before);
+    /// An upper bound on the indexes stored in records before `before_lsn`.
+    fn last_index_before(&self, before_lsn: Lsn) -> Index {
+        let next_mark = self.entry_marks.iter().find(|(lsn, _)| *lsn >= before_lsn);
         next_mark.map_or(Index(u64::MAX), |(_, first)| first.previous())
     }
 
     /// Notes that a snapshot covers the entries up to `base`.
-    pub(crate) fn compacted(&mut self, base: Index, last: Index) {
+    pub(crate) fn on_compact(&mut self, base: Index, last: Index) {
         if base == last {
-            self.entries.clear();
+            self.entry_marks.clear();
         }
         while self
-            .entries
+            .entry_marks
             .get(1)
             .is_some_and(|(_, next)| *next <= base.next())
         {
-            self.entries.pop_front();
+            self.entry_marks.pop_front();
         }
     }
 
-    pub(crate) const fn hard_state(&mut self, lsn: Lsn) {
-        self.hard_state = lsn;
+    pub(crate) const fn set_hard_state_lsn(&mut self, lsn: Lsn) {
+        self.hard_state_lsn = lsn;
     }
 
-    pub(crate) const fn snapshot(&mut self, lsn: Lsn) {
-        self.snapshot = lsn;
+    pub(crate) const fn set_snapshot_lsn(&mut self, lsn: Lsn) {
+        self.snapshot_lsn = lsn;
     }
 }
 
 impl Raft {
-    /// Handles the storage's request to free the records before `before`, rewriting any that are
+    /// Handles the storage's request to free the records before `before_lsn`, rewriting any that are
     /// still needed.
-    pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        self.compact_through(self.marks.last_before(before));
-        let oldest = self.marks.entries.front().map(|(lsn, _)| *lsn);
-        let before = oldest.map_or(before, |oldest| oldest.min(before));
-        if before <= self.marks.released {
+    pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
+        self.compact_through(self.wal_positions.last_index_before(before_lsn));
+        let oldest_entry_lsn = self.wal_positions.entry_marks.front().map(|(lsn, _)| *lsn);
+        let before_lsn = oldest_entry_lsn.map_or(before_lsn, |oldest_entry_lsn| {
+            oldest_entry_lsn.min(before_lsn)
+        });
+        if before_lsn <= self.wal_positions.released_lsn {
             return;
         }
         // Lazy writes are enough: the old records are kept until the new ones are durable.
-        if self.marks.hard_state < before && (self.term, self.vote) != (0, None) {
+        if self.wal_positions.hard_state_lsn < before_lsn && (self.term, self.vote) != (0, None) {
             let (term, vote) = (self.term, self.vote);
             let lsn = effects.persist_lazily(Record::HardState { term, vote });
-            self.marks.hard_state(lsn);
+            self.wal_positions.set_hard_state_lsn(lsn);
         }
-        if self.marks.snapshot < before
+        if self.wal_positions.snapshot_lsn < before_lsn
             && let Some(manifest) = self.members.snapshot().cloned().map(Box::new)
         {
             let lsn = effects.persist_lazily(Record::Snapshot { manifest });
-            self.marks.snapshot(lsn);
+            self.wal_positions.set_snapshot_lsn(lsn);
         }
-        self.marks.released = before;
-        effects.release(before);
+        self.wal_positions.released_lsn = before_lsn;
+        effects.release(before_lsn);
     }
 }

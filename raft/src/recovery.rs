@@ -2,10 +2,10 @@
 
 use crate::{
     config::Config,
-    membership::Configurations,
+    membership::MembershipHistory,
     node::{Raft, Role, StaticConfig},
-    read::Forwarded,
-    reclaim::Marks,
+    read::ForwardedReads,
+    reclaim::WalPositions,
     record::Record,
 };
 use alloc::boxed::Box;
@@ -22,59 +22,60 @@ pub(crate) struct Recovery {
     term: u64,
     vote: Option<NodeId>,
     term_record: Lsn,
-    newest: Lsn,
+    last_lsn: Lsn,
     log: Tail,
     /// The first entries of the log were released, so a snapshot record that covers them must
     /// follow.
-    provisional: bool,
+    awaits_snapshot: bool,
     /// The last snapshot replayed, even if a gap then separated it from the log.
     snapshot: Option<Box<Manifest>>,
     commit: Index,
-    members: Configurations,
-    marks: Marks,
+    members: MembershipHistory,
+    wal_positions: WalPositions,
 }
 
 impl Recovery {
     pub(crate) fn new(config: Config, boot: Boot, log_memory: usize) -> Self {
         let mut log = Tail::default();
         log.eviction().set_bytes_max(log_memory);
-        let members = Configurations::new(config.members.clone());
+        let members = MembershipHistory::new(config.members.clone());
         Self {
             config,
             boot,
             term: 0,
             vote: None,
             term_record: Lsn::ZERO,
-            newest: Lsn::ZERO,
+            last_lsn: Lsn::ZERO,
             log,
-            provisional: false,
+            awaits_snapshot: false,
             snapshot: None,
             commit: Index::ZERO,
             members,
-            marks: Marks::default(),
+            wal_positions: WalPositions::default(),
         }
     }
 
     pub(crate) fn replay(&mut self, lsn: Lsn, record: Record) -> Result<(), RecoverError> {
-        self.newest = lsn;
-        let contradiction = |reason| Err(RecoverError { lsn, reason });
+        self.last_lsn = lsn;
+        let replay_error = |reason| Err(RecoverError { lsn, reason });
         match record {
             Record::HardState { term, vote } => {
                 if term < self.term {
-                    return contradiction("its term is older than the one before");
+                    return replay_error("its term is older than the one before");
                 }
                 (self.term, self.vote, self.term_record) = (term, vote, lsn);
-                self.marks.hard_state(lsn);
+                self.wal_positions.set_hard_state_lsn(lsn);
             }
             Record::Append { run } => {
                 self.restart_after_gap(&run);
                 if run.first() <= self.log.base() {
-                    return contradiction("its entries lie before the beginning of the log");
+                    return replay_error("its entries lie before the beginning of the log");
                 }
                 self.log.truncate(run.first().previous());
                 self.members.truncate(run.first());
-                self.members.appended(&run);
-                self.marks.appended(lsn, run.first(), run.payload_bytes());
+                self.members.on_append(&run);
+                self.wal_positions
+                    .on_append(lsn, run.first(), run.payload_bytes());
                 self.log.append_written(run, lsn);
                 self.log.evict(self.log.last(), lsn);
             }
@@ -92,8 +93,9 @@ impl Recovery {
                 }
                 self.snapshot = Some(manifest);
                 self.begin_at_snapshot();
-                self.marks.snapshot(lsn);
-                self.marks.compacted(self.log.base(), self.log.last());
+                self.wal_positions.set_snapshot_lsn(lsn);
+                self.wal_positions
+                    .on_compact(self.log.base(), self.log.last());
             }
         }
         Ok(())
@@ -102,16 +104,18 @@ impl Recovery {
     /// Restarts the log after a gap. A gap arises when the entries covered by a snapshot were
     /// released while an older record, possibly of an earlier snapshot, survived.
     fn restart_after_gap(&mut self, run: &Run) {
-        let before = run.first().previous();
-        if before > self.log.last() || (self.provisional && before < self.log.base()) {
-            self.provisional = before > Index::ZERO;
-            self.log.reset(before, run.previous());
+        let previous_index = run.first().previous();
+        if previous_index > self.log.last()
+            || (self.awaits_snapshot && previous_index < self.log.base())
+        {
+            self.awaits_snapshot = previous_index > Index::ZERO;
+            self.log.reset(previous_index, run.previous());
             self.members.truncate(Index::ZERO);
             // The gap may have held only entries that this run overwrites.
             if self
                 .snapshot
                 .as_ref()
-                .is_some_and(|manifest| manifest.index == before)
+                .is_some_and(|manifest| manifest.index == previous_index)
             {
                 self.begin_at_snapshot();
             }
@@ -126,15 +130,15 @@ impl Recovery {
             .as_ref()
             .filter(|manifest| manifest.index >= base)
         {
-            self.provisional = false;
-            self.members.restored(manifest.clone());
+            self.awaits_snapshot = false;
+            self.members.apply_snapshot(manifest.clone());
         }
     }
 
     pub(crate) fn finish(self) -> Result<Raft, RecoverError> {
-        if self.provisional {
+        if self.awaits_snapshot {
             return Err(RecoverError {
-                lsn: self.newest,
+                lsn: self.last_lsn,
                 reason: "the log begins in its middle and no snapshot covers what was before",
             });
         }
@@ -144,30 +148,30 @@ impl Recovery {
             config: StaticConfig(IgnoredInEq((self.config, self.boot))),
             term: self.term,
             vote: self.vote,
-            term_record: Since::new(self.term_record, self.newest),
-            overwrite_record: Since::new(Lsn::ZERO, self.newest),
+            term_record: Since::new(self.term_record, self.last_lsn),
+            overwrite_record: Since::new(Lsn::ZERO, self.last_lsn),
             commit,
             delivered_index: base,
-            commit_recorded: commit,
+            recorded_commit: commit,
             log: self.log,
             role: Role::Follower,
             leader: None,
             reported_leader: None,
-            sticky: false,
+            has_recent_leader: false,
             heard_from_leader: false,
             snapshot_reports: 0,
-            verified: Index::ZERO,
+            verified_index: Index::ZERO,
             leader_commit: Index::ZERO,
             must_acknowledge: false,
             members: self.members,
             own_disk: IgnoredInEq(None),
-            forwarded: Forwarded::default(),
+            forwarded_reads: ForwardedReads::default(),
             is_removed: false,
-            is_outdated: false,
+            has_stale_membership: false,
             blocks_election: false,
             stalled_write: None,
-            marks: IgnoredInEq(self.marks),
-            quiesce_after: None,
+            wal_positions: IgnoredInEq(self.wal_positions),
+            quiesce_after_heartbeats: None,
             quiesced_round: None,
             #[cfg(feature = "faults")]
             quiesces_without_consent: false,

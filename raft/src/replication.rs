@@ -19,15 +19,15 @@ use core::time::Duration;
 /// Marks all voters as needed if the leader and its responsive, up-to-date followers are not a
 /// quorum.
 fn mark_needed_voters(progress: &mut [Progress], node: NodeId, commit: Index, voters: &Joint) {
-    let keeps_up = |p: &Progress| p.is_heard() && p.next > commit;
-    let others: Vec<NodeId> = progress
+    let keeps_up = |p: &Progress| p.is_responsive() && p.next > commit;
+    let up_to_date_peers: Vec<NodeId> = progress
         .iter()
         .filter(|p| keeps_up(p))
         .map(|p| p.peer)
         .collect();
-    let is_enough = voters.is_quorum(|voter| voter == node || others.contains(&voter));
+    let has_quorum = voters.is_quorum(|voter| voter == node || up_to_date_peers.contains(&voter));
     for progress in progress {
-        progress.is_needed = !is_enough && voters.contains(progress.peer);
+        progress.is_needed = !has_quorum && voters.contains(progress.peer);
     }
 }
 
@@ -40,30 +40,31 @@ impl Raft {
         commands: Commands,
         effects: &mut Effects<Self>,
     ) {
-        let (bound, hint) = (self.config.uncommitted_bytes_max, self.leader);
+        let (uncommitted_bytes_max, hint) = (self.config.uncommitted_bytes_max, self.leader);
         let Role::Leader(leader) = &mut self.role else {
-            return self.reject(token, Reason::NotLeader { hint }, effects);
+            return self.reject_request(token, Reason::NotLeader { hint }, effects);
         };
-        if leader.leaving {
-            return self.reject(token, Reason::NotLeader { hint: None }, effects);
+        if leader.is_leaving {
+            return self.reject_request(token, Reason::NotLeader { hint: None }, effects);
         }
         let bytes = commands.payload_bytes();
         // With nothing uncommitted, accept a proposal of any size, or it could never succeed.
-        let is_full = leader.uncommitted_bytes > 0 && leader.uncommitted_bytes + bytes > bound;
+        let is_full = leader.uncommitted_bytes > 0
+            && leader.uncommitted_bytes + bytes > uncommitted_bytes_max;
         // During a transfer the log must stop growing, so that the target can catch up.
         if leader.transfer.is_some() || is_full {
-            return self.reject(token, Reason::Busy, effects);
+            return self.reject_request(token, Reason::Busy, effects);
         }
         if commands.is_empty() {
             return;
         }
         leader.uncommitted_bytes += bytes;
-        hot_vec::push(&mut leader.proposed, (token, commands));
+        hot_vec::push(&mut leader.pending_proposals, (token, commands));
     }
 
     /// Appends the leader's own entries to its log and persists them.
     #[inline]
-    pub(crate) fn append_own(&mut self, run: Run, effects: &mut Effects<Self>) {
+    pub(crate) fn append_as_leader(&mut self, run: Run, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -73,8 +74,9 @@ impl Raft {
         );
         leader.quiescence.busy();
         let lsn = effects.persist(Record::Append { run: run.clone() });
-        self.marks.appended(lsn, run.first(), run.payload_bytes());
-        leader.unsynced.push(lsn, run.last());
+        self.wal_positions
+            .on_append(lsn, run.first(), run.payload_bytes());
+        leader.unsynced_appends.push(lsn, run.last());
         if planted!(self.config, OwnAckBeforeSync) {
             (leader.persisted_index, leader.match_advanced) = (run.last(), true);
         }
@@ -88,24 +90,24 @@ impl Raft {
         self.start_read_round(now, effects);
         self.replicate(now, effects);
         self.drive_transfer(effects);
-        self.leave_when_removed(effects);
+        self.step_down_if_removed(effects);
     }
 
     /// Appends all proposals of this batch as one run.
     #[inline]
     fn append_proposed(&mut self, effects: &mut Effects<Self>) {
         let epoch = self.epoch();
-        let justification = Early::Authority(self.authority());
+        let justification = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if leader.proposed.is_empty() {
+        if leader.pending_proposals.is_empty() {
             return;
         }
         let place = self.log.next_place(epoch);
         let mut first = place.first;
         let mut batch = Commands::default();
-        for (token, commands) in leader.proposed.drain(..) {
+        for (token, commands) in leader.pending_proposals.drain(..) {
             let count = commands.count() as u64;
             if let Some(token) = token {
                 // This event only reports the assigned indexes, so it need not wait for the entries
@@ -122,15 +124,15 @@ impl Raft {
             first = Index(first.0 + count);
             batch.append(commands);
         }
-        self.append_own(batch.place(place), effects);
+        self.append_as_leader(batch.place(place), effects);
     }
 
     /// Sends each follower its missing entries, within its flow control window.
     #[inline]
     fn replicate(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (term, commit, last) = (self.term, self.commit, self.log.last());
-        let justification = Early::Authority(self.authority());
-        let early = self.config.parallel_write;
+        let (term, commit, last_index) = (self.term, self.commit, self.log.last());
+        let justification = Early::Authority(self.term_record_lsn());
+        let parallel_write = self.config.parallel_write;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -158,8 +160,10 @@ impl Raft {
                     }
                 }
             }
-            while progress.next <= last {
-                let bytes_max = progress.pace(commit).min(self.config.inflight_bytes_max);
+            while progress.next <= last_index {
+                let bytes_max = progress
+                    .inflight_bytes_limit(commit)
+                    .min(self.config.inflight_bytes_max);
                 if !progress.has_room(self.config.inflight_appends_max, bytes_max) {
                     break;
                 }
@@ -179,9 +183,9 @@ impl Raft {
                     break;
                 };
                 // Pipelining: count the run as in flight, and continue without its acknowledgement.
-                progress.sent(run.last(), run.payload_bytes());
+                progress.on_append_sent(run.last(), run.payload_bytes());
                 let message = Message::Append { term, run, commit };
-                if early {
+                if parallel_write {
                     effects.send_early(progress.peer, message, justification);
                 } else {
                     effects.send(progress.peer, message);
@@ -189,10 +193,10 @@ impl Raft {
                 sent_append = true;
             }
             if sent_append {
-                (progress.announced, *progress.appended_at) = (commit, now);
-            } else if progress.announced < commit && progress.matched >= commit {
+                (progress.announced_commit, *progress.last_append_at) = (commit, now);
+            } else if progress.announced_commit < commit && progress.matched >= commit {
                 // No append carried the new commit index, so send it separately.
-                progress.announced = commit;
+                progress.announced_commit = commit;
                 effects.send_early(
                     progress.peer,
                     Message::Commit { term, commit },
@@ -204,21 +208,21 @@ impl Raft {
 
     #[inline]
     pub(crate) fn on_appended(&mut self, from: NodeId, matched: Index) {
-        let last = self.log.last();
+        let last_index = self.log.last();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         // A follower cannot match more entries than the term's leader has.
-        if matched > last {
+        if matched > last_index {
             return;
         }
         if let Some(progress) = leader.progress.iter_mut().find(|p| p.peer == from) {
-            if matched < progress.matched && progress.is_idle(last) {
+            if matched < progress.matched && progress.is_idle(last_index) {
                 // The follower has restarted and forgotten how far its log matches. Resend an entry
                 // to show it.
                 progress.resend_entry = Some(progress.matched);
             }
-            leader.match_advanced |= progress.accepted(matched);
+            leader.match_advanced |= progress.on_append_acked(matched);
         }
     }
 
@@ -251,7 +255,7 @@ impl Raft {
         if leader.quiescence.is_resting() {
             return;
         }
-        let committed = core::mem::take(&mut leader.committed_bytes);
+        let committed_bytes = core::mem::take(&mut leader.committed_bytes);
         mark_needed_voters(
             &mut leader.progress,
             self.config.node,
@@ -261,7 +265,7 @@ impl Raft {
         let round = leader.reads.next_round();
         for progress in &mut leader.progress {
             progress.tick(round);
-            progress.measure(self.commit, committed);
+            progress.adjust_window(self.commit, committed_bytes);
         }
         let mut interval = self.config.heartbeat;
         match self
@@ -269,7 +273,7 @@ impl Raft {
             .filter(|_| !offers_quiescence)
         {
             // The followers still hear from this node once per interval.
-            Some(since) => interval -= since,
+            Some(since_append) => interval -= since_append,
             None => self.send_heartbeats(now, offers_quiescence, effects),
         }
         // A sole voter gets no responses, so confirm the round's reads here.
@@ -288,14 +292,15 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return None;
         };
-        let mut is_streaming = self.quiesce_after.is_some();
+        let mut is_streaming = self.quiesce_after_heartbeats.is_some();
         for progress in &mut leader.progress {
             is_streaming &= progress.take_streaming();
         }
-        let oldest = leader.progress.iter().map(|p| *p.appended_at).min()?;
+        let oldest_append_at = leader.progress.iter().map(|p| *p.last_append_at).min()?;
         let needs_round = !leader.reads.is_idle() || self.config.lease_percent.is_some();
-        let since = now.since(oldest);
-        (is_streaming && !needs_round && since <= self.config.heartbeat / 3).then_some(since)
+        let since_append = now.since(oldest_append_at);
+        (is_streaming && !needs_round && since_append <= self.config.heartbeat / 3)
+            .then_some(since_append)
     }
 
     /// Starts a new heartbeat round.
@@ -306,7 +311,7 @@ impl Raft {
         effects: &mut Effects<Self>,
     ) {
         let (term, commit, skips_consent) = (self.term, self.commit, self.skips_consent());
-        let justification = Early::Authority(self.authority());
+        let justification = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -320,7 +325,7 @@ impl Raft {
             round
         };
         for progress in &mut leader.progress {
-            progress.announced = progress.announced.max(commit);
+            progress.announced_commit = progress.announced_commit.max(commit);
             effects.send_early(
                 progress.peer,
                 Message::Heartbeat {
@@ -334,13 +339,13 @@ impl Raft {
     }
 
     /// Rejects the pending proposals and reads of a leader that has stepped down.
-    pub(crate) fn reject_waiting(&self, mut leader: Leader, effects: &mut Effects<Self>) {
+    pub(crate) fn reject_pending_requests(&self, mut leader: Leader, effects: &mut Effects<Self>) {
         let reason = Reason::NotLeader { hint: self.leader };
-        for (token, _) in leader.proposed.drain(..) {
-            self.reject(token, reason.clone(), effects);
+        for (token, _) in leader.pending_proposals.drain(..) {
+            self.reject_request(token, reason.clone(), effects);
         }
-        for token in leader.reads.take_all() {
-            self.reject(Some(token), reason.clone(), effects);
+        for token in leader.reads.drain_local_tokens() {
+            self.reject_request(Some(token), reason.clone(), effects);
         }
     }
 }
@@ -355,11 +360,11 @@ impl Raft {
             (self.heard_from_leader, self.snapshot_reports) = (true, 0);
             return true;
         }
-        self.follow(from, effects)
+        self.follow_new_leader(from, effects)
     }
 
     #[cold]
-    fn follow(&mut self, from: NodeId, effects: &mut Effects<Self>) -> bool {
+    fn follow_new_leader(&mut self, from: NodeId, effects: &mut Effects<Self>) -> bool {
         if matches!(self.role, Role::Leader(_)) {
             // A second leader in the same term: only a faulty or malicious peer claims that.
             return false;
@@ -368,9 +373,13 @@ impl Raft {
             return false;
         }
         self.role = Role::Follower;
-        (self.is_removed, self.is_outdated, self.blocks_election) = (false, false, false);
+        (
+            self.is_removed,
+            self.has_stale_membership,
+            self.blocks_election,
+        ) = (false, false, false);
         self.leader = Some(from);
-        self.verified = Index::ZERO;
+        self.verified_index = Index::ZERO;
         self.leader_commit = Index::ZERO;
         (self.heard_from_leader, self.snapshot_reports) = (true, 0);
         self.report_leader(effects);
@@ -388,29 +397,29 @@ impl Raft {
         if !self.accept_leader(from, effects) {
             return;
         }
-        let before = run.first().previous();
-        if before < self.log.base() {
+        let previous_index = run.first().previous();
+        if previous_index < self.log.base() {
             // Entries covered by the snapshot are committed. Skip them and append the rest.
             match run.cut(self.log.base().next()..run.last().next()) {
-                Some(rest) => return self.on_append(from, rest, commit, effects),
+                Some(suffix) => return self.on_append(from, suffix, commit, effects),
                 None => {
-                    self.verified = self.verified.max(self.log.base());
+                    self.verified_index = self.verified_index.max(self.log.base());
                     self.must_acknowledge = true;
                     return;
                 }
             }
         }
         // Consistency check: the entry before the run must have the same term in both logs.
-        if self.log.epoch(before) != Some(run.previous()) {
+        if self.log.epoch(previous_index) != Some(run.previous()) {
             // The leader's earlier entries have at most the term `run.previous()`. The hint
             // therefore skips all local entries with a later term.
-            let (hint, epoch) = self.log.latest_at_most(before, run.previous());
+            let (hint, epoch) = self.log.latest_at_most(previous_index, run.previous());
             let (term, hint_term) = (self.term, epoch.round());
             effects.send(
                 from,
                 Message::Conflict {
                     term,
-                    asked: before,
+                    asked: previous_index,
                     hint,
                     hint_term,
                 },
@@ -419,50 +428,54 @@ impl Raft {
         }
         // The check proves a match only up to the end of this run. Later local entries may be from
         // a deposed leader, so they are neither acknowledged nor committed.
-        self.verified = self.verified.max(run.last());
+        self.verified_index = self.verified_index.max(run.last());
         self.leader_commit = self.leader_commit.max(commit);
         self.must_acknowledge = true;
-        if before == self.log.last() {
+        if previous_index == self.log.last() {
             let lsn = effects.persist(Record::Append { run: run.clone() });
-            self.marks.appended(lsn, run.first(), run.payload_bytes());
+            self.wal_positions
+                .on_append(lsn, run.first(), run.payload_bytes());
             if run.kind() == EntryKind::Membership {
-                self.membership_appended(&run, effects);
+                self.on_membership_appended(&run, effects);
             }
             self.log.append_written(run, lsn);
         } else {
-            self.reconcile(run, effects);
+            self.reconcile_log(run, effects);
         }
     }
 
     /// Keeps matching entries and replaces the log from the first conflict. A delayed, shorter
     /// append therefore truncates nothing [Ongaro14 §3.5].
     #[cold]
-    fn reconcile(&mut self, run: Run, effects: &mut Effects<Self>) {
+    fn reconcile_log(&mut self, run: Run, effects: &mut Effects<Self>) {
         let first_conflict = (run.first().0..=run.last().0)
             .map(Index)
             .find(|index| self.log.epoch(*index) != Some(run.epoch()));
         let suffix = first_conflict.and_then(|first| run.cut(first..run.last().next()));
         let always_truncates = planted!(self.config, ShorterAppendTruncates);
-        let Some(rest) = suffix.or_else(|| always_truncates.then_some(run)) else {
+        let Some(new_entries) = suffix.or_else(|| always_truncates.then_some(run)) else {
             return;
         };
         assert!(
-            rest.first() > self.commit,
-            "leader completeness: {rest:?} would replace committed entries up to {}",
+            new_entries.first() > self.commit,
+            "leader completeness: {new_entries:?} would replace committed entries up to {}",
             self.commit
         );
-        let lsn = effects.persist(Record::Append { run: rest.clone() });
-        if rest.first() <= self.log.last() {
+        let lsn = effects.persist(Record::Append {
+            run: new_entries.clone(),
+        });
+        if new_entries.first() <= self.log.last() {
             self.overwrite_record = Since::new(lsn, effects.durable());
         }
-        self.marks.appended(lsn, rest.first(), rest.payload_bytes());
+        self.wal_positions
+            .on_append(lsn, new_entries.first(), new_entries.payload_bytes());
         // A membership takes effect when it is appended, so truncating its entry reverts it.
-        self.truncate_members(rest.first(), effects);
-        self.log.truncate(rest.first().previous());
-        if rest.kind() == EntryKind::Membership {
-            self.membership_appended(&rest, effects);
+        self.truncate_members(new_entries.first(), effects);
+        self.log.truncate(new_entries.first().previous());
+        if new_entries.kind() == EntryKind::Membership {
+            self.on_membership_appended(&new_entries, effects);
         }
-        self.log.append_written(rest, lsn);
+        self.log.append_written(new_entries, lsn);
     }
 
     #[inline]
@@ -483,28 +496,28 @@ impl Raft {
             return;
         }
         let (offers_quiescence, round) = (rest::is_offer(round), rest::number(round));
-        let accepts = offers_quiescence && self.accepts_quiescence(round, commit);
-        if !accepts {
+        let accepts_quiescence = offers_quiescence && self.accepts_quiescence(round, commit);
+        if !accepts_quiescence {
             self.unquiesce_after_round(round);
         }
         if self.log.epoch(commit) == Some(self.epoch()) {
             // The local entry at `commit` is from this leader's term, so by log matching the logs
             // agree up to it.
-            self.verified = self.verified.max(commit);
+            self.verified_index = self.verified_index.max(commit);
         }
         // The leader had already announced a commit index beyond `verified`, and has sent nothing
         // since. It may be waiting for a lost acknowledgement, most likely of a snapshot.
-        let leader_is_waiting = self.leader_commit > self.verified;
+        let leader_is_waiting = self.leader_commit > self.verified_index;
         self.leader_commit = self.leader_commit.max(commit);
         // After a restart within the term, this node no longer knows how far its log matches, and
         // an idle leader would never show it. The acknowledgement makes the leader resend an entry.
         // A newly elected leader learns nothing from it.
-        let has_restarted = self.verified == Index::ZERO && commit > self.commit;
+        let has_restarted = self.verified_index == Index::ZERO && commit > self.commit;
         if leader_is_waiting || has_restarted {
-            let (term, matched) = (self.term, self.verified);
+            let (term, matched) = (self.term, self.verified_index);
             effects.send(from, Message::Appended { term, matched });
         }
-        let round = if accepts {
+        let round = if accepts_quiescence {
             rest::acceptance(round)
         } else {
             round
@@ -515,12 +528,12 @@ impl Raft {
     #[inline]
     pub(crate) fn flush_follower(&mut self, effects: &mut Effects<Self>) {
         if core::mem::take(&mut self.heard_from_leader) {
-            if core::mem::replace(&mut self.sticky, true) {
+            if core::mem::replace(&mut self.has_recent_leader, true) {
                 // The election timer is armed only when stickiness ends, so only the quiet timer
                 // needs a reset.
-                self.await_quiet(effects);
+                self.set_quiet_timer(effects);
             } else {
-                self.await_leader(effects);
+                self.reset_election_timeout(effects);
             }
         }
         if core::mem::take(&mut self.must_acknowledge)
@@ -528,7 +541,7 @@ impl Raft {
         {
             let message = Message::Appended {
                 term: self.term,
-                matched: self.verified,
+                matched: self.verified_index,
             };
             // The persistence gate holds the acknowledgement until the entries are durable.
             effects.send(leader, message);
@@ -538,7 +551,7 @@ impl Raft {
         let verified = if planted!(self.config, CommitsUnverified) {
             self.log.last()
         } else {
-            self.verified
+            self.verified_index
         };
         let commit = self.leader_commit.min(verified);
         if commit > self.commit {
@@ -552,7 +565,7 @@ impl Raft {
             // must count as one failure.
             progress.restart_probe();
         }
-        if self.quiesce_after.is_some() {
+        if self.quiesce_after_heartbeats.is_some() {
             self.on_peer_unreachable(now, node, effects);
         }
     }
@@ -560,7 +573,7 @@ impl Raft {
     /// Handles a failed snapshot transfer to `node`.
     pub(crate) fn on_snapshot_failed(&mut self, node: NodeId) {
         if let Some(progress) = self.progress_of(node) {
-            progress.snapshot_failed();
+            progress.on_snapshot_failed();
         }
     }
 
@@ -594,17 +607,17 @@ mod tests {
         let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");
         let voters = Joint::simple(members);
         let mut progress = [2, 3].map(|peer| Progress::new(NodeId(peer), Index::ZERO));
-        progress[0].accepted(Index(1));
-        progress[1].accepted(commit);
+        progress[0].on_append_acked(Index(1));
+        progress[1].on_append_acked(commit);
         mark_needed_voters(&mut progress, NodeId(1), commit, &voters);
-        assert!(progress[0].pace(commit) < usize::MAX);
+        assert!(progress[0].inflight_bytes_limit(commit) < usize::MAX);
         for _ in 0..2 {
             progress.iter_mut().for_each(|progress| {
-                progress.check();
+                progress.begin_check_period();
             });
-            progress[0].accepted(Index(1));
+            progress[0].on_append_acked(Index(1));
         }
         mark_needed_voters(&mut progress, NodeId(1), commit, &voters);
-        assert_eq!(progress[0].pace(commit), usize::MAX);
+        assert_eq!(progress[0].inflight_bytes_limit(commit), usize::MAX);
     }
 }

@@ -1,10 +1,10 @@
 //! Snapshots [Ongaro14 §5]: the protocol exchanges manifests, the drivers move the bytes.
 
 use crate::{
-    membership::Configurations,
+    membership::MembershipHistory,
     message::Message,
     node::{Raft, Role},
-    progress::{Progress, RECLAIM_AFTER_ROUNDS, ROUNDS_MAX},
+    progress::{Progress, RECLAIM_AFTER_ROUNDS, SNAPSHOT_OFFER_ROUNDS_MAX},
     record::Record,
 };
 use alloc::boxed::Box;
@@ -18,25 +18,25 @@ const RETAINED_BYTES_MIN: usize = 16 << 20;
 
 /// Maximum number of consecutive snapshot progress reports that count as contact with the leader.
 /// They arrive about every 20 ms.
-const REPORTS_MAX: u8 = 100;
+const PROGRESS_REPORTS_MAX: u8 = 100;
 
 /// Sends a snapshot to a follower that needs entries at or before `base`, which are compacted.
 /// Resumes the previous transfer if the log still has the entries after that snapshot, and
 /// otherwise sends the newest snapshot.
 pub(crate) fn send_snapshot(
-    (members, base): (&Configurations, Index),
+    (members, base): (&MembershipHistory, Index),
     progress: &mut Progress,
     term: u64,
     justification: Early,
     effects: &mut Effects<Raft>,
 ) {
-    let previous_offer = progress.offered();
+    let previous_offer = progress.offered_snapshot();
     let previous_offer =
         previous_offer.filter(|offered| offered.index >= base && !offered.id.is_checkpoint());
     let Some(manifest) = previous_offer.or(members.snapshot()).cloned().map(Box::new) else {
         return;
     };
-    progress.needs_snapshot(manifest.clone());
+    progress.offer_snapshot(manifest.clone());
     // A checkpoint is not announced. The event makes the application take a full snapshot.
     if !manifest.id.is_checkpoint() {
         let message = Message::InstallSnapshot {
@@ -58,9 +58,9 @@ impl Raft {
         mut manifest: Box<Manifest>,
         effects: &mut Effects<Self>,
     ) {
-        let newest = self.members.snapshot();
-        let is_newer = manifest.index > newest.map_or(Index::ZERO, |m| m.index)
-            || newest.is_some_and(|newest| manifest.completes(newest));
+        let newest_snapshot = self.members.snapshot();
+        let is_newer = manifest.index > newest_snapshot.map_or(Index::ZERO, |m| m.index)
+            || newest_snapshot.is_some_and(|newest_snapshot| manifest.completes(newest_snapshot));
         if !is_newer || manifest.index > self.delivered_index {
             return;
         }
@@ -81,13 +81,14 @@ impl Raft {
         let lsn = effects.persist(Record::Snapshot {
             manifest: manifest.clone(),
         });
-        self.marks.snapshot(lsn);
-        let through = self.compaction_point(manifest.index);
-        let is_full = !manifest.id.is_checkpoint();
-        self.members.restored(manifest);
-        self.log.compact(through);
-        self.marks.compacted(self.log.base(), self.log.last());
-        if is_full {
+        self.wal_positions.set_snapshot_lsn(lsn);
+        let compact_index = self.compaction_point(manifest.index);
+        let is_full_snapshot = !manifest.id.is_checkpoint();
+        self.members.apply_snapshot(manifest);
+        self.log.compact(compact_index);
+        self.wal_positions
+            .on_compact(self.log.base(), self.log.last());
+        if is_full_snapshot {
             self.send_awaited_snapshot(effects);
         }
     }
@@ -95,72 +96,84 @@ impl Raft {
     /// Offers the new full snapshot to the followers for which there was only a checkpoint. Waiting
     /// for their next probe would let another checkpoint replace it first.
     fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
-        let justification = Early::Authority(self.authority());
+        let justification = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for progress in &mut leader.progress {
-            if progress.offered().is_some_and(|m| m.id.is_checkpoint()) {
+            if progress
+                .offered_snapshot()
+                .is_some_and(|m| m.id.is_checkpoint())
+            {
                 let snapshots = (&self.members, self.log.base());
                 send_snapshot(snapshots, progress, self.term, justification, effects);
             }
         }
     }
 
-    /// The last index that may be compacted: `covered`, minus the entries retained for slightly
+    /// The last index that may be compacted: `covered_index`, minus the entries retained for slightly
     /// lagging followers and for receivers of an older snapshot.
-    fn compaction_point(&self, covered: Index) -> Index {
-        let mut through = covered;
+    fn compaction_point(&self, covered_index: Index) -> Index {
+        let mut compact_index = covered_index;
         if let Role::Leader(leader) = &self.role {
             // Include silent followers, which may be restarting.
-            let slowest = leader.progress.iter().map(|p| p.matched).min();
+            let min_matched = leader.progress.iter().map(|p| p.matched).min();
             let mut kept_bytes = 0;
             for run in self
                 .log
                 .runs_reversed()
-                .skip_while(|run| run.first() > covered)
+                .skip_while(|run| run.first() > covered_index)
             {
                 kept_bytes += run.payload_bytes();
-                if kept_bytes > self.config.keep_bytes || slowest.is_none_or(|b| b >= run.last()) {
+                if kept_bytes > self.config.keep_bytes
+                    || min_matched.is_none_or(|b| b >= run.last())
+                {
                     break;
                 }
-                through = run.first().previous();
+                compact_index = run.first().previous();
             }
         }
-        self.needed_after(through, ROUNDS_MAX)
+        self.limit_compaction_for_transfers(compact_index, SNAPSHOT_OFFER_ROUNDS_MAX)
     }
 
-    /// Lowers `covered` to retain the entries that follow a snapshot in transfer, until its
+    /// Lowers `covered_index` to retain the entries that follow a snapshot in transfer, until its
     /// receiver has caught up. Otherwise a follower that is slower than the snapshot interval would
     /// be sent snapshots forever.
-    fn needed_after(&self, covered: Index, rounds: u16) -> Index {
+    fn limit_compaction_for_transfers(
+        &self,
+        covered_index: Index,
+        max_stalled_rounds: u16,
+    ) -> Index {
         let Role::Leader(leader) = &self.role else {
-            return covered;
+            return covered_index;
         };
         let followers = leader.progress.iter();
-        let needed = followers.filter_map(|progress| progress.needs_log_after(rounds));
+        let retention_requests =
+            followers.filter_map(|progress| progress.needs_log_after(max_stalled_rounds));
         // The log that is kept for a transfer has a bound. Once entries after the snapshot are gone,
         // the rest is of no use to its receiver.
-        let is_kept = |(last, size): &(Index, u64)| {
+        let can_retain = |(last, size): &(Index, u64)| {
             let size = usize::try_from(*size).unwrap_or(usize::MAX);
             let bytes_max = self.config.keep_bytes.saturating_mul(4);
             *last >= self.log.base()
                 && self.log.bytes() <= bytes_max.max(size).max(RETAINED_BYTES_MIN)
         };
-        needed
-            .filter(is_kept)
+        retention_requests
+            .filter(can_retain)
             .map(|(last, _)| last)
-            .fold(covered, Index::min)
+            .fold(covered_index, Index::min)
     }
 
     /// Frees log space: compacts entries that a snapshot covers and that were retained only to
     /// spare lagging followers a snapshot transfer.
     pub(crate) fn compact_through(&mut self, last: Index) {
-        let covered = self.members.snapshot().map_or(Index::ZERO, |m| m.index);
-        let through = self.needed_after(covered.min(last), RECLAIM_AFTER_ROUNDS);
-        if through > self.log.base() {
-            self.log.compact(through);
-            self.marks.compacted(self.log.base(), self.log.last());
+        let covered_index = self.members.snapshot().map_or(Index::ZERO, |m| m.index);
+        let compact_index =
+            self.limit_compaction_for_transfers(covered_index.min(last), RECLAIM_AFTER_ROUNDS);
+        if compact_index > self.log.base() {
+            self.log.compact(compact_index);
+            self.wal_positions
+                .on_compact(self.log.base(), self.log.last());
         }
     }
 
@@ -174,7 +187,7 @@ impl Raft {
     ) {
         if self.accept_leader(from, effects) && manifest.index <= self.commit {
             // A duplicate, or the log has caught up in the meantime. Acknowledge it as a success.
-            self.verified = self.verified.max(manifest.index);
+            self.verified_index = self.verified_index.max(manifest.index);
             self.must_acknowledge = true;
         }
     }
@@ -194,14 +207,14 @@ impl Raft {
         if manifest.index <= self.commit {
             // The log has caught up in the meantime. Acknowledge anyway: the leader may not know
             // that, and sends nothing else until the snapshot is acknowledged.
-            self.verified = self.verified.max(manifest.index);
+            self.verified_index = self.verified_index.max(manifest.index);
             self.must_acknowledge = true;
             return;
         }
         let lsn = effects.persist(Record::Snapshot {
             manifest: manifest.clone(),
         });
-        self.marks.snapshot(lsn);
+        self.wal_positions.set_snapshot_lsn(lsn);
         // If the log contains the snapshot's last entry, keep the entries after it. This node may
         // have acknowledged them, and the leader may have counted that toward a commit.
         if self.log.epoch(manifest.index) == Some(manifest.epoch) {
@@ -210,12 +223,13 @@ impl Raft {
             self.log.reset(manifest.index, manifest.epoch);
             self.members.truncate(Index::ZERO);
         }
-        self.marks.compacted(self.log.base(), self.log.last());
+        self.wal_positions
+            .on_compact(self.log.base(), self.log.last());
         (self.commit, self.delivered_index) = (manifest.index, manifest.index);
-        self.commit_recorded = manifest.index;
-        self.verified = self.verified.max(manifest.index);
+        self.recorded_commit = manifest.index;
+        self.verified_index = self.verified_index.max(manifest.index);
         self.must_acknowledge = true;
-        self.members.restored(manifest.clone());
+        self.members.apply_snapshot(manifest.clone());
         // This event and all later ones wait for the disk, so the application never applies the
         // next entry to the old state.
         if planted!(self.config, CommitOvertakesSnapshot) {
@@ -232,7 +246,7 @@ impl Raft {
         if self.leader == Some(peer) {
             // Bounded, because a deposed leader finishes its transfer, which would suppress
             // elections until then.
-            if self.snapshot_reports < REPORTS_MAX {
+            if self.snapshot_reports < PROGRESS_REPORTS_MAX {
                 self.snapshot_reports += 1;
                 self.heard_from_leader = true;
             }

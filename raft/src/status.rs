@@ -1,6 +1,6 @@
 //! The status of a node, for operators.
 
-use crate::progress::{Flow, Progress};
+use crate::progress::{Progress, ReplicationState};
 use alloc::vec::Vec;
 use consensus_core::{
     Epoch, Index, NodeId,
@@ -64,9 +64,9 @@ impl From<&Progress> for Peer {
             node: progress.peer,
             matched: progress.matched,
             next: progress.next,
-            snapshot: matches!(progress.flow, Flow::Snapshot(_)),
+            snapshot: matches!(progress.state, ReplicationState::Snapshot(_)),
             // Not `progress.active`, which is false for every follower right after a check.
-            active: progress.is_heard(),
+            active: progress.is_responsive(),
         }
     }
 }

@@ -15,21 +15,21 @@ use consensus_core::{
 pub(crate) struct LeadershipTransfer {
     /// `None` once the application has cancelled the request.
     pub(crate) token: Option<Token>,
-    to: NodeId,
+    target: NodeId,
     /// The target has been asked to campaign.
     is_target_notified: bool,
 }
 
 /// The responsive voter with the highest match index.
 fn best_transfer_target<'a>(followers: &'a [Progress], voters: &Joint) -> Option<&'a Progress> {
-    let responsive = followers.iter().filter(|p| p.is_heard());
+    let responsive = followers.iter().filter(|p| p.is_responsive());
     responsive
         .filter(|p| voters.contains(p.peer))
         .max_by_key(|p| p.matched)
 }
 
 impl Raft {
-    pub(crate) fn transfer(
+    pub(crate) fn start_transfer(
         &mut self,
         token: Token,
         to: Option<NodeId>,
@@ -38,28 +38,29 @@ impl Raft {
         let hint = self.leader;
         let voters = self.members.voters();
         let Role::Leader(leader) = &mut self.role else {
-            return self.reject(Some(token), Reason::NotLeader { hint }, effects);
+            return self.reject_request(Some(token), Reason::NotLeader { hint }, effects);
         };
         if leader.transfer.is_some() {
-            return self.reject(Some(token), Reason::Busy, effects);
+            return self.reject_request(Some(token), Reason::Busy, effects);
         }
         let target = match to {
             Some(to) => {
-                let mut voting = leader.progress.iter().filter(|p| voters.contains(p.peer));
-                voting.find(|p| p.peer == to)
+                let mut voting_followers =
+                    leader.progress.iter().filter(|p| voters.contains(p.peer));
+                voting_followers.find(|p| p.peer == to)
             }
             None => best_transfer_target(&leader.progress, voters),
         };
         let Some(target) = target.map(|progress| progress.peer) else {
-            return self.reject(Some(token), Reason::Impossible, effects);
+            return self.reject_request(Some(token), Reason::Impossible, effects);
         };
         leader.transfer = Some(LeadershipTransfer {
             token: Some(token),
-            to: target,
+            target,
             is_target_notified: false,
         });
-        let shortest = *self.config.election_timeout.start();
-        effects.set_timer(Timer::Transfer, shortest..=shortest);
+        let min_election_timeout = *self.config.election_timeout.start();
+        effects.set_timer(Timer::Transfer, min_election_timeout..=min_election_timeout);
     }
 
     /// A removed leader asks the most up-to-date voter to campaign immediately, which saves the
@@ -69,7 +70,7 @@ impl Raft {
             && let Some(target) = best_transfer_target(&leader.progress, self.voters())
         {
             let (term, last) = (self.term, target.matched);
-            let justification = Early::Authority(self.authority());
+            let justification = Early::Authority(self.term_record_lsn());
             effects.send_early(
                 target.peer,
                 Message::TimeoutNow { term, last },
@@ -82,7 +83,7 @@ impl Raft {
     /// then on, so leases are void for the rest of this term.
     pub(crate) fn drive_transfer(&mut self, effects: &mut Effects<Self>) {
         let (term, last) = (self.term, self.log.last());
-        let justification = Early::Authority(self.authority());
+        let justification = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -92,12 +93,12 @@ impl Raft {
         let caught_up = leader
             .progress
             .iter()
-            .any(|p| p.peer == transfer.to && p.matched == last);
+            .any(|p| p.peer == transfer.target && p.matched == last);
         if caught_up && !transfer.is_target_notified {
             transfer.is_target_notified = true;
-            leader.reads.void_lease();
+            leader.reads.revoke_lease();
             effects.send_early(
-                transfer.to,
+                transfer.target,
                 Message::TimeoutNow { term, last },
                 justification,
             );
@@ -109,7 +110,7 @@ impl Raft {
             && let Some(transfer) = leader.transfer.take()
             && transfer.token.is_some()
         {
-            self.reject(transfer.token, Reason::TransferFailed, effects);
+            self.reject_request(transfer.token, Reason::TransferFailed, effects);
         }
     }
 
@@ -126,10 +127,14 @@ impl Raft {
         effects: &mut Effects<Self>,
     ) {
         let is_leader = matches!(self.role, Role::Leader(_));
-        let may_lead = self.leader.is_none_or(|leader| leader == from);
+        let is_from_leader = self.leader.is_none_or(|leader| leader == from);
         let (index, members) = self.members.newest();
-        if !is_leader && may_lead && self.votes_in(*index, members) && self.log.last() >= last {
-            self.await_leader(effects);
+        if !is_leader
+            && is_from_leader
+            && self.is_voter_in(*index, members)
+            && self.log.last() >= last
+        {
+            self.reset_election_timeout(effects);
             self.campaign(true, effects);
         }
     }

@@ -24,7 +24,7 @@ fn group_with_leader() -> Bare<Raft> {
     group
 }
 
-fn counters() -> [usize; 3] {
+fn allocation_counters() -> [usize; 3] {
     let stats = ALLOCATOR.stats();
     [
         stats.allocations,
@@ -34,5 +34,5 @@ fn counters() -> [usize; 3] {
 }
 
 consensus_core::contract_tests! { replicated_log for Raft:
-    a_batch_of_any_size_is_one_allocation(group_with_leader(), Timer::Heartbeat, counters);
+    a_batch_of_any_size_is_one_allocation(group_with_leader(), Timer::Heartbeat, allocation_counters);
 }

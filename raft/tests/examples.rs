@@ -33,26 +33,26 @@ use tempfile::TempDir;
 
 /// Runs one cluster at a time, because nine processes would overload the machine and disturb
 /// elections.
-fn exclusive() -> MutexGuard<'static, ()> {
+fn lock_cluster() -> MutexGuard<'static, ()> {
     static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
     CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-fn next(watch: &mut Listening) -> String {
+fn next_line(watch: &mut Listening) -> String {
     watch.next_line().expect("it continues")
 }
 
 #[test]
 fn a_counter_loses_nothing_when_each_process_is_killed_in_turn() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let counter = Processes::start(example("raft", "counter"), "kill", 3);
     assert_eq!(counter.ask(&["add", "5"]), Ok("5".into()));
-    let refused = counter.ask(&["remove", "5"]).unwrap_err();
-    assert!(refused.contains("usage: counter"), "{refused}");
-    let refused = counter.ask(&["add", "five"]).unwrap_err();
-    assert!(refused.contains("the counter stays at 5"), "{refused}");
+    let rejection = counter.ask(&["remove", "5"]).unwrap_err();
+    assert!(rejection.contains("usage: counter"), "{rejection}");
+    let rejection = counter.ask(&["add", "five"]).unwrap_err();
+    assert!(rejection.contains("the counter stays at 5"), "{rejection}");
     for (node, sum) in NODES.into_iter().zip(["6", "7", "8"]) {
         counter.kill(node);
         assert_eq!(counter.ask(&["add", "1"]), Ok(sum.into()));
@@ -65,28 +65,28 @@ fn a_counter_loses_nothing_when_each_process_is_killed_in_turn() {
 
 #[test]
 fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let store = Processes::start(example("raft", "config_store"), "kill", 3);
-    let first = store.ask(&["put", "/service/db", "10.0.0.5"]).unwrap();
+    let first_revision = store.ask(&["put", "/service/db", "10.0.0.5"]).unwrap();
     let mut watch = store.listen(&["watch", "/service/"]);
-    assert!(next(&mut watch).starts_with("watching from "));
+    assert!(next_line(&mut watch).starts_with("watching from "));
 
     for node in NODES {
         store.kill(node);
         let value = format!("10.0.0.{node}");
         store.ask(&["put", "/service/db", &value]).unwrap();
-        assert_eq!(next(&mut watch), format!("put /service/db {value}"));
+        assert_eq!(next_line(&mut watch), format!("put /service/db {value}"));
         store.run(node);
     }
-    let refused = store.ask(&["cas", "/service/db", &first, "10.0.0.9"]);
-    assert!(refused.unwrap_err().contains("it is at revision"));
-    let now = store.ask(&["get", "/service/db"]).unwrap();
-    let (revision, value) = now.split_once(' ').unwrap();
+    let rejection = store.ask(&["cas", "/service/db", &first_revision, "10.0.0.9"]);
+    assert!(rejection.unwrap_err().contains("it is at revision"));
+    let current_entry = store.ask(&["get", "/service/db"]).unwrap();
+    let (revision, value) = current_entry.split_once(' ').unwrap();
     assert_eq!(value, "10.0.0.3");
     store
         .ask(&["cas", "/service/db", revision, "10.0.0.9"])
         .unwrap();
-    assert_eq!(next(&mut watch), "put /service/db 10.0.0.9");
+    assert_eq!(next_line(&mut watch), "put /service/db 10.0.0.9");
 
     store.ask(&["put", "/other", "x"]).unwrap();
     assert_eq!(
@@ -94,32 +94,32 @@ fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
         "/service/db 10.0.0.9"
     );
     store.ask(&["delete", "/service/db"]).unwrap();
-    assert_eq!(next(&mut watch), "delete /service/db");
+    assert_eq!(next_line(&mut watch), "delete /service/db");
     let missing_error = store.ask(&["get", "/service/db"]).unwrap_err();
     assert!(missing_error.contains("not found"), "{missing_error}");
 
     let transaction = "txn if /service/db 0 put /service/db new put /service/web new";
     let transaction: Vec<_> = transaction.split(' ').collect();
     store.ask(&transaction).unwrap();
-    assert_eq!(next(&mut watch), "put /service/db new");
-    assert_eq!(next(&mut watch), "put /service/web new");
+    assert_eq!(next_line(&mut watch), "put /service/db new");
+    assert_eq!(next_line(&mut watch), "put /service/web new");
     let error = store.ask(&transaction).unwrap_err();
     assert!(error.contains("`/service/db` is at revision"), "{error}");
 }
 
 #[test]
 fn a_lease_expires_by_the_log_and_deletes_its_keys() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let store = Processes::start(example("raft", "config_store"), "leases", 3);
     // Long enough for two programs to start.
     let lease = store.ask(&["grant", "5"]).unwrap();
     store.ask(&["put", "/lock", "mine", &lease]).unwrap();
     let mut watch = store.listen(&["watch", "/lock"]);
-    next(&mut watch);
+    next_line(&mut watch);
     // The watch shows when a leader is elected and the lease has ended.
     store.kill(NODES[0]);
     store.run(NODES[0]);
-    assert_eq!(next(&mut watch), "delete /lock");
+    assert_eq!(next_line(&mut watch), "delete /lock");
     let error = store.ask(&["keep", &lease]).unwrap_err();
     assert!(error.contains("not found"), "{error}");
     let lease_error = store.ask(&["put", "/lock", "mine", &lease]).unwrap_err();
@@ -130,10 +130,10 @@ fn a_lease_expires_by_the_log_and_deletes_its_keys() {
 /// again.
 #[test]
 fn the_longest_lease_crashes_no_node_even_after_a_restart() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let store = Processes::start(example("raft", "config_store"), "longest", 3);
-    let longest = (u64::MAX / 1000).to_string();
-    let lease = store.ask(&["grant", &longest]).unwrap();
+    let max_seconds = (u64::MAX / 1000).to_string();
+    let lease = store.ask(&["grant", &max_seconds]).unwrap();
     store.ask(&["put", "/lock", "mine", &lease]).unwrap();
     NODES.iter().for_each(|node| store.kill(*node));
     NODES.iter().for_each(|node| store.run(*node));
@@ -141,8 +141,11 @@ fn the_longest_lease_crashes_no_node_even_after_a_restart() {
     assert!(store.ask(&["get", "/lock"]).unwrap().ends_with(" mine"));
     // An invalid command is rejected without a cluster.
     NODES.iter().for_each(|node| store.kill(*node));
-    let longer = store.ask(&["grant", &u64::MAX.to_string()]).unwrap_err();
-    assert!(longer.contains("is not a lease duration"), "{longer}");
+    let overflow_error = store.ask(&["grant", &u64::MAX.to_string()]).unwrap_err();
+    assert!(
+        overflow_error.contains("is not a lease duration"),
+        "{overflow_error}"
+    );
 }
 
 fn wait_until_empty(queue: &Processes) {
@@ -157,20 +160,21 @@ fn wait_until_empty(queue: &Processes) {
 
 /// The first job kills the node that runs it, which then cannot report it.
 #[test]
-fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_number() {
-    let _alone = exclusive();
+fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
+    let _cluster_guard = lock_cluster();
     let queue = Processes::start(example("raft", "job_queue"), "failover", 3);
     let temp = TempDir::new().unwrap();
     let log = temp.path().join("log");
-    let done = log.display();
-    let kill = format!("echo $JOB $EPOCH >> {done}; [ $(wc -l < {done}) -gt 1 ] || kill -9 $PPID");
+    let job_log = log.display();
+    let kill =
+        format!("echo $JOB $EPOCH >> {job_log}; [ $(wc -l < {job_log}) -gt 1 ] || kill -9 $PPID");
     queue.ask(&["add", &kill]).unwrap();
     queue
-        .ask(&["add", &format!("echo $JOB $EPOCH >> {done}")])
+        .ask(&["add", &format!("echo $JOB $EPOCH >> {job_log}")])
         .unwrap();
     wait_until_empty(&queue);
-    let done = fs::read_to_string(&log).unwrap();
-    let runs = done.lines().map(|line| line.split_once(' ').unwrap());
+    let job_log = fs::read_to_string(&log).unwrap();
+    let runs = job_log.lines().map(|line| line.split_once(' ').unwrap());
     let runs = runs.map(|(job, epoch)| (job, epoch.parse::<u64>().unwrap()));
     let runs: Vec<_> = runs.collect();
     // On a busy machine there may be more leaders, each of which may repeat a job.
@@ -183,7 +187,7 @@ fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_numb
 
 /// A single-node queue whose output is closed, as after its terminal was closed, and whose input
 /// never ends. Also returns a file for its jobs to write.
-fn lone_queue(temp: &TempDir) -> (Processes, PathBuf) {
+fn start_single_node_queue(temp: &TempDir) -> (Processes, PathBuf) {
     let (dir, log) = (temp.path().join("cluster"), temp.path().join("log"));
     let queue = Processes::new(example("raft", "job_queue"), dir, 1);
     let (reader, writer) = pipe().unwrap();
@@ -197,12 +201,14 @@ fn lone_queue(temp: &TempDir) -> (Processes, PathBuf) {
 
 #[test]
 fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
-    let (queue, log) = lone_queue(&temp);
-    let done = log.display();
-    for end in ["exit 1", "kill -9 $$"] {
-        let job = format!("echo $JOB >> {done}; [ $(grep -c $JOB {done}) -gt 1 ] || {end}");
+    let (queue, log) = start_single_node_queue(&temp);
+    let job_log = log.display();
+    for failure_command in ["exit 1", "kill -9 $$"] {
+        let job = format!(
+            "echo $JOB >> {job_log}; [ $(grep -c $JOB {job_log}) -gt 1 ] || {failure_command}"
+        );
         queue.ask(&["add", &job]).unwrap();
     }
     wait_until_empty(&queue);
@@ -211,12 +217,12 @@ fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing
 }
 
 #[test]
-fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
-    let _alone = exclusive();
+fn jobs_that_read_stdin_or_are_dropped_do_not_block_the_queue() {
+    let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
-    let (queue, log) = lone_queue(&temp);
-    let last = format!("echo $JOB >> {}", log.display());
-    for job in ["cat", "false", last.as_str()] {
+    let (queue, log) = start_single_node_queue(&temp);
+    let last_job = format!("echo $JOB >> {}", log.display());
+    for job in ["cat", "false", last_job.as_str()] {
         queue.ask(&["add", job]).unwrap();
     }
     assert_eq!(queue.ask(&["drop", "2"]), Ok("2 false".into()));
@@ -227,10 +233,10 @@ fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
 /// Jobs added after the backup are not in the restored state, but receivers have seen their
 /// numbers.
 #[test]
-fn jobs_that_are_added_after_a_raise_have_numbers_that_no_earlier_cluster_gave() {
-    let _alone = exclusive();
+fn job_ids_after_a_raise_exceed_those_of_earlier_clusters() {
+    let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
-    let (queue, log) = lone_queue(&temp);
+    let (queue, log) = start_single_node_queue(&temp);
     queue.ask(&["add", "true"]).unwrap();
     assert_eq!(queue.ask(&["raise"]), Ok(String::new()));
     let job = format!("echo $JOB >> {}", log.display());
@@ -241,7 +247,7 @@ fn jobs_that_are_added_after_a_raise_have_numbers_that_no_earlier_cluster_gave()
 }
 
 /// Sends a request that ends too early, and waits until the server has closed the connection.
-fn break_off(address: SocketAddr, text: &str) {
+fn send_truncated_request(address: SocketAddr, text: &str) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(text.as_bytes()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
@@ -251,7 +257,7 @@ fn break_off(address: SocketAddr, text: &str) {
 
 /// Sends one request on a new connection. Returns the status and body, or `None` if no server is
 /// listening.
-fn request(address: SocketAddr, method: &str, body: &str) -> Option<(u16, String)> {
+fn http_request(address: SocketAddr, method: &str, body: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     let length = body.len();
     let head = format!("{method} /greeting HTTP/1.1\r\nhost: store\r\nconnection: close");
@@ -264,7 +270,7 @@ fn request(address: SocketAddr, method: &str, body: &str) -> Option<(u16, String
 }
 
 /// The whole response to a request for `target`.
-fn get(address: SocketAddr, target: &str) -> String {
+fn http_get(address: SocketAddr, target: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     let head = format!("GET {target} HTTP/1.1\r\nhost: store\r\nconnection: close");
     write!(stream, "{head}\r\n\r\n").unwrap();
@@ -273,14 +279,14 @@ fn get(address: SocketAddr, target: &str) -> String {
     response
 }
 
-fn until_response(address: SocketAddr, method: &str, body: &str) -> (u16, String) {
-    let attempt = || request(address, method, body).ok_or("no server listens");
+fn request_with_retry(address: SocketAddr, method: &str, body: &str) -> (u16, String) {
+    let attempt = || http_request(address, method, body).ok_or("no server listens");
     block_retrying(Duration::from_secs(60), attempt)
 }
 
 #[test]
 fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 3);
@@ -291,65 +297,73 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
         store.run_as(NODES[node_index], command);
     };
     (0..3).for_each(run);
-    assert_eq!(until_response(addresses[0], "GET", "").0, 404);
-    for killed in 0..3 {
-        let (other, value) = (addresses[(killed + 1) % 3], format!("hello {killed}"));
-        assert_eq!(until_response(other, "PUT", &value).0, 204);
-        store.kill(NODES[killed]);
-        assert_eq!(until_response(other, "GET", ""), (200, value.clone()));
-        run(killed);
-        assert_eq!(until_response(addresses[killed], "GET", ""), (200, value));
+    assert_eq!(request_with_retry(addresses[0], "GET", "").0, 404);
+    for killed_index in 0..3 {
+        let (other, value) = (
+            addresses[(killed_index + 1) % 3],
+            format!("hello {killed_index}"),
+        );
+        assert_eq!(request_with_retry(other, "PUT", &value).0, 204);
+        store.kill(NODES[killed_index]);
+        assert_eq!(request_with_retry(other, "GET", ""), (200, value.clone()));
+        run(killed_index);
+        assert_eq!(
+            request_with_retry(addresses[killed_index], "GET", ""),
+            (200, value)
+        );
     }
-    assert_eq!(until_response(addresses[1], "DELETE", "").0, 204);
-    assert_eq!(until_response(addresses[2], "GET", "").0, 404);
-    assert_eq!(until_response(addresses[2], "POST", "").0, 405);
+    assert_eq!(request_with_retry(addresses[1], "DELETE", "").0, 204);
+    assert_eq!(request_with_retry(addresses[2], "GET", "").0, 404);
+    assert_eq!(request_with_retry(addresses[2], "POST", "").0, 405);
 
     // A truncated or invalid request changes nothing, and stops no node.
-    assert_eq!(until_response(addresses[0], "PUT", "whole").0, 204);
-    let half = "x".repeat(2_000);
-    break_off(
+    assert_eq!(request_with_retry(addresses[0], "PUT", "whole").0, 204);
+    let partial_body = "x".repeat(2_000);
+    send_truncated_request(
         addresses[0],
-        &format!("PUT /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 5000\r\n\r\n{half}"),
+        &format!(
+            "PUT /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 5000\r\n\r\n{partial_body}"
+        ),
     );
     let oversized = "x".repeat(1_000_001);
-    assert_eq!(until_response(addresses[0], "PUT", &oversized).0, 400);
-    let endless =
+    assert_eq!(request_with_retry(addresses[0], "PUT", &oversized).0, 400);
+    let huge_length_request =
         "GET /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 1000000000000000000\r\n\r\n";
-    break_off(addresses[0], endless);
+    send_truncated_request(addresses[0], huge_length_request);
     assert_eq!(
-        until_response(addresses[0], "GET", ""),
+        request_with_retry(addresses[0], "GET", ""),
         (200, "whole".into())
     );
 
     // A client that knows the present version gets the next one.
-    let changes = get(addresses[1], "/greeting?after=0");
+    let changes = http_get(addresses[1], "/greeting?after=0");
     let (_, version) = changes.split_once("\r\nversion: ").unwrap();
     let target = format!("/greeting?after={}", version.lines().next().unwrap());
-    let waiting = std::thread::spawn(move || get(addresses[1], &target));
-    assert_eq!(until_response(addresses[2], "PUT", "next").0, 204);
-    let next = waiting.join().unwrap();
-    assert!(next.ends_with("\r\n\r\nnext"), "{next}");
-    let refused = get(addresses[1], "/greeting?after=tomorrow");
-    assert!(refused.starts_with("HTTP/1.1 400 "), "{refused}");
+    let long_poll = std::thread::spawn(move || http_get(addresses[1], &target));
+    assert_eq!(request_with_retry(addresses[2], "PUT", "next").0, 204);
+    let poll_response = long_poll.join().unwrap();
+    assert!(poll_response.ends_with("\r\n\r\nnext"), "{poll_response}");
+    let rejection = http_get(addresses[1], "/greeting?after=tomorrow");
+    assert!(rejection.starts_with("HTTP/1.1 400 "), "{rejection}");
     (0..3).for_each(|node_index| assert!(!store.has_ended(NODES[node_index])));
 }
 
 /// A service manager stops every node this way at each upgrade.
 #[test]
-fn a_store_that_is_told_to_stop_completes_open_requests_first() {
-    let _alone = exclusive();
+fn a_store_completes_requests_in_flight_on_sigterm() {
+    let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 1);
     let address = free_addresses(1)[0];
     let node = store.listen(&["run", "1", &address.to_string()]);
-    assert_eq!(until_response(address, "GET", "").0, 404);
+    assert_eq!(request_with_retry(address, "GET", "").0, 404);
 
-    let mut open = TcpStream::connect(address).unwrap();
+    let mut open_stream = TcpStream::connect(address).unwrap();
     let head = "PUT /greeting HTTP/1.1\r\nhost: store\r\nexpect: 100-continue";
-    write!(open, "{head}\r\ncontent-length: 5\r\n\r\n").unwrap();
+    write!(open_stream, "{head}\r\ncontent-length: 5\r\n\r\n").unwrap();
     let mut continue_line = [0; 25];
-    open.read_exact(&mut continue_line).unwrap();
+    open_stream.read_exact(&mut continue_line).unwrap();
     assert_eq!(&continue_line, b"HTTP/1.1 100 Continue\r\n\r\n");
     let mut kill = Command::new("kill");
     kill.args(["-TERM", &node.process().to_string()]);
@@ -357,15 +371,15 @@ fn a_store_that_is_told_to_stop_completes_open_requests_first() {
     block_until("the port is closed", || {
         TcpStream::connect(address).is_err()
     });
-    open.write_all(b"hello").unwrap();
+    open_stream.write_all(b"hello").unwrap();
     let mut response = String::new();
-    open.read_to_string(&mut response).unwrap();
+    open_stream.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 204 "), "{response}");
     assert!(node.finish());
 }
 
 /// Repeats a client command until its output is accepted.
-fn ask_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -> String {
+fn run_client_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -> String {
     block_retrying(Duration::from_secs(120), || match store.ask(words) {
         Ok(output) if accept(&output) => Ok(output),
         other => Err(other),
@@ -374,13 +388,13 @@ fn ask_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -
 
 #[test]
 fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
-    let _alone = exclusive();
+    let _cluster_guard = lock_cluster();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "over_tcp"), dir.clone(), 3);
     store.ask(&["init"]).unwrap();
     assert!(store.ask(&["init"]).is_err(), "a cluster is created once");
-    let run_client = |words: &[&str]| ask_until(&store, words, |_| true);
+    let run_client = |words: &[&str]| run_client_until(&store, words, |_| true);
     let status = |node: &str, name: &str| -> u64 {
         let status = run_client(&["status", node]);
         let value = status.lines().find_map(|line| line.strip_prefix(name));
@@ -388,31 +402,31 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     };
     NODES.iter().for_each(|node| store.run(*node));
     run_client(&["put", "early", "1"]);
-    ask_until(&store, &["peek", "3", "early"], |value| value == "1");
+    run_client_until(&store, &["peek", "3", "early"], |value| value == "1");
 
     // Write until both other nodes have compacted an entry that node 3 lacks. The value makes the
     // snapshot longer than one frame.
     store.kill(NODES[2]);
-    let missed: u64 = run_client(&["put", "missed", "2"]).parse().unwrap();
-    let large = "x".repeat(100_000);
+    let missed_index: u64 = run_client(&["put", "missed", "2"]).parse().unwrap();
+    let large_value = "x".repeat(100_000);
     for round in 0.. {
-        run_client(&["put", "large", &large]);
+        run_client(&["put", "large", &large_value]);
         if ["1", "2"]
             .iter()
-            .all(|node| status(node, "compacted") >= missed)
+            .all(|node| status(node, "compacted") >= missed_index)
         {
             break;
         }
         assert!(round < 1_000, "the logs are never compacted");
     }
     store.run(NODES[2]);
-    ask_until(&store, &["peek", "3", "missed"], |value| value == "2");
+    run_client_until(&store, &["peek", "3", "missed"], |value| value == "2");
     assert!(status("3", "snapshots_received") > 0);
 
     // Node 3 restarts from the snapshot that it received, without any peer.
     NODES.iter().for_each(|node| store.kill(*node));
     store.run(NODES[2]);
-    ask_until(&store, &["peek", "3", "missed"], |value| value == "2");
+    run_client_until(&store, &["peek", "3", "missed"], |value| value == "2");
 
     // A write now needs node 3.
     store.run(NODES[1]);
@@ -421,13 +435,13 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
         ("early", "1"),
         ("missed", "2"),
         ("late", "3"),
-        ("large", &large),
+        ("large", &large_value),
     ] {
         assert_eq!(run_client(&["get", key]), value);
     }
 
     // A node that has lost its disk must not vote again.
     fs::remove_dir_all(dir.join("data-1")).unwrap();
-    let rejected = store.ask(&["run", "1"]).unwrap_err();
-    assert!(rejected.contains("data-1"), "{rejected}");
+    let error = store.ask(&["run", "1"]).unwrap_err();
+    assert!(error.contains("data-1"), "{error}");
 }

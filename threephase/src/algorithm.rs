@@ -114,15 +114,15 @@ impl Algorithm for ThreePhase {
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
         let timeouts_of = |options: &Options| (options.votes, options.bound);
-        let are_free =
+        let may_scale =
             options.mode == Mode::Quorum && timeouts_of(options) == timeouts_of(&defaults);
-        let by_bound = options.bound.saturating_mul(8) / 5;
-        let by_votes = options.votes.saturating_mul(4) / 5;
-        let limit = match by_bound <= by_votes {
-            true => Timeouts::fixed("bound", options.bound, by_bound),
-            false => Timeouts::fixed("votes", options.votes, by_votes),
+        let round_trip_max_by_bound = options.bound.saturating_mul(8) / 5;
+        let round_trip_max_by_votes = options.votes.saturating_mul(4) / 5;
+        let timeouts = match round_trip_max_by_bound <= round_trip_max_by_votes {
+            true => Timeouts::fixed("bound", options.bound, round_trip_max_by_bound),
+            false => Timeouts::fixed("votes", options.votes, round_trip_max_by_votes),
         };
-        Some(limit.stretched_when(are_free))
+        Some(timeouts.stretched_when(may_scale))
     }
 
     fn describe(&self) -> String {
@@ -130,7 +130,7 @@ impl Algorithm for ThreePhase {
     }
 
     fn unresolved(&self) -> Option<Unresolved> {
-        let unconfirmed = self.coordinator.unconfirmed();
+        let unconfirmed = self.coordinator.oldest_unacknowledged_at();
         let unresolved = self.participant.unresolved();
         Some(unresolved.with_unconfirmed(unconfirmed))
     }

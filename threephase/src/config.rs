@@ -107,21 +107,21 @@ impl Config {
     /// has been started; the operator must correct the configuration.
     pub fn new(node: NodeId, members: Members, options: Options) -> Result<Self, ConfigError> {
         let required_members = [Some(node), options.coordinator];
-        if let Some(unknown) = required_members
+        if let Some(non_member) = required_members
             .into_iter()
             .flatten()
             .find(|node| !members.contains(*node))
         {
-            return Err(ConfigError::NotAMember(unknown));
+            return Err(ConfigError::NotAMember(non_member));
         }
-        let positive = [
+        let nonzero_checks = [
             ("votes", !options.votes.is_zero()),
             ("bound", !options.bound.is_zero()),
             ("running_max", options.running_max > 0),
             ("parts_max", options.parts_max > 0),
             ("reclaim_step", options.reclaim_step > 0),
         ];
-        if let Some((field, _)) = positive.iter().find(|(_, is_positive)| !is_positive) {
+        if let Some((field, _)) = nonzero_checks.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
         Ok(Self {
@@ -162,7 +162,7 @@ impl Config {
 }
 
 /// The coordinator's own round, before any election.
-pub(crate) const fn first(transaction: Transaction) -> Epoch {
+pub(crate) const fn initial_epoch(transaction: Transaction) -> Epoch {
     Epoch {
         round: 1,
         node: transaction.coordinator,
@@ -171,8 +171,8 @@ pub(crate) const fn first(transaction: Transaction) -> Epoch {
 
 /// Exponential backoff: 1 to 1.5 times `base · 2^min(round, 6)`.
 pub(crate) fn backoff(base: Duration, round: u32) -> RangeInclusive<Duration> {
-    let low = base.saturating_mul(1 << round.min(6));
-    low..=low.saturating_add(low / 2)
+    let min_delay = base.saturating_mul(1 << round.min(6));
+    min_delay..=min_delay.saturating_add(min_delay / 2)
 }
 
 /// Why a configuration is invalid.

@@ -3,7 +3,7 @@
 
 use crate::{
     Config, Message, Record, ThreePhase, Timer,
-    config::{backoff, first},
+    config::{backoff, initial_epoch},
     garbage::OldestRecord,
 };
 use alloc::{vec, vec::Vec};
@@ -23,11 +23,11 @@ const INQUIRIES_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Coordinator {
     /// The newest transaction of this incarnation.
-    newest: Transaction,
+    last_transaction: Transaction,
     /// Transactions that the coordinator has not forgotten yet.
     pub(crate) live: SequenceMap<Transaction, LiveTransaction>,
     /// Outcomes of finished transactions, retained only for client inquiries.
-    remembered: SequenceMap<Transaction, (Outcome, AbortReason)>,
+    finished_outcomes: SequenceMap<Transaction, (Outcome, AbortReason)>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
@@ -36,9 +36,9 @@ pub(crate) struct LiveTransaction {
     pub(crate) participants: Vec<NodeId>,
     pub(crate) phase: Phase,
     /// Clients that wait for the outcome.
-    tokens: Vec<Token>,
+    waiters: Vec<Token>,
     /// Number of timeouts in this phase, for backoff.
-    rounds: u32,
+    timeout_count: u32,
     /// The record that must be kept in the log.
     pub(crate) record: OldestRecord,
 }
@@ -46,18 +46,18 @@ pub(crate) struct LiveTransaction {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Phase {
     /// Waiting to learn the current incarnation of each participant.
-    Greeting { work: SortedMap<NodeId, Bytes> },
+    AwaitingBoots { work: SortedMap<NodeId, Bytes> },
     /// Waiting for votes.
-    Collecting { yes: NodeSet },
-    /// All have voted yes. `deposed` is true once an election has taken over the decision.
-    PreCommitting { ready: NodeSet, deposed: bool },
+    CollectingVotes { yes: NodeSet },
+    /// All have voted yes. `is_deposed` is true once an election has taken over the decision.
+    PreCommitting { acked_by: NodeSet, is_deposed: bool },
     /// Decided. A commit is also logged.
     Decided {
         outcome: Outcome,
         reason: AbortReason,
         unacknowledged: NodeSet,
         /// When the transaction was decided, on this node's clock.
-        since: IgnoredInEq<Time>,
+        decided_at: IgnoredInEq<Time>,
     },
 }
 
@@ -71,17 +71,17 @@ pub(crate) const fn reason_of_participants(outcome: Outcome) -> AbortReason {
 
 impl LiveTransaction {
     /// A commit recovered from the log, with the participants that may not have received it.
-    pub(crate) fn resumed(participants: Vec<NodeId>, record: OldestRecord) -> Self {
+    pub(crate) fn recovered_commit(participants: Vec<NodeId>, record: OldestRecord) -> Self {
         Self {
             phase: Phase::Decided {
                 outcome: Outcome::Commit,
                 reason: AbortReason::None,
                 unacknowledged: participants.iter().copied().collect(),
-                since: IgnoredInEq::default(),
+                decided_at: IgnoredInEq::default(),
             },
             participants,
-            tokens: Vec::new(),
-            rounds: 0,
+            waiters: Vec::new(),
+            timeout_count: 0,
             record,
         }
     }
@@ -90,60 +90,63 @@ impl LiveTransaction {
 impl Coordinator {
     pub(crate) const fn new(node: NodeId, boot: Boot) -> Self {
         Self {
-            newest: Transaction {
+            last_transaction: Transaction {
                 coordinator: node,
                 boot,
                 sequence: 0,
             },
             live: SequenceMap::new(),
-            remembered: SequenceMap::new(),
+            finished_outcomes: SequenceMap::new(),
         }
     }
 
-    fn next(&self) -> Transaction {
+    fn next_transaction(&self) -> Transaction {
         Transaction {
-            sequence: self.newest.sequence + 1,
-            ..self.newest
+            sequence: self.last_transaction.sequence + 1,
+            ..self.last_transaction
         }
     }
 
     /// The oldest live transaction of this incarnation, or the next ID if there is none.
     fn oldest_live(&self) -> Transaction {
-        let run = Transaction {
+        let incarnation_start = Transaction {
             sequence: 0,
-            ..self.newest
+            ..self.last_transaction
         };
-        let oldest = self.live.range(run..).next();
-        oldest.map_or_else(|| self.next(), |(oldest, _)| *oldest)
+        let oldest = self.live.range(incarnation_start..).next();
+        oldest.map_or_else(|| self.next_transaction(), |(oldest, _)| *oldest)
     }
 
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
     pub(crate) fn mark_unconfirmed(&mut self, now: Time) {
         for live in self.live.values_mut() {
-            if let Phase::Decided { since, .. } = &mut live.phase {
-                **since = now;
+            if let Phase::Decided { decided_at, .. } = &mut live.phase {
+                **decided_at = now;
             }
         }
     }
 
     /// When the oldest decision that a participant has not acknowledged was made.
-    pub(crate) fn unconfirmed(&self) -> Option<Time> {
+    pub(crate) fn oldest_unacknowledged_at(&self) -> Option<Time> {
         self.live.values().find_map(|live| match &live.phase {
-            Phase::Decided { since, .. } => Some(**since),
-            Phase::Greeting { .. } | Phase::Collecting { .. } | Phase::PreCommitting { .. } => None,
+            Phase::Decided { decided_at, .. } => Some(**decided_at),
+            Phase::AwaitingBoots { .. }
+            | Phase::CollectingVotes { .. }
+            | Phase::PreCommitting { .. } => None,
         })
     }
 
-    fn remember(
+    fn remember_outcome(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
         reason: AbortReason,
         config: &Config,
     ) {
-        self.remembered.insert(transaction, (outcome, reason));
-        while self.remembered.len() > config.options().remembered_max {
-            self.remembered.pop_first();
+        self.finished_outcomes
+            .insert(transaction, (outcome, reason));
+        while self.finished_outcomes.len() > config.options().remembered_max {
+            self.finished_outcomes.pop_first();
         }
     }
 }
@@ -159,21 +162,21 @@ impl ThreePhase {
         if let Some(reason) = self.rejection_reason(&work) {
             return effects.emit(Event::Rejected { token, reason });
         }
-        let transaction = self.coordinator.next();
-        self.coordinator.newest = transaction;
+        let transaction = self.coordinator.next_transaction();
+        self.coordinator.last_transaction = transaction;
         let participants: Vec<_> = work.iter().map(|(node, _)| *node).collect();
         for node in &participants {
-            if !self.boots.contains_key(node) || self.unreachable.contains(node) {
+            if !self.known_boots.contains_key(node) || self.unreachable.contains(node) {
                 effects.send_early(*node, Message::Greet {}, Early::Authority(Lsn::ZERO));
             }
         }
         let live = LiveTransaction {
             participants,
-            phase: Phase::Greeting {
+            phase: Phase::AwaitingBoots {
                 work: work.into_iter().collect(),
             },
-            tokens: vec![token],
-            rounds: 0,
+            waiters: vec![token],
+            timeout_count: 0,
             record: OldestRecord::NONE,
         };
         self.coordinator.live.insert(transaction, live);
@@ -183,22 +186,22 @@ impl ThreePhase {
             Event::Started { token, transaction },
             Early::Authority(Lsn::ZERO),
         );
-        let votes = self.config.options().votes;
-        effects.set_timer(Timer::Coordinator(transaction), votes..=votes);
+        let vote_timeout = self.config.options().votes;
+        effects.set_timer(Timer::Coordinator(transaction), vote_timeout..=vote_timeout);
         self.send_can_commit(transaction, effects);
     }
 
     /// Why a new transaction must be rejected, or `None` if it may begin.
     fn rejection_reason(&self, work: &[(NodeId, Bytes)]) -> Option<Reason> {
-        let distinct: NodeSet = work.iter().map(|(node, _)| *node).collect();
+        let distinct_nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
         let is_member = |node| self.config.members().contains(node);
         if !self.config.coordinates() {
             Some(Reason::NotCoordinator {
                 hint: self.config.options().coordinator,
             })
-        } else if distinct.is_empty()
-            || distinct.len() < work.len()
-            || !distinct.iter().all(is_member)
+        } else if distinct_nodes.is_empty()
+            || distinct_nodes.len() < work.len()
+            || !distinct_nodes.iter().all(is_member)
         {
             Some(Reason::BadParticipants)
         } else if self.coordinator.live.len() >= self.config.options().running_max {
@@ -211,11 +214,11 @@ impl ThreePhase {
     /// Resumes the transactions that wait for incarnations, after a node has been heard from.
     pub(crate) fn resume_greetings(&mut self, effects: &mut Effects<Self>) {
         let live = self.coordinator.live.iter();
-        let greeting: Vec<_> = live
-            .filter(|(_, live)| matches!(live.phase, Phase::Greeting { .. }))
+        let awaiting_boots: Vec<_> = live
+            .filter(|(_, live)| matches!(live.phase, Phase::AwaitingBoots { .. }))
             .map(|(transaction, _)| *transaction)
             .collect();
-        for transaction in greeting {
+        for transaction in awaiting_boots {
             self.send_can_commit(transaction, effects);
         }
     }
@@ -226,30 +229,30 @@ impl ThreePhase {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let Phase::Greeting { work } = &mut live.phase else {
+        let Phase::AwaitingBoots { work } = &mut live.phase else {
             return;
         };
         // While one participant is down, the others would do their work and hold locks for nothing.
-        let is_lost = |node: &NodeId| self.unreachable.contains(node);
-        if live.participants.iter().any(is_lost) {
+        let is_unreachable = |node: &NodeId| self.unreachable.contains(node);
+        if live.participants.iter().any(is_unreachable) {
             return;
         }
-        let boots = &self.boots;
-        let run = |node: &NodeId| Some((*node, *boots.get(node)?));
+        let boots = &self.known_boots;
+        let with_boot = |node: &NodeId| Some((*node, *boots.get(node)?));
         let Some(participants) = live
             .participants
             .iter()
-            .map(run)
+            .map(with_boot)
             .collect::<Option<Vec<_>>>()
         else {
             return;
         };
         let work = core::mem::take(work);
-        live.phase = Phase::Collecting {
+        live.phase = Phase::CollectingVotes {
             yes: NodeSet::default(),
         };
-        let copies = core::iter::repeat_n(participants, work.len());
-        for ((node, work), participants) in work.into_iter().zip(copies) {
+        let participant_lists = core::iter::repeat_n(participants, work.len());
+        for ((node, work), participants) in work.into_iter().zip(participant_lists) {
             let message = Message::CanCommit {
                 transaction,
                 work,
@@ -257,7 +260,7 @@ impl ThreePhase {
                 oldest_live,
             };
             // `CanCommit` does not bind the sender, so it depends on no record.
-            self.post_after(Some(Lsn::ZERO), node, message, effects);
+            self.send_after_record(Some(Lsn::ZERO), node, message, effects);
         }
     }
 
@@ -272,7 +275,7 @@ impl ThreePhase {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let Phase::Collecting { yes: votes } = &mut live.phase else {
+        let Phase::CollectingVotes { yes: votes } = &mut live.phase else {
             return;
         };
         if !live.participants.contains(&from) {
@@ -293,15 +296,15 @@ impl ThreePhase {
             return;
         };
         live.phase = Phase::PreCommitting {
-            ready: NodeSet::default(),
-            deposed: false,
+            acked_by: NodeSet::default(),
+            is_deposed: false,
         };
-        live.rounds = 0;
+        live.timeout_count = 0;
         self.send_phase_message(transaction, effects);
     }
 
     /// Counts an acknowledgement of this coordinator's own pre-commit.
-    pub(crate) fn on_ready(
+    pub(crate) fn on_pre_commit_ack(
         &mut self,
         from: NodeId,
         transaction: Transaction,
@@ -310,18 +313,22 @@ impl ThreePhase {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let count = live.participants.len();
-        let Phase::PreCommitting { ready, deposed } = &mut live.phase else {
+        let participant_count = live.participants.len();
+        let Phase::PreCommitting {
+            acked_by,
+            is_deposed,
+        } = &mut live.phase
+        else {
             return;
         };
         if live.participants.contains(&from) {
-            ready.insert(from);
+            acked_by.insert(from);
         }
         // A quorum of acknowledgements is valid even if another node has been elected since. In
         // classic mode, acknowledgements count only until an election starts.
         let can_commit = match self.config.is_classic() {
-            true => !*deposed && ready.len() == count,
-            false => ready.len() >= majority(count),
+            true => !*is_deposed && acked_by.len() == participant_count,
+            false => acked_by.len() >= majority(participant_count),
         };
         if can_commit {
             self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
@@ -334,10 +341,10 @@ impl ThreePhase {
     pub(crate) fn depose(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let live = self.coordinator.live.get_mut(&transaction);
         match live.map(|live| &mut live.phase) {
-            Some(Phase::Greeting { .. } | Phase::Collecting { .. }) => {
+            Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) => {
                 self.decide(transaction, Outcome::Abort, AbortReason::Recovery, effects);
             }
-            Some(Phase::PreCommitting { deposed, .. }) => *deposed = true,
+            Some(Phase::PreCommitting { is_deposed, .. }) => *is_deposed = true,
             Some(Phase::Decided { .. }) | None => {}
         }
     }
@@ -356,7 +363,7 @@ impl ThreePhase {
             return;
         };
         // If no participant has been asked to vote, none needs the outcome.
-        let has_sent_prepare = !matches!(live.phase, Phase::Greeting { .. });
+        let has_sent_prepare = !matches!(live.phase, Phase::AwaitingBoots { .. });
         let recipients = live
             .participants
             .iter()
@@ -366,9 +373,9 @@ impl ThreePhase {
             outcome,
             reason: reason.clone(),
             unacknowledged: recipients.collect(),
-            since: self.now,
+            decided_at: self.now,
         };
-        live.rounds = 0;
+        live.timeout_count = 0;
         if outcome == Outcome::Commit {
             let participants = live.participants.clone();
             live.record = OldestRecord::new(effects.persist(Record::Committed {
@@ -376,7 +383,7 @@ impl ThreePhase {
                 participants,
             }));
         }
-        for token in core::mem::take(&mut live.tokens) {
+        for token in core::mem::take(&mut live.waiters) {
             let reason = reason.clone();
             effects.emit(Event::Ended {
                 token,
@@ -389,7 +396,7 @@ impl ThreePhase {
         if has_sent_prepare {
             self.send_phase_message(transaction, effects);
         } else {
-            self.end(transaction, effects);
+            self.finish_transaction(transaction, effects);
         }
     }
 
@@ -403,12 +410,12 @@ impl ThreePhase {
         if let Some(Phase::Decided { unacknowledged, .. }) = live.map(|live| &mut live.phase) {
             unacknowledged.remove(&from);
             if unacknowledged.is_empty() {
-                self.end(transaction, effects);
+                self.finish_transaction(transaction, effects);
             }
         }
     }
 
-    fn end(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+    fn finish_transaction(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let Some(live) = self.coordinator.live.remove(&transaction) else {
             return;
         };
@@ -421,14 +428,14 @@ impl ThreePhase {
                 effects.persist_lazily(Record::End { transaction });
             }
             self.coordinator
-                .remember(transaction, outcome, reason, &self.config);
+                .remember_outcome(transaction, outcome, reason, &self.config);
         }
     }
 }
 
 // Timeouts and clients.
 impl ThreePhase {
-    pub(crate) fn on_coordinator_late(
+    pub(crate) fn on_coordinator_timeout(
         &mut self,
         transaction: Transaction,
         effects: &mut Effects<Self>,
@@ -436,33 +443,36 @@ impl ThreePhase {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        live.rounds += 1;
+        live.timeout_count += 1;
         match &live.phase {
-            Phase::Greeting { work } => {
-                let is_known = |node: &NodeId| self.boots.contains_key(node);
-                let is_lost = |node: &NodeId| self.unreachable.contains(node);
-                let silent = work
+            Phase::AwaitingBoots { work } => {
+                let is_known = |node: &NodeId| self.known_boots.contains_key(node);
+                let is_unreachable = |node: &NodeId| self.unreachable.contains(node);
+                let unresponsive = work
                     .keys()
                     .copied()
-                    .find(|node| is_lost(node) || !is_known(node));
-                let node = silent.unwrap_or(transaction.coordinator);
+                    .find(|node| is_unreachable(node) || !is_known(node));
+                let node = unresponsive.unwrap_or(transaction.coordinator);
                 let reason = AbortReason::Timeout { node };
                 self.decide(transaction, Outcome::Abort, reason, effects);
             }
-            Phase::Collecting { yes } => {
+            Phase::CollectingVotes { yes } => {
                 if planted!(self.config, SilenceIsConsent) {
                     return self.pre_commit(transaction, effects);
                 }
-                let silent = live.participants.iter().find(|node| !yes.contains(node));
-                let node = silent.copied().unwrap_or(transaction.coordinator);
+                let unresponsive = live.participants.iter().find(|node| !yes.contains(node));
+                let node = unresponsive.copied().unwrap_or(transaction.coordinator);
                 let reason = AbortReason::Timeout { node };
                 self.decide(transaction, Outcome::Abort, reason, effects);
             }
             // In classic mode, an unresponsive participant has failed and will ask for the outcome
             // when it recovers. At least one acknowledgement is required: if all sites fail now,
             // one participant must know that a commit was possible.
-            Phase::PreCommitting { ready, deposed } => {
-                if self.config.is_classic() && !deposed && !ready.is_empty() {
+            Phase::PreCommitting {
+                acked_by,
+                is_deposed,
+            } => {
+                if self.config.is_classic() && !is_deposed && !acked_by.is_empty() {
                     self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
                 } else {
                     self.send_phase_message(transaction, effects);
@@ -481,18 +491,18 @@ impl ThreePhase {
         let Some(live) = self.coordinator.live.get(&transaction) else {
             return;
         };
-        let (message, to, depends_on): (_, NodeSet, _) = match &live.phase {
-            Phase::Greeting { .. } | Phase::Collecting { .. } => return,
-            Phase::PreCommitting { ready, .. } => {
-                let silent = live
+        let (message, recipients, depends_on): (_, NodeSet, _) = match &live.phase {
+            Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. } => return,
+            Phase::PreCommitting { acked_by, .. } => {
+                let unresponsive = live
                     .participants
                     .iter()
-                    .filter(|node| !ready.contains(node));
-                let epoch = first(transaction);
+                    .filter(|node| !acked_by.contains(node));
+                let epoch = initial_epoch(transaction);
                 (
                     Message::PreCommit { transaction, epoch },
-                    silent.copied().collect(),
-                    self.own_vote(transaction),
+                    unresponsive.copied().collect(),
+                    self.own_vote_lsn(transaction),
                 )
             }
             Phase::Decided {
@@ -505,11 +515,14 @@ impl ThreePhase {
                 None,
             ),
         };
-        let after = backoff(self.config.options().bound.saturating_mul(2), live.rounds);
-        for node in to.iter() {
-            self.post_after(depends_on, node, message.clone(), effects);
+        let timeout = backoff(
+            self.config.options().bound.saturating_mul(2),
+            live.timeout_count,
+        );
+        for node in recipients.iter() {
+            self.send_after_record(depends_on, node, message.clone(), effects);
         }
-        effects.set_timer(Timer::Coordinator(transaction), after);
+        effects.set_timer(Timer::Coordinator(transaction), timeout);
     }
 
     /// The LSN of this node's own yes vote. A pre-commit depends on it as on every other vote: if
@@ -517,19 +530,25 @@ impl ThreePhase {
     ///
     /// This node's own pre-commit need not be durable first. It is just one of the acknowledgements
     /// that are counted, and the decision comes later in the same log.
-    fn own_vote(&self, transaction: Transaction) -> Option<Lsn> {
-        let part = self.participant.parts.get(&transaction);
+    fn own_vote_lsn(&self, transaction: Transaction) -> Option<Lsn> {
+        let part = self.participant.transactions.get(&transaction);
         part.map_or(Some(Lsn::ZERO), |part| part.record.lsn())
     }
 
-    pub(crate) fn on_give_up(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+    pub(crate) fn on_abort_request(
+        &mut self,
+        transaction: Transaction,
+        effects: &mut Effects<Self>,
+    ) {
         let live = self.coordinator.live.get(&transaction);
-        if let Some(Phase::Greeting { .. } | Phase::Collecting { .. }) = live.map(|l| &l.phase) {
+        if let Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) =
+            live.map(|l| &l.phase)
+        {
             self.decide(transaction, Outcome::Abort, AbortReason::Asked, effects);
         }
     }
 
-    pub(crate) fn on_client_inquires(
+    pub(crate) fn on_inquiry(
         &mut self,
         token: Token,
         transaction: Transaction,
@@ -555,15 +574,16 @@ impl ThreePhase {
                 Phase::Decided {
                     outcome, reason, ..
                 } => effects.emit(ended_event(*outcome, reason.clone())),
-                _ if live.tokens.len() > INQUIRIES_MAX => {
+                _ if live.waiters.len() > INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });
                 }
-                _ => live.tokens.push(token),
+                _ => live.waiters.push(token),
             }
-        } else if let Some((outcome, reason)) = self.coordinator.remembered.get(&transaction) {
+        } else if let Some((outcome, reason)) = self.coordinator.finished_outcomes.get(&transaction)
+        {
             effects.emit(ended_event(*outcome, reason.clone()));
-        } else if let Some(part) = self.participant.parts.get_mut(&transaction) {
+        } else if let Some(part) = self.participant.transactions.get_mut(&transaction) {
             // This node has restarted since, so the participants finish the transaction. This node
             // is one of them.
             match part.outcome() {

@@ -7,7 +7,7 @@
 use crate::{
     Epoch, Message, Record, Stage, ThreePhase, Timer,
     config::backoff,
-    parts::{Part, State},
+    parts::{ParticipantTransaction, State},
     quorum_termination,
     record::is_read_only,
     termination,
@@ -51,17 +51,17 @@ pub(crate) enum Verdict {
     Blocked(Vec<NodeId>),
 }
 
-impl Part {
+impl ParticipantTransaction {
     fn report(&self) -> Option<Report> {
         let stage = match self.state {
             State::Wait => Stage::Wait,
             State::PreCommitted => Stage::PreCommitted,
             State::PreAborted => Stage::PreAborted,
-            State::Working | State::Committed { .. } | State::Aborted { .. } => return None,
+            State::Preparing | State::Committed { .. } | State::Aborted { .. } => return None,
         };
         Some(Report {
             stage,
-            attempt: self.attempt,
+            attempt: self.attempt_epoch,
             recovered: self.recovered,
         })
     }
@@ -71,7 +71,7 @@ impl Part {
 impl ThreePhase {
     pub(crate) fn campaign(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let me = self.config.node();
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
         let Some(report) = part.report() else {
@@ -79,13 +79,13 @@ impl ThreePhase {
         };
         let epoch = Epoch {
             round: part
-                .elected
+                .joined_epoch
                 .round
                 .max(part.highest_refused_round)
                 .saturating_add(1),
             node: me,
         };
-        part.elected = epoch;
+        part.joined_epoch = epoch;
         part.election = Some(Election {
             epoch,
             reports: BTreeMap::from([(me, report)]),
@@ -108,18 +108,23 @@ impl ThreePhase {
         }
         // If this node is also the transaction's coordinator, its own election deposes it.
         self.depose(transaction, effects);
-        self.arm_election(transaction, effects);
-        self.evaluate(transaction, false, effects);
+        self.set_election_timer(transaction, effects);
+        self.advance_election(transaction, false, effects);
     }
 
-    fn arm_election(&self, transaction: Transaction, effects: &mut Effects<Self>) {
+    fn set_election_timer(&self, transaction: Transaction, effects: &mut Effects<Self>) {
         // Twice the bound allows for a round trip. In quorum mode the bound is only a hint and may
         // be too short, so back off; otherwise the candidate might never hear from a quorum.
-        let part = self.participant.parts.get(&transaction);
-        let rounds = part.filter(|_| !self.config.is_classic());
-        let rounds = rounds.map_or(0, |part| part.rounds.saturating_sub(1));
-        let after = *backoff(self.config.options().bound.saturating_mul(2), rounds).start();
-        effects.set_timer(Timer::Election(transaction), after..=after);
+        let part = self.participant.transactions.get(&transaction);
+        let backoff_exponent = part.filter(|_| !self.config.is_classic());
+        let backoff_exponent =
+            backoff_exponent.map_or(0, |part| part.timeout_count.saturating_sub(1));
+        let timeout = *backoff(
+            self.config.options().bound.saturating_mul(2),
+            backoff_exponent,
+        )
+        .start();
+        effects.set_timer(Timer::Election(transaction), timeout..=timeout);
     }
 
     pub(crate) fn on_report(
@@ -130,7 +135,7 @@ impl ThreePhase {
         (stage, attempt, recovered): (Stage, Epoch, bool),
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.parts.get_mut(&transaction);
+        let part = self.participant.transactions.get_mut(&transaction);
         let Some(part) = part else {
             return;
         };
@@ -152,7 +157,7 @@ impl ThreePhase {
             recovered,
         };
         election.reports.insert(from, report);
-        self.evaluate(transaction, false, effects);
+        self.advance_election(transaction, false, effects);
     }
 
     /// Handles a `Refuse`: a newer round is in progress elsewhere.
@@ -163,11 +168,11 @@ impl ThreePhase {
         effects: &mut Effects<Self>,
     ) {
         if self.coordinator.live.contains_key(&transaction)
-            && elected > crate::config::first(transaction)
+            && elected > crate::config::initial_epoch(transaction)
         {
             self.depose(transaction, effects);
         }
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
         if part.election.as_ref().is_some_and(|e| e.epoch < elected) {
@@ -175,58 +180,58 @@ impl ThreePhase {
             // The next campaign must exceed that round.
             part.highest_refused_round = part.highest_refused_round.max(elected.round);
             effects.cancel_timer(Timer::Election(transaction));
-            self.wait_for_outcome(transaction, effects);
+            self.set_participant_timer(transaction, effects);
         }
     }
 
-    pub(crate) fn on_election_late(
+    pub(crate) fn on_election_timeout(
         &mut self,
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        self.evaluate(transaction, true, effects);
+        self.advance_election(transaction, true, effects);
     }
 
     /// Advances the election according to the responses so far. `has_timed_out` means that the
     /// election timer has expired, so no more responses are expected.
-    fn evaluate(
+    fn advance_election(
         &mut self,
         transaction: Transaction,
         has_timed_out: bool,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get(&transaction) else {
+        let Some(part) = self.participant.transactions.get(&transaction) else {
             return;
         };
         let Some(election) = &part.election else {
             return;
         };
-        if let Some((outcome, ready)) = &election.attempt {
+        if let Some((outcome, acked_by)) = &election.attempt {
             let outcome = *outcome;
-            let count = part.participants.len();
+            let participant_count = part.participants.len();
             let can_decide = match self.config.is_classic() {
                 // In classic mode, a site that does not respond in time has failed.
-                true => has_timed_out || election.reports.keys().all(|n| ready.contains(n)),
-                false => ready.len() >= majority(count),
+                true => has_timed_out || election.reports.keys().all(|n| acked_by.contains(n)),
+                false => acked_by.len() >= majority(participant_count),
             };
             if can_decide {
-                self.decide_elected(transaction, outcome, effects);
+                self.decide_as_elected_coordinator(transaction, outcome, effects);
             } else if has_timed_out {
                 let missing = part.participants.iter().map(|(node, _)| *node);
-                let missing = missing.filter(|node| !ready.contains(node)).collect();
-                self.blocked(transaction, missing, effects);
+                let missing = missing.filter(|node| !acked_by.contains(node)).collect();
+                self.report_blocked(transaction, missing, effects);
             }
             return;
         }
         let verdict = if self.config.is_classic() {
-            let all_equal = planted!(self.config, RecoveredDecides);
+            let trusts_recovered_sites = planted!(self.config, RecoveredDecides);
             termination::evaluate(
                 self.config.node(),
                 transaction,
                 part,
                 election,
                 has_timed_out,
-                all_equal,
+                trusts_recovered_sites,
             )
         } else {
             let ignores_attempts = planted!(self.config, IgnoresAttempts);
@@ -240,17 +245,24 @@ impl ThreePhase {
         };
         match verdict {
             Verdict::Wait => {}
-            Verdict::Attempt(outcome) => self.attempt(transaction, outcome, effects),
-            Verdict::Decide(outcome) => self.decide_elected(transaction, outcome, effects),
-            Verdict::Blocked(missing) => self.blocked(transaction, missing, effects),
+            Verdict::Attempt(outcome) => self.start_attempt(transaction, outcome, effects),
+            Verdict::Decide(outcome) => {
+                self.decide_as_elected_coordinator(transaction, outcome, effects)
+            }
+            Verdict::Blocked(missing) => self.report_blocked(transaction, missing, effects),
         }
     }
 
     /// Sends the pre-commit or pre-abort, after logging it on this node. Classic mode addresses the
     /// participants that reported, quorum mode all of them.
-    fn attempt(&mut self, transaction: Transaction, outcome: Outcome, effects: &mut Effects<Self>) {
+    fn start_attempt(
+        &mut self,
+        transaction: Transaction,
+        outcome: Outcome,
+        effects: &mut Effects<Self>,
+    ) {
         let me = self.config.node();
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
         let Some(election) = &mut part.election else {
@@ -266,11 +278,11 @@ impl ThreePhase {
         election
             .reports
             .retain(|node, _| participants.clone().any(|p| p == *node));
-        let to: Vec<_> = participants
+        let recipients: Vec<_> = participants
             .filter(|node| *node != me)
             .filter(|node| !self.config.is_classic() || election.reports.contains_key(node))
             .collect();
-        part.attempt = epoch;
+        part.attempt_epoch = epoch;
         part.state = match outcome {
             Outcome::Commit => State::PreCommitted,
             Outcome::Abort => State::PreAborted,
@@ -280,11 +292,11 @@ impl ThreePhase {
             epoch,
             outcome,
         });
-        for node in to {
+        for node in recipients {
             effects.send(node, Message::attempt(transaction, epoch, outcome));
         }
-        self.arm_election(transaction, effects);
-        self.evaluate(transaction, false, effects);
+        self.set_election_timer(transaction, effects);
+        self.advance_election(transaction, false, effects);
     }
 
     pub(crate) fn on_attempt_acknowledged(
@@ -294,7 +306,7 @@ impl ThreePhase {
         epoch: Epoch,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.parts.get_mut(&transaction);
+        let part = self.participant.transactions.get_mut(&transaction);
         let Some(part) = part else {
             return;
         };
@@ -303,23 +315,23 @@ impl ThreePhase {
             .election
             .as_mut()
             .filter(|e| e.epoch == epoch && is_involved);
-        if let Some((_, ready)) = election.and_then(|e| e.attempt.as_mut()) {
-            ready.insert(from);
-            self.evaluate(transaction, false, effects);
+        if let Some((_, acked_by)) = election.and_then(|e| e.attempt.as_mut()) {
+            acked_by.insert(from);
+            self.advance_election(transaction, false, effects);
         }
     }
 
-    fn decide_elected(
+    fn decide_as_elected_coordinator(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
         let me = self.config.node();
-        let Some(part) = self.participant.parts.get(&transaction) else {
+        let Some(part) = self.participant.transactions.get(&transaction) else {
             return;
         };
-        let mut recipients: BTreeSet<_> = part.others(me).into_iter().collect();
+        let mut recipients: BTreeSet<_> = part.other_participants(me).into_iter().collect();
         recipients.insert(transaction.coordinator);
         self.apply_outcome(transaction, outcome, effects);
         for node in recipients {
@@ -329,13 +341,13 @@ impl ThreePhase {
 
     /// Abandons the election and reports the transaction as blocked. The participant campaigns
     /// again when its timer expires.
-    fn blocked(
+    fn report_blocked(
         &mut self,
         transaction: Transaction,
         waiting_for: Vec<NodeId>,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.parts.get_mut(&transaction);
+        let part = self.participant.transactions.get_mut(&transaction);
         // A read-only resource is not blocked.
         let awaits_outcome = part.is_none_or(|part| {
             part.election = None;
@@ -347,7 +359,7 @@ impl ThreePhase {
                 waiting_for,
             });
         }
-        self.wait_for_outcome(transaction, effects);
+        self.set_participant_timer(transaction, effects);
     }
 }
 
@@ -368,17 +380,17 @@ impl ThreePhase {
         let Some((_, boot)) = participants.iter().find(|(node, _)| *node == me) else {
             return self.report_as_coordinator(from, transaction, epoch, effects);
         };
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
-            if *boot == self.boot && !self.is_past(transaction) {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
+            if *boot == self.boot && !self.is_stale(transaction) {
                 // Remember the abort, because `CanCommit` may still arrive.
                 let (participant_list, state) =
-                    (participants.to_vec(), State::Aborted { done: true });
-                let part = Part::new(transaction, participant_list, state);
-                self.participant.parts.insert(transaction, part);
-                self.wait_for_outcome(transaction, effects);
+                    (participants.to_vec(), State::Aborted { is_applied: true });
+                let part = ParticipantTransaction::new(transaction, participant_list, state);
+                self.participant.transactions.insert(transaction, part);
+                self.set_participant_timer(transaction, effects);
             }
-            let oldest = self.participant.oldest_live.get(&transaction.coordinator);
-            if oldest.is_some_and(|o| o.boot == transaction.boot && transaction < *o) {
+            let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
+            if oldest_live.is_some_and(|o| o.boot == transaction.boot && transaction < *o) {
                 // The transaction is finished everywhere. It may have been committed, acknowledged
                 // and forgotten, so do not respond with an abort.
                 return;
@@ -394,13 +406,13 @@ impl ThreePhase {
             self.apply_outcome(transaction, Outcome::Abort, effects);
             return self.send_outcome(from, transaction, Outcome::Abort, effects);
         };
-        if epoch < part.elected {
-            let elected = part.elected;
+        if epoch < part.joined_epoch {
+            let elected = part.joined_epoch;
             let message = Message::Refuse {
                 transaction,
                 elected,
             };
-            return self.post(from, message, effects);
+            return self.send(from, message, effects);
         }
         let message = Message::Report {
             transaction,
@@ -412,15 +424,15 @@ impl ThreePhase {
         if planted!(self.config, ReportsBeforeElected) {
             return effects.send_early(from, message, Early::QuorumHolds);
         }
-        if epoch > part.elected {
-            part.elected = epoch;
+        if epoch > part.joined_epoch {
+            part.joined_epoch = epoch;
             effects.persist(Record::Elected { transaction, epoch });
             if part.election.take().is_some() {
                 effects.cancel_timer(Timer::Election(transaction));
-                self.wait_for_outcome(transaction, effects);
+                self.set_participant_timer(transaction, effects);
             }
         }
-        self.post(from, message, effects);
+        self.send(from, message, effects);
     }
 
     /// Responds to `Elect` as a coordinator that is not a participant.
@@ -442,10 +454,11 @@ impl ThreePhase {
                 let outcome = *outcome;
                 return self.send_outcome(from, transaction, outcome, effects);
             }
-            Some(Phase::PreCommitting { .. }) => {
-                (Stage::PreCommitted, crate::config::first(transaction))
-            }
-            Some(Phase::Greeting { .. } | Phase::Collecting { .. }) | None => {
+            Some(Phase::PreCommitting { .. }) => (
+                Stage::PreCommitted,
+                crate::config::initial_epoch(transaction),
+            ),
+            Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) | None => {
                 (Stage::Gone, Epoch::default())
             }
         };
@@ -456,6 +469,6 @@ impl ThreePhase {
             attempt,
             recovered: stage == Stage::Gone,
         };
-        self.post(from, message, effects);
+        self.send(from, message, effects);
     }
 }

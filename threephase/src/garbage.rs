@@ -28,8 +28,8 @@ impl OldestRecord {
         self.0.0
     }
 
-    fn is_before(self, before: Lsn) -> bool {
-        self.0.is_some_and(|lsn| lsn < before)
+    fn is_before(self, before_lsn: Lsn) -> bool {
+        self.0.is_some_and(|lsn| lsn < before_lsn)
     }
 }
 
@@ -38,14 +38,15 @@ impl OldestRecord {
 impl ThreePhase {
     /// Whether a message about `transaction` is stale: the transaction is finished everywhere, or
     /// its coordinator has restarted since.
-    pub(crate) fn is_past(&self, transaction: Transaction) -> bool {
+    pub(crate) fn is_stale(&self, transaction: Transaction) -> bool {
         let coordinator = transaction.coordinator;
-        let oldest = self.participant.oldest_live.get(&coordinator);
-        oldest.is_some_and(|oldest| transaction < *oldest) || self.is_orphan(transaction)
+        let oldest_live = self.participant.oldest_live.get(&coordinator);
+        oldest_live.is_some_and(|oldest_live| transaction < *oldest_live)
+            || self.is_orphan(transaction)
     }
 
     fn is_orphan(&self, transaction: Transaction) -> bool {
-        let boot = self.boots.get(&transaction.coordinator);
+        let boot = self.known_boots.get(&transaction.coordinator);
         boot.is_some_and(|boot| *boot > transaction.boot)
     }
 
@@ -62,19 +63,22 @@ impl ThreePhase {
             .entry(oldest_live.coordinator)
             .or_insert(oldest_live);
         *watermark = oldest_live.max(*watermark);
-        let first = Transaction {
+        let incarnation_start = Transaction {
             sequence: 0,
             ..oldest_live
         };
-        let parts = self.participant.parts.range(first..oldest_live);
+        let parts = self
+            .participant
+            .transactions
+            .range(incarnation_start..oldest_live);
         let is_replay = effects.is_none();
         let obsolete = parts.filter(|(_, part)| match is_replay {
             true => part.outcome().is_some(),
-            false => part.is_over(),
+            false => part.is_outcome_applied(),
         });
         let obsolete: Vec<_> = obsolete.map(|(transaction, _)| *transaction).collect();
         for transaction in &obsolete {
-            self.participant.parts.remove(transaction);
+            self.participant.transactions.remove(transaction);
         }
         if let Some(effects) = effects {
             for transaction in obsolete {
@@ -83,17 +87,21 @@ impl ThreePhase {
         }
     }
 
-    pub(crate) fn drop_past(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let oldest = self.participant.oldest_live.get(&transaction.coordinator);
-        let same_incarnation =
-            oldest.is_some_and(|o| o.boot == transaction.boot && transaction < *o);
-        if same_incarnation {
+    pub(crate) fn forget_if_finished_everywhere(
+        &mut self,
+        transaction: Transaction,
+        effects: &mut Effects<Self>,
+    ) {
+        let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
+        let is_finished_everywhere =
+            oldest_live.is_some_and(|o| o.boot == transaction.boot && transaction < *o);
+        if is_finished_everywhere {
             self.forget(transaction, effects);
         }
     }
 
     fn forget(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        self.participant.parts.remove(&transaction);
+        self.participant.transactions.remove(&transaction);
         effects.cancel_timer(Timer::Participant(transaction));
     }
 }
@@ -101,17 +109,17 @@ impl ThreePhase {
 // In memory, after that coordinator has failed: the participants ask each other.
 impl ThreePhase {
     /// Tries to forget a transaction that is decided on this node.
-    pub(crate) fn settle(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let (orphan, me) = (self.is_orphan(transaction), self.config.node());
-        let boot = self.boots.get(&transaction.coordinator).copied();
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+    pub(crate) fn try_forget(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+        let (is_orphan, me) = (self.is_orphan(transaction), self.config.node());
+        let boot = self.known_boots.get(&transaction.coordinator).copied();
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        if part.record.is_none() && part.is_over() && orphan {
+        if part.record.is_none() && part.is_outcome_applied() && is_orphan {
             // This participant never voted yes, and will not be asked to vote again.
             return self.forget(transaction, effects);
         }
-        if !orphan {
+        if !is_orphan {
             // The coordinator will either announce that it is finished, or come back in a new
             // incarnation.
             if transaction.coordinator != me {
@@ -120,15 +128,15 @@ impl ThreePhase {
         } else if let Some(boot) = boot
             && let Some(outcome) = part.outcome()
         {
-            let others = part.others(me);
-            let settling = part
-                .settling
+            let others = part.other_participants(me);
+            let unconfirmed_peers = part
+                .unconfirmed_peers
                 .get_or_insert_with(|| others.into_iter().collect::<BTreeSet<_>>());
-            let silent: Vec<_> = settling.iter().copied().collect();
-            if silent.is_empty() && part.is_over() {
+            let recipients: Vec<_> = unconfirmed_peers.iter().copied().collect();
+            if recipients.is_empty() && part.is_outcome_applied() {
                 return self.forget(transaction, effects);
             }
-            for node in silent {
+            for node in recipients {
                 let message = Message::Settle {
                     transaction,
                     outcome,
@@ -137,7 +145,7 @@ impl ThreePhase {
                 effects.send(node, message);
             }
         }
-        self.wait_for_outcome(transaction, effects);
+        self.set_participant_timer(transaction, effects);
     }
 
     pub(crate) fn on_settle(
@@ -152,11 +160,11 @@ impl ThreePhase {
         if transaction.coordinator != self.config.node() {
             self.note_boot(transaction.coordinator, boot);
         }
-        match self.participant.parts.get(&transaction) {
+        match self.participant.transactions.get(&transaction) {
             Some(part) if part.outcome().is_none() => {
                 return self.on_decision(transaction, outcome, effects);
             }
-            Some(part) if !part.is_over() => return,
+            Some(part) if !part.is_outcome_applied() => return,
             Some(part) if part.outcome() != Some(outcome) => {
                 // Classic mode ran outside its assumptions. Both sites now forget the transaction,
                 // and only this counter remains as evidence.
@@ -164,7 +172,7 @@ impl ThreePhase {
             }
             Some(_) | None => {}
         }
-        self.post(from, Message::Settled { transaction }, effects);
+        self.send(from, Message::Settled { transaction }, effects);
     }
 
     pub(crate) fn on_settled(
@@ -173,13 +181,13 @@ impl ThreePhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        let is_finished = part.is_over();
-        if let Some(settling) = &mut part.settling {
-            settling.remove(&from);
-            if settling.is_empty() && is_finished {
+        let is_finished = part.is_outcome_applied();
+        if let Some(unconfirmed_peers) = &mut part.unconfirmed_peers {
+            unconfirmed_peers.remove(&from);
+            if unconfirmed_peers.is_empty() && is_finished {
                 self.forget(transaction, effects);
             }
         }
@@ -190,42 +198,47 @@ impl ThreePhase {
 impl ThreePhase {
     /// Logs the resource's state. The commits that it covers are never sent to the resource again.
     pub(crate) fn on_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
-        self.participant.redo.retain(|_, effect| !effect.done);
-        let open = self.open();
+        self.participant
+            .redo_log
+            .retain(|_, effect| !effect.is_applied);
+        let uncheckpointed = self.uncheckpointed_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
-            open,
+            open: uncheckpointed,
         }));
         self.participant.checkpoint = Some((state, record));
     }
 
-    fn open(&self) -> Vec<Transaction> {
-        let open = self.participant.redo.values();
-        open.map(|effect| effect.transaction).collect()
+    fn uncheckpointed_commits(&self) -> Vec<Transaction> {
+        let uncheckpointed = self.participant.redo_log.values();
+        uncheckpointed.map(|effect| effect.transaction).collect()
     }
 
-    /// Rewrites the live records below `before`, a few per call, and releases that log prefix once
+    /// Rewrites the live records below `before_lsn`, a few per call, and releases that log prefix once
     /// none is left.
-    pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
+    pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         let mut budget = self.config.options().reclaim_step;
-        let open = self.open();
+        let uncheckpointed = self.uncheckpointed_commits();
         if let Some((state, record)) = &mut self.participant.checkpoint
-            && record.is_before(before)
+            && record.is_before(before_lsn)
         {
             let state = state.clone();
-            *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint { state, open }));
+            *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
+                state,
+                open: uncheckpointed,
+            }));
         }
-        let done = self.rewrite_commits(before, &mut budget, effects)
-            && self.rewrite_parts(before, &mut budget, effects)
-            && self.rewrite_effects(before, &mut budget, effects);
-        if done {
-            effects.release(before);
+        let all_rewritten = self.rewrite_commits(before_lsn, &mut budget, effects)
+            && self.rewrite_parts(before_lsn, &mut budget, effects)
+            && self.rewrite_effects(before_lsn, &mut budget, effects);
+        if all_rewritten {
+            effects.release(before_lsn);
         }
     }
 
     fn rewrite_commits(
         &mut self,
-        before: Lsn,
+        before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
@@ -233,8 +246,8 @@ impl ThreePhase {
             let Phase::Decided { unacknowledged, .. } = &live.phase else {
                 continue;
             };
-            if live.record.is_before(before) {
-                if !spend(budget) {
+            if live.record.is_before(before_lsn) {
+                if !take_budget(budget) {
                     return false;
                 }
                 live.record = OldestRecord::new(effects.persist_lazily(Record::Committed {
@@ -248,15 +261,15 @@ impl ThreePhase {
 
     fn rewrite_parts(
         &mut self,
-        before: Lsn,
+        before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, part) in self.participant.parts.iter_mut() {
-            if !part.record.is_before(before) {
+        for (transaction, part) in self.participant.transactions.iter_mut() {
+            if !part.record.is_before(before_lsn) {
                 continue;
             }
-            if !spend(budget) {
+            if !take_budget(budget) {
                 return false;
             }
             let (transaction, participants) = (*transaction, part.participants.clone());
@@ -285,14 +298,14 @@ impl ThreePhase {
                 _ => None,
             };
             if let Some(outcome) = outcome {
-                let epoch = part.attempt;
+                let epoch = part.attempt_epoch;
                 effects.persist_lazily(Record::Attempted {
                     transaction,
                     epoch,
                     outcome,
                 });
             }
-            let epoch = part.elected;
+            let epoch = part.joined_epoch;
             effects.persist_lazily(Record::Elected { transaction, epoch });
         }
         true
@@ -300,15 +313,15 @@ impl ThreePhase {
 
     fn rewrite_effects(
         &mut self,
-        before: Lsn,
+        before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (order, effect) in self.participant.redo.iter_mut() {
-            if !effect.record.is_before(before) {
+        for (order, effect) in self.participant.redo_log.iter_mut() {
+            if !effect.record.is_before(before_lsn) {
                 continue;
             }
-            if !spend(budget) {
+            if !take_budget(budget) {
                 return false;
             }
             effect.record = OldestRecord::new(effects.persist_lazily(Record::Effect {
@@ -322,7 +335,7 @@ impl ThreePhase {
 }
 
 /// Takes one unit from `budget`. Returns false if it is exhausted.
-fn spend(budget: &mut usize) -> bool {
+fn take_budget(budget: &mut usize) -> bool {
     let has_budget = *budget > 0;
     *budget = budget.saturating_sub(1);
     has_budget

@@ -6,7 +6,7 @@ use consensus_core::{Boot, Effects, NodeId};
 impl ThreePhase {
     pub(crate) fn on_hello(&mut self, from: NodeId, boot: Boot, effects: &mut Effects<Self>) {
         if self
-            .boots
+            .known_boots
             .get(&from)
             .is_some_and(|known_boot| *known_boot < boot)
         {
@@ -18,7 +18,7 @@ impl ThreePhase {
     }
 
     /// Marks `node` as reachable and resumes the work that waited for it.
-    pub(crate) fn on_heard(&mut self, node: NodeId, effects: &mut Effects<Self>) {
+    pub(crate) fn mark_reachable(&mut self, node: NodeId, effects: &mut Effects<Self>) {
         if self.unreachable.remove(&node) {
             self.resume_greetings(effects);
             self.reset_election_backoff(node, effects);
@@ -27,7 +27,7 @@ impl ThreePhase {
 
     /// Records that the incarnation of `node` is at least `boot`.
     pub(crate) fn note_boot(&mut self, node: NodeId, boot: Boot) {
-        let known_boot = self.boots.entry(node).or_insert(boot);
+        let known_boot = self.known_boots.entry(node).or_insert(boot);
         *known_boot = boot.max(*known_boot);
     }
 }

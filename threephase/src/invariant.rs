@@ -40,30 +40,30 @@ enum Property {
 
 /// The durable history of one transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-struct History {
+struct TransactionHistory {
     participants: Vec<NodeId>,
-    voted: BTreeSet<NodeId>,
-    elected: BTreeMap<NodeId, Epoch>,
+    yes_voters: BTreeSet<NodeId>,
+    joined_epochs: BTreeMap<NodeId, Epoch>,
     attempts: BTreeSet<(NodeId, Epoch)>,
     /// The coordinator that has decided to commit.
-    decided: Option<NodeId>,
-    committed: BTreeSet<NodeId>,
-    aborted: BTreeSet<NodeId>,
-    reported: BTreeMap<NodeId, Outcome>,
+    committing_coordinator: Option<NodeId>,
+    committed_nodes: BTreeSet<NodeId>,
+    aborted_nodes: BTreeSet<NodeId>,
+    reported_outcomes: BTreeMap<NodeId, Outcome>,
 }
 
-impl History {
-    fn commits(&self) -> bool {
-        self.decided.is_some() || !self.committed.is_empty()
+impl TransactionHistory {
+    fn is_committed(&self) -> bool {
+        self.committing_coordinator.is_some() || !self.committed_nodes.is_empty()
     }
 }
 
 /// Checks the invariants of one cluster. Each call touches one transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct ThreePhaseInvariants {
-    transactions: BTreeMap<Transaction, History>,
+    transactions: BTreeMap<Transaction, TransactionHistory>,
     /// Transactions with new durable records since the last check.
-    changed: BTreeSet<Transaction>,
+    unchecked_transactions: BTreeSet<Transaction>,
     check_counts: [u64; 7],
 }
 
@@ -84,35 +84,41 @@ impl ThreePhaseInvariants {
         })
     }
 
-    fn history_of(&mut self, transaction: Transaction) -> &mut History {
+    fn history_of(&mut self, transaction: Transaction) -> &mut TransactionHistory {
         self.transactions.entry(transaction).or_default()
     }
 
     fn check_history(&mut self, transaction: Transaction) -> Result<(), Violation> {
         let history = self.history_of(transaction);
-        let contradicting = history.committed.intersection(&history.aborted).next();
-        let contradicting = contradicting.copied();
-        let agree = !history.commits() || history.aborted.is_empty();
-        let (commits, decided) = (history.commits(), history.decided);
-        let (committed, aborted) = (history.committed.clone(), history.aborted.clone());
-        let unwilling = history
+        let contradicting_node = history
+            .committed_nodes
+            .intersection(&history.aborted_nodes)
+            .next();
+        let contradicting_node = contradicting_node.copied();
+        let outcomes_agree = !history.is_committed() || history.aborted_nodes.is_empty();
+        let (is_committed, decided) = (history.is_committed(), history.committing_coordinator);
+        let (committed, aborted) = (
+            history.committed_nodes.clone(),
+            history.aborted_nodes.clone(),
+        );
+        let missing_voter = history
             .participants
             .iter()
             .copied()
-            .find(|node| !history.voted.contains(node));
-        self.check(Property::Stability, contradicting.is_none(), || {
-            format!("{transaction}: node {contradicting:?} both committed and aborted")
+            .find(|node| !history.yes_voters.contains(node));
+        self.check(Property::Stability, contradicting_node.is_none(), || {
+            format!("{transaction}: node {contradicting_node:?} both committed and aborted")
         })?;
-        self.check(Property::Agreement, agree, || {
+        self.check(Property::Agreement, outcomes_agree, || {
             format!(
                 "{transaction}: committed at {committed:?}, aborted at {aborted:?}, committed by the coordinator {decided:?}"
             )
         })?;
-        if !commits {
+        if !is_committed {
             return Ok(());
         }
-        self.check(Property::Validity, unwilling.is_none(), || {
-            format!("{transaction} was committed without the vote of {unwilling:?}")
+        self.check(Property::Validity, missing_voter.is_none(), || {
+            format!("{transaction} was committed without the vote of {missing_voter:?}")
         })
     }
 
@@ -122,7 +128,7 @@ impl ThreePhaseInvariants {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Violation> {
-        let committed = self.history_of(transaction).commits();
+        let committed = self.history_of(transaction).is_committed();
         let is_valid = outcome == Outcome::Abort || committed;
         self.check(Property::ToldIsDurable, is_valid, || {
             format!("{transaction}: node {node} tells of a commit that no disk holds")
@@ -138,7 +144,7 @@ impl ThreePhaseInvariants {
         outcome: Outcome,
     ) -> Result<(), Violation> {
         self.check_durable(node, transaction, outcome)?;
-        let agrees = outcome == Outcome::Commit || !self.history_of(transaction).commits();
+        let agrees = outcome == Outcome::Commit || !self.history_of(transaction).is_committed();
         self.check(Property::Agreement, agrees, || {
             format!(
                 "{transaction}: a client at node {node} was told of an abort, disks hold a commit"
@@ -178,30 +184,30 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
         match record {
             Record::Voted { participants, .. } => {
                 history.participants = participants.iter().map(|(node, _)| *node).collect();
-                history.voted.insert(node);
+                history.yes_voters.insert(node);
             }
             Record::Elected { epoch, .. } => {
-                let elected = history.elected.entry(node).or_insert(*epoch);
+                let elected = history.joined_epochs.entry(node).or_insert(*epoch);
                 *elected = (*elected).max(*epoch);
             }
             Record::Attempted { epoch, .. } => {
-                let elected = history.elected.entry(node).or_insert(*epoch);
+                let elected = history.joined_epochs.entry(node).or_insert(*epoch);
                 *elected = (*elected).max(*epoch);
                 history.attempts.insert((node, *epoch));
             }
             Record::Decided { outcome, .. } | Record::Over { outcome, .. } => {
                 match outcome {
-                    Outcome::Commit => history.committed.insert(node),
-                    Outcome::Abort => history.aborted.insert(node),
+                    Outcome::Commit => history.committed_nodes.insert(node),
+                    Outcome::Abort => history.aborted_nodes.insert(node),
                 };
             }
             Record::Effect { .. } => {
-                history.committed.insert(node);
+                history.committed_nodes.insert(node);
             }
-            Record::Committed { .. } => history.decided = Some(node),
+            Record::Committed { .. } => history.committing_coordinator = Some(node),
             Record::End { .. } | Record::Checkpoint { .. } => {}
         }
-        self.changed.insert(transaction);
+        self.unchecked_transactions.insert(transaction);
         Ok(())
     }
 
@@ -212,7 +218,7 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 yes: true,
                 ..
             } => {
-                let is_valid = self.history_of(*transaction).voted.contains(&node);
+                let is_valid = self.history_of(*transaction).yes_voters.contains(&node);
                 self.check(Property::VoteIsDurable, is_valid, || {
                     format!("{transaction}: node {node} says yes, its disk does not")
                 })
@@ -231,12 +237,12 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 ..
             } if *stage != crate::Stage::Gone => {
                 let history = self.history_of(*transaction);
-                let stored = history.elected.get(&node).copied();
+                let stored_epoch = history.joined_epochs.get(&node).copied();
                 // A coordinator that is not a participant has no state to persist.
-                let has_not_voted = !history.voted.contains(&node);
-                let is_valid = has_not_voted || stored >= Some(*epoch);
+                let has_not_voted = !history.yes_voters.contains(&node);
+                let is_valid = has_not_voted || stored_epoch >= Some(*epoch);
                 self.check(Property::ReportIsDurable, is_valid, || {
-                    format!("{transaction}: node {node} reports to round {epoch} and has stored {stored:?}")
+                    format!("{transaction}: node {node} reports to round {epoch} and has stored {stored_epoch:?}")
                 })
             }
             Message::DoCommit { transaction } => {
@@ -257,21 +263,21 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
             } => return self.check_client_outcome(node, *transaction, *outcome),
             _ => return Ok(()),
         };
-        let before = *self
+        let first_outcome = *self
             .history_of(transaction)
-            .reported
+            .reported_outcomes
             .entry(node)
             .or_insert(outcome);
-        self.check(Property::Stability, before == outcome, || {
+        self.check(Property::Stability, first_outcome == outcome, || {
             format!(
-                "{transaction}: the resource of node {node} was told {before:?}, then {outcome:?}"
+                "{transaction}: the resource of node {node} was told {first_outcome:?}, then {outcome:?}"
             )
         })?;
         self.check_durable(node, transaction, outcome)
     }
 
     fn stepped(&mut self, _: NodeId, _: &ThreePhase) -> Result<(), Violation> {
-        while let Some(transaction) = self.changed.pop_first() {
+        while let Some(transaction) = self.unchecked_transactions.pop_first() {
             self.check_history(transaction)?;
         }
         Ok(())

@@ -7,26 +7,26 @@ use consensus_core::{
     options::{LOCK_POLICIES, NamedOption, lock_policy},
 };
 
-type Named = NamedOption<Options>;
+type ThreePhaseOption = NamedOption<Options>;
 
-pub(crate) fn all() -> Vec<Named> {
+pub(crate) fn all() -> Vec<ThreePhaseOption> {
     vec![
-        Named::choice("mode", "classic|quorum", |options, value| {
+        ThreePhaseOption::choice("mode", "classic|quorum", |options, value| {
             options.mode = match value {
                 "quorum" => Mode::Quorum,
                 _ => Mode::Classic,
             };
         }),
-        Named::choice("locks", LOCK_POLICIES, |options, value| {
+        ThreePhaseOption::choice("locks", LOCK_POLICIES, |options, value| {
             options.service.policy = lock_policy(value)
         }),
-        Named::choice("coordinator", "first|any", |options, value| {
+        ThreePhaseOption::choice("coordinator", "first|any", |options, value| {
             options.coordinator = (value == "first").then_some(NodeId(1))
         }),
-        Named::choice("eager", "off|on", |options, value| {
+        ThreePhaseOption::choice("eager", "off|on", |options, value| {
             options.eager = value == "on"
         }),
-        Named::time("bound", |options, value| options.bound = value),
-        Named::time("votes", |options, value| options.votes = value),
+        ThreePhaseOption::time("bound", |options, value| options.bound = value),
+        ThreePhaseOption::time("votes", |options, value| options.votes = value),
     ]
 }

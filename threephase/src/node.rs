@@ -20,9 +20,9 @@ pub struct ThreePhase {
     pub(crate) coordinator: Coordinator,
     pub(crate) participant: Participant,
     /// Messages between the two roles of this node. Empty between inputs.
-    pub(crate) local: VecDeque<Message>,
+    pub(crate) local_messages: VecDeque<Message>,
     /// The newest known incarnation of each node.
-    pub(crate) boots: BTreeMap<NodeId, Boot>,
+    pub(crate) known_boots: BTreeMap<NodeId, Boot>,
     /// The nodes that were reported unreachable and have not been heard from since.
     pub(crate) unreachable: BTreeSet<NodeId>,
     pub(crate) counters: Counters,
@@ -60,8 +60,8 @@ impl Protocol for ThreePhase {
         let mut node = Self {
             coordinator: Coordinator::new(config.node(), boot),
             participant: Participant::default(),
-            local: VecDeque::new(),
-            boots: BTreeMap::from([(config.node(), boot)]),
+            local_messages: VecDeque::new(),
+            known_boots: BTreeMap::from([(config.node(), boot)]),
             unreachable: BTreeSet::new(),
             counters: Counters::default(),
             now: IgnoredInEq::default(),
@@ -89,19 +89,19 @@ impl Protocol for ThreePhase {
                 if from == me || !self.config.members().contains(from) {
                     self.counters.refused.strangers += 1;
                 } else {
-                    self.receive(from, message, effects);
-                    self.on_heard(from, effects);
+                    self.on_message(from, message, effects);
+                    self.mark_reachable(from, effects);
                 }
             }
-            Input::Request(request) => self.request(request, effects),
+            Input::Request(request) => self.on_request(request, effects),
             Input::Timer(Timer::Coordinator(transaction)) => {
-                self.on_coordinator_late(transaction, effects);
+                self.on_coordinator_timeout(transaction, effects);
             }
             Input::Timer(Timer::Participant(transaction)) => {
-                self.on_participant_late(transaction, effects);
+                self.on_participant_timeout(transaction, effects);
             }
             Input::Timer(Timer::Election(transaction)) => {
-                self.on_election_late(transaction, effects);
+                self.on_election_timeout(transaction, effects);
             }
             // Nothing to do: the gate holds back the messages that depend on a record, and local
             // messages depend only on earlier records of the same log.
@@ -112,8 +112,8 @@ impl Protocol for ThreePhase {
             }
             Input::Reclaim(before) => self.on_reclaim(before, effects),
         }
-        while let Some(message) = self.local.pop_front() {
-            self.receive(self.config.node(), message, effects);
+        while let Some(message) = self.local_messages.pop_front() {
+            self.on_message(self.config.node(), message, effects);
         }
     }
 
@@ -127,7 +127,7 @@ impl Protocol for ThreePhase {
 }
 
 impl ThreePhase {
-    fn receive(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
+    fn on_message(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
         match message {
             Message::CanCommit {
                 transaction,
@@ -208,27 +208,29 @@ impl ThreePhase {
         }
     }
 
-    fn request(&mut self, request: Request, effects: &mut Effects<Self>) {
+    fn on_request(&mut self, request: Request, effects: &mut Effects<Self>) {
         match request {
             Request::Begin { token, work } => self.on_begin(token, work, effects),
             Request::Vote { transaction, vote } => {
-                self.on_resource_votes(transaction, vote, effects);
+                self.on_resource_vote(transaction, vote, effects);
             }
-            Request::Abort { transaction } => self.on_give_up(transaction, effects),
-            Request::Done { transaction, kept } => self.on_done(transaction, kept, effects),
+            Request::Abort { transaction } => self.on_abort_request(transaction, effects),
+            Request::Done { transaction, kept } => {
+                self.on_outcome_applied(transaction, kept, effects)
+            }
             Request::Checkpoint { state } => self.on_checkpoint(state, effects),
             Request::FoundPrepared { transactions } => {
                 self.on_found_prepared(transactions, effects);
             }
             Request::Inquire { token, transaction } => {
-                self.on_client_inquires(token, transaction, effects);
+                self.on_inquiry(token, transaction, effects);
             }
             // Not supported: counted, so that an operator sees that the request had no effect.
             Request::DecideByHand { .. } | Request::AcknowledgeDamage { .. } => {
                 self.counters.refused.by_hand += 1;
             }
             Request::ListInDoubt { token } => {
-                let transactions = self.in_doubt(usize::MAX);
+                let transactions = self.list_in_doubt(usize::MAX);
                 effects.emit(Event::InDoubt {
                     token,
                     transactions,
@@ -243,28 +245,28 @@ impl ThreePhase {
     /// Local delivery is safe without waiting for the disk. Any record that the receiving role
     /// writes in response comes later in the same log, and any message that it sends waits for the
     /// records of both roles.
-    pub(crate) fn post(&mut self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
+    pub(crate) fn send(&mut self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
         if to == self.config.node() {
-            self.local.push_back(message);
+            self.local_messages.push_back(message);
         } else {
             effects.send(to, message);
         }
     }
 
-    /// Like [`Self::post`], but sends immediately if `record`, on which the message depends, is
+    /// Like [`Self::send`], but sends immediately if `depends_on`, on which the message depends, is
     /// already durable.
-    pub(crate) fn post_after(
+    pub(crate) fn send_after_record(
         &mut self,
-        record: Option<Lsn>,
+        depends_on: Option<Lsn>,
         to: NodeId,
         message: Message,
         effects: &mut Effects<Self>,
     ) {
-        match record.filter(|lsn| *lsn <= effects.durable()) {
+        match depends_on.filter(|lsn| *lsn <= effects.durable()) {
             Some(lsn) if to != self.config.node() => {
                 effects.send_early(to, message, Early::Authority(lsn));
             }
-            _ => self.post(to, message, effects),
+            _ => self.send(to, message, effects),
         }
     }
 }

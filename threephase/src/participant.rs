@@ -2,10 +2,10 @@
 
 use crate::{
     Epoch, Message, Record, ThreePhase, Timer,
-    config::{backoff, first},
+    config::{backoff, initial_epoch},
     coordinator::reason_of_participants,
     garbage::OldestRecord,
-    parts::{Effect, Part, Participant, State},
+    parts::{Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, own, read_only},
 };
 use alloc::vec::Vec;
@@ -32,12 +32,12 @@ impl ThreePhase {
                 self.reset_election_backoff(*node, effects);
             }
         }
-        if let Some(part) = self.participant.parts.get(&transaction) {
+        if let Some(part) = self.participant.transactions.get(&transaction) {
             return match part.outcome() {
                 Some(outcome) => {
                     self.send_outcome(transaction.coordinator, transaction, outcome, effects)
                 }
-                None if part.is_in_doubt() => self.vote(transaction, true, b"", effects),
+                None if part.is_in_doubt() => self.send_vote(transaction, true, b"", effects),
                 None => {}
             };
         }
@@ -46,7 +46,7 @@ impl ThreePhase {
             self.counters.refused.foreign_transactions += 1;
             return;
         };
-        if self.is_past(transaction) {
+        if self.is_stale(transaction) {
             return;
         }
         if *boot != self.boot {
@@ -54,24 +54,28 @@ impl ThreePhase {
             // it, or the coordinator would keep addressing the older incarnation.
             let boot = self.boot;
             effects.send(transaction.coordinator, Message::Hello { boot });
-            return self.vote(transaction, false, b"restarted", effects);
+            return self.send_vote(transaction, false, b"restarted", effects);
         }
         // The abort may have overtaken this request and been dropped for lack of room. A yes vote
         // would then wait forever, because the other nodes have forgotten the transaction.
-        let unremembered = self.participant.unremembered.get(&transaction.coordinator);
-        let is_late = unremembered.is_some_and(|newest| transaction <= *newest);
-        if is_late || self.participant.parts.len() >= self.config.options().parts_max {
-            return self.vote(transaction, false, b"busy", effects);
+        let dropped_aborts = self
+            .participant
+            .newest_dropped_abort
+            .get(&transaction.coordinator);
+        let may_be_aborted = dropped_aborts.is_some_and(|newest| transaction <= *newest);
+        if may_be_aborted || self.participant.transactions.len() >= self.config.options().parts_max
+        {
+            return self.send_vote(transaction, false, b"busy", effects);
         }
-        let part = Part::new(transaction, participants, State::Working);
-        self.participant.parts.insert(transaction, part);
-        self.wait_for_outcome(transaction, effects);
+        let part = ParticipantTransaction::new(transaction, participants, State::Preparing);
+        self.participant.transactions.insert(transaction, part);
+        self.set_participant_timer(transaction, effects);
         // The request to the resource depends on no record and does not bind this node.
         let justification = Early::Authority(Lsn::ZERO);
         effects.emit_early(Event::Prepare { transaction, work }, justification);
     }
 
-    fn vote(
+    fn send_vote(
         &mut self,
         transaction: Transaction,
         yes: bool,
@@ -83,17 +87,17 @@ impl ThreePhase {
             yes,
             reason: Bytes::from_static(reason),
         };
-        self.post(transaction.coordinator, message, effects);
+        self.send(transaction.coordinator, message, effects);
     }
 
-    pub(crate) fn on_resource_votes(
+    pub(crate) fn on_resource_vote(
         &mut self,
         transaction: Transaction,
         vote: Vote,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.parts.get_mut(&transaction);
-        let Some(part) = part.filter(|part| part.state == State::Working) else {
+        let part = self.participant.transactions.get_mut(&transaction);
+        let Some(part) = part.filter(|part| part.state == State::Preparing) else {
             // The transaction was aborted in the meantime, or no vote was requested.
             return;
         };
@@ -104,18 +108,18 @@ impl ThreePhase {
             Vote::No { reason } => {
                 // A no vote needs no record, because the absence of a `Voted` record is never taken
                 // as yes.
-                part.state = State::Aborted { done: true };
+                part.state = State::Aborted { is_applied: true };
                 let message = Message::Vote {
                     transaction,
                     yes: false,
                     reason,
                 };
-                return self.post(transaction.coordinator, message, effects);
+                return self.send(transaction.coordinator, message, effects);
             }
         };
         part.redo = redo.clone();
         part.state = State::Wait;
-        part.since = self.now;
+        part.voted_at = self.now;
         self.participant.in_doubt.insert(transaction);
         let oldest = self.participant.oldest_live.get(&transaction.coordinator);
         part.record = OldestRecord::new(effects.persist(Record::Voted {
@@ -124,7 +128,7 @@ impl ThreePhase {
             redo,
             oldest_live: oldest.copied().unwrap_or(transaction),
         }));
-        self.wait_for_outcome(transaction, effects);
+        self.set_participant_timer(transaction, effects);
         if planted!(self.config, VoteBeforeDisk) && transaction.coordinator != self.config.node() {
             let message = Message::Vote {
                 transaction,
@@ -133,7 +137,7 @@ impl ThreePhase {
             };
             return effects.send_early(transaction.coordinator, message, Early::QuorumHolds);
         }
-        self.vote(transaction, true, b"", effects);
+        self.send_vote(transaction, true, b"", effects);
     }
 }
 
@@ -148,7 +152,7 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
         if let Some(outcome) = part.outcome() {
@@ -158,33 +162,33 @@ impl ThreePhase {
             self.counters.refused.foreign_transactions += 1;
             return;
         }
-        if epoch < part.elected {
-            let elected = part.elected;
+        if epoch < part.joined_epoch {
+            let elected = part.joined_epoch;
             let message = Message::Refuse {
                 transaction,
                 elected,
             };
-            return self.post(from, message, effects);
+            return self.send(from, message, effects);
         }
-        let target = match outcome {
+        let new_state = match outcome {
             Outcome::Commit => State::PreCommitted,
             Outcome::Abort => State::PreAborted,
         };
-        if part.attempt != epoch {
+        if part.attempt_epoch != epoch {
             effects.persist(Record::Attempted {
                 transaction,
                 epoch,
                 outcome,
             });
-            (part.elected, part.attempt, part.state) = (epoch, epoch, target);
+            (part.joined_epoch, part.attempt_epoch, part.state) = (epoch, epoch, new_state);
             part.election = None;
-            self.wait_for_outcome(transaction, effects);
+            self.set_participant_timer(transaction, effects);
         }
         let message = Message::Attempted { transaction, epoch };
         if planted!(self.config, UnloggedPreCommit) && from != self.config.node() {
             return effects.send_early(from, message, Early::QuorumHolds);
         }
-        self.post(from, message, effects);
+        self.send(from, message, effects);
     }
 
     pub(crate) fn on_attempted(
@@ -194,8 +198,8 @@ impl ThreePhase {
         epoch: Epoch,
         effects: &mut Effects<Self>,
     ) {
-        if epoch == first(transaction) {
-            self.on_ready(from, transaction, effects);
+        if epoch == initial_epoch(transaction) {
+            self.on_pre_commit_ack(from, transaction, effects);
         } else {
             self.on_attempt_acknowledged(from, transaction, epoch, effects);
         }
@@ -211,33 +215,33 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        self.adopt(transaction, outcome, effects);
-        let Some(part) = self.participant.parts.get(&transaction) else {
+        self.adopt_decision(transaction, outcome, effects);
+        let Some(part) = self.participant.transactions.get(&transaction) else {
             // An abort may overtake `CanCommit`, so remember it, except at the coordinator, which
             // has already sent that request. A full participant does not, or it would grow with
             // every transaction that it rejects.
-            let has_room = self.participant.parts.len() < self.config.options().parts_max;
-            let is_open = outcome == Outcome::Abort
+            let has_room = self.participant.transactions.len() < self.config.options().parts_max;
+            let should_remember_abort = outcome == Outcome::Abort
                 && transaction.coordinator != self.config.node()
-                && !self.is_past(transaction);
+                && !self.is_stale(transaction);
             // The resource may have prepared the transaction in an earlier incarnation that crashed
             // before logging its vote, and may hold a heuristic commit by now.
-            let must_inquire = is_open && self.boot > Boot(1);
-            if is_open && has_room {
+            let must_notify_resource = should_remember_abort && self.boot > Boot(1);
+            if should_remember_abort && has_room {
                 let state = State::Aborted {
-                    done: !must_inquire,
+                    is_applied: !must_notify_resource,
                 };
-                let part = Part::new(transaction, Vec::new(), state);
-                self.participant.parts.insert(transaction, part);
-                self.wait_for_outcome(transaction, effects);
+                let part = ParticipantTransaction::new(transaction, Vec::new(), state);
+                self.participant.transactions.insert(transaction, part);
+                self.set_participant_timer(transaction, effects);
             } else if outcome == Outcome::Abort && !has_room {
-                let unremembered = &mut self.participant.unremembered;
-                let newest = unremembered
+                let dropped_aborts = &mut self.participant.newest_dropped_abort;
+                let newest = dropped_aborts
                     .entry(transaction.coordinator)
                     .or_insert(transaction);
                 *newest = transaction.max(*newest);
             }
-            if must_inquire {
+            if must_notify_resource {
                 return effects.emit(Event::Abort { transaction });
             }
             // A commit without any state here was already applied and forgotten.
@@ -247,23 +251,23 @@ impl ThreePhase {
             (State::Wait, Outcome::Commit) => {
                 // Skipping the pre-commit is safe, because a decision is final: its sender knew
                 // that all had voted yes.
-                self.counters.skipped += 1;
+                self.counters.skipped_pre_commits += 1;
                 self.apply_outcome(transaction, outcome, effects);
             }
             (State::PreCommitted | State::PreAborted, Outcome::Commit)
             | (
-                State::Working | State::Wait | State::PreCommitted | State::PreAborted,
+                State::Preparing | State::Wait | State::PreCommitted | State::PreAborted,
                 Outcome::Abort,
             ) => self.apply_outcome(transaction, outcome, effects),
-            (State::Committed { done, .. }, Outcome::Commit)
-            | (State::Aborted { done }, Outcome::Abort) => {
-                if done {
+            (State::Committed { is_applied, .. }, Outcome::Commit)
+            | (State::Aborted { is_applied }, Outcome::Abort) => {
+                if is_applied {
                     self.acknowledge(transaction, effects);
                 }
             }
             // No correct node decides to commit without this participant's vote, or against an
             // earlier decision.
-            (State::Working | State::Aborted { .. }, Outcome::Commit)
+            (State::Preparing | State::Aborted { .. }, Outcome::Commit)
             | (State::Committed { .. }, Outcome::Abort) => {
                 self.counters.refused.reversed_outcomes += 1;
             }
@@ -271,15 +275,20 @@ impl ThreePhase {
     }
 
     /// If this node coordinates the transaction, adopts a decision that other nodes made.
-    fn adopt(&mut self, transaction: Transaction, outcome: Outcome, effects: &mut Effects<Self>) {
+    fn adopt_decision(
+        &mut self,
+        transaction: Transaction,
+        outcome: Outcome,
+        effects: &mut Effects<Self>,
+    ) {
         use crate::coordinator::Phase;
         let live = self.coordinator.live.get(&transaction);
         match live.map(|live| &live.phase) {
-            Some(Phase::Collecting { .. } | Phase::PreCommitting { .. }) => {
+            Some(Phase::CollectingVotes { .. } | Phase::PreCommitting { .. }) => {
                 let reason = reason_of_participants(outcome);
                 self.decide(transaction, outcome, reason, effects);
             }
-            Some(Phase::Greeting { .. } | Phase::Decided { .. }) | None => {}
+            Some(Phase::AwaitingBoots { .. } | Phase::Decided { .. }) | None => {}
         }
     }
 
@@ -291,23 +300,26 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        let (voted, redo) = (part.is_in_doubt(), core::mem::take(&mut part.redo));
+        let (has_voted_yes, redo) = (part.is_in_doubt(), core::mem::take(&mut part.redo));
         let inquiries = core::mem::take(&mut part.inquiries);
         self.participant.in_doubt.remove(&transaction);
         part.election = None;
-        part.rounds = 0;
+        part.timeout_count = 0;
         let order = match outcome {
-            Outcome::Commit => self.participant.commits + 1,
+            Outcome::Commit => self.participant.commit_count + 1,
             Outcome::Abort => 0,
         };
         part.state = match outcome {
-            Outcome::Commit => State::Committed { order, done: false },
-            Outcome::Abort => State::Aborted { done: false },
+            Outcome::Commit => State::Committed {
+                order,
+                is_applied: false,
+            },
+            Outcome::Abort => State::Aborted { is_applied: false },
         };
-        if voted {
+        if has_voted_yes {
             effects.persist(Record::Decided {
                 transaction,
                 outcome,
@@ -324,26 +336,26 @@ impl ThreePhase {
         }
         effects.cancel_timer(Timer::Election(transaction));
         if outcome == Outcome::Commit {
-            self.participant.commits = order;
+            self.participant.commit_count = order;
         }
         if is_read_only(&redo) {
-            self.wait_for_outcome(transaction, effects);
-            return self.on_done(transaction, Kept::Resource, effects);
+            self.set_participant_timer(transaction, effects);
+            return self.on_outcome_applied(transaction, Kept::Resource, effects);
         }
         match outcome {
             Outcome::Commit => {
-                let effect = Effect {
+                let effect = RedoEntry {
                     transaction,
                     redo: redo.clone(),
-                    done: false,
+                    is_applied: false,
                     record: part.record,
                 };
-                self.participant.redo.insert(order, effect);
+                self.participant.redo_log.insert(order, effect);
                 effects.emit(Event::Commit { transaction, redo });
             }
             Outcome::Abort => effects.emit(Event::Abort { transaction }),
         }
-        self.wait_for_outcome(transaction, effects);
+        self.set_participant_timer(transaction, effects);
     }
 
     pub(crate) fn send_outcome(
@@ -353,45 +365,47 @@ impl ThreePhase {
         outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
-        self.post(to, Message::decision(transaction, outcome), effects);
+        self.send(to, Message::decision(transaction, outcome), effects);
     }
 
     fn acknowledge(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let message = Message::Acknowledge { transaction };
-        self.post(transaction.coordinator, message, effects);
+        self.send(transaction.coordinator, message, effects);
     }
 
     /// Handles the resource's confirmation that it has applied an outcome.
-    pub(crate) fn on_done(
+    pub(crate) fn on_outcome_applied(
         &mut self,
         transaction: Transaction,
         durability: Kept,
         effects: &mut Effects<Self>,
     ) {
-        let part = self.participant.parts.get_mut(&transaction);
+        let part = self.participant.transactions.get_mut(&transaction);
         let order = match part.map(|part| &mut part.state) {
-            Some(State::Committed { order, done }) => {
-                *done = true;
+            Some(State::Committed { order, is_applied }) => {
+                *is_applied = true;
                 Some(*order)
             }
-            Some(State::Aborted { done }) => {
-                *done = true;
+            Some(State::Aborted { is_applied }) => {
+                *is_applied = true;
                 None
             }
-            Some(State::Working | State::Wait | State::PreCommitted | State::PreAborted) => return,
+            Some(State::Preparing | State::Wait | State::PreCommitted | State::PreAborted) => {
+                return;
+            }
             // The transaction is finished everywhere, and was replayed only to rebuild the
             // resource.
             None => {
-                let mut redo = self.participant.redo.iter();
+                let mut redo = self.participant.redo_log.iter();
                 let entry = redo.find(|(_, effect)| effect.transaction == transaction);
                 entry.map(|(order, _)| *order)
             }
         };
         if let Some(order) = order {
-            self.participant.effect_done(order, durability);
+            self.participant.mark_commit_applied(order, durability);
         }
         self.acknowledge(transaction, effects);
-        self.drop_past(transaction, effects);
+        self.forget_if_finished_everywhere(transaction, effects);
     }
 
     /// Reconciles the transactions that the resource holds as prepared. Those without a yes vote
@@ -403,8 +417,8 @@ impl ThreePhase {
         effects: &mut Effects<Self>,
     ) {
         for transaction in transactions {
-            let part = self.participant.parts.get(&transaction);
-            let mut redo = self.participant.redo.values();
+            let part = self.participant.transactions.get(&transaction);
+            let mut redo = self.participant.redo_log.values();
             let committed = redo.find(|effect| effect.transaction == transaction);
             match (part.map(|part| part.state), committed) {
                 (_, Some(effect)) => {
@@ -422,7 +436,7 @@ impl ThreePhase {
                 }
                 // The transaction is being prepared or is in doubt.
                 (
-                    Some(State::Working | State::Wait | State::PreCommitted | State::PreAborted),
+                    Some(State::Preparing | State::Wait | State::PreCommitted | State::PreAborted),
                     None,
                 ) => {}
             }
@@ -431,14 +445,14 @@ impl ThreePhase {
 }
 
 impl Participant {
-    fn effect_done(&mut self, order: u64, durability: Kept) {
+    fn mark_commit_applied(&mut self, order: u64, durability: Kept) {
         match durability {
             Kept::Resource => {
-                self.redo.remove(&order);
+                self.redo_log.remove(&order);
             }
             Kept::Log => {
-                if let Some(effect) = self.redo.get_mut(&order) {
-                    effect.done = true;
+                if let Some(effect) = self.redo_log.get_mut(&order) {
+                    effect.is_applied = true;
                 }
             }
         }
@@ -450,27 +464,27 @@ impl ThreePhase {
     /// Sets the participant's timer for the next expected step. Timeouts are staggered by node ID,
     /// lowest first, so that elections do not collide. All of them leave a live coordinator enough
     /// time to act first.
-    pub(crate) fn wait_for_outcome(
+    pub(crate) fn set_participant_timer(
         &mut self,
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get(&transaction) else {
+        let Some(part) = self.participant.transactions.get(&transaction) else {
             return;
         };
         let (me, options) = (self.config.node(), self.config.options());
-        let before = part.participants.iter().filter(|(node, _)| *node < me);
-        let rank = before.count() as u32;
-        let base = match part.state {
-            State::Working | State::Wait if !part.recovered => options
+        let lower_participants = part.participants.iter().filter(|(node, _)| *node < me);
+        let rank = lower_participants.count() as u32;
+        let base_timeout = match part.state {
+            State::Preparing | State::Wait if !part.recovered => options
                 .votes
                 .saturating_add(options.bound.saturating_mul(4)),
             State::Committed { .. } | State::Aborted { .. } => options.bound.saturating_mul(30),
             _ => options.bound.saturating_mul(4),
         };
-        let after = base.saturating_add(options.bound.saturating_mul(rank));
-        let after = backoff(after, part.rounds.saturating_sub(1));
-        effects.set_timer(Timer::Participant(transaction), after);
+        let timeout = base_timeout.saturating_add(options.bound.saturating_mul(rank));
+        let timeout = backoff(timeout, part.timeout_count.saturating_sub(1));
+        effects.set_timer(Timer::Participant(transaction), timeout);
     }
 
     /// Resets the election backoff of each in-doubt transaction that involves `node`, which is
@@ -479,50 +493,52 @@ impl ThreePhase {
     pub(crate) fn reset_election_backoff(&mut self, node: NodeId, effects: &mut Effects<Self>) {
         let in_doubt: Vec<Transaction> = self.participant.in_doubt.iter().copied().collect();
         for transaction in in_doubt {
-            let Some(part) = self.participant.parts.get_mut(&transaction) else {
+            let Some(part) = self.participant.transactions.get_mut(&transaction) else {
                 continue;
             };
-            let is_named = part
+            let is_participant = part
                 .participants
                 .iter()
                 .any(|(participant, _)| *participant == node);
             // After a single timeout, the backoff has not grown yet.
-            if part.rounds > 1 && (is_named || transaction.coordinator == node) {
-                part.rounds = 0;
-                self.wait_for_outcome(transaction, effects);
+            if part.timeout_count > 1 && (is_participant || transaction.coordinator == node) {
+                part.timeout_count = 0;
+                self.set_participant_timer(transaction, effects);
             }
         }
     }
 
-    pub(crate) fn on_participant_late(
+    pub(crate) fn on_participant_timeout(
         &mut self,
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        part.rounds = part.rounds.saturating_add(1);
+        part.timeout_count = part.timeout_count.saturating_add(1);
         match part.state {
             // The participant has not voted yes, so it may abort unilaterally.
-            State::Working => {
-                self.vote(transaction, false, b"timeout", effects);
+            State::Preparing => {
+                self.send_vote(transaction, false, b"timeout", effects);
                 self.apply_outcome(transaction, Outcome::Abort, effects);
             }
             State::Wait | State::PreCommitted | State::PreAborted => {
                 self.campaign(transaction, effects);
-                self.wait_for_outcome(transaction, effects);
+                self.set_participant_timer(transaction, effects);
             }
-            State::Committed { .. } | State::Aborted { .. } => self.settle(transaction, effects),
+            State::Committed { .. } | State::Aborted { .. } => {
+                self.try_forget(transaction, effects)
+            }
         }
     }
 
     /// The first `limit` in-doubt transactions, each with the nodes that could resolve it.
-    pub(crate) fn in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
+    pub(crate) fn list_in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
         let me = self.config.node();
         let in_doubt = self.participant.in_doubt().take(limit);
         let in_doubt = in_doubt.map(|(transaction, part)| {
-            let (mut nodes, coordinator) = (part.others(me), transaction.coordinator);
+            let (mut nodes, coordinator) = (part.other_participants(me), transaction.coordinator);
             // Add the coordinator, which need not be a participant. A coordinator without other
             // participants lists itself, because an empty list means that an operator is needed.
             if !nodes.contains(&coordinator) && (coordinator != me || nodes.is_empty()) {

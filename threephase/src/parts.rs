@@ -1,7 +1,7 @@
 //! The participant's state: its part in each transaction, and the set of in-doubt transactions.
 
 use crate::{
-    Epoch, config::first, election::Election, garbage::OldestRecord, record::is_read_only,
+    Epoch, config::initial_epoch, election::Election, garbage::OldestRecord, record::is_read_only,
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -19,80 +19,80 @@ use consensus_core::{
 pub(crate) struct Participant {
     /// Every transaction in which this node participates and that may be unfinished at some
     /// participant.
-    pub(crate) parts: SequenceMap<Transaction, Part>,
-    /// The in-doubt subset of `parts`. Routine work scans only this set, so its cost does not
+    pub(crate) transactions: SequenceMap<Transaction, ParticipantTransaction>,
+    /// The in-doubt subset of `transactions`. Routine work scans only this set, so its cost does not
     /// depend on the number of retained outcomes.
     pub(crate) in_doubt: SequenceSet<Transaction>,
     /// Commits that no checkpoint covers, keyed by commit order.
-    pub(crate) redo: SequenceMap<u64, Effect>,
+    pub(crate) redo_log: SequenceMap<u64, RedoEntry>,
     /// The number of commits so far.
-    pub(crate) commits: u64,
+    pub(crate) commit_count: u64,
     pub(crate) checkpoint: Option<(Bytes, OldestRecord)>,
     /// Each coordinator's oldest live transaction. All older ones of the same incarnation are
     /// finished at every participant.
     pub(crate) oldest_live: BTreeMap<NodeId, Transaction>,
-    /// For each coordinator, the newest transaction whose abort arrived while `parts` was full.
-    pub(crate) unremembered: BTreeMap<NodeId, Transaction>,
+    /// For each coordinator, the newest transaction whose abort arrived while `transactions` was full.
+    pub(crate) newest_dropped_abort: BTreeMap<NodeId, Transaction>,
 }
 
 /// This participant's state for one transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Part {
+pub(crate) struct ParticipantTransaction {
     /// All participants, each with the incarnation that was asked to vote.
     pub(crate) participants: Vec<(NodeId, Boot)>,
     pub(crate) state: State,
     pub(crate) redo: Bytes,
     /// The newest round that this participant has joined.
-    pub(crate) elected: Epoch,
+    pub(crate) joined_epoch: Epoch,
     /// The highest round number seen in a `Refuse`. The next campaign exceeds it.
     pub(crate) highest_refused_round: u64,
     /// The round of the newest pre-commit or pre-abort.
-    pub(crate) attempt: Epoch,
+    pub(crate) attempt_epoch: Epoch,
     /// Whether this node has crashed since it voted. If so, the termination protocol does not count
     /// it as operational.
     pub(crate) recovered: bool,
     pub(crate) election: Option<Election>,
     /// Number of timer expirations, for backoff.
-    pub(crate) rounds: u32,
+    pub(crate) timeout_count: u32,
     /// Once this participant wants to forget the transaction: the participants that have not yet
     /// confirmed that they applied the outcome.
-    pub(crate) settling: Option<BTreeSet<NodeId>>,
+    pub(crate) unconfirmed_peers: Option<BTreeSet<NodeId>>,
     /// Clients that wait for the outcome, if this node coordinated the transaction and has
     /// restarted since.
     pub(crate) inquiries: Vec<Token>,
     pub(crate) record: OldestRecord,
     /// When this node voted, on its own clock.
-    pub(crate) since: IgnoredInEq<Time>,
+    pub(crate) voted_at: IgnoredInEq<Time>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum State {
     /// The resource has been asked to prepare and has not voted yet.
-    Working,
+    Preparing,
     /// Voted yes.
     Wait,
     PreCommitted,
     PreAborted,
-    /// `done` is true once the resource has applied the outcome.
+    /// `is_applied` is true once the resource has applied the outcome.
     Committed {
         order: u64,
-        done: bool,
+        is_applied: bool,
     },
     Aborted {
-        done: bool,
+        is_applied: bool,
     },
 }
 
 /// A commit that must be reapplied if the resource is rebuilt.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Effect {
+pub(crate) struct RedoEntry {
     pub(crate) transaction: Transaction,
     pub(crate) redo: Bytes,
-    pub(crate) done: bool,
+    pub(crate) is_applied: bool,
     pub(crate) record: OldestRecord,
 }
 
-impl Part {
+impl ParticipantTransaction {
     pub(crate) fn new(
         transaction: Transaction,
         participants: Vec<(NodeId, Boot)>,
@@ -102,16 +102,16 @@ impl Part {
             participants,
             state,
             redo: Bytes::new(),
-            elected: first(transaction),
+            joined_epoch: initial_epoch(transaction),
             highest_refused_round: 1,
-            attempt: Epoch::default(),
+            attempt_epoch: Epoch::default(),
             recovered: false,
             election: None,
-            rounds: 0,
-            settling: None,
+            timeout_count: 0,
+            unconfirmed_peers: None,
             inquiries: Vec::new(),
             record: OldestRecord::NONE,
-            since: IgnoredInEq::default(),
+            voted_at: IgnoredInEq::default(),
         }
     }
 
@@ -119,7 +119,7 @@ impl Part {
         match self.state {
             State::Committed { .. } => Some(Outcome::Commit),
             State::Aborted { .. } => Some(Outcome::Abort),
-            State::Working | State::Wait | State::PreCommitted | State::PreAborted => None,
+            State::Preparing | State::Wait | State::PreCommitted | State::PreAborted => None,
         }
     }
 
@@ -130,14 +130,17 @@ impl Part {
         )
     }
 
-    pub(crate) const fn is_over(&self) -> bool {
+    pub(crate) const fn is_outcome_applied(&self) -> bool {
         matches!(
             self.state,
-            State::Committed { done: true, .. } | State::Aborted { done: true }
+            State::Committed {
+                is_applied: true,
+                ..
+            } | State::Aborted { is_applied: true }
         )
     }
 
-    pub(crate) fn others(&self, me: NodeId) -> Vec<NodeId> {
+    pub(crate) fn other_participants(&self, me: NodeId) -> Vec<NodeId> {
         let nodes = self.participants.iter().map(|(node, _)| *node);
         nodes.filter(|node| *node != me).collect()
     }
@@ -146,14 +149,17 @@ impl Part {
 impl Participant {
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.
     pub(crate) fn mark_in_doubt(&mut self, now: Time) {
-        for part in self.parts.values_mut() {
-            *part.since = now;
+        for part in self.transactions.values_mut() {
+            *part.voted_at = now;
         }
     }
 
     /// Scans all parts for in-doubt transactions.
     fn scan_in_doubt(&self) -> impl Iterator<Item = &Transaction> {
-        let in_doubt = self.parts.iter().filter(|(_, part)| part.is_in_doubt());
+        let in_doubt = self
+            .transactions
+            .iter()
+            .filter(|(_, part)| part.is_in_doubt());
         in_doubt.map(|(transaction, _)| transaction)
     }
 
@@ -167,13 +173,15 @@ impl Participant {
     }
 
     /// The parts in doubt.
-    pub(crate) fn in_doubt(&self) -> impl Iterator<Item = (&Transaction, &Part)> + Clone {
+    pub(crate) fn in_doubt(
+        &self,
+    ) -> impl Iterator<Item = (&Transaction, &ParticipantTransaction)> + Clone {
         let in_doubt = self.in_doubt.iter();
-        in_doubt.filter_map(|transaction| Some((transaction, self.parts.get(transaction)?)))
+        in_doubt.filter_map(|transaction| Some((transaction, self.transactions.get(transaction)?)))
     }
 
     pub(crate) fn oldest_in_doubt(&self) -> Option<Time> {
-        self.in_doubt().map(|(_, part)| *part.since).min()
+        self.in_doubt().map(|(_, part)| *part.voted_at).min()
     }
 
     /// Summarizes the in-doubt transactions. Excludes read-only ones, which hold no locks.
@@ -181,7 +189,7 @@ impl Participant {
         let prepared = self
             .in_doubt()
             .filter(|(_, part)| !is_read_only(&part.redo));
-        let since = prepared.map(|(_, part)| *part.since);
-        Unresolved::new(since.clone().count(), since.min())
+        let vote_times = prepared.map(|(_, part)| *part.voted_at);
+        Unresolved::new(vote_times.clone().count(), vote_times.min())
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     Stage,
     election::{Election, Verdict},
-    parts::Part,
+    parts::ParticipantTransaction,
 };
 use consensus_core::{NodeId, contract::atomic_commit::Outcome, majority};
 
@@ -19,7 +19,7 @@ use consensus_core::{NodeId, contract::atomic_commit::Outcome, majority};
 /// may have been decided, the newest reported attempt is either that one or a later one with the
 /// same outcome.
 pub(crate) fn evaluate(
-    part: &Part,
+    part: &ParticipantTransaction,
     election: &Election,
     quorum_suffices: bool,
     has_timed_out: bool,
@@ -32,8 +32,8 @@ pub(crate) fn evaluate(
         .filter(|node| !has_reported(node))
         .collect();
     let reports = participants.filter_map(|node| election.reports.get(&node).copied());
-    let count = reports.clone().count();
-    if count < majority(part.participants.len()) {
+    let report_count = reports.clone().count();
+    if report_count < majority(part.participants.len()) {
         return match has_timed_out {
             true => Verdict::Blocked(missing),
             false => Verdict::Wait,
@@ -42,13 +42,14 @@ pub(crate) fn evaluate(
     if !quorum_suffices && !missing.is_empty() {
         return Verdict::Wait;
     }
-    let newest = reports.clone().map(|report| report.attempt).max();
-    let mut counted = reports.filter(|report| ignores_attempts || Some(report.attempt) == newest);
-    let commits = match ignores_attempts {
-        true => counted.any(|report| report.stage == Stage::PreCommitted),
-        false => counted.all(|report| report.stage == Stage::PreCommitted),
+    let newest_attempt = reports.clone().map(|report| report.attempt).max();
+    let mut relevant_reports =
+        reports.filter(|report| ignores_attempts || Some(report.attempt) == newest_attempt);
+    let should_commit = match ignores_attempts {
+        true => relevant_reports.any(|report| report.stage == Stage::PreCommitted),
+        false => relevant_reports.all(|report| report.stage == Stage::PreCommitted),
     };
-    Verdict::Attempt(match commits {
+    Verdict::Attempt(match should_commit {
         true => Outcome::Commit,
         false => Outcome::Abort,
     })

@@ -4,7 +4,7 @@ use crate::{
     Message, Record, ThreePhase,
     coordinator::LiveTransaction,
     garbage::OldestRecord,
-    parts::{Effect, Part, State},
+    parts::{ParticipantTransaction, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;
@@ -25,20 +25,20 @@ impl ThreePhase {
                 oldest_live,
             } => {
                 self.forget_before(oldest_live, None);
-                let part = Part {
+                let part = ParticipantTransaction {
                     redo,
                     recovered: true,
                     record: OldestRecord::new(lsn),
-                    ..Part::new(transaction, participants, State::Wait)
+                    ..ParticipantTransaction::new(transaction, participants, State::Wait)
                 };
                 // A rewritten record may come after the outcome of its transaction.
                 self.participant
-                    .parts
+                    .transactions
                     .get_or_insert_with(transaction, || part);
             }
             Record::Elected { transaction, epoch } => {
-                if let Some(part) = self.participant.parts.get_mut(&transaction) {
-                    part.elected = part.elected.max(epoch);
+                if let Some(part) = self.participant.transactions.get_mut(&transaction) {
+                    part.joined_epoch = part.joined_epoch.max(epoch);
                 }
             }
             Record::Attempted {
@@ -46,16 +46,16 @@ impl ThreePhase {
                 epoch,
                 outcome,
             } => {
-                if let Some(part) = self.participant.parts.get_mut(&transaction)
+                if let Some(part) = self.participant.transactions.get_mut(&transaction)
                     && part.is_in_doubt()
-                    && epoch >= part.attempt
+                    && epoch >= part.attempt_epoch
                 {
                     part.state = match outcome {
                         Outcome::Commit => State::PreCommitted,
                         Outcome::Abort => State::PreAborted,
                     };
-                    part.attempt = epoch;
-                    part.elected = part.elected.max(epoch);
+                    part.attempt_epoch = epoch;
+                    part.joined_epoch = part.joined_epoch.max(epoch);
                 }
             }
             Record::Decided {
@@ -67,7 +67,7 @@ impl ThreePhase {
                 transaction,
                 participants,
             } => {
-                let live = LiveTransaction::resumed(participants, OldestRecord::new(lsn));
+                let live = LiveTransaction::recovered_commit(participants, OldestRecord::new(lsn));
                 self.coordinator.live.insert(transaction, live);
             }
             Record::End { transaction } => {
@@ -81,16 +81,16 @@ impl ThreePhase {
                 let state = match outcome {
                     Outcome::Commit => State::Committed {
                         order: 0,
-                        done: true,
+                        is_applied: true,
                     },
-                    Outcome::Abort => State::Aborted { done: false },
+                    Outcome::Abort => State::Aborted { is_applied: false },
                 };
-                let part = Part {
+                let part = ParticipantTransaction {
                     record: OldestRecord::new(lsn),
-                    ..Part::new(transaction, participants, state)
+                    ..ParticipantTransaction::new(transaction, participants, state)
                 };
                 self.participant
-                    .parts
+                    .transactions
                     .get_or_insert_with(transaction, || part);
             }
             Record::Effect {
@@ -98,17 +98,19 @@ impl ThreePhase {
                 order,
                 redo,
             } => {
-                self.participant.commits = self.participant.commits.max(order);
-                let effect = Effect {
+                self.participant.commit_count = self.participant.commit_count.max(order);
+                let effect = RedoEntry {
                     transaction,
                     redo,
-                    done: false,
+                    is_applied: false,
                     record: OldestRecord::new(lsn),
                 };
-                self.participant.redo.get_or_insert_with(order, || effect);
+                self.participant
+                    .redo_log
+                    .get_or_insert_with(order, || effect);
             }
             Record::Checkpoint { state, open } => {
-                let redo = &mut self.participant.redo;
+                let redo = &mut self.participant.redo_log;
                 redo.retain(|_, effect| open.contains(&effect.transaction));
                 self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
             }
@@ -116,8 +118,8 @@ impl ThreePhase {
     }
 
     fn replay_decision(&mut self, transaction: Transaction, outcome: Outcome, order: u64) {
-        self.participant.commits = self.participant.commits.max(order);
-        let Some(part) = self.participant.parts.get_mut(&transaction) else {
+        self.participant.commit_count = self.participant.commit_count.max(order);
+        let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
         if !part.is_in_doubt() {
@@ -125,24 +127,27 @@ impl ThreePhase {
         }
         match outcome {
             Outcome::Commit => {
-                part.state = State::Committed { order, done: true };
+                part.state = State::Committed {
+                    order,
+                    is_applied: true,
+                };
                 let redo = core::mem::take(&mut part.redo);
                 if is_read_only(&redo) {
                     return;
                 }
-                let effect = Effect {
+                let effect = RedoEntry {
                     transaction,
                     redo,
-                    done: false,
+                    is_applied: false,
                     record: part.record,
                 };
-                self.participant.redo.insert(order, effect);
+                self.participant.redo_log.insert(order, effect);
             }
             Outcome::Abort => {
                 // The log does not show whether the resource applied the abort. A read-only
                 // resource is not told the outcome.
-                let done = is_read_only(&part.redo);
-                part.state = State::Aborted { done };
+                let is_applied = is_read_only(&part.redo);
+                part.state = State::Aborted { is_applied };
                 part.redo = Bytes::new();
             }
         }
@@ -154,10 +159,10 @@ impl ThreePhase {
     pub(crate) fn start(&mut self, effects: &mut Effects<Self>) {
         self.rebuild_resource(effects);
         self.repeat_aborts(effects);
-        let transactions: Vec<_> = self.participant.parts.keys().copied().collect();
+        let transactions: Vec<_> = self.participant.transactions.keys().copied().collect();
         for transaction in &transactions {
             // Restore the locks before any request is served.
-            if let Some(part) = self.participant.parts.get(transaction)
+            if let Some(part) = self.participant.transactions.get(transaction)
                 && part.is_in_doubt()
                 && !is_read_only(&part.redo)
             {
@@ -168,10 +173,10 @@ impl ThreePhase {
             }
         }
         for transaction in transactions {
-            self.wait_for_outcome(transaction, effects);
+            self.set_participant_timer(transaction, effects);
         }
-        let open: Vec<_> = self.coordinator.live.keys().copied().collect();
-        for transaction in open {
+        let live_transactions: Vec<_> = self.coordinator.live.keys().copied().collect();
+        for transaction in live_transactions {
             self.send_phase_message(transaction, effects);
         }
         let (boot, me) = (self.boot, self.config.node());
@@ -191,8 +196,8 @@ impl ThreePhase {
     /// Repeats the aborts to the resource, which may not have applied them or may hold a heuristic
     /// commit instead. No node is told that they are finished until the resource confirms.
     fn repeat_aborts(&self, effects: &mut Effects<Self>) {
-        for (transaction, part) in self.participant.parts.iter() {
-            if part.state == (State::Aborted { done: false }) {
+        for (transaction, part) in self.participant.transactions.iter() {
+            if part.state == (State::Aborted { is_applied: false }) {
                 let transaction = *transaction;
                 effects.emit(Event::Abort { transaction });
             }
@@ -206,19 +211,19 @@ impl ThreePhase {
             let state = state.clone();
             effects.emit(Event::Restore { state });
         }
-        for (order, effect) in self.participant.redo.iter() {
+        for (order, effect) in self.participant.redo_log.iter() {
             let transaction = effect.transaction;
             effects.emit(Event::Commit {
                 transaction,
                 redo: effect.redo.clone(),
             });
             // The transaction is not finished until the resource has applied it again.
-            if let Some(part) = self.participant.parts.get_mut(&transaction)
+            if let Some(part) = self.participant.transactions.get_mut(&transaction)
                 && part.outcome() == Some(Outcome::Commit)
             {
                 part.state = State::Committed {
                     order: *order,
-                    done: false,
+                    is_applied: false,
                 };
             }
         }

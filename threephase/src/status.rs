@@ -9,7 +9,7 @@ use consensus_core::{
 use core::hash;
 
 /// Maximum number of in-doubt transactions listed in the status text.
-const LISTED_MAX: usize = 100;
+const IN_DOUBT_LISTED_MAX: usize = 100;
 
 /// A snapshot of one node's state. Counters reset when the node restarts.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -65,7 +65,7 @@ pub(crate) struct Counters {
     committed: u64,
     aborted: u64,
     pub(crate) elections: u64,
-    pub(crate) skipped: u64,
+    pub(crate) skipped_pre_commits: u64,
     pub(crate) refused: Refused,
 }
 
@@ -95,12 +95,12 @@ impl ThreePhase {
     pub(crate) fn status_summary(&self) -> String {
         let (count, status) = (
             self.participant.in_doubt.len(),
-            self.build_status(LISTED_MAX),
+            self.build_status(IN_DOUBT_LISTED_MAX),
         );
-        match count > LISTED_MAX {
+        match count > IN_DOUBT_LISTED_MAX {
             true => {
                 format!(
-                    "{count} transactions are in doubt, of which {LISTED_MAX} are named; {status:?}"
+                    "{count} transactions are in doubt, of which {IN_DOUBT_LISTED_MAX} are named; {status:?}"
                 )
             }
             false => format!("{status:?}"),
@@ -115,14 +115,14 @@ impl ThreePhase {
             boot: self.boot,
             mode: self.config.options().mode,
             live: self.coordinator.live.len(),
-            in_doubt: self.in_doubt(list_limit),
+            in_doubt: self.list_in_doubt(list_limit),
             oldest_in_doubt: self.participant.oldest_in_doubt(),
-            parts: self.participant.parts.len(),
-            uncovered: self.participant.redo.len(),
+            parts: self.participant.transactions.len(),
+            uncovered: self.participant.redo_log.len(),
             committed: self.counters.committed,
             aborted: self.counters.aborted,
             elections: self.counters.elections,
-            skipped: self.counters.skipped,
+            skipped: self.counters.skipped_pre_commits,
             refused: self.counters.refused,
         }
     }

@@ -3,7 +3,7 @@
 use crate::{
     Stage,
     election::{Election, Verdict},
-    parts::Part,
+    parts::ParticipantTransaction,
 };
 use consensus_core::{
     NodeId,
@@ -13,7 +13,7 @@ use consensus_core::{
 /// Applies the termination rule of classic three-phase commit to the reports. None of the reporting
 /// sites has decided, because such a site responds with its decision instead.
 ///
-/// `has_timed_out` means that the sites that have not responded have failed. `all_equal` enables
+/// `has_timed_out` means that the sites that have not responded have failed. `trusts_recovered_sites` enables
 /// the injected bug that treats recovered sites as operational.
 ///
 /// An operational candidate considers only operational sites. If any of them is pre-committed, it
@@ -29,25 +29,27 @@ use consensus_core::{
 pub(crate) fn evaluate(
     me: NodeId,
     transaction: Transaction,
-    part: &Part,
+    part: &ParticipantTransaction,
     election: &Election,
     has_timed_out: bool,
-    all_equal: bool,
+    trusts_recovered_sites: bool,
 ) -> Verdict {
-    let silent = |node: &NodeId| !election.reports.contains_key(node);
+    let has_not_reported = |node: &NodeId| !election.reports.contains_key(node);
     let participants = part.participants.iter().map(|(node, _)| *node);
-    let missing: alloc::vec::Vec<_> = participants.filter(silent).collect();
-    let heard_coordinator = me == transaction.coordinator || !silent(&transaction.coordinator);
-    if !(has_timed_out || missing.is_empty() && heard_coordinator) {
+    let missing: alloc::vec::Vec<_> = participants.filter(has_not_reported).collect();
+    let coordinator_has_reported =
+        me == transaction.coordinator || !has_not_reported(&transaction.coordinator);
+    if !(has_timed_out || missing.is_empty() && coordinator_has_reported) {
         return Verdict::Wait;
     }
-    let recovered = part.recovered && !all_equal;
-    if recovered && !missing.is_empty() {
+    let is_recovered_candidate = part.recovered && !trusts_recovered_sites;
+    if is_recovered_candidate && !missing.is_empty() {
         return Verdict::Blocked(missing);
     }
-    let counted = election.reports.values();
-    let mut counted = counted.filter(|report| recovered || all_equal || !report.recovered);
-    if counted.any(|report| report.stage == Stage::PreCommitted) {
+    let relevant_reports = election.reports.values();
+    let mut relevant_reports = relevant_reports
+        .filter(|report| is_recovered_candidate || trusts_recovered_sites || !report.recovered);
+    if relevant_reports.any(|report| report.stage == Stage::PreCommitted) {
         Verdict::Attempt(Outcome::Commit)
     } else {
         Verdict::Decide(Outcome::Abort)

@@ -92,15 +92,15 @@ impl Algorithm for TwoPhase {
         let defaults = Options::default();
         let timeouts_of =
             |options: &Options| (options.resend, options.inquire, options.vote_rounds);
-        let limit = Timeouts::fixed("resend", options.resend, options.resend / 2);
-        Some(limit.stretched_when(timeouts_of(options) == timeouts_of(&defaults)))
+        let timeouts = Timeouts::fixed("resend", options.resend, options.resend / 2);
+        Some(timeouts.stretched_when(timeouts_of(options) == timeouts_of(&defaults)))
     }
 
     fn checkpoint(&self) -> Option<(Lsn, usize)> {
-        let commits = self.participant.redo.log_bytes();
+        let redo_bytes = self.participant.redo.log_bytes();
         match &self.participant.checkpoint {
-            Some((state, record)) => Some((record.lsn()?, state.len() + commits)),
-            None => Some((Lsn::ZERO, commits)),
+            Some((state, record)) => Some((record.lsn()?, state.len() + redo_bytes)),
+            None => Some((Lsn::ZERO, redo_bytes)),
         }
     }
 
@@ -114,7 +114,7 @@ impl Algorithm for TwoPhase {
 
     fn end_checkpoint(&mut self, effects: &mut Effects<Self>) -> Bytes {
         self.log_checkpoint(effects);
-        record::checkpoint_tail(self.participant.open())
+        record::checkpoint_tail(self.participant.open_commits())
     }
 
     fn describe(&self) -> String {
@@ -122,9 +122,9 @@ impl Algorithm for TwoPhase {
     }
 
     fn unresolved(&self) -> Option<Unresolved> {
-        let unconfirmed = self.coordinator.unconfirmed();
+        let unconfirmed_since = self.coordinator.unconfirmed_since();
         let unresolved = self.participant.unresolved();
-        Some(unresolved.with_unconfirmed(unconfirmed))
+        Some(unresolved.with_unconfirmed(unconfirmed_since))
     }
 
     fn leader(&self) -> Option<NodeId> {

@@ -137,7 +137,7 @@ impl Default for Options {
 }
 
 /// Size in bytes above which work counts as large: its retransmissions can saturate a slow link.
-pub(crate) const LARGE_WORK: usize = 16 << 10;
+pub(crate) const LARGE_WORK_BYTES: usize = 16 << 10;
 /// Maximum number of rounds that one `Prepare` with large work counts as: half of the default
 /// `vote_rounds`.
 const LARGE_WORK_ROUNDS: u32 = 5;
@@ -149,19 +149,19 @@ impl Options {
     /// # Errors
     /// Fails if the option is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let number = || {
+        let parse_number = || {
             value
                 .parse()
                 .map_err(|_| format!("`{value}` is not a number"))
         };
-        let others = "remembered=N, running=N, vote-rounds=N";
+        let extra_options_help = "remembered=N, running=N, vote-rounds=N";
         match (name, value) {
-            ("remembered", _) => self.remembered_max = number()?,
-            ("running", _) => self.running_max = number()?,
-            ("vote-rounds", _) => self.vote_rounds = number()? as u32,
+            ("remembered", _) => self.remembered_max = parse_number()?,
+            ("running", _) => self.running_max = parse_number()?,
+            ("vote-rounds", _) => self.vote_rounds = parse_number()? as u32,
             ("one-phase", "off") => self.one_phase = false,
             ("read-only", "off") => self.read_only = false,
-            _ => apply_in_scenario::<crate::TwoPhase>(self, (name, value), others)?,
+            _ => apply_in_scenario::<crate::TwoPhase>(self, (name, value), extra_options_help)?,
         }
         Ok(())
     }
@@ -190,7 +190,7 @@ impl Config {
         {
             return Err(ConfigError::NotAMember(non_member));
         }
-        let positive = [
+        let nonzero_checks = [
             ("resend", !options.resend.is_zero()),
             ("vote_rounds", options.vote_rounds > 0),
             ("inquire", !options.inquire.is_zero()),
@@ -198,7 +198,7 @@ impl Config {
             ("span_max", options.span_max > 0),
             ("reclaim_step", options.reclaim_step > 0),
         ];
-        if let Some((field, _)) = positive.iter().find(|(_, is_positive)| !is_positive) {
+        if let Some((field, _)) = nonzero_checks.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
         Ok(Self {
@@ -235,8 +235,8 @@ impl Config {
     }
 
     /// The number of vote rounds that a `Prepare` with `bytes` of work counts as.
-    pub(crate) fn rounds_of(&self, bytes: usize) -> u32 {
-        match bytes > LARGE_WORK {
+    pub(crate) fn vote_rounds_for_size(&self, bytes: usize) -> u32 {
+        match bytes > LARGE_WORK_BYTES {
             // At most half, because a participant reports that it is still working only in response
             // to a retransmission.
             true => self.options.vote_rounds.div_ceil(2).min(LARGE_WORK_ROUNDS),
@@ -246,8 +246,11 @@ impl Config {
 
     /// The retransmission timeout for a `Prepare` with `bytes` of work.
     pub(crate) fn prepare_timeout(&self, bytes: usize) -> RangeInclusive<Duration> {
-        let rounds = self.options.resend.saturating_mul(self.rounds_of(bytes));
-        backoff(rounds.saturating_add(transit_time(bytes)), 0)
+        let base_timeout = self
+            .options
+            .resend
+            .saturating_mul(self.vote_rounds_for_size(bytes));
+        backoff(base_timeout.saturating_add(transit_time(bytes)), 0)
     }
 
     /// Like [`prepare_timeout`](Self::prepare_timeout), for a one-phase commit, which is resent
@@ -255,14 +258,14 @@ impl Config {
     pub(crate) fn one_phase_timeout(&self, bytes: usize, round: u32) -> RangeInclusive<Duration> {
         let transit = transit_time(bytes).saturating_mul(1 << round.min(3));
         let resend = *backoff(self.options.resend, round).start();
-        let low = resend.saturating_add(transit);
-        low..=low.saturating_mul(2)
+        let min_timeout = resend.saturating_add(transit);
+        min_timeout..=min_timeout.saturating_mul(2)
     }
 }
 
 /// The transit time allowed for large work: 1 ms per KiB, as on an 8 Mbit/s link.
 const fn transit_time(bytes: usize) -> Duration {
-    match bytes > LARGE_WORK {
+    match bytes > LARGE_WORK_BYTES {
         true => Duration::from_millis((bytes >> 10) as u64),
         false => Duration::ZERO,
     }
@@ -270,8 +273,8 @@ const fn transit_time(bytes: usize) -> Duration {
 
 /// Exponential backoff: one to two times `base · 2^min(round, 6)`.
 pub(crate) fn backoff(base: Duration, round: u32) -> RangeInclusive<Duration> {
-    let low = base.saturating_mul(1 << round.min(6));
-    low..=low.saturating_mul(2)
+    let min_timeout = base.saturating_mul(1 << round.min(6));
+    min_timeout..=min_timeout.saturating_mul(2)
 }
 
 /// Why a configuration is invalid.

@@ -2,7 +2,7 @@
 
 use crate::{
     Record, TwoPhase,
-    coordinator::{Phase, start_of},
+    coordinator::{Phase, transaction_lower_bound},
     parts::{Part, Participant, State},
 };
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use consensus_core::{Boot, Effects, IgnoredInEq, Lsn, contract::atomic_commit::T
 
 /// How many past transactions one message examines. After recovery there is one for each commit
 /// since the checkpoint, and none can be discarded until the resource has applied it again.
-const FORGET_STEP: usize = 1_024;
+const FORGET_BATCH_SIZE: usize = 1_024;
 
 /// The LSN of the oldest record that some state depends on. Ignored by `Eq` and `Hash`, because it
 /// does not affect protocol behavior.
@@ -42,7 +42,7 @@ impl OldestRecord {
 // In memory.
 impl TwoPhase {
     /// Whether the coordinator of `transaction` is known to have forgotten it.
-    pub(crate) fn is_past(&self, transaction: Transaction) -> bool {
+    pub(crate) fn is_forgotten_by_coordinator(&self, transaction: Transaction) -> bool {
         let oldest = self.participant.oldest_live.get(&transaction.coordinator);
         oldest.is_some_and(|oldest| transaction < *oldest)
     }
@@ -57,33 +57,33 @@ impl TwoPhase {
         let watermarks = &mut self.participant.oldest_live;
         let watermark = watermarks.entry(coordinator).or_insert(oldest_live);
         *watermark = oldest_live.max(*watermark);
-        let first = start_of(coordinator, Boot(0));
+        let lower_bound = transaction_lower_bound(coordinator, Boot(0));
         let obsolete: Vec<_> = self
             .participant
             .parts
-            .range(first..oldest_live)
-            .take(FORGET_STEP)
-            .filter(|(_, part)| part.is_over())
+            .range(lower_bound..oldest_live)
+            .take(FORGET_BATCH_SIZE)
+            .filter(|(_, part)| part.is_finished())
             .map(|(transaction, _)| *transaction)
             .collect();
         for transaction in obsolete {
             self.participant.forget(transaction);
         }
         let aborts = &mut self.participant.unilateral_aborts;
-        while let Some((aborted, _)) = aborts.range(first..oldest_live).next() {
+        while let Some((aborted, _)) = aborts.range(lower_bound..oldest_live).next() {
             let aborted = *aborted;
             aborts.remove(&aborted);
         }
-        let aborts = &mut self.participant.unconfirmed;
-        while let Some(aborted) = aborts.range(first..oldest_live).next().copied() {
+        let aborts = &mut self.participant.unconfirmed_aborts;
+        while let Some(aborted) = aborts.range(lower_bound..oldest_live).next().copied() {
             aborts.remove(&aborted);
         }
     }
 
     /// Like [`Self::forget_before`], for one transaction that has just finished.
-    pub(crate) fn drop_past(&mut self, transaction: Transaction) {
-        let is_finished = |part: &Part| part.is_over();
-        if self.is_past(transaction)
+    pub(crate) fn forget_if_obsolete(&mut self, transaction: Transaction) {
+        let is_finished = |part: &Part| part.is_finished();
+        if self.is_forgotten_by_coordinator(transaction)
             && self
                 .participant
                 .parts
@@ -108,8 +108,11 @@ impl TwoPhase {
         if participant.pending_checkpoint.is_some() {
             return false;
         }
-        let done = participant.redo.iter().filter(|(_, effect)| effect.done);
-        let covered = done.map(|(order, _)| *order).collect();
+        let applied_commits = participant
+            .redo
+            .iter()
+            .filter(|(_, redo_entry)| redo_entry.is_applied);
+        let covered = applied_commits.map(|(order, _)| *order).collect();
         participant.pending_checkpoint = Some((state, covered));
         true
     }
@@ -130,7 +133,7 @@ impl TwoPhase {
         participant
             .heuristic_commits
             .retain(|_, order| redo.contains_key(order));
-        let open = self.participant.open();
+        let open = self.participant.open_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
             open,
@@ -142,21 +145,21 @@ impl TwoPhase {
 impl Participant {
     fn forget(&mut self, transaction: Transaction) {
         self.parts.remove(&transaction);
-        self.seen_aborts.remove(&transaction);
+        self.acknowledged_heuristic_aborts.remove(&transaction);
     }
 
-    pub(crate) fn open(&self) -> Vec<Transaction> {
+    pub(crate) fn open_commits(&self) -> Vec<Transaction> {
         let open = self.redo.values();
-        open.map(|effect| effect.transaction).collect()
+        open.map(|redo_entry| redo_entry.transaction).collect()
     }
 }
 
 impl Part {
-    const fn is_over(&self) -> bool {
+    const fn is_finished(&self) -> bool {
         match self.state {
-            State::Refused { .. } | State::ReadOnly => true,
-            State::Committed { done, .. } | State::Aborted { done } => done,
-            State::Working { .. } | State::Prepared(_) | State::ByHand { .. } => false,
+            State::VotedNo { .. } | State::ReadOnly => true,
+            State::Committed { is_applied, .. } | State::Aborted { is_applied } => is_applied,
+            State::Working { .. } | State::Prepared(_) | State::Heuristic { .. } => false,
         }
     }
 }
@@ -167,11 +170,11 @@ impl TwoPhase {
     /// none is left.
     pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
         let mut budget = self.config.options().reclaim_step;
-        let done = self.rewrite_decisions(before, &mut budget, effects)
+        let all_rewritten = self.rewrite_decisions(before, &mut budget, effects)
             && self.rewrite_in_doubt(before, &mut budget, effects)
             && self.rewrite_outcomes(before, &mut budget, effects)
-            && self.rewrite_effects(before, &mut budget, effects);
-        if done {
+            && self.rewrite_checkpoint_and_redo(before, &mut budget, effects);
+        if all_rewritten {
             effects.release(before);
         }
     }
@@ -183,7 +186,7 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) -> bool {
         for (transaction, live) in self.coordinator.live.iter_mut() {
-            if !live.record.is_before(before) {
+            if !live.oldest_record.is_before(before) {
                 continue;
             }
             let record = match &live.phase {
@@ -203,10 +206,10 @@ impl TwoPhase {
                 },
                 Phase::Greeting { .. } | Phase::Delegated { .. } => continue,
             };
-            if !spend(budget) {
+            if !try_spend_budget(budget) {
                 return false;
             }
-            live.record = OldestRecord::new(effects.persist_lazily(record));
+            live.oldest_record = OldestRecord::new(effects.persist_lazily(record));
         }
         true
     }
@@ -228,12 +231,13 @@ impl TwoPhase {
                 continue;
             };
             let heuristic = match part.state {
-                State::ByHand { outcome, order, .. } => Some((outcome, order)),
+                State::Heuristic { outcome, order, .. } => Some((outcome, order)),
                 _ => None,
             };
             let (State::Prepared(prepared)
-            | State::ByHand {
-                doubt: prepared, ..
+            | State::Heuristic {
+                in_doubt_state: prepared,
+                ..
             }) = &mut part.state
             else {
                 continue;
@@ -241,7 +245,7 @@ impl TwoPhase {
             if !prepared.record.is_before(before) {
                 continue;
             }
-            if !spend(budget) {
+            if !try_spend_budget(budget) {
                 return false;
             }
             prepared.record = OldestRecord::new(effects.persist_lazily(Record::Prepared {
@@ -284,7 +288,7 @@ impl TwoPhase {
             if !record.is_before(before) {
                 continue;
             }
-            if !spend(budget) {
+            if !try_spend_budget(budget) {
                 return false;
             }
             let transaction = *transaction;
@@ -295,20 +299,20 @@ impl TwoPhase {
             let State::Committed {
                 one_phase: true,
                 order,
-                at,
+                decision_record,
                 ..
             } = &mut part.state
             else {
                 continue;
             };
-            // A commit that is still in `redo` is rewritten by `rewrite_effects`.
-            if !at.is_before(before) || redo.contains_key(order) {
+            // A commit that is still in `redo` is rewritten by `rewrite_checkpoint_and_redo`.
+            if !decision_record.is_before(before) || redo.contains_key(order) {
                 continue;
             }
-            if !spend(budget) {
+            if !try_spend_budget(budget) {
                 return false;
             }
-            *at = OldestRecord::new(effects.persist_lazily(Record::Committed {
+            *decision_record = OldestRecord::new(effects.persist_lazily(Record::Committed {
                 transaction: *transaction,
                 order: *order,
                 redo: None,
@@ -317,13 +321,13 @@ impl TwoPhase {
         true
     }
 
-    fn rewrite_effects(
+    fn rewrite_checkpoint_and_redo(
         &mut self,
         before: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let open = self.participant.open();
+        let open = self.participant.open_commits();
         if let Some((state, record)) = &mut self.participant.checkpoint
             && record.is_before(before)
         {
@@ -335,33 +339,35 @@ impl TwoPhase {
             }));
         }
         let Participant { parts, redo, .. } = &mut self.participant;
-        for (order, effect) in redo.iter_mut() {
-            if !effect.record.is_before(before) {
+        for (order, redo_entry) in redo.iter_mut() {
+            if !redo_entry.record.is_before(before) {
                 continue;
             }
-            let transaction = effect.transaction;
-            if let Some(State::ByHand { doubt, .. }) = parts.get(&transaction).map(|p| &p.state) {
+            let transaction = redo_entry.transaction;
+            if let Some(State::Heuristic { in_doubt_state, .. }) =
+                parts.get(&transaction).map(|p| &p.state)
+            {
                 // The actual outcome is still unknown, so the records of the heuristic decision
                 // suffice.
-                effect.record = doubt.record;
+                redo_entry.record = in_doubt_state.record;
                 continue;
             }
-            if !spend(budget) {
+            if !try_spend_budget(budget) {
                 return false;
             }
-            effect.record = OldestRecord::NONE;
-            if effect.is_contradicted {
+            redo_entry.record = OldestRecord::NONE;
+            if redo_entry.is_contradicted {
                 // Without this abort, recovery would conclude from the commit record that the
                 // heuristic decision was right.
                 let aborted = Record::Aborted { transaction };
-                effect.record.depend_on(effects.persist_lazily(aborted));
+                redo_entry.record.depend_on(effects.persist_lazily(aborted));
             }
-            effect
+            redo_entry
                 .record
                 .depend_on(effects.persist_lazily(Record::Committed {
                     transaction,
                     order: *order,
-                    redo: Some(effect.redo.clone()),
+                    redo: Some(redo_entry.redo.clone()),
                 }));
         }
         true
@@ -369,7 +375,7 @@ impl TwoPhase {
 }
 
 /// Takes one unit from `budget`. Returns false if it is exhausted.
-fn spend(budget: &mut usize) -> bool {
+fn try_spend_budget(budget: &mut usize) -> bool {
     let has_budget = *budget > 0;
     *budget = budget.saturating_sub(1);
     has_budget

@@ -36,7 +36,7 @@ enum Property {
     VoteIsPrepared,
     DecisionIsDurable,
     AcknowledgedIsDurable,
-    ToldIsDurable,
+    ReportedIsDurable,
 }
 
 /// The durable history of one transaction.
@@ -45,21 +45,21 @@ struct History {
     prepared: BTreeSet<NodeId>,
     committed: BTreeSet<NodeId>,
     aborted: BTreeSet<NodeId>,
-    heuristic: BTreeSet<NodeId>,
+    heuristic_nodes: BTreeSet<NodeId>,
     /// The coordinator's decision.
-    decided: Option<Outcome>,
+    decision: Option<Outcome>,
     /// Whether the coordinator logged a second, contradictory decision.
-    reversed: bool,
+    is_decision_reversed: bool,
     /// The participants that were asked, under presumed commit.
-    contacted: Vec<NodeId>,
+    asked_participants: Vec<NodeId>,
     /// The participants that have to acknowledge.
     must_acknowledge: Vec<NodeId>,
     has_ended: bool,
     /// The read-only participants. Known only from their votes, because they log nothing.
     read_only: BTreeSet<NodeId>,
     /// The participants that have voted no, and in which incarnation.
-    refused: BTreeMap<NodeId, Boot>,
-    reported: BTreeMap<NodeId, Outcome>,
+    no_voters: BTreeMap<NodeId, Boot>,
+    resource_outcomes: BTreeMap<NodeId, Outcome>,
 }
 
 /// Checks the invariants of one cluster. Each call touches one transaction.
@@ -68,20 +68,20 @@ pub struct TwoPhaseInvariants {
     transactions: BTreeMap<Transaction, History>,
     /// Transactions with new durable records since the last check. Properties that span several
     /// nodes are checked only after all their records have been observed.
-    changed: BTreeSet<Transaction>,
+    changed_transactions: BTreeSet<Transaction>,
     check_counts: [u64; 7],
 }
 
 impl History {
     fn outcome(&self) -> Option<Outcome> {
-        let committed = self.committed.difference(&self.heuristic).next();
-        self.decided.or(committed.map(|_| Outcome::Commit))
+        let committed = self.committed.difference(&self.heuristic_nodes).next();
+        self.decision.or(committed.map(|_| Outcome::Commit))
     }
 
     fn disagreement(&self) -> Option<String> {
-        let committed = self.committed.difference(&self.heuristic).next();
-        let aborted = self.aborted.difference(&self.heuristic).next();
-        let contradicting = match self.decided {
+        let committed = self.committed.difference(&self.heuristic_nodes).next();
+        let aborted = self.aborted.difference(&self.heuristic_nodes).next();
+        let contradicting = match self.decision {
             Some(Outcome::Commit) => aborted,
             Some(Outcome::Abort) => committed,
             None => aborted.filter(|_| committed.is_some()),
@@ -89,46 +89,46 @@ impl History {
         contradicting.map(|node| {
             format!(
                 "decided {:?}, committed at {:?}, aborted at {:?}; node {node} is in the wrong",
-                self.decided, self.committed, self.aborted
+                self.decision, self.committed, self.aborted
             )
         })
     }
 
     /// A participant that must acknowledge the decision but has not logged the outcome yet.
-    fn lagging(&self) -> Option<NodeId> {
-        let agreeing = match self.decided {
+    fn lagging_participant(&self) -> Option<NodeId> {
+        let agreeing = match self.decision {
             Some(Outcome::Commit) => &self.committed,
             Some(Outcome::Abort) | None => &self.aborted,
         };
         let mut outstanding = self.required_acks().iter().copied();
         outstanding.find(|node| {
             !agreeing.contains(node)
-                && !self.heuristic.contains(node)
-                && !self.refused.contains_key(node)
+                && !self.heuristic_nodes.contains(node)
+                && !self.no_voters.contains_key(node)
         })
     }
 
     /// The participants that must acknowledge, according to the durable records.
     fn required_acks(&self) -> &[NodeId] {
-        match self.decided {
+        match self.decision {
             // An abort under presumed commit is not forced, so assume all participants that were
             // asked.
-            None => &self.contacted,
+            None => &self.asked_participants,
             Some(_) => &self.must_acknowledge,
         }
     }
 
     /// A participant whose vote is missing or no. There must be none if the decision is commit.
     fn missing_yes_vote(&self, transaction: Transaction) -> Option<NodeId> {
-        let willing = |node: &NodeId| {
+        let has_agreed = |node: &NodeId| {
             self.prepared.contains(node)
                 || self.read_only.contains(node)
                 // The coordinator's vote to itself is not observable as a message.
                 || *node == transaction.coordinator && !self.must_acknowledge.contains(node)
         };
-        let all = self.contacted.iter().chain(&self.must_acknowledge);
-        let silent = all.copied().find(|node| !willing(node));
-        silent.or(self.refused.keys().next().copied())
+        let participants = self.asked_participants.iter().chain(&self.must_acknowledge);
+        let non_voter = participants.copied().find(|node| !has_agreed(node));
+        non_voter.or(self.no_voters.keys().next().copied())
     }
 }
 
@@ -158,22 +158,21 @@ impl TwoPhaseInvariants {
             return Ok(());
         };
         let disagreement = history.disagreement();
-        let twice = history.committed.intersection(&history.aborted);
-        let turned = twice
+        let with_both_outcomes = history.committed.intersection(&history.aborted);
+        let unstable_node = with_both_outcomes
             .copied()
-            .find(|node| !history.heuristic.contains(node));
-        let reversed = history.reversed;
-        let commits = history.decided == Some(Outcome::Commit);
-        let unwilling = history.missing_yes_vote(transaction).filter(|_| commits);
-        let has_ended = history.has_ended && commits;
-        let lagging =
-            history.must_acknowledge.iter().copied().find(|node| {
-                !history.committed.contains(node) && !history.heuristic.contains(node)
-            });
+            .find(|node| !history.heuristic_nodes.contains(node));
+        let is_decision_reversed = history.is_decision_reversed;
+        let is_commit = history.decision == Some(Outcome::Commit);
+        let missing_voter = history.missing_yes_vote(transaction).filter(|_| is_commit);
+        let has_ended = history.has_ended && is_commit;
+        let lagging_node = history.must_acknowledge.iter().copied().find(|node| {
+            !history.committed.contains(node) && !history.heuristic_nodes.contains(node)
+        });
         self.check(
             Property::Stability,
-            turned.is_none() && !reversed,
-            || match turned {
+            unstable_node.is_none() && !is_decision_reversed,
+            || match unstable_node {
                 Some(node) => format!("{transaction}: node {node} both committed and aborted"),
                 None => format!("{transaction}: its coordinator decided it twice"),
             },
@@ -181,15 +180,17 @@ impl TwoPhaseInvariants {
         self.check(Property::Agreement, disagreement.is_none(), || {
             format!("{transaction}: {}", disagreement.unwrap_or_default())
         })?;
-        if commits {
-            self.check(Property::Validity, unwilling.is_none(), || {
-                format!("{transaction} was decided to commit without the vote of {unwilling:?}")
+        if is_commit {
+            self.check(Property::Validity, missing_voter.is_none(), || {
+                format!("{transaction} was decided to commit without the vote of {missing_voter:?}")
             })?;
         }
         if has_ended {
-            self.check(Property::AcknowledgedIsDurable, lagging.is_none(), || {
-                format!("{transaction} was ended before {lagging:?} had committed")
-            })?;
+            self.check(
+                Property::AcknowledgedIsDurable,
+                lagging_node.is_none(),
+                || format!("{transaction} was ended before {lagging_node:?} had committed"),
+            )?;
         }
         Ok(())
     }
@@ -201,21 +202,21 @@ impl TwoPhaseInvariants {
         outcome: Outcome,
     ) -> Result<(), Violation> {
         let history = self.history_of(transaction);
-        if history.heuristic.contains(&node) {
+        if history.heuristic_nodes.contains(&node) {
             return Ok(());
         }
-        let before = *history.reported.entry(node).or_insert(outcome);
+        let first_outcome = *history.resource_outcomes.entry(node).or_insert(outcome);
         let known_outcome = history.outcome();
         let is_consistent = match outcome {
             Outcome::Commit => known_outcome == Some(Outcome::Commit),
             Outcome::Abort => known_outcome != Some(Outcome::Commit),
         };
-        self.check(Property::Stability, before == outcome, || {
+        self.check(Property::Stability, first_outcome == outcome, || {
             format!(
-                "{transaction}: the resource of node {node} was told {before:?}, then {outcome:?}"
+                "{transaction}: the resource of node {node} was told {first_outcome:?}, then {outcome:?}"
             )
         })?;
-        self.check(Property::ToldIsDurable, is_consistent, || {
+        self.check(Property::ReportedIsDurable, is_consistent, || {
             format!("{transaction}: the resource of node {node} was told {outcome:?}, disks say {known_outcome:?}")
         })
     }
@@ -235,7 +236,7 @@ impl TwoPhaseInvariants {
             }
             Outcome::Abort => known_outcome != Some(Outcome::Commit),
         };
-        self.check(Property::ToldIsDurable, is_consistent, || {
+        self.check(Property::ReportedIsDurable, is_consistent, || {
             format!(
                 "{transaction}: a client at node {node} was told {outcome:?}, disks say {known_outcome:?}"
             )
@@ -273,14 +274,17 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
         };
         let history = self.history_of(transaction);
         match record {
-            Record::Collecting { participants, .. } => history.contacted.clone_from(participants),
+            Record::Collecting { participants, .. } => {
+                history.asked_participants.clone_from(participants)
+            }
             Record::Decided {
                 outcome,
                 participants,
                 ..
             } => {
-                history.reversed |= history.decided.is_some_and(|before| before != *outcome);
-                history.decided.get_or_insert(*outcome);
+                history.is_decision_reversed |=
+                    history.decision.is_some_and(|before| before != *outcome);
+                history.decision.get_or_insert(*outcome);
                 if history.must_acknowledge.is_empty() {
                     history.must_acknowledge.clone_from(participants);
                 }
@@ -296,11 +300,11 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 history.aborted.insert(node);
             }
             Record::ByHand { .. } => {
-                history.heuristic.insert(node);
+                history.heuristic_nodes.insert(node);
             }
             Record::Damage { .. } | Record::Seen { .. } | Record::Checkpoint { .. } => {}
         }
-        self.changed.insert(transaction);
+        self.changed_transactions.insert(transaction);
         Ok(())
     }
 
@@ -314,9 +318,12 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 let history = self.history_of(*transaction);
                 // A no vote binds only its own incarnation. A newer one may be asked and vote
                 // again.
-                let older = history.refused.get(&node).is_some_and(|no| no < boot);
-                if older && !matches!(vote, Ballot::No(_)) {
-                    history.refused.remove(&node);
+                let has_older_no_vote = history
+                    .no_voters
+                    .get(&node)
+                    .is_some_and(|no_vote_boot| no_vote_boot < boot);
+                if has_older_no_vote && !matches!(vote, Ballot::No(_)) {
+                    history.no_voters.remove(&node);
                 }
                 match vote {
                     Ballot::Yes => {
@@ -329,9 +336,9 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                     }
                     Ballot::No(_) => {
                         // Ignore a no vote that follows the commit or an earlier read-only vote.
-                        let before = history.read_only.contains(&node);
-                        if history.outcome() != Some(Outcome::Commit) && !before {
-                            history.refused.insert(node, *boot);
+                        let voted_read_only = history.read_only.contains(&node);
+                        if history.outcome() != Some(Outcome::Commit) && !voted_read_only {
+                            history.no_voters.insert(node, *boot);
                         }
                         Ok(())
                     }
@@ -351,7 +358,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 // If every participant has the outcome, the inquiry was stale, and the presumption
                 // that responds to it is harmless.
                 let is_finished =
-                    history.lagging().is_none() && !history.required_acks().is_empty();
+                    history.lagging_participant().is_none() && !history.required_acks().is_empty();
                 let is_valid = match outcome {
                     Outcome::Commit => known_outcome == Some(Outcome::Commit) || is_finished,
                     Outcome::Abort => known_outcome != Some(Outcome::Commit) || is_finished,
@@ -364,10 +371,10 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
             }
             Message::Acknowledge { transaction } => {
                 let history = self.history_of(*transaction);
-                let commits = history.decided == Some(Outcome::Commit);
+                let is_commit = history.decision == Some(Outcome::Commit);
                 let is_valid =
-                    history.committed.contains(&node) || history.heuristic.contains(&node);
-                if !commits {
+                    history.committed.contains(&node) || history.heuristic_nodes.contains(&node);
+                if !is_commit {
                     return Ok(());
                 }
                 self.check(Property::AcknowledgedIsDurable, is_valid, || {
@@ -410,7 +417,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
     }
 
     fn stepped(&mut self, _: NodeId, _: &TwoPhase) -> Result<(), Violation> {
-        while let Some(transaction) = self.changed.pop_first() {
+        while let Some(transaction) = self.changed_transactions.pop_first() {
             self.check_history(transaction)?;
         }
         Ok(())

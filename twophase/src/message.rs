@@ -9,9 +9,9 @@ use consensus_core::{
 };
 
 /// The reason in a no vote of a participant that has reached its transaction limit.
-pub(crate) const BUSY: &[u8] = b"busy";
+pub(crate) const BUSY_REASON: &[u8] = b"busy";
 /// The reason in a no vote of a participant that has restarted since it was asked.
-pub(crate) const RESTARTED: &[u8] = b"restarted";
+pub(crate) const RESTARTED_REASON: &[u8] = b"restarted";
 
 /// A participant's vote.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -20,9 +20,9 @@ pub struct TwoPhase {
     pub(crate) coordinator: Coordinator,
     pub(crate) participant: Participant,
     /// Messages between the two roles of this node. Empty between inputs.
-    pub(crate) local: VecDeque<Message>,
+    pub(crate) local_messages: VecDeque<Message>,
     /// The newest known incarnation of each node.
-    pub(crate) boots: BTreeMap<NodeId, Boot>,
+    pub(crate) known_boots: BTreeMap<NodeId, Boot>,
     pub(crate) counters: Counters,
     /// This node's clock at the latest input. Used only for status reports, never for protocol
     /// decisions.
@@ -59,8 +59,8 @@ impl Protocol for TwoPhase {
         let mut node = Self {
             coordinator: Coordinator::new(config.node(), id_boot),
             participant: Participant::default(),
-            local: VecDeque::new(),
-            boots: BTreeMap::from([(config.node(), boot)]),
+            local_messages: VecDeque::new(),
+            known_boots: BTreeMap::from([(config.node(), boot)]),
             counters: Counters::default(),
             now: IgnoredInEq::default(),
             config,
@@ -91,18 +91,20 @@ impl Protocol for TwoPhase {
                 }
             }
             Input::Request(request) => self.request(request, effects),
-            Input::Timer(Timer::Votes(transaction)) => self.on_votes_late(transaction, effects),
+            Input::Timer(Timer::Votes(transaction)) => self.on_vote_timeout(transaction, effects),
             Input::Timer(Timer::Acknowledgements(transaction)) => {
-                self.on_acknowledgements_late(transaction, effects);
+                self.on_ack_timeout(transaction, effects);
             }
-            Input::Timer(Timer::Outcome(transaction)) => self.on_outcome_late(transaction, effects),
+            Input::Timer(Timer::Outcome(transaction)) => {
+                self.on_outcome_timeout(transaction, effects)
+            }
             // Nothing to do: the gate holds back the effects that depend on a record, and local
             // messages depend only on earlier records of the same log.
             Input::Durable(_) => {}
             Input::Unreachable(node) => self.on_unreachable(node, effects),
             Input::Reclaim(before) => self.on_reclaim(before, effects),
         }
-        while let Some(message) = self.local.pop_front() {
+        while let Some(message) = self.local_messages.pop_front() {
             self.receive(self.config.node(), message, effects);
         }
     }
@@ -152,7 +154,9 @@ impl TwoPhase {
                 let resolves_probe = self.resolves_probe(transaction);
                 self.on_decision(transaction, outcome, presumption, effects);
                 match resolves_probe {
-                    true if from == transaction.coordinator => self.inquire_again(from, effects),
+                    true if from == transaction.coordinator => {
+                        self.reset_inquiry_backoff(from, effects)
+                    }
                     // Another participant knew the outcome, so the coordinator may still be down.
                     true => self.probe_with_next(transaction.coordinator, effects),
                     false => {}
@@ -178,7 +182,7 @@ impl TwoPhase {
                 transaction,
                 outcome,
                 reason,
-            } => self.on_ended(from, transaction, outcome, reason, effects),
+            } => self.on_one_phase_outcome(from, transaction, outcome, reason, effects),
             Message::Inquire {
                 transaction,
                 presumption,
@@ -190,13 +194,13 @@ impl TwoPhase {
                 }
                 self.on_undecided(from, transaction);
                 if from == transaction.coordinator && self.resolves_probe(transaction) {
-                    self.inquire_again(from, effects);
+                    self.reset_inquiry_backoff(from, effects);
                 }
             }
             Message::Greet {} => {
                 let boot = self.boot;
                 effects.send(from, Message::Hello { boot });
-                self.inquire_again(from, effects);
+                self.reset_inquiry_backoff(from, effects);
             }
             Message::Hello { boot } => self.on_hello(from, boot, effects),
         }
@@ -206,23 +210,23 @@ impl TwoPhase {
         match request {
             Request::Begin { token, work } => self.on_begin(token, work, effects),
             Request::Vote { transaction, vote } => {
-                self.on_resource_votes(transaction, vote, effects)
+                self.on_resource_vote(transaction, vote, effects)
             }
-            Request::Abort { transaction } => self.on_give_up(transaction, effects),
+            Request::Abort { transaction } => self.on_abort_request(transaction, effects),
             Request::Done { transaction, kept } => self.on_done(transaction, kept, effects),
             Request::Checkpoint { state } => self.on_checkpoint(state, effects),
             Request::FoundPrepared { transactions } => {
                 self.on_found_prepared(transactions, effects);
             }
             Request::Inquire { token, transaction } => {
-                self.on_client_inquires(token, transaction, effects);
+                self.on_client_inquiry(token, transaction, effects);
             }
             Request::DecideByHand {
                 transaction,
                 outcome,
-            } => self.on_decide_by_hand(transaction, outcome, effects),
+            } => self.on_heuristic_decision(transaction, outcome, effects),
             Request::ListInDoubt { token } => {
-                let transactions = self.undecided();
+                let transactions = self.list_undecided();
                 effects.emit(Event::InDoubt {
                     token,
                     transactions,
@@ -242,9 +246,14 @@ impl TwoPhase {
     /// Local delivery is safe without waiting for the disk. Any record that the receiving role
     /// writes in response comes later in the same log, and any message that it sends waits for the
     /// records of both roles.
-    pub(crate) fn post(&mut self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
+    pub(crate) fn send_or_queue_local(
+        &mut self,
+        to: NodeId,
+        message: Message,
+        effects: &mut Effects<Self>,
+    ) {
         if to == self.config.node() {
-            self.local.push_back(message);
+            self.local_messages.push_back(message);
         } else {
             effects.send(to, message);
         }

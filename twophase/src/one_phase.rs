@@ -3,10 +3,10 @@
 
 use crate::{
     Message, Record, TwoPhase,
-    coordinator::start_of,
+    coordinator::transaction_lower_bound,
     garbage::OldestRecord,
-    message::RESTARTED,
-    participant::next_order,
+    message::RESTARTED_REASON,
+    participant::next_commit_order,
     parts::{Part, State},
     record::own,
 };
@@ -31,20 +31,27 @@ impl TwoPhase {
             .get(&transaction)
             .map(|part| &part.state)
         {
-            Some(State::Committed { done: true, .. } | State::ReadOnly) => {
-                Some((Outcome::Commit, Bytes::new()))
-            }
-            Some(State::Refused { reason }) => Some((Outcome::Abort, reason.clone())),
+            Some(
+                State::Committed {
+                    is_applied: true, ..
+                }
+                | State::ReadOnly,
+            ) => Some((Outcome::Commit, Bytes::new())),
+            Some(State::VotedNo { reason }) => Some((Outcome::Abort, reason.clone())),
             Some(State::Aborted { .. }) => Some((Outcome::Abort, Bytes::new())),
             // The response follows when the resource is done. No other states occur here.
             Some(_) => None,
-            None if self.is_past(transaction) || self.is_abandoned(transaction) => None,
+            None if self.is_forgotten_by_coordinator(transaction)
+                || self.is_abandoned(transaction) =>
+            {
+                None
+            }
             // The log has no commit, so the addressed incarnation did not commit. Also announce
             // this incarnation, which accepts only requests addressed to it.
             None if boot != self.boot => {
                 let boot = self.boot;
-                self.post(transaction.coordinator, Message::Hello { boot }, effects);
-                Some((Outcome::Abort, Bytes::from_static(RESTARTED)))
+                self.send_or_queue_local(transaction.coordinator, Message::Hello { boot }, effects);
+                Some((Outcome::Abort, Bytes::from_static(RESTARTED_REASON)))
             }
             None => {
                 let (participants, presumption) = (Vec::new(), self.config.options().presumption);
@@ -54,14 +61,14 @@ impl TwoPhase {
             }
         };
         if let Some((outcome, reason)) = known_outcome {
-            self.report_end(transaction, outcome, reason, effects);
+            self.send_one_phase_outcome(transaction, outcome, reason, effects);
         }
     }
 
     /// Whether the coordinator has restarted since it delegated the decision. It then has no record
     /// of the delegation, and treats the transaction as finished.
     fn is_abandoned(&self, transaction: Transaction) -> bool {
-        let boot = self.boots.get(&transaction.coordinator);
+        let boot = self.known_boots.get(&transaction.coordinator);
         boot.is_some_and(|boot| *boot > transaction.boot)
     }
 
@@ -74,9 +81,10 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let is_working = |part: &Part| matches!(part.state, State::Working { one_phase: true });
-        let older = start_of(coordinator, Boot(0))..start_of(coordinator, boot);
-        let older = self.participant.parts.range(older);
-        let abandoned: Vec<Transaction> = older
+        let older_transactions = transaction_lower_bound(coordinator, Boot(0))
+            ..transaction_lower_bound(coordinator, boot);
+        let older_transactions = self.participant.parts.range(older_transactions);
+        let abandoned: Vec<Transaction> = older_transactions
             .filter(|(_, part)| is_working(part))
             .map(|(transaction, _)| *transaction)
             .collect();
@@ -98,7 +106,7 @@ impl TwoPhase {
         match vote {
             Vote::Yes { redo } => {
                 let redo = own(redo);
-                let order = next_order(&mut self.participant.commits);
+                let order = next_commit_order(&mut self.participant.commit_count);
                 let record = OldestRecord::new(effects.persist(Record::Committed {
                     transaction,
                     order,
@@ -107,25 +115,25 @@ impl TwoPhase {
                 part.state = State::Committed {
                     order,
                     one_phase: true,
-                    done: false,
-                    at: record,
+                    is_applied: false,
+                    decision_record: record,
                 };
                 self.apply_commit(transaction, order, redo, record, effects);
             }
             Vote::ReadOnly => {
                 part.state = State::ReadOnly;
-                self.report_end(transaction, Outcome::Commit, Bytes::new(), effects);
+                self.send_one_phase_outcome(transaction, Outcome::Commit, Bytes::new(), effects);
             }
             Vote::No { reason } => {
-                part.state = State::Refused {
+                part.state = State::VotedNo {
                     reason: reason.clone(),
                 };
-                self.report_end(transaction, Outcome::Abort, reason, effects);
+                self.send_one_phase_outcome(transaction, Outcome::Abort, reason, effects);
             }
         }
     }
 
-    pub(crate) fn report_end(
+    pub(crate) fn send_one_phase_outcome(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
@@ -137,6 +145,6 @@ impl TwoPhase {
             outcome,
             reason,
         };
-        self.post(transaction.coordinator, message, effects);
+        self.send_or_queue_local(transaction.coordinator, message, effects);
     }
 }

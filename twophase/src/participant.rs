@@ -3,8 +3,8 @@
 use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
     garbage::OldestRecord,
-    message::BUSY,
-    parts::{Effect, InDoubtState, Part, Participant, State},
+    message::BUSY_REASON,
+    parts::{InDoubtState, Part, Participant, RedoEntry, State},
     record::{is_read_only, own, read_only},
 };
 use alloc::vec::Vec;
@@ -25,10 +25,10 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         if let Some(part) = self.participant.parts.get(&transaction) {
-            return match part.vote() {
-                Some(vote) => self.vote(transaction, vote, effects),
+            return match part.vote_to_repeat() {
+                Some(vote) => self.send_vote(transaction, vote, effects),
                 // Still working. The coordinator keeps waiting as long as it gets this response.
-                None => self.post(
+                None => self.send_or_queue_local(
                     transaction.coordinator,
                     Message::Undecided { transaction },
                     effects,
@@ -40,7 +40,7 @@ impl TwoPhase {
             self.counters.refused.foreign_transactions += 1;
             return;
         };
-        if self.is_past(transaction) {
+        if self.is_forgotten_by_coordinator(transaction) {
             // A late `Prepare`: the coordinator has already forgotten the transaction.
             return;
         }
@@ -49,7 +49,11 @@ impl TwoPhase {
             // that one did with the transaction. Announce the current incarnation instead of
             // voting.
             let boot = self.boot;
-            return self.post(transaction.coordinator, Message::Hello { boot }, effects);
+            return self.send_or_queue_local(
+                transaction.coordinator,
+                Message::Hello { boot },
+                effects,
+            );
         }
         if self.participant.parts.len() as u64 >= self.parts_max() {
             if presumption == Presumption::Commit {
@@ -58,8 +62,8 @@ impl TwoPhase {
                 // response, it aborts and waits for the acknowledgement.
                 return;
             }
-            let reason = Bytes::from_static(BUSY);
-            return self.vote(transaction, Ballot::No(reason), effects);
+            let reason = Bytes::from_static(BUSY_REASON);
+            return self.send_vote(transaction, Ballot::No(reason), effects);
         }
         let state = State::Working { one_phase: false };
         self.begin_working(transaction, work, participants, presumption, state, effects);
@@ -91,17 +95,17 @@ impl TwoPhase {
         options.span_max.max(options.running_max as u64) * 2
     }
 
-    fn vote(&mut self, transaction: Transaction, vote: Ballot, effects: &mut Effects<Self>) {
+    fn send_vote(&mut self, transaction: Transaction, vote: Ballot, effects: &mut Effects<Self>) {
         let boot = self.boot;
         let message = Message::Vote {
             transaction,
             vote,
             boot,
         };
-        self.post(transaction.coordinator, message, effects);
+        self.send_or_queue_local(transaction.coordinator, message, effects);
     }
 
-    pub(crate) fn on_resource_votes(
+    pub(crate) fn on_resource_vote(
         &mut self,
         transaction: Transaction,
         vote: Vote,
@@ -117,19 +121,21 @@ impl TwoPhase {
         }
         let presumes_nothing = part.presumption == Presumption::Nothing;
         // Whether a read-only participant skips the second phase.
-        let leaves = self.config.options().read_only && !presumes_nothing;
+        let skips_second_phase = self.config.options().read_only && !presumes_nothing;
         match vote {
             Vote::Yes { redo } => self.prepare(transaction, own(redo), effects),
-            Vote::ReadOnly if !leaves => self.prepare(transaction, read_only(), effects),
+            Vote::ReadOnly if !skips_second_phase => {
+                self.prepare(transaction, read_only(), effects)
+            }
             Vote::ReadOnly => {
                 part.state = State::ReadOnly;
-                self.vote(transaction, Ballot::ReadOnly, effects);
+                self.send_vote(transaction, Ballot::ReadOnly, effects);
             }
             Vote::No { reason } => {
-                part.state = State::Refused {
+                part.state = State::VotedNo {
                     reason: reason.clone(),
                 };
-                self.vote(transaction, Ballot::No(reason), effects);
+                self.send_vote(transaction, Ballot::No(reason), effects);
             }
         }
     }
@@ -151,7 +157,7 @@ impl TwoPhase {
             ..InDoubtState::default()
         });
         self.participant.in_doubt.insert(transaction);
-        self.inquire_later(transaction, 0, effects);
+        self.schedule_inquiry(transaction, 0, effects);
         let coordinator = transaction.coordinator;
         if planted!(self.config, VoteBeforeDisk) && coordinator != self.config.node() {
             let (vote, boot) = (Ballot::Yes, self.boot);
@@ -162,7 +168,7 @@ impl TwoPhase {
             };
             return effects.send_early(coordinator, message, Early::QuorumHolds);
         }
-        self.vote(transaction, Ballot::Yes, effects);
+        self.send_vote(transaction, Ballot::Yes, effects);
     }
 }
 
@@ -176,15 +182,20 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
-            return self.on_unknown(transaction, outcome, presumption, effects);
+            return self.on_decision_for_unknown_transaction(
+                transaction,
+                outcome,
+                presumption,
+                effects,
+            );
         };
         if outcome == Outcome::Abort
-            && let State::Aborted { done } = &mut part.state
-            && self.participant.unconfirmed.remove(&transaction)
+            && let State::Aborted { is_applied } = &mut part.state
+            && self.participant.unconfirmed_aborts.remove(&transaction)
         {
             // An acknowledgement asserts that the resource holds nothing of the transaction, so
             // have the resource confirm the abort first.
-            *done = false;
+            *is_applied = false;
             return effects.emit(Event::Abort { transaction });
         }
         match (&part.state, outcome) {
@@ -192,18 +203,18 @@ impl TwoPhase {
             (State::Prepared(_) | State::Working { one_phase: false }, Outcome::Abort) => {
                 self.abort(transaction, effects);
             }
-            (State::ByHand { .. }, actual) => {
-                self.learn_actual_outcome(transaction, actual, effects)
+            (State::Heuristic { .. }, actual_outcome) => {
+                self.learn_actual_outcome(transaction, actual_outcome, effects)
             }
             // These votes exist only in memory. Log the abort if the coordinator waits for an
             // acknowledgement.
-            (State::Refused { .. } | State::ReadOnly, Outcome::Abort) => {
-                part.state = State::Aborted { done: true };
+            (State::VotedNo { .. } | State::ReadOnly, Outcome::Abort) => {
+                part.state = State::Aborted { is_applied: true };
                 self.record_abort(transaction, presumption, effects);
             }
-            (State::Committed { done, .. }, Outcome::Commit)
-            | (State::Aborted { done }, Outcome::Abort) => {
-                if *done {
+            (State::Committed { is_applied, .. }, Outcome::Commit)
+            | (State::Aborted { is_applied }, Outcome::Abort) => {
+                if *is_applied {
                     self.acknowledge(transaction, outcome, presumption, effects);
                 }
             }
@@ -211,7 +222,7 @@ impl TwoPhase {
                 self.acknowledge(transaction, outcome, presumption, effects);
             }
             // No correct coordinator sends this.
-            (State::Working { .. } | State::Refused { .. }, _)
+            (State::Working { .. } | State::VotedNo { .. }, _)
             | (State::Committed { .. } | State::Aborted { .. }, _) => {
                 self.counters.refused.reversed_outcomes += 1;
             }
@@ -219,14 +230,14 @@ impl TwoPhase {
     }
 
     /// Handles a decision on a transaction for which this participant has no state.
-    fn on_unknown(
+    fn on_decision_for_unknown_transaction(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
         presumption: Presumption,
         effects: &mut Effects<Self>,
     ) {
-        if outcome == Outcome::Commit || self.is_past(transaction) {
+        if outcome == Outcome::Commit || self.is_forgotten_by_coordinator(transaction) {
             // The commit was already applied and forgotten, or the transaction is so old that no
             // `Prepare` for it will be accepted.
             return self.acknowledge(transaction, outcome, presumption, effects);
@@ -245,16 +256,16 @@ impl TwoPhase {
         }
         // An earlier incarnation may have prepared the transaction. Its records may have been
         // released since, and the resource may hold a heuristic commit.
-        let must_inquire = presumption.acknowledges(Outcome::Abort) && self.boot > Boot(1);
+        let must_ask_resource = presumption.acknowledges(Outcome::Abort) && self.boot > Boot(1);
         let part = Part {
             presumption,
             participants: Vec::new(),
             state: State::Aborted {
-                done: !must_inquire,
+                is_applied: !must_ask_resource,
             },
         };
         self.participant.parts.insert(transaction, part);
-        if !must_inquire {
+        if !must_ask_resource {
             return self.record_abort(transaction, presumption, effects);
         }
         effects.persist(Record::Aborted { transaction });
@@ -285,7 +296,7 @@ impl TwoPhase {
     ) {
         if presumption.acknowledges(outcome) {
             let message = Message::Acknowledge { transaction };
-            self.post(transaction.coordinator, message, effects);
+            self.send_or_queue_local(transaction.coordinator, message, effects);
         }
     }
 
@@ -297,12 +308,12 @@ impl TwoPhase {
             return;
         };
         let (redo, oldest_record) = (core::mem::take(&mut prepared.redo), prepared.record);
-        let order = next_order(&mut self.participant.commits);
+        let order = next_commit_order(&mut self.participant.commit_count);
         part.state = State::Committed {
             order,
             one_phase: false,
-            done: false,
-            at: OldestRecord::NONE,
+            is_applied: false,
+            decision_record: OldestRecord::NONE,
         };
         self.participant.in_doubt.remove(&transaction);
         let forced = part.presumption.acknowledges(Outcome::Commit);
@@ -331,14 +342,14 @@ impl TwoPhase {
         if is_read_only(&redo) {
             return self.on_done(transaction, Kept::Resource, effects);
         }
-        let effect = Effect {
+        let redo_entry = RedoEntry {
             transaction,
             redo: redo.clone(),
-            done: false,
+            is_applied: false,
             is_contradicted: false,
             record: oldest_record,
         };
-        self.participant.redo.insert(order, effect);
+        self.participant.redo.insert(order, redo_entry);
         effects.emit(Event::Commit { transaction, redo });
     }
 
@@ -346,11 +357,11 @@ impl TwoPhase {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let (was_prepared, has_read) = match &part.state {
+        let (was_prepared, was_read_only) = match &part.state {
             State::Prepared(prepared) => (true, is_read_only(&prepared.redo)),
             _ => (false, false),
         };
-        part.state = State::Aborted { done: false };
+        part.state = State::Aborted { is_applied: false };
         self.participant.in_doubt.remove(&transaction);
         let record = Record::Aborted { transaction };
         if part.presumption.acknowledges(Outcome::Abort) {
@@ -359,7 +370,7 @@ impl TwoPhase {
             effects.persist_lazily(record);
         }
         effects.cancel_timer(Timer::Outcome(transaction));
-        if has_read {
+        if was_read_only {
             return self.on_done(transaction, Kept::Resource, effects);
         }
         effects.emit(Event::Abort { transaction });
@@ -372,10 +383,10 @@ impl TwoPhase {
         durability: Kept,
         effects: &mut Effects<Self>,
     ) {
-        self.participant.unconfirmed.remove(&transaction);
+        self.participant.unconfirmed_aborts.remove(&transaction);
         let part = self.participant.parts.get(&transaction);
         let order = match part.map(|part| &part.state) {
-            Some(State::Committed { order, .. } | State::ByHand { order, .. }) => Some(*order),
+            Some(State::Committed { order, .. } | State::Heuristic { order, .. }) => Some(*order),
             _ => self
                 .participant
                 .heuristic_commits
@@ -383,7 +394,7 @@ impl TwoPhase {
                 .copied(),
         };
         if let Some(order) = order {
-            self.participant.effect_done(order, durability);
+            self.participant.mark_redo_applied(order, durability);
         }
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
@@ -391,41 +402,41 @@ impl TwoPhase {
         let presumption = part.presumption;
         match &mut part.state {
             State::Committed {
-                done,
+                is_applied,
                 one_phase: false,
                 ..
             } => {
-                *done = true;
+                *is_applied = true;
                 self.acknowledge(transaction, Outcome::Commit, presumption, effects);
             }
-            State::Committed { done, .. } => {
-                *done = true;
-                self.report_end(transaction, Outcome::Commit, Bytes::new(), effects);
+            State::Committed { is_applied, .. } => {
+                *is_applied = true;
+                self.send_one_phase_outcome(transaction, Outcome::Commit, Bytes::new(), effects);
             }
-            State::Aborted { done } => {
-                *done = true;
+            State::Aborted { is_applied } => {
+                *is_applied = true;
                 self.acknowledge(transaction, Outcome::Abort, presumption, effects);
             }
             // The resource applied a heuristic decision, which no node waits for.
-            State::ByHand { .. } => {}
+            State::Heuristic { .. } => {}
             State::Working { .. }
-            | State::Refused { .. }
+            | State::VotedNo { .. }
             | State::ReadOnly
             | State::Prepared(_) => {}
         }
-        self.drop_past(transaction);
+        self.forget_if_obsolete(transaction);
     }
 }
 
 impl Part {
     /// The vote to repeat for a duplicate `Prepare`, or `None` if there is none yet.
-    fn vote(&self) -> Option<Ballot> {
+    fn vote_to_repeat(&self) -> Option<Ballot> {
         match &self.state {
             State::Working { .. } => None,
-            State::Refused { reason } => Some(Ballot::No(reason.clone())),
+            State::VotedNo { reason } => Some(Ballot::No(reason.clone())),
             State::Aborted { .. } => Some(Ballot::No(Bytes::from_static(b"aborted"))),
             State::ReadOnly => Some(Ballot::ReadOnly),
-            State::Prepared(_) | State::ByHand { .. } | State::Committed { .. } => {
+            State::Prepared(_) | State::Heuristic { .. } | State::Committed { .. } => {
                 Some(Ballot::Yes)
             }
         }
@@ -433,27 +444,28 @@ impl Part {
 }
 
 /// Allocates the next commit order number.
-pub(crate) const fn next_order(commits: &mut u64) -> u64 {
-    *commits += 1;
-    *commits
+pub(crate) const fn next_commit_order(commit_count: &mut u64) -> u64 {
+    *commit_count += 1;
+    *commit_count
 }
 
 impl Participant {
     /// Marks the transaction's heuristic commit, if any, as wrong.
-    pub(crate) fn contradict(&mut self, transaction: Transaction) {
+    pub(crate) fn mark_heuristic_commit_wrong(&mut self, transaction: Transaction) {
         let order = self.heuristic_commits.get(&transaction);
-        if let Some(effect) = order.and_then(|order| self.redo.get_mut(*order)) {
-            effect.is_contradicted = true;
+        if let Some(redo_entry) = order.and_then(|order| self.redo.get_mut(*order)) {
+            redo_entry.is_contradicted = true;
         }
     }
 
     pub(crate) fn was_aborted_heuristically(&self, transaction: Transaction) -> bool {
         let damage = self.damage.get(&transaction);
         let heuristic = match self.parts.get(&transaction).map(|part| &part.state) {
-            Some(State::ByHand { outcome, .. }) => Some(*outcome),
+            Some(State::Heuristic { outcome, .. }) => Some(*outcome),
             _ => damage.map(|(heuristic, ..)| *heuristic),
         };
-        heuristic == Some(Outcome::Abort) || self.seen_aborts.contains(&transaction)
+        heuristic == Some(Outcome::Abort)
+            || self.acknowledged_heuristic_aborts.contains(&transaction)
     }
 
     /// Clears the damage that an operator has acknowledged. Returns whether there was any.
@@ -461,21 +473,21 @@ impl Participant {
         let damage = self.damage.remove(&transaction);
         // A transaction without a part is aborted anyway if the resource still holds it.
         if matches!(damage, Some((Outcome::Abort, ..))) && self.parts.contains_key(&transaction) {
-            self.seen_aborts.insert(transaction);
+            self.acknowledged_heuristic_aborts.insert(transaction);
         }
         damage.is_some()
     }
 
-    fn effect_done(&mut self, order: u64, durability: Kept) {
+    fn mark_redo_applied(&mut self, order: u64, durability: Kept) {
         match durability {
             Kept::Resource => {
-                if let Some(effect) = self.redo.remove(order) {
-                    self.heuristic_commits.remove(&effect.transaction);
+                if let Some(redo_entry) = self.redo.remove(order) {
+                    self.heuristic_commits.remove(&redo_entry.transaction);
                 }
             }
             Kept::Log => {
-                if let Some(effect) = self.redo.get_mut(order) {
-                    effect.done = true;
+                if let Some(redo_entry) = self.redo.get_mut(order) {
+                    redo_entry.is_applied = true;
                 }
             }
         }

@@ -25,12 +25,12 @@ pub(crate) struct Participant {
     /// once. It only avoids a search and is not protocol state.
     pub(crate) retried_coordinators: IgnoredInEq<BTreeSet<NodeId>>,
     /// Commits that no checkpoint covers, keyed by commit order.
-    pub(crate) redo: Redo,
+    pub(crate) redo: RedoLog,
     /// The key in `redo` of each heuristic commit. The transaction's `Part` also has it, but may be
     /// overwritten with the actual outcome and discarded before the resource is done.
     pub(crate) heuristic_commits: BTreeMap<Transaction, u64>,
     /// The number of commits so far.
-    pub(crate) commits: u64,
+    pub(crate) commit_count: u64,
     pub(crate) checkpoint: Option<(Bytes, OldestRecord)>,
     /// A checkpoint that is not logged yet, and the sorted keys in `redo` of the commits that it
     /// covers. It has no effect until it is logged.
@@ -43,13 +43,13 @@ pub(crate) struct Participant {
     /// Aborts logged by an earlier incarnation. The log does not show whether the resource applied
     /// them or holds a heuristic commit instead. After startup, only those whose acknowledgement a
     /// coordinator may still await remain.
-    pub(crate) unconfirmed: BTreeSet<Transaction>,
+    pub(crate) unconfirmed_aborts: BTreeSet<Transaction>,
     /// Wrong heuristic decisions that no operator has acknowledged: the heuristic decision, the
     /// actual outcome and the position of the record.
     pub(crate) damage: BTreeMap<Transaction, (Outcome, Outcome, OldestRecord)>,
     /// Wrong heuristic aborts that an operator has acknowledged. The resource may not have applied
     /// them yet.
-    pub(crate) seen_aborts: BTreeSet<Transaction>,
+    pub(crate) acknowledged_heuristic_aborts: BTreeSet<Transaction>,
 }
 
 /// This participant's state for one transaction.
@@ -66,29 +66,29 @@ pub(crate) enum State {
     /// The resource has been asked to prepare and has not voted yet.
     Working { one_phase: bool },
     /// Voted no.
-    Refused { reason: Bytes },
+    VotedNo { reason: Bytes },
     /// Voted read-only.
     ReadOnly,
     /// Voted yes, and is in doubt.
     Prepared(InDoubtState),
     /// An operator made a heuristic decision. The actual outcome is still unknown.
-    ByHand {
+    Heuristic {
         outcome: Outcome,
         /// The commit order, if the decision is a commit.
         order: u64,
-        doubt: InDoubtState,
+        in_doubt_state: InDoubtState,
     },
-    /// Committed, at position `order` among this node's commits. `done` is true once the resource
-    /// has applied it. `at` locates the record of a one-phase decision, which is kept while the
+    /// Committed, at position `order` among this node's commits. `is_applied` is true once the resource
+    /// has applied it. `decision_record` locates the record of a one-phase decision, which is kept while the
     /// coordinator may ask for it.
     Committed {
         order: u64,
         one_phase: bool,
-        done: bool,
-        at: OldestRecord,
+        is_applied: bool,
+        decision_record: OldestRecord,
     },
     /// Aborted, or barred from ever being prepared.
-    Aborted { done: bool },
+    Aborted { is_applied: bool },
 }
 
 /// The state of a participant in doubt.
@@ -99,20 +99,20 @@ pub(crate) struct InDoubtState {
     /// When the transaction became in doubt, on this node's clock.
     pub(crate) since: IgnoredInEq<Time>,
     /// Number of inquiry rounds.
-    pub(crate) rounds: u32,
+    pub(crate) inquiry_rounds: u32,
     /// Whether the coordinator has responded since the last inquiry that it is still collecting
     /// votes.
-    pub(crate) collecting: bool,
+    pub(crate) is_coordinator_collecting: bool,
     /// The participants that do not know the outcome either.
-    pub(crate) undecided: Vec<NodeId>,
+    pub(crate) undecided_peers: Vec<NodeId>,
 }
 
 /// A commit that must be reapplied if the resource is rebuilt.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Effect {
+pub(crate) struct RedoEntry {
     pub(crate) transaction: Transaction,
     pub(crate) redo: Bytes,
-    pub(crate) done: bool,
+    pub(crate) is_applied: bool,
     /// Whether this is a heuristic commit whose actual outcome is abort. The resource has applied
     /// it, but no node may be told that the transaction committed.
     pub(crate) is_contradicted: bool,
@@ -121,55 +121,55 @@ pub(crate) struct Effect {
 }
 
 /// Roughly the log space that a commit's records take in addition to its redo data.
-const COMMIT_BYTES: usize = 128;
+const COMMIT_OVERHEAD_BYTES: usize = 128;
 
 /// Commits keyed by commit order, with a running total of their size.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Redo {
-    effects: SequenceMap<u64, Effect>,
+pub(crate) struct RedoLog {
+    entries: SequenceMap<u64, RedoEntry>,
     bytes: usize,
 }
 
-impl Deref for Redo {
-    type Target = SequenceMap<u64, Effect>;
+impl Deref for RedoLog {
+    type Target = SequenceMap<u64, RedoEntry>;
 
     fn deref(&self) -> &Self::Target {
-        &self.effects
+        &self.entries
     }
 }
 
-impl Redo {
+impl RedoLog {
     /// The approximate log space of the commits.
     pub(crate) fn log_bytes(&self) -> usize {
-        self.bytes + COMMIT_BYTES * self.effects.len()
+        self.bytes + COMMIT_OVERHEAD_BYTES * self.entries.len()
     }
 
-    pub(crate) fn insert(&mut self, order: u64, effect: Effect) {
-        self.bytes += effect.redo.len();
-        if let Some(replaced) = self.effects.insert(order, effect) {
+    pub(crate) fn insert(&mut self, order: u64, entry: RedoEntry) {
+        self.bytes += entry.redo.len();
+        if let Some(replaced) = self.entries.insert(order, entry) {
             self.bytes -= replaced.redo.len();
         }
     }
 
-    pub(crate) fn remove(&mut self, order: u64) -> Option<Effect> {
-        let effect = self.effects.remove(&order)?;
-        self.bytes -= effect.redo.len();
-        Some(effect)
+    pub(crate) fn remove(&mut self, order: u64) -> Option<RedoEntry> {
+        let entry = self.entries.remove(&order)?;
+        self.bytes -= entry.redo.len();
+        Some(entry)
     }
 
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(u64, &Effect) -> bool) {
-        self.effects.retain(|order, effect| keep(*order, effect));
-        self.bytes = self.effects.values().map(|effect| effect.redo.len()).sum();
-    }
-
-    /// The caller must not change the redo data.
-    pub(crate) fn get_mut(&mut self, order: u64) -> Option<&mut Effect> {
-        self.effects.get_mut(&order)
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(u64, &RedoEntry) -> bool) {
+        self.entries.retain(|order, entry| keep(*order, entry));
+        self.bytes = self.entries.values().map(|entry| entry.redo.len()).sum();
     }
 
     /// The caller must not change the redo data.
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut Effect)> {
-        self.effects.iter_mut()
+    pub(crate) fn get_mut(&mut self, order: u64) -> Option<&mut RedoEntry> {
+        self.entries.get_mut(&order)
+    }
+
+    /// The caller must not change the redo data.
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut RedoEntry)> {
+        self.entries.iter_mut()
     }
 }
 
@@ -183,7 +183,7 @@ impl Part {
     }
 
     pub(crate) const fn is_in_doubt(&self) -> bool {
-        matches!(self.state, State::Prepared(_) | State::ByHand { .. })
+        matches!(self.state, State::Prepared(_) | State::Heuristic { .. })
     }
 }
 
@@ -194,7 +194,7 @@ impl Participant {
         in_doubt.map(|(transaction, _)| transaction)
     }
 
-    /// Rebuilds `in_doubt` after replay.
+    /// Rebuilds `in_doubt_parts` after replay.
     pub(crate) fn rebuild_in_doubt(&mut self) {
         self.in_doubt = self.scan_in_doubt().copied().collect();
     }
@@ -207,8 +207,9 @@ impl Participant {
     pub(crate) fn mark_in_doubt(&mut self, now: Time) {
         for part in self.parts.values_mut() {
             if let State::Prepared(prepared)
-            | State::ByHand {
-                doubt: prepared, ..
+            | State::Heuristic {
+                in_doubt_state: prepared,
+                ..
             } = &mut part.state
             {
                 *prepared.since = now;
@@ -217,16 +218,17 @@ impl Participant {
     }
 
     /// The parts in doubt.
-    pub(crate) fn in_doubt(&self) -> impl Iterator<Item = &Part> + Clone {
+    pub(crate) fn in_doubt_parts(&self) -> impl Iterator<Item = &Part> + Clone {
         let in_doubt = self.in_doubt.iter();
         in_doubt.filter_map(|transaction| self.parts.get(transaction))
     }
 
-    pub(crate) fn oldest_in_doubt(&self) -> Option<Time> {
-        let in_doubt = self.in_doubt().filter_map(|part| match &part.state {
+    pub(crate) fn in_doubt_since(&self) -> Option<Time> {
+        let in_doubt = self.in_doubt_parts().filter_map(|part| match &part.state {
             State::Prepared(prepared)
-            | State::ByHand {
-                doubt: prepared, ..
+            | State::Heuristic {
+                in_doubt_state: prepared,
+                ..
             } => Some(*prepared.since),
             _ => None,
         });
@@ -236,7 +238,7 @@ impl Participant {
     /// Summarizes the in-doubt transactions that hold locks. Excludes read-only transactions and
     /// those with a heuristic decision.
     pub(crate) fn unresolved(&self) -> Unresolved {
-        let prepared = self.in_doubt().filter_map(|part| match &part.state {
+        let prepared = self.in_doubt_parts().filter_map(|part| match &part.state {
             State::Prepared(prepared) if !is_read_only(&prepared.redo) => Some(*prepared.since),
             _ => None,
         });

@@ -5,7 +5,7 @@ use crate::{
     config::backoff,
     coordinator::{LiveTransaction, Phase},
     garbage::OldestRecord,
-    parts::{Effect, InDoubtState, Part, Participant, State},
+    parts::{InDoubtState, Part, Participant, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;
@@ -47,13 +47,14 @@ impl TwoPhase {
                 redo,
             } => self.replay_committed(lsn, transaction, order, redo),
             Record::Aborted { transaction } => {
-                let part = self.part(transaction);
-                let before = core::mem::replace(&mut part.state, State::Aborted { done: true });
+                let part = self.part_or_insert(transaction);
+                let previous_state =
+                    core::mem::replace(&mut part.state, State::Aborted { is_applied: true });
                 // A read-only resource is not told the outcome.
-                if !matches!(before, State::Prepared(doubt) if is_read_only(&doubt.redo)) {
-                    self.participant.unconfirmed.insert(transaction);
+                if !matches!(previous_state, State::Prepared(doubt) if is_read_only(&doubt.redo)) {
+                    self.participant.unconfirmed_aborts.insert(transaction);
                 }
-                self.participant.contradict(transaction);
+                self.participant.mark_heuristic_commit_wrong(transaction);
                 let aborts = &mut self.participant.unilateral_aborts;
                 aborts.insert(transaction, OldestRecord::new(lsn));
             }
@@ -67,19 +68,19 @@ impl TwoPhase {
                 by_hand,
                 truth,
             } => {
-                self.part(transaction).state = match truth {
+                self.part_or_insert(transaction).state = match truth {
                     Outcome::Commit => State::Committed {
                         order: 0,
                         one_phase: false,
-                        done: true,
-                        at: OldestRecord::NONE,
+                        is_applied: true,
+                        decision_record: OldestRecord::NONE,
                     },
-                    Outcome::Abort => State::Aborted { done: true },
+                    Outcome::Abort => State::Aborted { is_applied: true },
                 };
                 if truth == Outcome::Abort {
-                    self.participant.contradict(transaction);
+                    self.participant.mark_heuristic_commit_wrong(transaction);
                 }
-                self.participant.unconfirmed.remove(&transaction);
+                self.participant.unconfirmed_aborts.remove(&transaction);
                 let damage = (by_hand, truth, OldestRecord::new(lsn));
                 self.participant.damage.insert(transaction, damage);
             }
@@ -90,7 +91,7 @@ impl TwoPhase {
                 let participant = &mut self.participant;
                 let redo = &mut participant.redo;
                 open.sort_unstable();
-                redo.retain(|_, effect| open.binary_search(&effect.transaction).is_ok());
+                redo.retain(|_, redo_entry| open.binary_search(&redo_entry.transaction).is_ok());
                 let heuristic = &mut participant.heuristic_commits;
                 heuristic.retain(|_, order| redo.contains_key(order));
                 self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
@@ -113,7 +114,7 @@ impl TwoPhase {
         }
         let mut record_lsn = OldestRecord::new(lsn);
         if let Some(live) = self.coordinator.live.get(&transaction) {
-            record_lsn = live.record;
+            record_lsn = live.oldest_record;
         }
         let live = LiveTransaction {
             presumption,
@@ -128,19 +129,19 @@ impl TwoPhase {
             token: None,
             inquiries: Vec::new(),
             rounds: 0,
-            record: record_lsn,
+            oldest_record: record_lsn,
             since: IgnoredInEq::default(),
         };
         self.coordinator.live.insert(transaction, live);
     }
 
-    fn part(&mut self, transaction: Transaction) -> &mut Part {
+    fn part_or_insert(&mut self, transaction: Transaction) -> &mut Part {
         let presumption = self.config.options().presumption;
         let parts = &mut self.participant.parts;
         parts.get_or_insert_with(transaction, || Part {
             presumption,
             participants: Vec::new(),
-            state: State::Aborted { done: true },
+            state: State::Aborted { is_applied: true },
         })
     }
 
@@ -176,49 +177,49 @@ impl TwoPhase {
         order: u64,
         redo: Option<bytes::Bytes>,
     ) {
-        self.participant.commits = self.participant.commits.max(order);
-        let rewritten = redo.is_some();
+        self.participant.commit_count = self.participant.commit_count.max(order);
+        let is_rewritten = redo.is_some();
         let state = self
             .participant
             .parts
             .get(&transaction)
             .map(|part| &part.state);
         // A preceding abort record is the actual outcome of a heuristic commit.
-        let wrong = matches!(state, Some(State::Aborted { .. }));
-        if wrong {
+        let is_contradicted = matches!(state, Some(State::Aborted { .. }));
+        if is_contradicted {
             // The damage was already reported and acknowledged.
-            self.participant.unconfirmed.remove(&transaction);
+            self.participant.unconfirmed_aborts.remove(&transaction);
         }
         let (prepared_work, one_phase) = match state {
             Some(State::Prepared(prepared)) => {
                 (Some((prepared.redo.clone(), prepared.record)), false)
             }
-            Some(State::ByHand { .. }) => (None, false),
+            Some(State::Heuristic { .. }) => (None, false),
             // Without a `Prepared` record in the remaining log, treat it as a one-phase decision.
             _ => (redo.map(|redo| (redo, OldestRecord::new(lsn))), true),
         };
-        if !wrong && !self.participant.damage.contains_key(&transaction) {
-            self.part(transaction).state = State::Committed {
+        if !is_contradicted && !self.participant.damage.contains_key(&transaction) {
+            self.part_or_insert(transaction).state = State::Committed {
                 order,
                 one_phase,
-                done: true,
-                at: OldestRecord::new(lsn),
+                is_applied: true,
+                decision_record: OldestRecord::new(lsn),
             };
         }
         if let Some((redo, record_lsn)) = prepared_work
             && !is_read_only(&redo)
         {
-            let effect = Effect {
+            let redo_entry = RedoEntry {
                 transaction,
                 redo,
-                done: false,
-                is_contradicted: wrong,
+                is_applied: false,
+                is_contradicted,
                 record: record_lsn,
             };
             if !self.participant.redo.contains_key(&order) {
-                self.participant.redo.insert(order, effect);
+                self.participant.redo.insert(order, redo_entry);
             }
-            if rewritten {
+            if is_rewritten {
                 // A rewritten record may be the last trace of a heuristic commit. If that commit
                 // was wrong, an abort record precedes it.
                 self.participant
@@ -229,7 +230,7 @@ impl TwoPhase {
     }
 
     fn replay_heuristic(&mut self, transaction: Transaction, outcome: Outcome, order: u64) {
-        self.participant.commits = self.participant.commits.max(order);
+        self.participant.commit_count = self.participant.commit_count.max(order);
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
@@ -239,22 +240,22 @@ impl TwoPhase {
         let prepared = core::mem::take(prepared);
         // Order 0 means that the resource already holds the commit.
         if outcome == Outcome::Commit && order > 0 {
-            let effect = Effect {
+            let redo_entry = RedoEntry {
                 transaction,
                 redo: prepared.redo.clone(),
-                done: false,
+                is_applied: false,
                 is_contradicted: false,
                 record: prepared.record,
             };
-            self.participant.redo.insert(order, effect);
+            self.participant.redo.insert(order, redo_entry);
             self.participant
                 .heuristic_commits
                 .insert(transaction, order);
         }
-        part.state = State::ByHand {
+        part.state = State::Heuristic {
             outcome,
             order,
-            doubt: prepared,
+            in_doubt_state: prepared,
         };
     }
 }
@@ -266,7 +267,7 @@ impl TwoPhase {
         self.repeat_aborts(effects);
         self.resume_in_doubt(effects);
         self.resume_decisions(effects);
-        self.introduce(effects);
+        self.announce_boot(effects);
         for (transaction, (heuristic, actual, _)) in &self.participant.damage {
             effects.emit(Event::Damage {
                 transaction: *transaction,
@@ -283,17 +284,17 @@ impl TwoPhase {
             let state = state.clone();
             effects.emit(Event::Restore { state });
         }
-        for effect in self.participant.redo.values() {
+        for redo_entry in self.participant.redo.values() {
             effects.emit(Event::Commit {
-                transaction: effect.transaction,
-                redo: effect.redo.clone(),
+                transaction: redo_entry.transaction,
+                redo: redo_entry.redo.clone(),
             });
             // Keep the transaction until the resource has applied it, because it may have to be
             // sent again.
-            if let Some(part) = self.participant.parts.get_mut(&effect.transaction)
-                && let State::Committed { done, .. } = &mut part.state
+            if let Some(part) = self.participant.parts.get_mut(&redo_entry.transaction)
+                && let State::Committed { is_applied, .. } = &mut part.state
             {
-                *done = false;
+                *is_applied = false;
             }
         }
     }
@@ -304,10 +305,10 @@ impl TwoPhase {
         let Participant {
             parts,
             heuristic_commits,
-            unconfirmed,
+            unconfirmed_aborts,
             ..
         } = &mut self.participant;
-        unconfirmed.retain(|transaction| {
+        unconfirmed_aborts.retain(|transaction| {
             let Some(part) = parts.get_mut(transaction) else {
                 return false;
             };
@@ -316,10 +317,10 @@ impl TwoPhase {
                 return true;
             }
             // Skip heuristic commits made through this protocol, which are tracked as damage.
-            if let State::Aborted { done } = &mut part.state
+            if let State::Aborted { is_applied } = &mut part.state
                 && !heuristic_commits.contains_key(transaction)
             {
-                *done = false;
+                *is_applied = false;
                 effects.emit(Event::Abort {
                     transaction: *transaction,
                 });
@@ -344,14 +345,14 @@ impl TwoPhase {
         }
         for transaction in in_doubt {
             self.inquire(transaction, false, effects);
-            self.inquire_later(transaction, 0, effects);
+            self.schedule_inquiry(transaction, 0, effects);
         }
     }
 
     /// Resends the decisions that a participant may not have received.
     fn resume_decisions(&mut self, effects: &mut Effects<Self>) {
-        let open: Vec<_> = self.coordinator.live.keys().copied().collect();
-        for transaction in open {
+        let live_transactions: Vec<_> = self.coordinator.live.keys().copied().collect();
+        for transaction in live_transactions {
             self.send_decision(transaction, None, effects);
             let resend = self.config.options().resend;
             effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend, 0));
@@ -361,7 +362,7 @@ impl TwoPhase {
     /// Announces this incarnation to the coordinators, which send `Prepare` only to known
     /// incarnations. A coordinator announces itself to all nodes, so that in-doubt participants
     /// inquire immediately.
-    fn introduce(&mut self, effects: &mut Effects<Self>) {
+    fn announce_boot(&mut self, effects: &mut Effects<Self>) {
         let boot = self.boot;
         let coordinator = self.config.options().coordinator;
         let (members, me) = (self.config.members().clone(), self.config.node());

@@ -9,7 +9,7 @@ use consensus_core::{
 use core::hash;
 
 /// Maximum number of in-doubt transactions listed in the status text.
-const LISTED_MAX: usize = 100;
+const IN_DOUBT_LISTED_MAX: usize = 100;
 
 /// A snapshot of one node's state. Counters reset when the node restarts.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -88,12 +88,12 @@ impl TwoPhase {
     pub(crate) fn status_summary(&self) -> String {
         let (count, status) = (
             self.participant.in_doubt.len(),
-            self.build_status(LISTED_MAX),
+            self.build_status(IN_DOUBT_LISTED_MAX),
         );
-        match count > LISTED_MAX {
+        match count > IN_DOUBT_LISTED_MAX {
             true => {
                 format!(
-                    "{count} transactions are in doubt, of which {LISTED_MAX} are named; {status:?}"
+                    "{count} transactions are in doubt, of which {IN_DOUBT_LISTED_MAX} are named; {status:?}"
                 )
             }
             false => format!("{status:?}"),
@@ -107,8 +107,8 @@ impl TwoPhase {
             node: self.config.node(),
             boot: self.boot,
             live: self.coordinator.live.len(),
-            in_doubt: self.in_doubt(list_limit),
-            oldest_in_doubt: self.participant.oldest_in_doubt(),
+            in_doubt: self.list_in_doubt(list_limit),
+            oldest_in_doubt: self.participant.in_doubt_since(),
             parts: self.participant.parts.len(),
             uncovered: self.participant.redo.len(),
             damage: self.participant.damage.len(),

@@ -4,10 +4,10 @@
 use crate::{
     Message, Presumption, Record, Timer, TwoPhase,
     config::backoff,
-    coordinator::start_of,
+    coordinator::transaction_lower_bound,
     garbage::OldestRecord,
-    participant::next_order,
-    parts::{Effect, Part, State},
+    participant::next_commit_order,
+    parts::{Part, RedoEntry, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use consensus_core::{
 };
 
 /// Number of inquiries after which a participant reports that it is blocked.
-const BLOCKED_AFTER: u32 = 3;
+const BLOCKED_AFTER_ROUNDS: u32 = 3;
 /// Inquiries about a coordinator's oldest in-doubt transaction serve as a probe. The probe interval
 /// initially doubles this many times.
 const PROBE_DOUBLINGS: u32 = 2;
@@ -28,17 +28,17 @@ const PROBES_PER_DOUBLING: u32 = 32;
 
 // In-doubt transactions.
 impl TwoPhase {
-    pub(crate) fn inquire_later(
+    pub(crate) fn schedule_inquiry(
         &self,
         transaction: Transaction,
         round: u32,
         effects: &mut Effects<Self>,
     ) {
-        let after = backoff(self.config.options().inquire, round);
-        effects.set_timer(Timer::Outcome(transaction), after);
+        let timeout = backoff(self.config.options().inquire, round);
+        effects.set_timer(Timer::Outcome(transaction), timeout);
     }
 
-    pub(crate) fn on_outcome_late(
+    pub(crate) fn on_outcome_timeout(
         &mut self,
         transaction: Transaction,
         effects: &mut Effects<Self>,
@@ -47,19 +47,20 @@ impl TwoPhase {
             return;
         };
         let (State::Prepared(in_doubt)
-        | State::ByHand {
-            doubt: in_doubt, ..
+        | State::Heuristic {
+            in_doubt_state: in_doubt,
+            ..
         }) = &mut part.state
         else {
             return;
         };
         // Restart the count while the coordinator is collecting votes: the other participants
         // cannot know more.
-        in_doubt.rounds = match core::mem::take(&mut in_doubt.collecting) {
+        in_doubt.inquiry_rounds = match core::mem::take(&mut in_doubt.is_coordinator_collecting) {
             true => 1,
-            false => in_doubt.rounds.saturating_add(1),
+            false => in_doubt.inquiry_rounds.saturating_add(1),
         };
-        let (rounds, has_read) = (in_doubt.rounds, is_read_only(&in_doubt.redo));
+        let (rounds, was_read_only) = (in_doubt.inquiry_rounds, is_read_only(&in_doubt.redo));
         if rounds > 1 {
             self.participant
                 .retried_coordinators
@@ -72,7 +73,7 @@ impl TwoPhase {
             return self.abort(transaction, effects);
         }
         // A read-only resource is not blocked, and neither is one with a heuristic decision.
-        if rounds == BLOCKED_AFTER && !has_read && self.is_prepared(transaction) {
+        if rounds == BLOCKED_AFTER_ROUNDS && !was_read_only && self.is_prepared(transaction) {
             let waiting_for = self.waiting_for(transaction);
             effects.emit(Event::Blocked {
                 transaction,
@@ -87,14 +88,14 @@ impl TwoPhase {
             true => rounds.min(PROBE_DOUBLINGS + rounds / PROBES_PER_DOUBLING),
             false => rounds,
         };
-        self.inquire_later(transaction, doublings, effects);
+        self.schedule_inquiry(transaction, doublings, effects);
     }
 
     fn oldest_in_doubt(&self, coordinator: NodeId) -> Option<Transaction> {
         let mut candidates = self
             .participant
             .in_doubt
-            .range(start_of(coordinator, Boot(0))..);
+            .range(transaction_lower_bound(coordinator, Boot(0))..);
         candidates
             .next()
             .copied()
@@ -113,7 +114,7 @@ impl TwoPhase {
     /// coordinator may still be down.
     pub(crate) fn probe_with_next(&self, coordinator: NodeId, effects: &mut Effects<Self>) {
         if let Some(next) = self.oldest_in_doubt(coordinator) {
-            self.inquire_later(next, PROBE_DOUBLINGS, effects);
+            self.schedule_inquiry(next, PROBE_DOUBLINGS, effects);
         }
     }
 
@@ -138,22 +139,23 @@ impl TwoPhase {
                 presumption,
                 boot,
             };
-            self.post(node, message, effects);
+            self.send_or_queue_local(node, message, effects);
         }
     }
 
     /// Asks a restarted coordinator about all in-doubt transactions of its older incarnations.
     /// Otherwise their locks would be held until the next scheduled inquiry, which may be seconds
     /// away.
-    pub(crate) fn inquire_of(
+    pub(crate) fn inquire_after_coordinator_restart(
         &mut self,
         coordinator: NodeId,
         boot: Boot,
         effects: &mut Effects<Self>,
     ) {
-        let older = start_of(coordinator, Boot(0))..start_of(coordinator, boot);
-        let older = self.participant.in_doubt.range(older);
-        let in_doubt: Vec<Transaction> = older.copied().collect();
+        let older_transactions = transaction_lower_bound(coordinator, Boot(0))
+            ..transaction_lower_bound(coordinator, boot);
+        let older_transactions = self.participant.in_doubt.range(older_transactions);
+        let in_doubt: Vec<Transaction> = older_transactions.copied().collect();
         for transaction in in_doubt {
             self.inquire(transaction, false, effects);
         }
@@ -162,7 +164,11 @@ impl TwoPhase {
     /// Inquires immediately and resets the backoff because a coordinator may be back: it sent
     /// `Greet`, restarted, or responded to the probe. Its transactions may have been decided in the
     /// meantime, and the next scheduled inquiry may be many seconds away.
-    pub(crate) fn inquire_again(&mut self, coordinator: NodeId, effects: &mut Effects<Self>) {
+    pub(crate) fn reset_inquiry_backoff(
+        &mut self,
+        coordinator: NodeId,
+        effects: &mut Effects<Self>,
+    ) {
         // After an outage, the coordinator sends one `Greet` per waiting transaction. Only the
         // first needs to reset the backoff.
         if !self.participant.retried_coordinators.remove(&coordinator) {
@@ -176,17 +182,18 @@ impl TwoPhase {
             let state = part.map(|part| &mut part.state);
             let Some(
                 State::Prepared(in_doubt)
-                | State::ByHand {
-                    doubt: in_doubt, ..
+                | State::Heuristic {
+                    in_doubt_state: in_doubt,
+                    ..
                 },
             ) = state
             else {
                 continue;
             };
-            if in_doubt.rounds > 1 {
-                in_doubt.rounds = 1;
+            if in_doubt.inquiry_rounds > 1 {
+                in_doubt.inquiry_rounds = 1;
                 self.inquire(transaction, false, effects);
-                self.inquire_later(transaction, 1, effects);
+                self.schedule_inquiry(transaction, 1, effects);
             }
         }
     }
@@ -200,7 +207,7 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         if transaction.coordinator == self.config.node() {
-            return self.on_participant_inquires(from, transaction, presumption, effects);
+            return self.on_participant_inquiry(from, transaction, presumption, effects);
         }
         let undecided = Message::Undecided { transaction };
         let state = self
@@ -215,7 +222,7 @@ impl TwoPhase {
             // Abort durably before responding. A participant that has not voted must never vote yes
             // afterwards. A no vote exists only in memory: if it was lost, the coordinator would
             // ask the next incarnation, which might vote yes.
-            Some(State::Working { one_phase: false } | State::Refused { .. }) => {
+            Some(State::Working { one_phase: false } | State::VotedNo { .. }) => {
                 self.abort_unilaterally(transaction, presumption, effects);
                 Outcome::Abort
             }
@@ -224,9 +231,9 @@ impl TwoPhase {
                 Outcome::Abort
             }
             // None of these states proves an outcome, not even a heuristic decision.
-            Some(State::Prepared(_) | State::ByHand { .. })
+            Some(State::Prepared(_) | State::Heuristic { .. })
             | Some(State::ReadOnly | State::Working { .. })
-            | None => return self.post(from, undecided, effects),
+            | None => return self.send_or_queue_local(from, undecided, effects),
         };
         let message = Message::Decision {
             transaction,
@@ -234,7 +241,7 @@ impl TwoPhase {
             presumption,
             oldest_live: None,
         };
-        self.post(from, message, effects);
+        self.send_or_queue_local(from, message, effects);
     }
 
     /// Whether the absence of state proves that this participant never voted. That holds only for
@@ -242,7 +249,8 @@ impl TwoPhase {
     /// committed, acknowledged and forgotten. Even this incarnation may have done so if the
     /// coordinator has forgotten the transaction.
     fn never_voted(&self, transaction: Transaction, boot: Boot) -> bool {
-        planted!(self.config, AmnesiacVoter) || (boot == self.boot && !self.is_past(transaction))
+        planted!(self.config, AmnesiacVoter)
+            || (boot == self.boot && !self.is_forgotten_by_coordinator(transaction))
     }
 
     /// Unilaterally aborts a transaction for which this participant has not voted yes. The record
@@ -254,18 +262,18 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let part = self.participant.parts.get(&transaction);
-        let done = !part.is_some_and(|part| matches!(part.state, State::Working { .. }));
+        let is_applied = !part.is_some_and(|part| matches!(part.state, State::Working { .. }));
         let part = Part {
             presumption,
             participants: Vec::new(),
-            state: State::Aborted { done },
+            state: State::Aborted { is_applied },
         };
         self.participant.parts.insert(transaction, part);
         let record = OldestRecord::new(effects.persist(Record::Aborted { transaction }));
         self.participant
             .unilateral_aborts
             .insert(transaction, record);
-        if !done {
+        if !is_applied {
             effects.emit(Event::Abort { transaction });
         }
     }
@@ -274,15 +282,18 @@ impl TwoPhase {
         let part = self.participant.parts.get_mut(&transaction);
         if let Some(
             State::Prepared(in_doubt)
-            | State::ByHand {
-                doubt: in_doubt, ..
+            | State::Heuristic {
+                in_doubt_state: in_doubt,
+                ..
             },
         ) = part.map(|part| &mut part.state)
         {
             if from == transaction.coordinator {
-                in_doubt.collecting = true;
-            } else if !in_doubt.undecided.contains(&from) && self.config.members().contains(from) {
-                in_doubt.undecided.push(from);
+                in_doubt.is_coordinator_collecting = true;
+            } else if !in_doubt.undecided_peers.contains(&from)
+                && self.config.members().contains(from)
+            {
+                in_doubt.undecided_peers.push(from);
             }
         }
     }
@@ -295,8 +306,9 @@ impl TwoPhase {
             return nodes;
         };
         let (State::Prepared(in_doubt)
-        | State::ByHand {
-            doubt: in_doubt, ..
+        | State::Heuristic {
+            in_doubt_state: in_doubt,
+            ..
         }) = &part.state
         else {
             return nodes;
@@ -304,13 +316,15 @@ impl TwoPhase {
         let me = self.config.node();
         let others = part.participants.iter().map(|(node, _)| *node);
         nodes.extend(others.filter(|node| {
-            *node != me && *node != transaction.coordinator && !in_doubt.undecided.contains(node)
+            *node != me
+                && *node != transaction.coordinator
+                && !in_doubt.undecided_peers.contains(node)
         }));
         nodes
     }
 
     /// The first `limit` in-doubt transactions, each with the nodes that could resolve it.
-    pub(crate) fn in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
+    pub(crate) fn list_in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
         let in_doubt = self.participant.in_doubt.iter().take(limit);
         in_doubt
             .map(|transaction| (*transaction, self.waiting_for(*transaction)))
@@ -320,8 +334,8 @@ impl TwoPhase {
     /// The in-doubt transactions without a heuristic decision, which may still hold locks.
     /// `DecideByHand` has no response and the actual outcome may be unknown for days, so this list
     /// is how an operator sees that a decision took effect.
-    pub(crate) fn undecided(&self) -> Vec<(Transaction, Vec<NodeId>)> {
-        let mut transactions = self.in_doubt(usize::MAX);
+    pub(crate) fn list_undecided(&self) -> Vec<(Transaction, Vec<NodeId>)> {
+        let mut transactions = self.list_in_doubt(usize::MAX);
         transactions.retain(|(transaction, _)| self.is_prepared(*transaction));
         transactions
     }
@@ -334,7 +348,7 @@ impl TwoPhase {
 
 // Heuristic decisions.
 impl TwoPhase {
-    pub(crate) fn on_decide_by_hand(
+    pub(crate) fn on_heuristic_decision(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
@@ -348,16 +362,18 @@ impl TwoPhase {
             return;
         };
         let (redo, in_doubt) = (in_doubt.redo.clone(), core::mem::take(in_doubt));
-        let prepared = in_doubt.record;
-        let has_read = is_read_only(&redo);
+        let prepared_record = in_doubt.record;
+        let was_read_only = is_read_only(&redo);
         let order = match outcome {
-            Outcome::Commit if !has_read => next_order(&mut self.participant.commits),
+            Outcome::Commit if !was_read_only => {
+                next_commit_order(&mut self.participant.commit_count)
+            }
             Outcome::Commit | Outcome::Abort => 0,
         };
-        part.state = State::ByHand {
+        part.state = State::Heuristic {
             outcome,
             order,
-            doubt: in_doubt,
+            in_doubt_state: in_doubt,
         };
         effects.persist(Record::ByHand {
             transaction,
@@ -366,16 +382,16 @@ impl TwoPhase {
         });
         match outcome {
             // The resource has nothing to apply for a read-only transaction.
-            _ if has_read => {}
+            _ if was_read_only => {}
             Outcome::Commit => {
-                let effect = Effect {
+                let redo_entry = RedoEntry {
                     transaction,
                     redo: redo.clone(),
-                    done: false,
+                    is_applied: false,
                     is_contradicted: false,
-                    record: prepared,
+                    record: prepared_record,
                 };
-                self.participant.redo.insert(order, effect);
+                self.participant.redo.insert(order, redo_entry);
                 self.participant
                     .heuristic_commits
                     .insert(transaction, order);
@@ -390,32 +406,32 @@ impl TwoPhase {
     pub(crate) fn learn_actual_outcome(
         &mut self,
         transaction: Transaction,
-        actual: Outcome,
+        actual_outcome: Outcome,
         effects: &mut Effects<Self>,
     ) {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let State::ByHand { outcome, order, .. } = part.state else {
+        let State::Heuristic { outcome, order, .. } = part.state else {
             return;
         };
         let presumption = part.presumption;
-        part.state = match actual {
+        part.state = match actual_outcome {
             Outcome::Commit => State::Committed {
                 order,
                 one_phase: false,
-                done: true,
-                at: OldestRecord::NONE,
+                is_applied: true,
+                decision_record: OldestRecord::NONE,
             },
-            Outcome::Abort => State::Aborted { done: true },
+            Outcome::Abort => State::Aborted { is_applied: true },
         };
         self.participant.in_doubt.remove(&transaction);
         effects.cancel_timer(Timer::Outcome(transaction));
-        if actual == Outcome::Abort {
-            self.participant.contradict(transaction);
+        if actual_outcome == Outcome::Abort {
+            self.participant.mark_heuristic_commit_wrong(transaction);
         }
-        if outcome == actual {
-            let record = match actual {
+        if outcome == actual_outcome {
+            let record = match actual_outcome {
                 Outcome::Commit => Record::Committed {
                     transaction,
                     order,
@@ -428,19 +444,19 @@ impl TwoPhase {
             let record = OldestRecord::new(effects.persist(Record::Damage {
                 transaction,
                 by_hand: outcome,
-                truth: actual,
+                truth: actual_outcome,
             }));
             self.participant
                 .damage
-                .insert(transaction, (outcome, actual, record));
+                .insert(transaction, (outcome, actual_outcome, record));
             effects.emit(Event::Damage {
                 transaction,
                 by_hand: outcome,
-                truth: actual,
+                truth: actual_outcome,
             });
         }
-        self.acknowledge(transaction, actual, presumption, effects);
-        self.drop_past(transaction);
+        self.acknowledge(transaction, actual_outcome, presumption, effects);
+        self.forget_if_obsolete(transaction);
     }
 
     /// Reconciles the transactions that a restarted resource holds as prepared. This participant
@@ -452,14 +468,15 @@ impl TwoPhase {
     ) {
         for transaction in transactions {
             let part = self.participant.parts.get(&transaction);
-            let effect = self.participant.redo.values();
-            let mut effect = effect.filter(|effect| effect.transaction == transaction);
-            match (part.map(|part| &part.state), effect.next()) {
-                (_, Some(effect)) => {
-                    let redo = effect.redo.clone();
+            let redo_entry = self.participant.redo.values();
+            let mut redo_entry =
+                redo_entry.filter(|redo_entry| redo_entry.transaction == transaction);
+            match (part.map(|part| &part.state), redo_entry.next()) {
+                (_, Some(redo_entry)) => {
+                    let redo = redo_entry.redo.clone();
                     effects.emit(Event::Commit { transaction, redo });
                 }
-                (None | Some(State::Aborted { .. } | State::Refused { .. }), None) => {
+                (None | Some(State::Aborted { .. } | State::VotedNo { .. }), None) => {
                     effects.emit(Event::Abort { transaction });
                 }
                 // The resource has not applied a heuristic abort yet.

@@ -16,7 +16,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const NODES: u16 = 3;
 
 /// Resources vote yes, and keep commits in storage of their own.
-fn resource(event: Event) -> Option<Request> {
+fn resource_response(event: Event) -> Option<Request> {
     match event {
         Event::Prepare { transaction, work } => Some(Request::Vote {
             transaction,
@@ -31,16 +31,16 @@ fn resource(event: Event) -> Option<Request> {
 }
 
 /// Runs until no message is in flight. Returns how many transactions have finished.
-fn settle(nodes: &mut Bare<TwoPhase>) -> u64 {
+fn run_until_idle(nodes: &mut Bare<TwoPhase>) -> u64 {
     let mut ended_count = 0;
     nodes.settle(|_, event| {
         ended_count += u64::from(matches!(event, Event::Ended { .. }));
-        resource(event)
+        resource_response(event)
     });
     ended_count
 }
 
-fn transact(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) {
+fn run_transactions(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) {
     for token in 0..count {
         let work = (1..=NODES).map(|node| (NodeId(node), work.clone()));
         let request = Request::Begin {
@@ -48,13 +48,13 @@ fn transact(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) {
             work: work.collect(),
         };
         nodes.input(NodeId(1), Input::Request(request));
-        assert_eq!(settle(nodes), 1);
+        assert_eq!(run_until_idle(nodes), 1);
     }
 }
 
-fn measured(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) -> Stats {
+fn measure_allocations(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) -> Stats {
     let region = Region::new(ALLOCATOR);
-    transact(nodes, count, work);
+    run_transactions(nodes, count, work);
     region.change()
 }
 
@@ -72,21 +72,21 @@ fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
             ..Options::default()
         };
         let mut nodes = Bare::new(NODES, &options);
-        let (small, large) = (Bytes::from(vec![1; 16]), Bytes::from(vec![1; 1 << 16]));
+        let (small_work, large_work) = (Bytes::from(vec![1; 16]), Bytes::from(vec![1; 1 << 16]));
         // Sharing for the first time allocates the count.
-        drop((small.clone(), large.clone()));
-        settle(&mut nodes);
-        transact(&mut nodes, 200, &small);
-        let early = measured(&mut nodes, 100, &small);
-        transact(&mut nodes, 1_000, &small);
-        let steady_state = measured(&mut nodes, 100, &small);
+        drop((small_work.clone(), large_work.clone()));
+        run_until_idle(&mut nodes);
+        run_transactions(&mut nodes, 200, &small_work);
+        let early_stats = measure_allocations(&mut nodes, 100, &small_work);
+        run_transactions(&mut nodes, 1_000, &small_work);
+        let steady_state = measure_allocations(&mut nodes, 100, &small_work);
         println!(
             "{presumption:?}: {} allocations of {} bytes each",
             steady_state.allocations / 100,
             steady_state.bytes_allocated / 100
         );
         assert_eq!(
-            early.allocations, steady_state.allocations,
+            early_stats.allocations, steady_state.allocations,
             "{presumption:?}"
         );
         assert_eq!(
@@ -94,9 +94,9 @@ fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
             "{presumption:?}"
         );
         // The work is shared from the request to the resource, never copied.
-        let heavy = measured(&mut nodes, 100, &large);
+        let large_work_stats = measure_allocations(&mut nodes, 100, &large_work);
         assert_eq!(
-            heavy.bytes_allocated, steady_state.bytes_allocated,
+            large_work_stats.bytes_allocated, steady_state.bytes_allocated,
             "{presumption:?}"
         );
     }

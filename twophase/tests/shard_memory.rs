@@ -102,10 +102,10 @@ impl Machine {
                 None => self.timers.remove(&timer),
             };
         }
-        let (last, _, records) = self.stepper.take_records();
+        let (last_lsn, _, records) = self.stepper.take_records();
         records.for_each(drop);
-        if last > self.stepper.durable() {
-            self.inputs.push(Input::Durable(last));
+        if last_lsn > self.stepper.durable() {
+            self.inputs.push(Input::Durable(last_lsn));
         }
     }
 
@@ -150,7 +150,7 @@ fn a_machine_takes_less_than_four_times_the_state() {
     let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
     let mut machines = [1, 2, 3].map(|id| Machine::new(&members, NodeId(id)));
     let mut inboxes: [Vec<_>; 3] = Default::default();
-    let (mut now, mut bytes, mut peak) = (Time::ZERO, [0; 3], 0);
+    let (mut now, mut bytes, mut peak_bytes) = (Time::ZERO, [0; 3], 0);
     while machines[0].commits < 6 * KEYS {
         now = now + Duration::from_millis(1);
         for (index, machine) in machines.iter_mut().enumerate() {
@@ -160,13 +160,13 @@ fn a_machine_takes_less_than_four_times_the_state() {
             machine.run_service(now);
             let change = region.change();
             bytes[index] += change.bytes_allocated as i64 - change.bytes_deallocated as i64;
-            peak = peak.max(bytes[index]);
+            peak_bytes = peak_bytes.max(bytes[index]);
             for (to, message) in &machine.output.messages {
                 inboxes[usize::from(to.0) - 1].push((machine.id, message.to_vec()));
             }
         }
     }
-    let ratio = peak as f64 / (KEYS as usize * VALUE_BYTES) as f64;
+    let ratio = peak_bytes as f64 / (KEYS as usize * VALUE_BYTES) as f64;
     println!("the peak is {ratio:.2} times the state");
     assert!(ratio < 4.0);
 }

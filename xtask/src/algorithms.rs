@@ -19,8 +19,8 @@ pub(crate) use consensus_node::names::{known, meant};
 pub(crate) struct Catalogue {
     names: fn() -> Vec<&'static str>,
     contract: fn(&str) -> Contract,
-    needed: fn(&str, &Options, u16) -> Result<usize, String>,
-    record: fn(&str, Bytes) -> anyhow::Result<String>,
+    nodes_needed: fn(&str, &Options, u16) -> Result<usize, String>,
+    format_record: fn(&str, Bytes) -> anyhow::Result<String>,
     cost: fn(&str, u16) -> Result<Option<Cost>, String>,
 }
 
@@ -30,8 +30,8 @@ impl Catalogue {
         Self {
             names: R::names,
             contract: contract::<R>,
-            needed: needed::<R>,
-            record: record::<R>,
+            nodes_needed: nodes_needed::<R>,
+            format_record: format_record::<R>,
             cost: cost::named::<R>,
         }
     }
@@ -40,8 +40,8 @@ impl Catalogue {
     ///
     /// # Errors
     /// A refusal that names the unknown word, and lists the algorithms.
-    pub(crate) fn chosen(&self, list: &str) -> anyhow::Result<Vec<&'static str>> {
-        chosen(list, &(self.names)())
+    pub(crate) fn parse_list(&self, list: &str) -> anyhow::Result<Vec<&'static str>> {
+        parse_list(list, &(self.names)())
     }
 
     /// Parses a list of algorithms with options, or `all`.
@@ -57,9 +57,9 @@ impl Catalogue {
     /// # Errors
     /// A refusal with the algorithm's reason, such as quorums that do not intersect.
     pub(crate) fn validate(&self, name: &str, options: &Options, nodes: u16) -> anyhow::Result<()> {
-        match (self.needed)(name, options, nodes) {
+        match (self.nodes_needed)(name, options, nodes) {
             Err(error) if !options.is_empty() => {
-                let variant = variant::name(name, options);
+                let variant = variant::canonical_name(name, options);
                 Err(refusal(format!("{variant} on {nodes} nodes: {error}")))
             }
             _ => Ok(()),
@@ -73,16 +73,16 @@ impl Catalogue {
 
     /// How many of `members` nodes an algorithm needs; all of them if the options are invalid for
     /// that size. Arbitrary for a baseline.
-    pub(crate) fn needed(&self, name: &str, options: &Options, members: u16) -> usize {
-        (self.needed)(name, options, members).unwrap_or(members.into())
+    pub(crate) fn nodes_needed(&self, name: &str, options: &Options, members: u16) -> usize {
+        (self.nodes_needed)(name, options, members).unwrap_or(members.into())
     }
 
     /// A record of an algorithm's log, as readable text.
     ///
     /// # Errors
     /// If the bytes are not a record of that algorithm.
-    pub(crate) fn record(&self, name: &str, bytes: Bytes) -> anyhow::Result<String> {
-        (self.record)(name, bytes)
+    pub(crate) fn format_record(&self, name: &str, bytes: Bytes) -> anyhow::Result<String> {
+        (self.format_record)(name, bytes)
     }
 
     /// The cost of a commit; none for a baseline.
@@ -106,7 +106,7 @@ fn contract<R: Registry>(name: &str) -> Contract {
     query.0
 }
 
-fn needed<R: Registry>(name: &str, options: &Options, members: u16) -> Result<usize, String> {
+fn nodes_needed<R: Registry>(name: &str, options: &Options, members: u16) -> Result<usize, String> {
     struct Query<'a>(&'a Options, Members, Result<usize, String>);
     impl Visitor for Query<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
@@ -122,7 +122,7 @@ fn needed<R: Registry>(name: &str, options: &Options, members: u16) -> Result<us
     query.2
 }
 
-fn record<R: Registry>(name: &str, bytes: Bytes) -> anyhow::Result<String> {
+fn format_record<R: Registry>(name: &str, bytes: Bytes) -> anyhow::Result<String> {
     struct RecordFormatter(Bytes, anyhow::Result<String>);
     impl Visitor for RecordFormatter {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
@@ -132,16 +132,16 @@ fn record<R: Registry>(name: &str, bytes: Bytes) -> anyhow::Result<String> {
                 .map_err(Into::into);
         }
     }
-    let mut show = RecordFormatter(bytes, Ok(String::new()));
-    R::named(name, &mut show);
-    show.1
+    let mut formatter = RecordFormatter(bytes, Ok(String::new()));
+    R::named(name, &mut formatter);
+    formatter.1
 }
 
 /// Reads a list of some of `names`, or `all`.
 ///
 /// # Errors
 /// A refusal that names the unknown word, and lists the algorithms.
-pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&'static str>> {
+pub(crate) fn parse_list(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&'static str>> {
     if list.trim().eq_ignore_ascii_case("all") {
         return Ok(names.to_vec());
     }
@@ -171,23 +171,23 @@ pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&
 ///
 /// # Errors
 /// A refusal when an algorithm that was named does not fit.
-pub(crate) fn fitting(
+pub(crate) fn filter_supported(
     rule: &str,
     (list, chosen): (&str, &[&'static str]),
     is_supported: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let (supported, others): (Vec<_>, Vec<_>) =
+    let (supported, unsupported): (Vec<_>, Vec<_>) =
         chosen.iter().copied().partition(|name| is_supported(name));
     let is_all = list.trim().eq_ignore_ascii_case("all");
-    if supported.is_empty() || !(others.is_empty() || is_all) {
-        let names = others.join(", ");
+    if supported.is_empty() || !(unsupported.is_empty() || is_all) {
+        let names = unsupported.join(", ");
         return Err(refusal(format!("{rule}; leave {names} out")));
     }
     Ok(supported)
 }
 
 /// The algorithms of some variants, each once.
-pub(crate) fn of_variants(variants: &[Variant]) -> Vec<&'static str> {
+pub(crate) fn distinct_algorithms(variants: &[Variant]) -> Vec<&'static str> {
     let mut names = Vec::new();
     for variant in variants {
         if !names.contains(&variant.algorithm) {
@@ -197,14 +197,14 @@ pub(crate) fn of_variants(variants: &[Variant]) -> Vec<&'static str> {
     names
 }
 
-/// As [`fitting`], for `--groups`.
-pub(crate) fn with_groups(
+/// As [`filter_supported`], for `--groups`.
+pub(crate) fn filter_supporting_groups(
     groups: u32,
     chosen: (&str, &[&'static str]),
     contract: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<Vec<&'static str>> {
     let rule = format!("--groups {groups} is for replicated logs, such as raft and multipaxos");
-    fitting(&rule, chosen, |name| {
+    filter_supported(&rule, chosen, |name| {
         contract(name) == Contract::ReplicatedLog
     })
 }
@@ -217,8 +217,8 @@ mod tests {
 
     #[test]
     fn all_selects_every_algorithm_and_a_name_selects_one() {
-        assert_eq!(chosen("all", &NAMES).expect("it is good"), NAMES);
-        assert_eq!(chosen("raft", &NAMES).expect("it is good"), ["raft"]);
+        assert_eq!(parse_list("all", &NAMES).expect("it is good"), NAMES);
+        assert_eq!(parse_list("raft", &NAMES).expect("it is good"), ["raft"]);
     }
 
     #[test]
@@ -233,22 +233,24 @@ mod tests {
             ("3PC", "threephase"),
             ("ALL", "paxos"),
         ] {
-            assert_eq!(chosen(word, &names).expect(word)[0], name);
+            assert_eq!(parse_list(word, &names).expect(word)[0], name);
         }
-        let error = chosen("rfat", &names)
+        let error = parse_list("rfat", &names)
             .expect_err("no such name")
             .to_string();
         assert!(error.ends_with("did you mean raft?"), "{error}");
-        let error = chosen("zab", &names).expect_err("no such name").to_string();
+        let error = parse_list("zab", &names)
+            .expect_err("no such name")
+            .to_string();
         assert!(!error.contains("did you mean"), "{error}");
     }
 
     #[test]
     fn unknown_algorithm_error_lists_the_known_ones() {
         for list in ["viewstamped", "", "paxos,,"] {
-            let error = chosen(list, &NAMES).expect_err(list).to_string();
+            let error = parse_list(list, &NAMES).expect_err(list).to_string();
             assert!(error.contains("paxos, raft"), "{error}");
         }
-        assert!(chosen("raft,raft", &NAMES).is_err());
+        assert!(parse_list("raft,raft", &NAMES).is_err());
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
     if regions[1] != regions[0] {
         crate::output::show!("{}", regions[1]);
     }
-    warn(&first, &second);
+    warn_about_differences(&first, &second);
     let invalidated = match flags.fail_above {
         Some(_) => Diff::invalidated(&first, &second),
         None => Vec::new(),
@@ -34,9 +34,9 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
              in common; {} has {}, {} has {}; `cargo xtask report A B --into DIR` shows runs with different \
              settings in one report",
             flags.first.display(),
-            content(&first),
+            summarize_runs(&first),
             flags.second.display(),
-            content(&second)
+            summarize_runs(&second)
         )));
     }
     let Some(percent) = flags.fail_above else {
@@ -55,10 +55,10 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         status = FAILED;
         crate::output::eshowln!("FAILED {row}: missing from the second report");
     }
-    let unresolved = comparison.unresolved(percent / 100.0).count();
-    if unresolved > 0 {
+    let unresolved_count = comparison.unresolved(percent / 100.0).count();
+    if unresolved_count > 0 {
         crate::output::eshowln!(
-            "not resolved: {unresolved} of the figures appear over {percent} % worse, which may be noise; a higher --repeat can decide"
+            "not resolved: {unresolved_count} of the figures appear over {percent} % worse, which may be noise; a higher --repeat can decide"
         );
     }
     Ok(status)
@@ -66,21 +66,21 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
 
 /// Warns about differences in flags and environment that the comparison does not account for, and
 /// that may explain the figures.
-fn warn(first: &Report, second: &Report) {
+fn warn_about_differences(first: &Report, second: &Report) {
     let (old, new) = (&first.command, &second.command);
     let flags = different_flags(old, new);
     if !flags.is_empty() {
         let flags = flags.into_iter().collect::<Vec<_>>().join(", ");
         crate::output::eshowln!("warning: the commands differ in {flags}:\n  {old}\n  {new}");
     }
-    let environment = first.environment.differences(&second.environment);
-    if !environment.is_empty() {
-        let parts = environment.join(", ");
+    let environment_differences = first.environment.differences(&second.environment);
+    if !environment_differences.is_empty() {
+        let parts = environment_differences.join(", ");
         crate::output::eshowln!("warning: the environments differ: {parts}");
     }
-    let unknown = first.environment.unknown_to_both(&second.environment);
-    if !unknown.is_empty() {
-        let parts = unknown.join(", ");
+    let unknown_fields = first.environment.unknown_to_both(&second.environment);
+    if !unknown_fields.is_empty() {
+        let parts = unknown_fields.join(", ");
         crate::output::eshowln!("warning: unknown in both reports, and perhaps different: {parts}");
     }
 }
@@ -98,12 +98,12 @@ fn different_flags<'a>(first: &'a str, second: &'a str) -> BTreeSet<&'a str> {
 }
 
 /// A summary of a report's content.
-fn content(report: &Report) -> String {
+fn summarize_runs(report: &Report) -> String {
     let describe = |run: &Run| {
-        let valid = if run.verdict.valid { "" } else { ", invalid" };
+        let invalid_suffix = if run.verdict.valid { "" } else { ", invalid" };
         let (name, nodes, payload) = (run.title(), run.nodes, run.payload);
         format!(
-            "{name} ({nodes} nodes, {} clients, {payload} B{valid})",
+            "{name} ({nodes} nodes, {} clients, {payload} B{invalid_suffix})",
             run.clients
         )
     };

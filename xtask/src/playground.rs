@@ -4,7 +4,7 @@
 //! page compressed: the page is one file, opened from disk, and makes no requests to any server.
 
 use crate::{
-    cluster::{make, root, target},
+    cluster::{create_dir, root_dir, target_dir},
     exit_status::{DONE, refusal, refused},
     flags::PlaygroundFlags,
 };
@@ -20,7 +20,7 @@ use std::{
 };
 
 /// The compilation target.
-const TARGET: &str = "wasm32-unknown-unknown";
+const WASM_TARGET: &str = "wasm32-unknown-unknown";
 
 /// The page's scripts, in the order of their dependencies.
 const SCRIPTS: [&str; 8] = [
@@ -37,7 +37,7 @@ const SCRIPTS: [&str; 8] = [
 /// The initial view of a page.
 #[derive(Clone, Serialize, Debug)]
 #[serde(untagged)]
-pub(crate) enum Opening {
+pub(crate) enum InitialView {
     /// The first story.
     Usual,
     /// A scenario, on each of its algorithms.
@@ -53,15 +53,15 @@ pub(crate) enum Opening {
 
 /// Runs `playground`.
 pub(crate) fn run(flags: &PlaygroundFlags) -> anyhow::Result<u8> {
-    let default_path = || target().join("playground.html");
+    let default_path = || target_dir().join("playground.html");
     let file = flags.file.clone().unwrap_or_else(default_path);
-    write(&file, &Opening::Usual)?;
+    write(&file, &InitialView::Usual)?;
     Ok(DONE)
 }
 
 /// Writes a page, and prints its path.
-pub(crate) fn write(file: &Path, initial_view: &Opening) -> anyhow::Result<()> {
-    let page = page(&root(), initial_view)?;
+pub(crate) fn write(file: &Path, initial_view: &InitialView) -> anyhow::Result<()> {
+    let page = render_page(&root_dir(), initial_view)?;
     let write_error = || format!("cannot write {}", file.display());
     if let Some(directory) = file.parent() {
         fs::create_dir_all(directory)
@@ -79,31 +79,34 @@ pub(crate) fn write(file: &Path, initial_view: &Opening) -> anyhow::Result<()> {
 }
 
 /// The page as one text.
-fn page(root: &Path, initial_view: &Opening) -> anyhow::Result<String> {
+fn render_page(root: &Path, initial_view: &InitialView) -> anyhow::Result<String> {
     let directory = root.join("xtask/playground/page");
-    let part = |name: &str| {
+    let read_part = |name: &str| {
         let file = directory.join(name);
         let text = fs::read_to_string(&file);
         text.with_context(|| format!("cannot read {}", file.display()))
             .map_err(refused)
     };
-    let scripts: Vec<String> = SCRIPTS.into_iter().map(part).collect::<Result<_, _>>()?;
+    let scripts: Vec<String> = SCRIPTS
+        .into_iter()
+        .map(read_part)
+        .collect::<Result<_, _>>()?;
     let scenarios = crate::scenario::stories(root)?;
-    let program = fs::read(program(root)?).map_err(refused)?;
+    let program = fs::read(build_wasm(root)?).map_err(refused)?;
     let parts = [
-        ("/*style*/", part("style.css")?),
-        ("/*stories*/", json(&scenarios)?),
-        ("/*start*/", json(initial_view)?),
-        ("/*program*/", BASE64_STANDARD.encode(compressed(&program)?)),
+        ("/*style*/", read_part("style.css")?),
+        ("/*stories*/", embeddable_json(&scenarios)?),
+        ("/*start*/", embeddable_json(initial_view)?),
+        ("/*program*/", BASE64_STANDARD.encode(gzip(&program)?)),
         ("/*script*/", scripts.concat()),
     ];
-    Ok(assemble(&part("index.html")?, &parts))
+    Ok(assemble(&read_part("index.html")?, &parts))
 }
 
 /// Replaces the placeholder of each part, in the order in which they appear.
-fn assemble(frame: &str, parts: &[(&str, String)]) -> String {
+fn assemble(template: &str, parts: &[(&str, String)]) -> String {
     let mut page = String::new();
-    let mut rest = frame;
+    let mut rest = template;
     for (placeholder, part) in parts {
         // Inserted text is not searched again: it may contain the placeholders of other parts.
         if let Some((before, after)) = rest.split_once(placeholder) {
@@ -117,28 +120,28 @@ fn assemble(frame: &str, parts: &[(&str, String)]) -> String {
 }
 
 /// JSON that is safe to embed in a page: it cannot close the enclosing element.
-fn json(value: &impl Serialize) -> anyhow::Result<String> {
+fn embeddable_json(value: &impl Serialize) -> anyhow::Result<String> {
     Ok(serde_json::to_string(value)?.replace('<', "\\u003c"))
 }
 
-fn compressed(program: &[u8]) -> anyhow::Result<Vec<u8>> {
+fn gzip(program: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(program)?;
     Ok(encoder.finish()?)
 }
 
 /// Compiles the algorithms for the browser.
-fn program(root: &Path) -> anyhow::Result<PathBuf> {
-    if !has_target() {
+fn build_wasm(root: &Path) -> anyhow::Result<PathBuf> {
+    if !has_wasm_target() {
         return Err(refusal(format!(
-            "this Rust toolchain has no WebAssembly target; run `rustup target add {TARGET}`"
+            "this Rust toolchain has no WebAssembly target; run `rustup target add {WASM_TARGET}`"
         )));
     }
-    let directory = target().join("playground");
-    make(&directory)?;
+    let directory = target_dir().join("playground");
+    create_dir(&directory)?;
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
-        .args(["build", "--release", "--locked", "--target", TARGET])
+        .args(["build", "--release", "--locked", "--target", WASM_TARGET])
         .arg("--manifest-path")
         .arg(root.join("xtask/playground/Cargo.toml"))
         .arg("--target-dir")
@@ -160,14 +163,14 @@ fn program(root: &Path) -> anyhow::Result<PathBuf> {
             "the algorithms cannot be compiled for the browser; see cargo's errors above",
         ));
     }
-    Ok(directory.join(TARGET).join("release/playground.wasm"))
+    Ok(directory.join(WASM_TARGET).join("release/playground.wasm"))
 }
 
 /// Whether the toolchain has the standard library for WebAssembly.
-fn has_target() -> bool {
+fn has_wasm_target() -> bool {
     let rustc = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let result = Command::new(rustc)
-        .args(["--print", "target-libdir", "--target", TARGET])
+        .args(["--print", "target-libdir", "--target", WASM_TARGET])
         .output();
     result.is_ok_and(|output| {
         let directory = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -181,19 +184,19 @@ mod tests {
 
     #[test]
     fn parts_replace_their_placeholders_and_close_no_element() {
-        let frame = "<style>/*style*/</style><script>/*start*/</script>";
-        let initial_view = Opening::Scenario {
+        let template = "<style>/*style*/</style><script>/*start*/</script>";
+        let initial_view = InitialView::Scenario {
             name: "x".to_owned(),
             title: "</script>/*start*/".to_owned(),
             algorithms: vec!["raft".to_owned()],
             text: String::new(),
         };
-        let start = json(&initial_view).expect("it is plain");
+        let start = embeddable_json(&initial_view).expect("it is plain");
         let parts = [
             ("/*style*/", "/*start*/".to_owned()),
             ("/*start*/", start.clone()),
         ];
-        let page = assemble(frame, &parts);
+        let page = assemble(template, &parts);
         assert_eq!(page.matches("</script>").count(), 1);
         assert!(
             page.starts_with("<style>/*start*/</style><script>{"),

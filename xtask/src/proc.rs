@@ -6,14 +6,14 @@ use std::{ffi::OsString, fs, io, time::Duration};
 use tokio::process::Command;
 
 /// `OPEN_MAX` of macOS, where a higher soft limit may be rejected.
-const OPEN_FILES: u64 = 10_240;
+const OPEN_FILES_MAX: u64 = 10_240;
 
 /// Resources that a process has used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Usage {
     /// CPU time in user and kernel mode, including threads that have exited. Its resolution is the
     /// kernel's clock tick, usually 10 ms.
-    pub(crate) cpu: Duration,
+    pub(crate) cpu_time: Duration,
     /// Peak resident memory in bytes. `None` if the system does not report it.
     pub(crate) rss_bytes_max: Option<u64>,
 }
@@ -33,7 +33,7 @@ pub(crate) async fn usage(pid: u32) -> io::Result<Usage> {
     }
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    parsed(&stat, &status)
+    parse_proc(&stat, &status)
 }
 
 /// The CPU time of each thread of a process, by thread ID. Precise enough for a nearly idle
@@ -41,32 +41,34 @@ pub(crate) async fn usage(pid: u32) -> io::Result<Usage> {
 ///
 /// # Errors
 /// If there is no such process, or the kernel has no per-thread accounting.
-pub(crate) fn threads(pid: u32) -> io::Result<SortedMap<OsString, Duration>> {
+pub(crate) fn thread_cpu_times(pid: u32) -> io::Result<SortedMap<OsString, Duration>> {
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
-    let mut used = SortedMap::new();
+    let mut cpu_times = SortedMap::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?;
-        let account = match fs::read_to_string(thread.path().join("schedstat")) {
+        let schedstat = match fs::read_to_string(thread.path().join("schedstat")) {
             // A thread may end while the others are read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            account => account?,
+            schedstat => schedstat?,
         };
-        let run_time = account.split_whitespace().next().ok_or_else(malformed)?;
+        let run_time = schedstat.split_whitespace().next().ok_or_else(malformed)?;
         let run_time = run_time.parse().map_err(|_| malformed())?;
-        used.insert(thread.file_name(), Duration::from_nanos(run_time));
+        cpu_times.insert(thread.file_name(), Duration::from_nanos(run_time));
     }
-    Ok(used)
+    Ok(cpu_times)
 }
 
 /// Parses the result of [`usage`] from the text of both files.
 ///
 /// # Errors
 /// When the files have another format.
-pub(crate) fn parsed(stat: &str, status: &str) -> io::Result<Usage> {
+pub(crate) fn parse_proc(stat: &str, status: &str) -> io::Result<Usage> {
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "unexpected format in /proc");
     let ticks = cpu_ticks(stat).ok_or_else(malformed)?;
     Ok(Usage {
-        cpu: Duration::from_nanos(ticks * 1_000_000_000 / rustix::param::clock_ticks_per_second()),
+        cpu_time: Duration::from_nanos(
+            ticks * 1_000_000_000 / rustix::param::clock_ticks_per_second(),
+        ),
         // Missing for a process that has just exited.
         rss_bytes_max: resident_bytes_max(status),
     })
@@ -78,7 +80,7 @@ pub(crate) fn parsed(stat: &str, status: &str) -> io::Result<Usage> {
 /// # Errors
 /// For any other format. The whole seconds of other systems are too coarse for a short run.
 pub(crate) fn parse_ps(time: &str) -> io::Result<Usage> {
-    let cpu = || {
+    let cpu_time = || {
         let (minutes, seconds) = time
             .trim()
             .split_once(':')
@@ -87,7 +89,7 @@ pub(crate) fn parse_ps(time: &str) -> io::Result<Usage> {
         Some(minutes + quantity::duration(&format!("{seconds}s")).ok()?)
     };
     Ok(Usage {
-        cpu: cpu().ok_or_else(|| io::Error::other("ps does not report the CPU time"))?,
+        cpu_time: cpu_time().ok_or_else(|| io::Error::other("ps does not report the CPU time"))?,
         rss_bytes_max: None,
     })
 }
@@ -98,7 +100,7 @@ pub(crate) fn raise_open_files_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     let target = limit
         .maximum
-        .map_or(OPEN_FILES, |hard| hard.min(OPEN_FILES));
+        .map_or(OPEN_FILES_MAX, |hard| hard.min(OPEN_FILES_MAX));
     if limit.current.is_some_and(|soft| soft < target) {
         limit.current = Some(target);
         // Most runs fit into the old limit, and the others report the error when they reach it.
@@ -153,7 +155,10 @@ mod tests {
     fn ps_gives_the_cpu_time_in_hundredths_or_not_at_all() {
         for (time, millis) in [("  0:01.25\n", 1_250), ("123:45.67", 7_425_670)] {
             let usage = parse_ps(time).expect(time);
-            assert_eq!((usage.cpu.as_millis(), usage.rss_bytes_max), (millis, None));
+            assert_eq!(
+                (usage.cpu_time.as_millis(), usage.rss_bytes_max),
+                (millis, None)
+            );
         }
         for unknown in ["", "00:00:01", "0:01", "1-02:03:04"] {
             assert!(parse_ps(unknown).is_err(), "{unknown}");
@@ -167,7 +172,7 @@ mod tests {
             .await
             .expect("this process exists");
         assert!(usage.rss_bytes_max > Some(0));
-        let threads = threads(std::process::id()).expect("this process exists");
+        let threads = thread_cpu_times(std::process::id()).expect("this process exists");
         assert!(threads.values().sum::<Duration>() > Duration::ZERO);
     }
 }

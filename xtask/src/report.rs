@@ -23,7 +23,7 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
     }
     if let Some(destination) = &flags.into {
         let report = join(&flags.directories, destination, flags.mixed)?;
-        return show(&report, destination, flags.svg);
+        return print_report(&report, destination, flags.svg);
     }
     let [directory] = &flags.directories[..] else {
         return Err(refusal(
@@ -40,14 +40,14 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
         return Ok(DONE);
     }
     let report = Report::rebuild(directory).map_err(refused)?;
-    show(&report, directory, flags.svg)
+    print_report(&report, directory, flags.svg)
 }
 
-/// Prints a report whose page has been written, and writes its charts if `draws`.
-fn show(report: &Report, directory: &Path, draws: bool) -> anyhow::Result<u8> {
+/// Prints a report whose page has been written, and writes its charts if `writes_charts`.
+fn print_report(report: &Report, directory: &Path, writes_charts: bool) -> anyhow::Result<u8> {
     crate::output::show!("{}", report.to_text());
     crate::output::eshowln!("wrote {}", Report::page(directory).display());
-    if draws {
+    if writes_charts {
         let drawings = report.write_drawings(directory).map_err(refused)?;
         for drawing in &drawings {
             crate::output::eshowln!("wrote {}", drawing.display());
@@ -60,8 +60,11 @@ fn show(report: &Report, directory: &Path, draws: bool) -> anyhow::Result<u8> {
 }
 
 /// Joins reports in a new one.
-fn join(sources: &[PathBuf], destination: &Path, mixed: bool) -> anyhow::Result<Report> {
-    if let Some(source) = sources.iter().find(|source| is_in(source, destination)) {
+fn join(sources: &[PathBuf], destination: &Path, allows_mixed: bool) -> anyhow::Result<Report> {
+    if let Some(source) = sources
+        .iter()
+        .find(|source| is_report_of_directory(source, destination))
+    {
         return Err(refusal(format!(
             "--into {}: the new report would replace {}, which is joined",
             destination.display(),
@@ -72,7 +75,7 @@ fn join(sources: &[PathBuf], destination: &Path, mixed: bool) -> anyhow::Result<
     let mut joined = Report::read(first).map_err(refused)?;
     for (number, source) in (2..).zip(others) {
         let report = Report::read(source).map_err(refused)?;
-        joined.join(report, number, mixed).map_err(|error| {
+        joined.join(report, number, allows_mixed).map_err(|error| {
             let remedy = match error {
                 JoinError::Conditions(_) => "; `--mixed` joins them anyway",
                 _ => "",
@@ -86,7 +89,7 @@ fn join(sources: &[PathBuf], destination: &Path, mixed: bool) -> anyhow::Result<
 }
 
 /// Whether `report` is this directory or its `report.json`.
-fn is_in(report: &Path, directory: &Path) -> bool {
+fn is_report_of_directory(report: &Path, directory: &Path) -> bool {
     let (Ok(report), Ok(directory)) = (fs::canonicalize(report), fs::canonicalize(directory))
     else {
         return false;

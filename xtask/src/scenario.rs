@@ -4,10 +4,10 @@ mod names;
 mod told;
 
 use crate::{
-    cluster::root,
+    cluster::root_dir,
     exit_status::{DONE, FAILED, refusal, refused},
     flags::ScenarioFlags,
-    playground::Opening,
+    playground::InitialView,
 };
 use anyhow::Context as _;
 use consensus_core::{
@@ -62,7 +62,7 @@ struct Stage {
     name: &'static str,
     play: fn(&str) -> Result<Transcript, ScenarioError>,
     /// Returns an error for each line that cannot be parsed.
-    unreadable: fn(&str) -> Vec<ScenarioError>,
+    parse_errors: fn(&str) -> Vec<ScenarioError>,
 }
 
 impl Stage {
@@ -70,13 +70,13 @@ impl Stage {
         Self {
             name: P::NAME,
             play: |text| play_with::<P, P::Words>(text, &P::set),
-            unreadable: |text| scenario::unreadable::<P, P::Words>(text, &P::set),
+            parse_errors: |text| scenario::unreadable::<P, P::Words>(text, &P::set),
         }
     }
 }
 
 /// The directory of the playground's stories.
-const STORIES: &str = "xtask/playground/stories";
+const STORIES_DIR: &str = "xtask/playground/stories";
 
 /// One scenario on one algorithm.
 struct Scenario {
@@ -116,7 +116,7 @@ impl Scenario {
     }
 
     /// Inserts the algorithm's name into `file`: `story-raft.svg`.
-    fn file_of_its_own(&self, file: &Path) -> PathBuf {
+    fn path_with_algorithm(&self, file: &Path) -> PathBuf {
         let mut name = file.file_stem().unwrap_or_default().to_owned();
         name.push(format!("-{}", self.stage.name));
         if let Some(extension) = file.extension() {
@@ -128,7 +128,7 @@ impl Scenario {
 
     /// Runs the scenario, if every line parses.
     fn play(&self) -> anyhow::Result<Result<Transcript, ScenarioError>> {
-        match &(self.stage.unreadable)(&self.script)[..] {
+        match &(self.stage.parse_errors)(&self.script)[..] {
             [] => Ok((self.stage.play)(&self.script)),
             [first, rest @ ..] => {
                 let (file, line) = (self.file.display(), first.line);
@@ -145,7 +145,7 @@ impl Scenario {
 
 /// Runs `scenario`.
 pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
-    let all = find(&root())?;
+    let all_scenarios = find_scenarios(&root_dir())?;
     if flags.name == "list" {
         if flags.svg.is_some() {
             return Err(refusal("--svg draws one scenario; name it"));
@@ -153,7 +153,7 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
         if flags.playground.is_some() {
             return Err(refusal("--playground opens one scenario; name it"));
         }
-        for scenario in &all {
+        for scenario in &all_scenarios {
             crate::output::showln!(
                 "{:10} {:44} {}",
                 scenario.stage.name,
@@ -163,38 +163,38 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
         }
         return Ok(DONE);
     }
-    let file = named_file(&all, &flags.name)?;
-    let chosen = match &file {
+    let file = load_if_path(&all_scenarios, &flags.name)?;
+    let selected = match &file {
         Some(file) => file.iter().collect(),
-        None => choose(&all, &flags.name)?,
+        None => select_scenarios(&all_scenarios, &flags.name)?,
     };
-    let has_others = chosen.windows(2).any(|pair| pair[0].file != pair[1].file);
-    if flags.svg.is_some() && has_others {
+    let has_several_files = selected.windows(2).any(|pair| pair[0].file != pair[1].file);
+    if flags.svg.is_some() && has_several_files {
         return Err(refusal("--svg draws one scenario; name it"));
     }
     if let Some(file) = &flags.playground {
-        let initial_view = initial_view_of(&chosen)?;
+        let initial_view = initial_view_of(&selected)?;
         crate::playground::write(file, &initial_view)?;
     }
     // One scenario may run on several algorithms.
-    let is_compared = chosen.len() > 1 && !has_others;
+    let compares_algorithms = selected.len() > 1 && !has_several_files;
     let mut status = DONE;
-    for (index, scenario) in chosen.into_iter().enumerate() {
+    for (index, scenario) in selected.into_iter().enumerate() {
         let result = scenario.play()?;
         if flags.name != "all" && index == 0 {
             crate::output::showln!("{}", scenario.description());
         }
-        if is_compared {
+        if compares_algorithms {
             crate::output::showln!("on {}:", scenario.stage.name);
         }
-        let drawing = flags.svg.as_ref().map(|file| match is_compared {
-            true => scenario.file_of_its_own(file),
+        let svg_path = flags.svg.as_ref().map(|file| match compares_algorithms {
+            true => scenario.path_with_algorithm(file),
             false => file.clone(),
         });
         match result {
             Ok(transcript) => {
-                show(scenario, &transcript, flags);
-                if let Some(file) = drawing {
+                print_transcript(scenario, &transcript, flags);
+                if let Some(file) = svg_path {
                     bench::report::write(&file, &transcript.svg()).map_err(refused)?;
                     crate::output::eshowln!("wrote {}", file.display());
                 }
@@ -204,7 +204,7 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
                 crate::output::show!("{}", error.transcript);
                 let (file, name) = (scenario.file.display(), scenario.stage.name);
                 crate::output::showln!("FAILED {file} ({name}): {error}");
-                if let Some(file) = drawing {
+                if let Some(file) = svg_path {
                     let stale_note = match file.exists() {
                         true => "; the file has an earlier drawing",
                         false => "",
@@ -221,13 +221,13 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
 }
 
 /// The initial content of a playground page: one scenario on one or two algorithms.
-fn initial_view_of(chosen: &[&Scenario]) -> anyhow::Result<Opening> {
-    match chosen {
+fn initial_view_of(selected: &[&Scenario]) -> anyhow::Result<InitialView> {
+    match selected {
         [first, others @ ..] if others.len() < 2 && others.iter().all(|o| o.file == first.file) => {
-            Ok(Opening::Scenario {
+            Ok(InitialView::Scenario {
                 name: first.name.clone(),
                 title: first.title().to_owned(),
-                algorithms: chosen.iter().map(|s| s.stage.name.to_owned()).collect(),
+                algorithms: selected.iter().map(|s| s.stage.name.to_owned()).collect(),
                 text: first.script.clone(),
             })
         }
@@ -236,7 +236,7 @@ fn initial_view_of(chosen: &[&Scenario]) -> anyhow::Result<Opening> {
 }
 
 /// Prints a scenario's transcript or, for `all`, a one-line summary.
-fn show(scenario: &Scenario, transcript: &Transcript, flags: &ScenarioFlags) {
+fn print_transcript(scenario: &Scenario, transcript: &Transcript, flags: &ScenarioFlags) {
     if flags.name == "all" {
         crate::output::showln!("ok     {:44} {}", scenario.name, scenario.title());
         return;
@@ -251,13 +251,13 @@ fn show(scenario: &Scenario, transcript: &Transcript, flags: &ScenarioFlags) {
 
 /// Loads the file at path `name`, once per algorithm that runs it. `None` if `name` is a scenario
 /// name rather than a path.
-fn named_file(all: &[Scenario], name: &str) -> anyhow::Result<Option<Vec<Scenario>>> {
+fn load_if_path(all_scenarios: &[Scenario], name: &str) -> anyhow::Result<Option<Vec<Scenario>>> {
     let path = Path::new(name);
     let is_path = path.components().count() > 1 || path.extension().is_some() || path.is_file();
-    if !is_path || name == "all" || all.iter().any(|scenario| scenario.name == name) {
+    if !is_path || name == "all" || all_scenarios.iter().any(|scenario| scenario.name == name) {
         return Ok(None);
     }
-    let scenarios = scenarios(path)?;
+    let scenarios = load_scenarios(path)?;
     let lines = scenarios
         .iter()
         .flat_map(|candidate| candidate.script.lines());
@@ -271,38 +271,41 @@ fn named_file(all: &[Scenario], name: &str) -> anyhow::Result<Option<Vec<Scenari
 }
 
 /// Loads a scenario file, once per algorithm that runs it.
-fn scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
+fn load_scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
     let text = read(file)?;
     let names = STAGES.iter().map(|stage| stage.name).collect::<Vec<_>>();
-    let script = names::resolved(file, scenario::script(&text), &names)?;
+    let script = names::resolve_script(file, scenario::script(&text), &names)?;
     let scenario_on = |stage: Stage| Scenario::new(file, stage, &script);
-    Ok(stages(file, &script).into_iter().map(scenario_on).collect())
+    Ok(stages_for_file(file, &script)
+        .into_iter()
+        .map(scenario_on)
+        .collect())
 }
 
 /// The algorithms that run a file: those it names, else that of its crate, else those that can
 /// parse the most of its lines.
-fn stages(path: &Path, script: &str) -> Vec<Stage> {
-    let declared = script.lines().find_map(|line| {
+fn stages_for_file(path: &Path, script: &str) -> Vec<Stage> {
+    let declared_stages = script.lines().find_map(|line| {
         let names = line.strip_prefix("algorithm ")?.split('#').next()?;
         let stage = |name| STAGES.iter().find(|stage| stage.name == name).copied();
         Some(names.split(' ').filter_map(stage).collect())
     });
-    let directories = path
+    let testdata_dir = path
         .parent()
         .filter(|directory| directory.ends_with("testdata"));
-    let of_crate = directories.and_then(|directory| {
+    let crate_stages = testdata_dir.and_then(|directory| {
         let name = directory.parent()?.file_name()?;
         let stage = STAGES.iter().find(|stage| name == stage.name)?;
         Some(vec![*stage])
     });
-    if let Some(stages) = declared.or(of_crate) {
+    if let Some(stages) = declared_stages.or(crate_stages) {
         return stages;
     }
-    let unreadable_lines = |stage: &Stage| (stage.unreadable)(script).len();
-    let fewest = STAGES.iter().map(unreadable_lines).min();
+    let unreadable_lines = |stage: &Stage| (stage.parse_errors)(script).len();
+    let fewest_errors = STAGES.iter().map(unreadable_lines).min();
     let best = STAGES
         .iter()
-        .filter(|stage| Some(unreadable_lines(stage)) == fewest);
+        .filter(|stage| Some(unreadable_lines(stage)) == fewest_errors);
     best.copied().collect()
 }
 
@@ -314,15 +317,18 @@ fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 /// The scenarios that `name` selects: all of them, an exact match, or a unique prefix match.
-fn choose<'a>(all: &'a [Scenario], name: &str) -> anyhow::Result<Vec<&'a Scenario>> {
+fn select_scenarios<'a>(
+    all_scenarios: &'a [Scenario],
+    name: &str,
+) -> anyhow::Result<Vec<&'a Scenario>> {
     if name == "all" {
-        return Ok(all.iter().collect());
+        return Ok(all_scenarios.iter().collect());
     }
-    let exact_matches: Vec<_> = all
+    let exact_matches: Vec<_> = all_scenarios
         .iter()
         .filter(|scenario| scenario.name == name)
         .collect();
-    let prefix_matches: Vec<_> = all
+    let prefix_matches: Vec<_> = all_scenarios
         .iter()
         .filter(|scenario| scenario.name.starts_with(name))
         .collect();
@@ -348,27 +354,27 @@ fn choose<'a>(all: &'a [Scenario], name: &str) -> anyhow::Result<Vec<&'a Scenari
 }
 
 /// All scenarios in the source tree, by directory and then by name.
-fn find(root: &Path) -> anyhow::Result<Vec<Scenario>> {
-    let mut paths = Vec::new();
+fn find_scenarios(root: &Path) -> anyhow::Result<Vec<Scenario>> {
+    let mut found_scenarios = Vec::new();
     let directories = STAGES
         .iter()
         .map(|stage| root.join(stage.name).join("testdata"));
-    for directory in directories.chain([root.join(STORIES)]) {
-        for file in files(&directory).map_err(refused)? {
-            paths.extend(scenarios(&file)?);
+    for directory in directories.chain([root.join(STORIES_DIR)]) {
+        for file in scenario_files(&directory).map_err(refused)? {
+            found_scenarios.extend(load_scenarios(&file)?);
         }
     }
-    Ok(paths)
+    Ok(found_scenarios)
 }
 
 /// The playground's stories, each as one script for all the algorithms that it covers.
-pub(crate) fn stories(root: &Path) -> anyhow::Result<Vec<Opening>> {
-    let load = |file: PathBuf| initial_view_of(&scenarios(&file)?.iter().collect::<Vec<_>>());
-    let files = files(&root.join(STORIES)).map_err(refused)?;
+pub(crate) fn stories(root: &Path) -> anyhow::Result<Vec<InitialView>> {
+    let load = |file: PathBuf| initial_view_of(&load_scenarios(&file)?.iter().collect::<Vec<_>>());
+    let files = scenario_files(&root.join(STORIES_DIR)).map_err(refused)?;
     files.into_iter().map(load).collect()
 }
 
-fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn scenario_files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory).with_context(|| {
         format!(
             "cannot read {}; run inside the source tree",

@@ -33,15 +33,15 @@ fn xtask(args: &[&str]) -> Output {
 
 /// The output of a `cluster --json` whose costs are known. Costs are unknown if the machine stalled
 /// a node while its counters were read; only then is a successful run repeated.
-fn with_costs(mut cluster: impl FnMut() -> Output) -> Output {
+fn retry_until_costs_known(mut run_cluster: impl FnMut() -> Output) -> Output {
     for _ in 0..2 {
-        let output = cluster();
+        let output = run_cluster();
         let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         if !output.status.success() || !json["runs"][0]["per_operation"]["messages"].is_null() {
             return output;
         }
     }
-    cluster()
+    run_cluster()
 }
 
 /// A temporary directory for one test, removed when dropped. It is not beside the build, whose path
@@ -58,14 +58,14 @@ impl TestDir {
     }
 
     /// A path to the program without such characters.
-    fn program(&self) -> String {
+    fn link_program(&self) -> String {
         let link = self.path().join("program");
         symlink(env!("CARGO_BIN_EXE_xtask"), &link).expect("the test directory is writable");
         link.to_str().expect("the path is text").to_owned()
     }
 
     /// A shell script in place of `ssh`: `prelude` finds the name of the machine in `$1`, and the command for it in `$2`.
-    fn ssh(&self, prelude: &str) -> PathBuf {
+    fn fake_ssh(&self, prelude: &str) -> PathBuf {
         let ssh = self.path().join("ssh");
         let script = format!("#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done\n{prelude}\n");
         fs::write(&ssh, script).expect("the test directory is writable");
@@ -73,7 +73,7 @@ impl TestDir {
         ssh
     }
 
-    fn text(&self) -> &str {
+    fn path_str(&self) -> &str {
         self.path().to_str().expect("the path is text")
     }
 }
@@ -84,7 +84,7 @@ fn text(bytes: &[u8]) -> &str {
 
 /// Command lines of the nodes that a process has started: each contains a directory with that
 /// process's id.
-fn nodes_of(parent: u32) -> Vec<String> {
+fn node_command_lines(parent: u32) -> Vec<String> {
     let entries = fs::read_dir("/proc").expect("this is Linux");
     let lines = entries.flatten().filter_map(|entry| {
         let bytes = fs::read(entry.path().join("cmdline")).ok()?;
@@ -96,7 +96,7 @@ fn nodes_of(parent: u32) -> Vec<String> {
 
 #[test]
 fn invalid_input_gives_one_line_and_status_2() {
-    let empty = TestDir::new();
+    let empty_dir = TestDir::new();
     for args in [
         &["cluster", "--nodes", "0"][..],
         &["cluster", "--algorithm", "viewstamped"],
@@ -143,8 +143,8 @@ fn invalid_input_gives_one_line_and_status_2() {
         ],
         &["scenario", "--playground", "x.html"],
         &["scenario", "no-such-story"],
-        &["report", empty.text()],
-        &["wal", empty.text()],
+        &["report", empty_dir.path_str()],
+        &["wal", empty_dir.path_str()],
         &["node", "--config", "/no/such/file"],
         &["no-such-command"],
     ] {
@@ -158,7 +158,7 @@ fn invalid_input_gives_one_line_and_status_2() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_ends_a_command_quietly() {
+fn closed_stdout_ends_a_command_quietly() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["sim", "--algorithm", "paxos", "--seed", "5", "--trace"])
         .stdout(Stdio::piped())
@@ -173,10 +173,14 @@ fn a_reader_that_has_seen_enough_ends_a_command_quietly() {
 }
 
 #[test]
-fn certificates_are_made_once_and_a_key_that_others_read_is_rejected() {
+fn certificates_are_not_overwritten_and_world_readable_key_is_rejected() {
     let directory = TestDir::new();
-    let created = xtask(&["certs", directory.text(), "--nodes", "2"]);
-    assert!(created.status.success(), "{}", text(&created.stderr));
+    let certs_output = xtask(&["certs", directory.path_str(), "--nodes", "2"]);
+    assert!(
+        certs_output.status.success(),
+        "{}",
+        text(&certs_output.stderr)
+    );
     for name in [
         "ca.pem",
         "node-1.pem",
@@ -186,10 +190,13 @@ fn certificates_are_made_once_and_a_key_that_others_read_is_rejected() {
     ] {
         assert!(directory.path().join(name).exists(), "{name}");
     }
-    assert_eq!(xtask(&["certs", directory.text()]).status.code(), Some(2));
+    assert_eq!(
+        xtask(&["certs", directory.path_str()]).status.code(),
+        Some(2)
+    );
 
     let config = directory.path().join("node.toml");
-    let written = r#"
+    let config_text = r#"
 algorithm = "raft"
 node = 1
 listen = "127.0.0.1:1"
@@ -202,24 +209,28 @@ authority = "ca.pem"
 node = 1
 address = "127.0.0.1:1"
 "#;
-    fs::write(&config, written).expect("the test directory is writable");
+    fs::write(&config, config_text).expect("the test directory is writable");
     let config = config.to_str().expect("the path is text");
     // The directory is not formatted: a node that lost its disk must not start as if it were new.
-    let unformatted = xtask(&["node", "--config", config]);
-    assert_eq!(unformatted.status.code(), Some(2));
-    let formatted = xtask(&["node", "--config", config, "--format"]);
-    assert!(formatted.status.success(), "{}", text(&formatted.stderr));
+    let unformatted_output = xtask(&["node", "--config", config]);
+    assert_eq!(unformatted_output.status.code(), Some(2));
+    let format_output = xtask(&["node", "--config", config, "--format"]);
+    assert!(
+        format_output.status.success(),
+        "{}",
+        text(&format_output.stderr)
+    );
     let wal_output = xtask(&["wal", directory.path().join("data").to_str().expect("text")]);
     assert!(wal_output.status.success(), "{}", text(&wal_output.stderr));
 
     let key = directory.path().join("node-1.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("it is ours");
-    let exposed = xtask(&["node", "--config", config]);
-    assert_eq!(exposed.status.code(), Some(2));
+    let exposed_key_output = xtask(&["node", "--config", config]);
+    assert_eq!(exposed_key_output.status.code(), Some(2));
     assert!(
-        text(&exposed.stderr).contains("chmod 600"),
+        text(&exposed_key_output.stderr).contains("chmod 600"),
         "{}",
-        text(&exposed.stderr)
+        text(&exposed_key_output.stderr)
     );
 }
 
@@ -258,7 +269,7 @@ fn a_range_of_seeds_begins_at_the_first_seed_and_includes_the_operator() {
 }
 
 #[test]
-fn groups_are_simulated_for_replicated_logs_alone() {
+fn groups_are_simulated_only_for_replicated_logs() {
     let output = xtask(&["sim", "--groups", "3", "--seeds", "3", "--json"]);
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
@@ -270,9 +281,9 @@ fn groups_are_simulated_for_replicated_logs_alone() {
         runs,
         [(Some("multipaxos"), Some(3)), (Some("raft"), Some(3))]
     );
-    let rejected = xtask(&["sim", "--groups", "3", "--algorithm", "raft,paxos"]);
-    assert_eq!(rejected.status.code(), Some(2));
-    assert!(text(&rejected.stderr).contains("leave paxos out"));
+    let rejected_output = xtask(&["sim", "--groups", "3", "--algorithm", "raft,paxos"]);
+    assert_eq!(rejected_output.status.code(), Some(2));
+    assert!(text(&rejected_output.stderr).contains("leave paxos out"));
 }
 
 #[test]
@@ -296,58 +307,61 @@ fn a_seed_replays_to_the_same_trace() {
             .map(str::to_owned)
             .collect()
     };
-    let (first, other) = (replay(), replay());
+    let (first, second) = (replay(), replay());
     assert!(trace(&first).len() > 100);
-    assert_eq!(trace(&first), trace(&other));
+    assert_eq!(trace(&first), trace(&second));
 }
 
 #[test]
 fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
     let directory = TestDir::new();
-    let drawing = directory.path().join("story.svg");
+    let svg_path = directory.path().join("story.svg");
     let scenario = "story_6_the_coordinator_dies";
     let output = xtask(&[
         "scenario",
         scenario,
         "--svg",
-        drawing.to_str().expect("text"),
+        svg_path.to_str().expect("text"),
     ]);
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{stderr}");
     assert_eq!(stdout.matches("# The coordinator dies").count(), 1);
-    for (algorithm, lock) in [("twophase", true), ("threephase", false)] {
+    for (algorithm, is_locked) in [("twophase", true), ("threephase", false)] {
         let (_, transcript) = stdout
             .split_once(&format!("\non {algorithm}:\n"))
             .expect(algorithm);
         let (steps, _) = transcript.split_once("> restart a").expect("it comes back");
-        assert_eq!(steps.contains("> expect locked b T"), lock, "{steps}");
+        assert_eq!(steps.contains("> expect locked b T"), is_locked, "{steps}");
         let file = directory.path().join(format!("story-{algorithm}.svg"));
         let svg = fs::read_to_string(file).expect("it was drawn");
         assert!(svg.starts_with("<svg"), "{svg}");
     }
-    assert!(!drawing.exists());
+    assert!(!svg_path.exists());
 }
 
 /// The drawing beside the trace would be that of another run.
 #[test]
 fn a_scenario_that_fails_is_not_drawn_and_warns() {
     let directory = TestDir::new();
-    let [scenario, drawing] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
+    let [scenario, svg_path] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
     let play = |expected: &str| {
         let nodes = "algorithm twophase\nnodes 3\ndelay all 10ms\ndisk all takes 2ms\npass 30ms\n";
         let text = format!("{nodes}begin a T b c\npass 100ms\nexpect outcome T {expected}\n");
         fs::write(&scenario, text).expect("the test directory is writable");
-        let [scenario, drawing] = [&scenario, &drawing].map(|path| path.to_str().expect("text"));
-        xtask(&["scenario", scenario, "--svg", drawing])
+        let [scenario, svg_path] = [&scenario, &svg_path].map(|path| path.to_str().expect("text"));
+        xtask(&["scenario", scenario, "--svg", svg_path])
     };
     let output = play("abort");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(stderr.contains("mine.svg is not drawn"), "{stderr}");
-    assert!(!stderr.contains("earlier") && !drawing.exists(), "{stderr}");
+    assert!(
+        !stderr.contains("earlier") && !svg_path.exists(),
+        "{stderr}"
+    );
     let output = play("commit");
     assert!(output.status.success(), "{}", text(&output.stdout));
-    assert!(drawing.exists());
+    assert!(svg_path.exists());
     let stderr = play("abort").stderr;
     assert!(text(&stderr).contains("an earlier drawing"));
 }
@@ -359,15 +373,15 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     let line = "cluster --algorithm paxos --duration 2 --warmup 0 --clients 4 --keys 100 \
                 --read-ratio 0.3 --seed 7 --fault kill:3@500ms+500ms --json --out";
     let mut pid = 0;
-    let output = with_costs(|| {
-        let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-            .args(line.split_whitespace().chain([directory.text()]))
+    let output = retry_until_costs_known(|| {
+        let child = Command::new(env!("CARGO_BIN_EXE_xtask"))
+            .args(line.split_whitespace().chain([directory.path_str()]))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .expect("it can be run");
-        pid = running.id();
-        running.wait_with_output().expect("it exits")
+        pid = child.id();
+        child.wait_with_output().expect("it exits")
     });
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
@@ -386,13 +400,17 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     );
     assert!(run["per_operation"]["syncs"].as_f64() > Some(0.0), "{run}");
     assert!(run["rss_bytes_max"].as_u64() > Some(0));
-    let names: Vec<_> = json["runs"].as_array().expect("a list").iter().collect();
-    assert!(names.iter().any(|run| run["algorithm"] == "echo"));
+    let runs: Vec<_> = json["runs"].as_array().expect("a list").iter().collect();
+    assert!(runs.iter().any(|run| run["algorithm"] == "echo"));
     assert!(directory.path().join("report.html").exists());
 
-    let rebuilt = xtask(&["report", directory.text()]);
-    assert!(rebuilt.status.success(), "{}", text(&rebuilt.stderr));
-    assert_eq!(nodes_of(pid), Vec::<String>::new());
+    let rebuild_output = xtask(&["report", directory.path_str()]);
+    assert!(
+        rebuild_output.status.success(),
+        "{}",
+        text(&rebuild_output.stderr)
+    );
+    assert_eq!(node_command_lines(pid), Vec::<String>::new());
 }
 
 /// The nodes must exit even if the command gets SIGKILL, which it cannot handle.
@@ -400,19 +418,19 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
 fn a_killed_command_leaves_no_process_behind() {
     let directory = TestDir::new();
     let line = "cluster --algorithm paxos --duration 600 --clients 1 --out";
-    let mut running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line.split_whitespace().chain([directory.text()]))
+    let mut child = Command::new(env!("CARGO_BIN_EXE_xtask"))
+        .args(line.split_whitespace().chain([directory.path_str()]))
         // A killed command leaves the nodes' files, which go with this directory.
-        .env("CARGO_TARGET_DIR", directory.text())
+        .env("CARGO_TARGET_DIR", directory.path_str())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .expect("it can be run");
-    let pid = running.id();
-    block_until("three nodes start", || nodes_of(pid).len() == 3);
-    running.kill().expect("it runs");
-    running.wait().expect("it exits");
-    block_until("they end", || nodes_of(pid).is_empty());
+    let pid = child.id();
+    block_until("three nodes start", || node_command_lines(pid).len() == 3);
+    child.kill().expect("it runs");
+    child.wait().expect("it exits");
+    block_until("they end", || node_command_lines(pid).is_empty());
     let leftover = directory
         .path()
         .join("cluster")
@@ -428,38 +446,38 @@ fn a_cluster_continues_when_its_program_is_replaced() {
     let program = directory.path().join("measured");
     // Copy in a subprocess. If this process wrote the program, a child of another test could
     // inherit the open file.
-    let copied = Command::new("cp")
+    let copy_status = Command::new("cp")
         .args([env!("CARGO_BIN_EXE_xtask").as_ref(), program.as_os_str()])
         .status();
-    assert!(copied.expect("there is a `cp`").success());
+    assert!(copy_status.expect("there is a `cp`").success());
     let line = "cluster --algorithm paxos --duration 1 --warmup 0 --clients 2 --keys 10 \
                 --fault kill:3@200ms+200ms --out";
-    let running = Command::new(&program)
-        .args(line.split_whitespace().chain([directory.text()]))
+    let child = Command::new(&program)
+        .args(line.split_whitespace().chain([directory.path_str()]))
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .expect("it can be run");
-    let node = format!("-{}-0/node-1.toml", running.id());
+    let node = format!("-{}-0/node-1.toml", child.id());
     let has_name = |pid: Pid| {
         let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()));
         name.is_ok_and(|name| name == "measured\n")
     };
     block_until("a node has the program's name", || {
-        let nodes = faults::processes(&node);
+        let nodes = faults::node_processes(&node);
         nodes.into_iter().any(|(pid, _)| has_name(pid))
     });
     fs::remove_file(&program).expect("it is ours");
     fs::write(&program, "another version").expect("it is ours");
-    let output = running.wait_with_output().expect("it exits");
+    let output = child.wait_with_output().expect("it exits");
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
 
 #[test]
-fn a_source_that_cannot_be_written_is_rejected_with_the_remedy() {
+fn unwritable_target_dir_is_rejected_with_the_remedy() {
     let directory = TestDir::new();
     let output = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(["cluster", "--out", directory.text()])
+        .args(["cluster", "--out", directory.path_str()])
         .env("CARGO_TARGET_DIR", "/proc/self/status")
         .output()
         .expect("it can be run");
@@ -513,7 +531,7 @@ fn compare_fails_only_for_regressions() {
 #[test]
 fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let directory = TestDir::new();
-    let ssh = directory.ssh(
+    let ssh = directory.fake_ssh(
         "case $1 in nowhere) echo 'no route to nowhere' >&2; exit 255;; \
          noexec) PATH=${0%/*}/noexec:$PATH;; esac\nexec sh -c \"$2\"",
     );
@@ -522,14 +540,14 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     fs::create_dir(directory.path().join("noexec")).expect("the test directory is writable");
     fs::write(&chmod, "#!/bin/sh\n").expect("the test directory is writable");
     fs::set_permissions(&chmod, fs::Permissions::from_mode(0o700)).expect("it is ours");
-    let (remote_dir, program) = (directory.path().join("far"), directory.program());
-    let hosts = |name: &str, text: &str| {
+    let (remote_dir, program) = (directory.path().join("far"), directory.link_program());
+    let write_hosts_file = |name: &str, text: &str| {
         let file = directory.path().join(name);
         fs::write(&file, text).expect("the test directory is writable");
         file.to_str().expect("the path is text").to_owned()
     };
     let host_options = format!("folder={} program={program}", remote_dir.display());
-    let valid = hosts(
+    let valid_hosts_file = write_hosts_file(
         "good",
         &format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n"),
     );
@@ -540,22 +558,22 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let extra_args = ["--ssh", ssh.to_str().expect("text"), "--out"];
     let extra_args = extra_args.into_iter().chain([out.to_str().expect("text")]);
     let run = |file: &str| {
-        let all: Vec<&str> = args
+        let all_args: Vec<&str> = args
             .iter()
             .copied()
             .chain([file])
             .chain(extra_args.clone())
             .collect();
-        xtask(&all)
+        xtask(&all_args)
     };
-    let output = run(&valid);
+    let output = run(&valid_hosts_file);
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-    let run_of_raft = &json["runs"][0];
-    assert_eq!(run_of_raft["placement"], "nodes on 127.0.0.1, 127.0.0.1");
-    assert_eq!(run_of_raft["check"]["ok"], true, "{run_of_raft}");
-    assert!(run_of_raft["operations"].as_u64() > Some(0));
-    assert!(run_of_raft["rss_bytes_max"].as_u64() > Some(0));
+    let raft_run = &json["runs"][0];
+    assert_eq!(raft_run["placement"], "nodes on 127.0.0.1, 127.0.0.1");
+    assert_eq!(raft_run["check"]["ok"], true, "{raft_run}");
+    assert!(raft_run["operations"].as_u64() > Some(0));
+    assert!(raft_run["rss_bytes_max"].as_u64() > Some(0));
     let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
 
@@ -580,7 +598,7 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
             "build one for that machine and name it with program=PATH",
         ),
     ] {
-        let output = run(&hosts(name, &file));
+        let output = run(&write_hosts_file(name, &file));
         let stderr = text(&output.stderr)
             .lines()
             .last()

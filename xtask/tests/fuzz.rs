@@ -9,12 +9,12 @@ use bench::{
 use bytes::Bytes;
 use consensus_core::{Wire, runtime::Runnable};
 
-struct Decode<'a> {
+struct DecodeVisitor<'a> {
     is_record: bool,
     bytes: &'a [u8],
 }
 
-impl Visitor for Decode<'_> {
+impl Visitor for DecodeVisitor<'_> {
     fn visit<A: Runnable, L: Load<A>>(&mut self) {
         if self.is_record {
             check_round_trip::<A::Record>(self.bytes);
@@ -28,27 +28,30 @@ fn check_round_trip<T: Wire + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
     let Ok(value) = T::decode(Bytes::copy_from_slice(bytes)) else {
         return;
     };
-    let mut written = Vec::new();
-    value.encode(&mut written);
+    let mut encoded = Vec::new();
+    value.encode(&mut encoded);
     assert!(
-        written.len() <= 2 * bytes.len() + 64,
+        encoded.len() <= 2 * bytes.len() + 64,
         "{} bytes were read out of {}",
-        written.len(),
+        encoded.len(),
         bytes.len()
     );
-    assert_eq!(T::decode(written.into()).unwrap(), value);
+    assert_eq!(T::decode(encoded.into()).unwrap(), value);
 }
 
 /// The first byte chooses the protocol and the type; the rest is decoded.
 #[test]
 fn any_bytes_are_a_message_or_a_typed_error() {
     let check = |input: &[u8]| {
-        let Some((first, bytes)) = input.split_first() else {
+        let Some((selector, bytes)) = input.split_first() else {
             return;
         };
-        let name = NAMES[usize::from(first >> 1) % NAMES.len()];
-        let is_record = first & 1 == 1;
-        assert!(Shipped::named(name, &mut Decode { is_record, bytes }));
+        let name = NAMES[usize::from(selector >> 1) % NAMES.len()];
+        let is_record = selector & 1 == 1;
+        assert!(Shipped::named(
+            name,
+            &mut DecodeVisitor { is_record, bytes }
+        ));
     };
     let corpus_dir = concat!(
         env!("CARGO_MANIFEST_DIR"),

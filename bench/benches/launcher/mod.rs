@@ -22,17 +22,17 @@ pub(crate) const WITH_IO: &str = env!("CARGO_BIN_EXE_bench-with-io");
 
 /// Runs a group of benchmarks with this process's arguments. Exits if it fails.
 pub(crate) fn run(program: &str, group: &str) {
-    wait_for(&mut command(program, group));
+    run_or_exit(&mut command(program, group));
 }
 
 /// Runs groups of benchmarks, then prints their results side by side.
 pub(crate) fn compare(groups: &[(&str, &str)]) {
-    let started = SystemTime::now();
+    let started_at = SystemTime::now();
     session::join();
     for (program, group) in groups {
         run(program, group);
     }
-    print_tables(started);
+    print_tables(started_at);
 }
 
 /// Prints the results that Criterion has saved since a given time.
@@ -40,7 +40,7 @@ pub(crate) fn print_tables(since: SystemTime) {
     if session::is_measuring() {
         let since = since.duration_since(SystemTime::UNIX_EPOCH);
         let nanos = since.unwrap_or_default().as_nanos();
-        wait_for(command(IN_MEMORY, "tables").env("BENCH_SINCE", nanos.to_string()));
+        run_or_exit(command(IN_MEMORY, "tables").env("BENCH_SINCE", nanos.to_string()));
     }
 }
 
@@ -60,7 +60,7 @@ fn command(program: &str, group: &str) -> Command {
     command
 }
 
-fn wait_for(command: &mut Command) {
+fn run_or_exit(command: &mut Command) {
     let program = command.get_program().display().to_string();
     match command.status() {
         Ok(status) if status.success() => return,

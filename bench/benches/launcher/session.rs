@@ -10,11 +10,11 @@ use std::{
 
 /// Identifies this invocation of Cargo by its process ID and start time. The ID alone repeats, in
 /// a container even every time.
-fn invocation() -> Option<String> {
-    let id = parent_id().to_string();
-    let Ok(stat) = fs::read_to_string(format!("/proc/{id}/stat")) else {
+fn invocation_id() -> Option<String> {
+    let parent_pid = parent_id().to_string();
+    let Ok(stat) = fs::read_to_string(format!("/proc/{parent_pid}/stat")) else {
         let output = Command::new("ps")
-            .args(["-o", "pid=", "-o", "lstart=", "-p", &id])
+            .args(["-o", "pid=", "-o", "lstart=", "-p", &parent_pid])
             .output()
             .ok()?;
         return output
@@ -23,30 +23,30 @@ fn invocation() -> Option<String> {
             .then(|| String::from_utf8_lossy(&output.stdout).into_owned());
     };
     // The start time is field 22, in ticks since the boot. Field 2 ends with a bracket.
-    let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    Some(format!("{id} {started} {boot}"))
+    let start_ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    Some(format!("{parent_pid} {start_ticks} {boot_id}"))
 }
 
-/// Holds the [`invocation`]. Its modification time is the start of the first benchmark.
-fn marker() -> PathBuf {
+/// Holds the [`invocation_id`]. Its modification time is the start of the first benchmark.
+fn marker_path() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("bench-session")
 }
 
 /// When this invocation of Cargo started its first benchmark, if it has started any.
-pub(crate) fn started() -> Option<SystemTime> {
-    let is_ours = fs::read_to_string(marker()).ok()? == invocation()?;
-    is_ours.then(|| fs::metadata(marker()).ok()?.modified().ok())?
+pub(crate) fn started_at() -> Option<SystemTime> {
+    let is_current_invocation = fs::read_to_string(marker_path()).ok()? == invocation_id()?;
+    is_current_invocation.then(|| fs::metadata(marker_path()).ok()?.modified().ok())?
 }
 
 /// Starts a session, unless an earlier benchmark program of this invocation has.
 pub(crate) fn join() {
     if is_measuring()
-        && started().is_none()
-        && let Some(invocation) = invocation()
-        && let Err(error) = fs::write(marker(), invocation)
+        && started_at().is_none()
+        && let Some(invocation) = invocation_id()
+        && let Err(error) = fs::write(marker_path(), invocation)
     {
-        eprintln!("warning: cannot write {}: {error}", marker().display());
+        eprintln!("warning: cannot write {}: {error}", marker_path().display());
     }
 }
 

@@ -11,37 +11,37 @@ use criterion::{BenchmarkId, Criterion, SamplingMode, criterion_group};
 use std::{ops::RangeInclusive, time::Duration};
 
 /// Number of message delays after which a duel counts as undecided.
-const CUTOFF: u64 = 2_000;
+const CUTOFF_DELAYS: u64 = 2_000;
 
 /// `livelock/<policy>/p<P>`: virtual time until P duelling proposers decide. An undecided duel
 /// counts as lasting until the cutoff, and the share of such duels is printed.
 fn livelock(c: &mut Criterion<settings::VirtualTime>) {
     println!(
         "livelock: {DUEL_NODES} nodes, all acceptors; delay {DELAY:?} ± 10 %; starts over 4 delays; \
-         ballots are given up at the first rejection; undecided duels count as {CUTOFF} delays"
+         ballots are given up at the first rejection; undecided duels count as {CUTOFF_DELAYS} delays"
     );
     for policy in POLICIES {
         let mut group = c.benchmark_group(format!("livelock/{}", policy.name));
         group.sampling_mode(SamplingMode::Flat);
         for proposers in [2, 3, 5, 7, 9] {
-            let (mut contended, mut undecided) = (0, 0);
+            let (mut total_duels, mut undecided) = (0, 0);
             group.bench_function(format!("p{proposers}"), |b| {
                 b.iter_custom(|duels| {
-                    let seeds = contended..contended + duels;
-                    contended += duels;
+                    let seeds = total_duels..total_duels + duels;
+                    total_duels += duels;
                     let times = seeds.map(|seed| {
-                        let verdict =
-                            duel(policy, proposers, CUTOFF, seed).expect("no invariant breaks");
+                        let verdict = duel(policy, proposers, CUTOFF_DELAYS, seed)
+                            .expect("no invariant breaks");
                         undecided += u64::from(verdict.decided.is_none());
-                        verdict.decided.unwrap_or(DELAY * CUTOFF as u32)
+                        verdict.decided.unwrap_or(DELAY * CUTOFF_DELAYS as u32)
                     });
                     times.sum()
                 });
             });
-            if contended > 0 {
-                let share = 100.0 * undecided as f64 / contended as f64;
+            if total_duels > 0 {
+                let undecided_percent = 100.0 * undecided as f64 / total_duels as f64;
                 println!(
-                    "livelock/{}/p{proposers}: undecided {undecided} of {contended} duels ({share:.1} %)",
+                    "livelock/{}/p{proposers}: undecided {undecided} of {total_duels} duels ({undecided_percent:.1} %)",
                     policy.name
                 );
             }
@@ -67,8 +67,8 @@ fn locks(c: &mut Criterion<settings::VirtualTime>) {
         let mut group = c.benchmark_group(format!("locks/{name}"));
         group.sampling_mode(SamplingMode::Flat);
         for theta in THETAS {
-            contended::<twophase::TwoPhase>(&mut group, name, policy, theta);
-            contended::<threephase::ThreePhase>(&mut group, name, policy, theta);
+            bench_lock_policy::<twophase::TwoPhase>(&mut group, name, policy, theta);
+            bench_lock_policy::<threephase::ThreePhase>(&mut group, name, policy, theta);
         }
         group.finish();
     }
@@ -76,8 +76,13 @@ fn locks(c: &mut Criterion<settings::VirtualTime>) {
 
 type Group<'a> = criterion::BenchmarkGroup<'a, settings::VirtualTime>;
 
-fn contended<A: Locking>(group: &mut Group<'_>, name: &str, policy: LockPolicy, theta: f64) {
-    let (mut all, mut samples) = (None::<Goodput>, 0);
+fn bench_lock_policy<A: Locking>(
+    group: &mut Group<'_>,
+    name: &str,
+    policy: LockPolicy,
+    theta: f64,
+) {
+    let (mut total_goodput, mut samples) = (None::<Goodput>, 0);
     group.bench_function(BenchmarkId::new(format!("theta{theta}"), A::NAME), |b| {
         // This runs once per sample. With a fixed seed, all samples would be equal and the
         // confidence interval empty.
@@ -87,22 +92,23 @@ fn contended<A: Locking>(group: &mut Group<'_>, name: &str, policy: LockPolicy, 
         // Criterion uses the real time of this closure to choose the length of a sample.
         b.iter_custom(|commits| {
             let goodput = cluster.commit(commits).expect("nothing fails");
-            all = Some(all.map_or(goodput, |all| all.and(goodput)));
+            total_goodput =
+                Some(total_goodput.map_or(goodput, |total_goodput| total_goodput.and(goodput)));
             goodput.elapsed
         });
     });
-    if let Some(all) = all {
+    if let Some(total_goodput) = total_goodput {
         println!(
             "locks/{name}/theta{theta}/{}: {:.0} commits per second, {:.1} % of attempts aborted",
             A::NAME,
-            all.a_second(),
-            100.0 * all.abort_share()
+            total_goodput.a_second(),
+            100.0 * total_goodput.abort_share()
         );
     }
 }
 
 /// Timeout ranges in milliseconds, in the order of [OngaroOusterhout14 §9.3].
-const TIMEOUTS: [(u64, u64); 10] = [
+const ELECTION_TIMEOUT_RANGES_MS: [(u64, u64); 10] = [
     (150, 150),
     (150, 151),
     (150, 155),
@@ -121,25 +127,25 @@ const TIMEOUTS: [(u64, u64); 10] = [
 fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
     let mut group = c.benchmark_group("split_vote");
     group.sampling_mode(SamplingMode::Flat);
-    for (min_timeout, max_timeout) in TIMEOUTS {
+    for (min_timeout, max_timeout) in ELECTION_TIMEOUT_RANGES_MS {
         let ms = Duration::from_millis;
         let election = Election::published(RangeInclusive::new(ms(min_timeout), ms(max_timeout)));
-        let (mut rounds_held, mut open) = (0, 0);
+        let (mut total_elections, mut unfinished_elections) = (0, 0);
         group.bench_function(format!("{min_timeout}-{max_timeout}"), |b| {
             b.iter_custom(|elections| {
-                let seeds = rounds_held..rounds_held + elections;
-                rounds_held += elections;
+                let seeds = total_elections..total_elections + elections;
+                total_elections += elections;
                 let times = seeds.map(|seed| {
                     let outage = election.outage(seed).expect("no invariant breaks");
-                    open += u64::from(outage.is_none());
+                    unfinished_elections += u64::from(outage.is_none());
                     outage.unwrap_or(election.cutoff)
                 });
                 times.sum()
             });
         });
-        if open > 0 {
+        if unfinished_elections > 0 {
             println!(
-                "split_vote/{min_timeout}-{max_timeout}: no leader after {:?} in {open} of {rounds_held} elections",
+                "split_vote/{min_timeout}-{max_timeout}: no leader after {:?} in {unfinished_elections} of {total_elections} elections",
                 election.cutoff
             );
         }
@@ -149,6 +155,6 @@ fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
 
 criterion_group! {
     name = benches;
-    config = settings::simulated();
+    config = settings::virtual_time_config();
     targets = livelock, locks, split_vote
 }

@@ -9,7 +9,7 @@ use consensus_core::runtime::Runnable;
 use criterion::{Criterion, criterion_group};
 
 /// `quic/<algorithm>/n3`: one commit on real QUIC endpoints on loopback with synced logs, one client.
-fn on_this_machine(c: &mut Criterion) {
+fn loopback_latency(c: &mut Criterion) {
     struct BenchmarkVisitor<'a>(&'a mut Criterion);
     impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
@@ -31,6 +31,6 @@ fn on_this_machine(c: &mut Criterion) {
 
 criterion_group! {
     name = benches;
-    config = settings::wall();
-    targets = on_this_machine
+    config = settings::wall_time_config();
+    targets = loopback_latency
 }

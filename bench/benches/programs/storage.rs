@@ -45,7 +45,7 @@ impl Completion for DurableSender {
 }
 
 /// A new directory on the disk that holds the build.
-fn directory(name: &str) -> PathBuf {
+fn temporary_path(name: &str) -> PathBuf {
     let path = crate::settings::temporary_directory()
         .join("bench-storage")
         .join(format!("{name}-{}", std::process::id()));
@@ -58,9 +58,9 @@ fn directory(name: &str) -> PathBuf {
 struct Log<D> {
     disk: D,
     durable_lsns: Receiver<Lsn>,
-    next: u64,
-    durable: u64,
-    released: u64,
+    next_lsn: u64,
+    durable_lsn: u64,
+    released_lsn: u64,
 }
 
 impl<D: Disk> Log<D> {
@@ -68,28 +68,28 @@ impl<D: Disk> Log<D> {
         Self {
             disk,
             durable_lsns,
-            next: 1,
-            durable: 0,
-            released: 1,
+            next_lsn: 1,
+            durable_lsn: 0,
+            released_lsn: 1,
         }
     }
 
     /// Appends `batch` records and waits until at most `backlog` records are not durable.
-    fn round(&mut self, batch: u64, backlog: u64) {
-        let mut append = Append::in_buffer(GroupId(0), Lsn(self.next), self.disk.buffer());
+    fn append_and_wait(&mut self, batch: u64, backlog: u64) {
+        let mut append = Append::in_buffer(GroupId(0), Lsn(self.next_lsn), self.disk.buffer());
         for _ in 0..batch {
             append.push(|out| out.extend_from_slice(&PAYLOAD));
         }
         append.forced = true;
         self.disk.append(append);
-        self.next += batch;
-        while self.durable + backlog < self.next - 1 {
-            self.durable = self.durable_lsns.recv().unwrap().0;
+        self.next_lsn += batch;
+        while self.durable_lsn + backlog < self.next_lsn - 1 {
+            self.durable_lsn = self.durable_lsns.recv().unwrap().0;
         }
         // Release old records, as a node does after a snapshot, to bound disk usage.
-        if self.next - self.released > 500_000 {
-            self.released = self.next;
-            self.disk.release(GroupId(0), Lsn(self.next - 1));
+        if self.next_lsn - self.released_lsn > 500_000 {
+            self.released_lsn = self.next_lsn;
+            self.disk.release(GroupId(0), Lsn(self.next_lsn - 1));
         }
     }
 }
@@ -112,10 +112,10 @@ fn appends(c: &mut Criterion) {
             let (sender, durable_lsns) = channel();
             let mut log = Log::new(MemoryDisk::new(DurableSender(sender)), durable_lsns);
             group.bench_function(format!("memory/batch{batch}"), |b| {
-                b.iter(|| log.round(batch, 0));
+                b.iter(|| log.append_and_wait(batch, 0));
             });
         }
-        let path = directory("raw");
+        let path = temporary_path("raw");
         let mut file = File::create(&path).unwrap();
         let bytes = PAYLOAD.repeat(batch as usize);
         group.bench_function(format!("raw/batch{batch}"), |b| {
@@ -127,15 +127,15 @@ fn appends(c: &mut Criterion) {
         drop(file);
         std::fs::remove_file(path).unwrap();
         for (name, backlog) in [("wal", 0), ("group", batch)] {
-            let path = directory(name);
+            let path = temporary_path(name);
             format(&path, IDENTITY).unwrap();
             let (sender, durable_lsns) = channel();
             let opened =
                 Wal::open(&path, IDENTITY, Options::default(), DurableSender(sender)).unwrap();
             let mut log = Log::new(opened.wal, durable_lsns);
-            log.round(batch, backlog);
+            log.append_and_wait(batch, backlog);
             group.bench_function(format!("{name}/batch{batch}"), |b| {
-                b.iter(|| log.round(batch, backlog));
+                b.iter(|| log.append_and_wait(batch, backlog));
             });
             drop(log);
             remove_dir_all(path).unwrap();

@@ -25,11 +25,11 @@ fn in_memory(c: &mut Criterion) {
                 group.bench_function(format!("n{nodes}_w{window}"), |b| {
                     let mut cluster = InMemory::<A, L>::new(nodes, &A::Options::default())
                         .expect("the default options fit any number of members");
-                    let before = cluster.timers_fired();
+                    let timers_before = cluster.timers_fired();
                     b.iter(|| cluster.decide(window));
                     assert_eq!(
                         cluster.timers_fired(),
-                        before,
+                        timers_before,
                         "a steady state waits for no timer"
                     );
                 });
@@ -119,6 +119,6 @@ fn hot_key(c: &mut Criterion) {
 
 criterion_group! {
     name = benches;
-    config = settings::wall();
+    config = settings::wall_time_config();
     targets = in_memory, in_process, reads, hot_key
 }

@@ -36,13 +36,13 @@ use tokio::{
 
 const CLUSTER: ClusterId = ClusterId(1);
 const GROUP: GroupId = GroupId(1);
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of one round trip, each way.
-const ECHO: usize = 64;
+const ECHO_BYTES: usize = 64;
 /// Bytes of one message of a stream: a batch of commands.
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// Messages in one iteration: enough to fill every window.
-const CHUNKS: u64 = 256;
+const CHUNKS_PER_ITERATION: u64 = 256;
 
 #[derive(Clone)]
 enum Message {
@@ -57,15 +57,17 @@ codec! {
 
 /// Counts the messages that arrive.
 #[derive(Clone, Default)]
-struct Counting {
-    arrived: Arc<AtomicU64>,
-    progress: Arc<Notify>,
+struct MessageCounter {
+    received_count: Arc<AtomicU64>,
+    iteration_complete: Arc<Notify>,
 }
 
-impl Inbound<Message> for Counting {
+impl Inbound<Message> for MessageCounter {
     async fn receive(&self, _: NodeId, _: Message, _: usize) {
-        if self.arrived.fetch_add(1, SeqCst) % CHUNKS == CHUNKS - 1 {
-            self.progress.notify_one();
+        if self.received_count.fetch_add(1, SeqCst) % CHUNKS_PER_ITERATION
+            == CHUNKS_PER_ITERATION - 1
+        {
+            self.iteration_complete.notify_one();
         }
     }
     fn unreachable(&self, _: NodeId) {}
@@ -79,17 +81,17 @@ impl Gateway for Echo {
     }
 }
 
-type Run<'a> = Pin<Box<dyn Future<Output = Duration> + Send + 'a>>;
+type TimedFuture<'a> = Pin<Box<dyn Future<Output = Duration> + Send + 'a>>;
 
-struct Pair {
+struct EndpointPair {
     /// Kept so that their tasks keep running.
     _endpoints: [Endpoint; 2],
     peers: Peers<Message>,
-    arrived: Counting,
+    counter: MessageCounter,
     client: Client,
 }
 
-fn endpoint(ca: &ClusterCa, node: NodeId) -> Endpoint {
+fn bind_endpoint(ca: &ClusterCa, node: NodeId) -> Endpoint {
     Endpoint::bind(EndpointConfig {
         node,
         boot: Boot(1),
@@ -105,19 +107,19 @@ fn endpoint(ca: &ClusterCa, node: NodeId) -> Endpoint {
 }
 
 /// The accepting endpoint runs on `remote_runtime`; everything else runs on the caller's runtime.
-async fn pair(remote_runtime: &Runtime) -> Pair {
+async fn connect_pair(remote_runtime: &Runtime) -> EndpointPair {
     let ca = ClusterCa::generate(CLUSTER).expect("randomness");
-    let dialled = {
+    let accepting_endpoint = {
         let _runtime_guard = remote_runtime.enter();
-        endpoint(&ca, NodeId(2))
+        bind_endpoint(&ca, NodeId(2))
     };
-    let endpoints = [endpoint(&ca, NodeId(1)), dialled];
+    let endpoints = [bind_endpoint(&ca, NodeId(1)), accepting_endpoint];
     let address = |index: usize| endpoints[index].local_address().expect("bound");
     let members: BTreeMap<NodeId, SocketAddr> =
         [(NodeId(1), address(0)), (NodeId(2), address(1))].into();
-    let arrived = Counting::default();
-    let peers = endpoints[0].peers(GROUP, Counting::default());
-    let _receiver: Peers<Message> = endpoints[1].peers(GROUP, arrived.clone());
+    let counter = MessageCounter::default();
+    let peers = endpoints[0].peers(GROUP, MessageCounter::default());
+    let _receiver: Peers<Message> = endpoints[1].peers(GROUP, counter.clone());
     endpoints[1].serve(Echo, String::new);
     for endpoint in &endpoints {
         endpoint.set_members(members.clone());
@@ -130,17 +132,17 @@ async fn pair(remote_runtime: &Runtime) -> Pair {
     }
     let identity = ca.issue(Role::Client).expect("randomness");
     let client = Client::connect(members, &identity, Limits::default(), None).expect("a port");
-    Pair {
+    EndpointPair {
         _endpoints: endpoints,
         peers,
-        arrived,
+        counter,
         client,
     }
 }
 
-impl Pair {
+impl EndpointPair {
     async fn echo(&self, rounds: u64) -> Duration {
-        let body = Bytes::from(vec![7; ECHO]);
+        let body = Bytes::from(vec![7; ECHO_BYTES]);
         let started_at = Instant::now();
         for round in 0..rounds {
             let call = self.client.call_at(
@@ -148,7 +150,7 @@ impl Pair {
                 ClientId(1),
                 Sequence(round),
                 body.clone(),
-                TIMEOUT,
+                CALL_TIMEOUT,
             );
             assert!(matches!(call.await, Ok(Answer::Done(echoed)) if echoed == body));
         }
@@ -156,24 +158,24 @@ impl Pair {
     }
 
     async fn stream(&mut self, rounds: u64) -> Duration {
-        let payload = Bytes::from(vec![7; CHUNK]);
+        let payload = Bytes::from(vec![7; CHUNK_BYTES]);
         let started_at = Instant::now();
         for _ in 0..rounds {
-            for _ in 0..CHUNKS {
+            for _ in 0..CHUNKS_PER_ITERATION {
                 let payload = payload.clone();
                 self.peers.send(NodeId(2), Message::Entry { payload });
                 self.peers.flush();
             }
             // The queue holds a whole iteration, because a dropped message would make this wait
             // forever.
-            self.arrived.progress.notified().await;
+            self.counter.iteration_complete.notified().await;
         }
         started_at.elapsed()
     }
 }
 
 /// Two plain UDP sockets, the second of which echoes.
-async fn bare(remote_runtime: &Runtime) -> UdpSocket {
+async fn connect_udp_echo(remote_runtime: &Runtime) -> UdpSocket {
     let local: SocketAddr = ([127, 0, 0, 1], 0).into();
     let echo = {
         let _runtime_guard = remote_runtime.enter();
@@ -182,10 +184,10 @@ async fn bare(remote_runtime: &Runtime) -> UdpSocket {
         UdpSocket::from_std(socket).expect("a socket")
     };
     let socket = UdpSocket::bind(local).await.expect("a free port");
-    let to = echo.local_addr().expect("bound");
-    socket.connect(to).await.expect("loopback");
+    let echo_address = echo.local_addr().expect("bound");
+    socket.connect(echo_address).await.expect("loopback");
     remote_runtime.spawn(async move {
-        let mut packet = [0; 2 * ECHO];
+        let mut packet = [0; 2 * ECHO_BYTES];
         while let Ok((length, from)) = echo.recv_from(&mut packet).await {
             let _ = echo.send_to(&packet[..length], from).await;
         }
@@ -193,45 +195,45 @@ async fn bare(remote_runtime: &Runtime) -> UdpSocket {
     socket
 }
 
-async fn bare_echo(socket: &UdpSocket, rounds: u64) -> Duration {
-    let mut packet = [7; ECHO];
+async fn measure_udp_echo(socket: &UdpSocket, rounds: u64) -> Duration {
+    let mut packet = [7; ECHO_BYTES];
     let started_at = Instant::now();
     for _ in 0..rounds {
         socket.send(&packet).await.expect("loopback");
         let length = socket.recv(&mut packet).await.expect("loopback");
-        assert_eq!(length, ECHO);
+        assert_eq!(length, ECHO_BYTES);
     }
     started_at.elapsed()
 }
 
 /// A runtime with one worker thread, like a node's network runtime. It keeps running while no
 /// caller blocks on it.
-fn thread() -> Runtime {
+fn single_worker_runtime() -> Runtime {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build();
     runtime.expect("a thread")
 }
 
 fn transport(c: &mut Criterion) {
-    let (local_runtime, remote_runtime) = (thread(), thread());
+    let (local_runtime, remote_runtime) = (single_worker_runtime(), single_worker_runtime());
     // The measured work runs on the thread of its endpoint, not on Criterion's.
     let handle = local_runtime.handle().clone();
     let remote_runtime = Arc::new(remote_runtime);
     let pair_runtime = Arc::clone(&remote_runtime);
-    let on_thread = handle.spawn(async move { pair(&pair_runtime).await });
-    let pair = Arc::new(Mutex::new(handle.block_on(on_thread).expect("a pair")));
-    let run = |rounds, exchange: fn(&mut Pair, u64) -> Run<'_>| {
+    let setup_task = handle.spawn(async move { connect_pair(&pair_runtime).await });
+    let pair = Arc::new(Mutex::new(handle.block_on(setup_task).expect("a pair")));
+    let run = |rounds, exchange: fn(&mut EndpointPair, u64) -> TimedFuture<'_>| {
         let pair = Arc::clone(&pair);
         let task = handle.spawn(async move { exchange(&mut *pair.lock().await, rounds).await });
         handle.block_on(task).expect("an answer")
     };
     let pair_runtime = Arc::clone(&remote_runtime);
-    let on_thread = handle.spawn(async move { Arc::new(bare(&pair_runtime).await) });
-    let socket = handle.block_on(on_thread).expect("two sockets");
+    let setup_task = handle.spawn(async move { Arc::new(connect_udp_echo(&pair_runtime).await) });
+    let socket = handle.block_on(setup_task).expect("two sockets");
     c.bench_function("raw/echo", |b| {
         b.iter_custom(|rounds| {
             let socket = Arc::clone(&socket);
-            let task = handle.spawn(async move { bare_echo(&socket, rounds).await });
+            let task = handle.spawn(async move { measure_udp_echo(&socket, rounds).await });
             handle.block_on(task).expect("an answer")
         });
     });
@@ -240,7 +242,7 @@ fn transport(c: &mut Criterion) {
     group.bench_function("echo", |b| {
         b.iter_custom(|rounds| run(rounds, |pair, rounds| Box::pin(pair.echo(rounds))));
     });
-    group.throughput(Throughput::Bytes(CHUNK as u64 * CHUNKS));
+    group.throughput(Throughput::Bytes(CHUNK_BYTES as u64 * CHUNKS_PER_ITERATION));
     group.bench_function("stream_throughput", |b| {
         b.iter_custom(|rounds| run(rounds, |pair, rounds| Box::pin(pair.stream(rounds))));
     });
@@ -248,4 +250,4 @@ fn transport(c: &mut Criterion) {
     drop(pair);
 }
 
-criterion_group! { name = benches; config = settings::wall(); targets = transport }
+criterion_group! { name = benches; config = settings::wall_time_config(); targets = transport }

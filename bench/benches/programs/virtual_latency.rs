@@ -34,6 +34,6 @@ fn in_virtual_time(c: &mut Criterion<settings::VirtualTime>) {
 
 criterion_group! {
     name = benches;
-    config = settings::simulated();
+    config = settings::virtual_time_config();
     targets = in_virtual_time
 }

@@ -56,7 +56,7 @@ mod tests {
     use consensus_core::{Boot, NodeId, contract::atomic_commit::Transaction};
 
     #[test]
-    fn a_transfer_creates_no_money_and_involves_everybody() {
+    fn a_transfer_sums_to_zero_and_involves_every_node() {
         for nodes in [2, 3, 7] {
             let Operation::Transfer { updates, .. } = transfer(nodes, 5, 1, Bytes::new()) else {
                 panic!("a transfer is a transfer")

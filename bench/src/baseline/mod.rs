@@ -74,17 +74,17 @@ impl Baseline {
 /// If the log cannot be created.
 pub fn gateway(baseline: Baseline, directory: &Path) -> Result<Floor, BaselineError> {
     Ok(Floor(match baseline {
-        Baseline::Echo => Backend::Nothing,
+        Baseline::Echo => Backend::Echo,
         Baseline::Unreplicated => Backend::Store(Store::in_memory()),
         Baseline::UnreplicatedSync => Backend::Store(Store::on_disk(directory)?),
     }))
 }
 
 /// Serves a baseline on an endpoint. Status requests get the same fields as from a protocol node.
-pub fn serve(endpoint: &Endpoint, floor: Floor) {
-    let floor = Arc::new(floor);
-    let (status_source, stats) = (Arc::clone(&floor), endpoint.stats());
-    endpoint.serve(Shared(floor), move || {
+pub fn serve(endpoint: &Endpoint, gateway: Floor) {
+    let gateway = Arc::new(gateway);
+    let (status_source, stats) = (Arc::clone(&gateway), endpoint.stats());
+    endpoint.serve(SharedGateway(gateway), move || {
         serde_json::json!({
             // A single node is always the leader.
             "leader": 1,
@@ -96,9 +96,9 @@ pub fn serve(endpoint: &Endpoint, floor: Floor) {
 }
 
 /// One baseline, shared by the network and by inspections that read its number of syncs.
-struct Shared(Arc<Floor>);
+struct SharedGateway(Arc<Floor>);
 
-impl Gateway for Shared {
+impl Gateway for SharedGateway {
     fn call(
         &self,
         client: ClientId,
@@ -115,7 +115,7 @@ pub struct Floor(Backend);
 
 #[derive(Debug)]
 enum Backend {
-    Nothing,
+    Echo,
     Store(Store),
 }
 
@@ -124,7 +124,7 @@ impl Floor {
     #[must_use]
     pub fn syncs(&self) -> u64 {
         match &self.0 {
-            Backend::Nothing => 0,
+            Backend::Echo => 0,
             Backend::Store(store) => store.syncs(),
         }
     }
@@ -133,7 +133,7 @@ impl Floor {
 impl Gateway for Floor {
     async fn call(&self, _client: ClientId, sequence: Sequence, body: Bytes) -> Answer {
         match &self.0 {
-            Backend::Nothing => Answer::Done(body),
+            Backend::Echo => Answer::Done(body),
             // There are no sessions to open: no call is ever retried here.
             Backend::Store(_) if sequence == Sequence(0) => Answer::Done(Bytes::new()),
             Backend::Store(store) => store.call(&body).await,

@@ -1,8 +1,8 @@
 use super::*;
 use consensus_core::kv::{Operation, Outcome, encode};
 
-async fn execute(floor: &Floor, sequence: u64, operation: &Operation) -> Option<Outcome> {
-    let response = floor
+async fn execute(server: &Floor, sequence: u64, operation: &Operation) -> Option<Outcome> {
+    let response = server
         .call(ClientId(1), Sequence(sequence), encode(operation))
         .await;
     crate::app::kv::result(&response)
@@ -18,44 +18,44 @@ fn put(value: &'static [u8]) -> Operation {
 #[tokio::test]
 async fn every_store_returns_the_written_value() {
     for baseline in [Baseline::Unreplicated, Baseline::UnreplicatedSync] {
-        let temporary = tempfile::tempdir().unwrap();
-        let directory = temporary.path().join(baseline.name());
-        let floor = gateway(baseline, &directory).unwrap();
-        let written = execute(&floor, 1, &put(b"v")).await.unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let directory = temp_dir.path().join(baseline.name());
+        let server = gateway(baseline, &directory).unwrap();
+        let write_outcome = execute(&server, 1, &put(b"v")).await.unwrap();
         assert!(
-            matches!(written, Outcome::Written { position: 1, .. }),
-            "{written:?}"
+            matches!(write_outcome, Outcome::Written { position: 1, .. }),
+            "{write_outcome:?}"
         );
-        let read = execute(
-            &floor,
+        let read_outcome = execute(
+            &server,
             2,
             &Operation::Get {
                 key: Bytes::from_static(b"k"),
             },
         )
         .await;
-        let Some(Outcome::Value { value, .. }) = read else {
-            panic!("{read:?}")
+        let Some(Outcome::Value { value, .. }) = read_outcome else {
+            panic!("{read_outcome:?}")
         };
         assert_eq!(value, "v");
-        drop(floor);
+        drop(server);
         assert_eq!(directory.exists(), baseline.is_durable());
     }
 }
 
 #[tokio::test]
 async fn durable_store_responds_only_after_a_sync() {
-    let temporary = tempfile::tempdir().unwrap();
-    let directory = temporary.path().join("disk");
-    let floor = gateway(Baseline::UnreplicatedSync, &directory).unwrap();
-    let floor = Arc::new(floor);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = temp_dir.path().join("disk");
+    let server = gateway(Baseline::UnreplicatedSync, &directory).unwrap();
+    let server = Arc::new(server);
     let mut calls = tokio::task::JoinSet::new();
     for sequence in 1..=100 {
-        let floor = Arc::clone(&floor);
-        calls.spawn(async move { execute(&floor, sequence, &put(b"v")).await });
+        let server = Arc::clone(&server);
+        calls.spawn(async move { execute(&server, sequence, &put(b"v")).await });
     }
     assert!(calls.join_all().await.iter().all(Option::is_some));
-    drop(floor);
+    drop(server);
     let identity = wal::Identity {
         cluster: consensus_core::ClusterId(0),
         node: consensus_core::NodeId(1),
@@ -76,11 +76,11 @@ impl consensus_core::storage::Completion for NoopObserver {
 
 #[tokio::test]
 async fn echo_returns_the_request_body() {
-    let temporary = tempfile::tempdir().unwrap();
-    let floor = gateway(Baseline::Echo, &temporary.path().join("echo")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let server = gateway(Baseline::Echo, &temp_dir.path().join("echo")).unwrap();
     let body = Bytes::from_static(b"anything");
     assert_eq!(
-        floor.call(ClientId(1), Sequence(1), body.clone()).await,
+        server.call(ClientId(1), Sequence(1), body.clone()).await,
         Answer::Done(body)
     );
 }

@@ -26,7 +26,7 @@ const RETAINED_RECORDS: u64 = 65_536;
 #[derive(Debug)]
 pub(super) struct Store {
     state: Mutex<State>,
-    disk: Arc<SyncWaiters>,
+    sync_waiters: Arc<SyncWaiters>,
 }
 
 struct State {
@@ -54,13 +54,13 @@ impl Store {
             node: NodeId(1),
         };
         wal::format(directory, identity)?;
-        let disk = Arc::<SyncWaiters>::default();
-        let completion = Notifier(Arc::clone(&disk));
+        let sync_waiters = Arc::<SyncWaiters>::default();
+        let completion = Notifier(Arc::clone(&sync_waiters));
         let opened = Wal::open(directory, identity, wal::Options::default(), completion)?;
-        Ok(Self::new(Some(opened.wal), disk))
+        Ok(Self::new(Some(opened.wal), sync_waiters))
     }
 
-    fn new(log: Option<Wal>, disk: Arc<SyncWaiters>) -> Self {
+    fn new(log: Option<Wal>, sync_waiters: Arc<SyncWaiters>) -> Self {
         let state = State {
             machine: KeyValue::default(),
             applied: Index::ZERO,
@@ -68,13 +68,13 @@ impl Store {
         };
         Self {
             state: Mutex::new(state),
-            disk,
+            sync_waiters,
         }
     }
 
     /// The number of syncs that the log has reported.
     pub(super) fn syncs(&self) -> u64 {
-        lock(&self.disk.0).syncs
+        lock(&self.sync_waiters.0).syncs
     }
 
     pub(super) async fn call(&self, body: &Bytes) -> Answer {
@@ -84,20 +84,20 @@ impl Store {
         if operation == (kv::Operation::WhoLeads {}) {
             return Answer::Done(kv::encode(&kv::Outcome::Leader { node: NodeId(1) }));
         }
-        let (result, durable) = {
+        let (result, durable_rx) = {
             let mut state = lock(&self.state);
             let result = state.execute(body);
             // A read also waits for the disk: it must not return a value that a crash could still
             // undo.
-            let durable = state
+            let durable_rx = state
                 .log
                 .is_some()
-                .then(|| self.disk.reached(state.applied));
-            (result, durable.flatten())
+                .then(|| self.sync_waiters.wait_until_durable(state.applied));
+            (result, durable_rx.flatten())
         };
-        match durable {
+        match durable_rx {
             None => Answer::Done(result),
-            Some(durable) => match durable.await {
+            Some(durable_rx) => match durable_rx.await {
                 Ok(()) => Answer::Done(result),
                 // The disk has failed: whether the command was written is unknown.
                 Err(_) => Answer::Unknown,
@@ -130,11 +130,11 @@ impl State {
 
 /// Callers that wait for the disk, in the order of the log.
 #[derive(Debug, Default)]
-struct SyncWaiters(Mutex<Queue>);
+struct SyncWaiters(Mutex<WaiterQueue>);
 
 #[derive(Debug, Default)]
-struct Queue {
-    durable: u64,
+struct WaiterQueue {
+    durable_lsn: u64,
     syncs: u64,
     failed: bool,
     callers: VecDeque<(u64, oneshot::Sender<()>)>,
@@ -142,9 +142,9 @@ struct Queue {
 
 impl SyncWaiters {
     /// A receiver that resolves once `index` is durable; `None` if it already is.
-    fn reached(&self, index: Index) -> Option<oneshot::Receiver<()>> {
+    fn wait_until_durable(&self, index: Index) -> Option<oneshot::Receiver<()>> {
         let mut queue = lock(&self.0);
-        if index.0 <= queue.durable {
+        if index.0 <= queue.durable_lsn {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
@@ -160,10 +160,10 @@ struct Notifier(Arc<SyncWaiters>);
 impl Completion for Notifier {
     fn durable(&self, _group: GroupId, lsn: Lsn) {
         let mut queue = lock(&self.0.0);
-        queue.durable = queue.durable.max(lsn.0);
+        queue.durable_lsn = queue.durable_lsn.max(lsn.0);
         queue.syncs += 1;
-        let covered = queue.callers.partition_point(|(index, _)| *index <= lsn.0);
-        let callers: Vec<_> = queue.callers.drain(..covered).collect();
+        let durable_count = queue.callers.partition_point(|(index, _)| *index <= lsn.0);
+        let callers: Vec<_> = queue.callers.drain(..durable_count).collect();
         drop(queue);
         for (_, sender) in callers {
             // The caller may have given up.

@@ -145,7 +145,7 @@ impl From<FaultReport> for model::FaultReport {
             recovery: old.recovery,
             ..Self::default()
         };
-        upgrade::fault(&mut new);
+        upgrade::upgrade_fault(&mut new);
         new
     }
 }

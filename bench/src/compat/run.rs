@@ -235,7 +235,7 @@ impl From<Run> for model::Run {
             ..Self::default()
         };
         new.per_operation.set_retries(details.retries);
-        upgrade::run(&mut new);
+        upgrade::upgrade_run(&mut new);
         new
     }
 }

@@ -21,11 +21,11 @@ use twophase::TwoPhase;
 
 const PARTICIPANTS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Participants that do not receive the message of a half-done step.
-const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
-const DELAY: Duration = Duration::from_millis(1);
-const SYNC: Duration = Duration::from_micros(100);
+const UNREACHED_PARTICIPANTS: [NodeId; 2] = [NodeId(2), NodeId(3)];
+const MESSAGE_DELAY: Duration = Duration::from_millis(1);
+const SYNC_TIME: Duration = Duration::from_micros(100);
 /// Longer than any election with default options.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// A participant that is blocked for this long stays blocked until the failure is repaired.
 pub const WATCHED: Duration = Duration::from_secs(60);
 
@@ -63,7 +63,7 @@ impl Step {
         Self::AllTold,
     ];
 
-    const fn words(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             Self::OneAsked => "one was asked",
             Self::AllAsked => "all were asked",
@@ -76,7 +76,7 @@ impl Step {
         }
     }
 
-    const fn is_broken(self) -> bool {
+    const fn drops_messages(self) -> bool {
         matches!(
             self,
             Self::OneAsked | Self::OnePreCommitted | Self::OneTold | Self::Decided
@@ -149,11 +149,11 @@ pub const PROTOCOLS: [&str; 4] = [
 ];
 
 /// A protocol's cluster configuration and message names.
-struct Script<O> {
+struct ProtocolSetup<O> {
     nodes: usize,
     options: O,
     prepare_message: &'static str,
-    pre: Option<&'static str>,
+    pre_commit_message: Option<&'static str>,
     decision_message: &'static str,
 }
 
@@ -165,7 +165,7 @@ pub fn rows() -> Result<Vec<Row>, String> {
     let mut rows = Vec::new();
     for partition in [false, true] {
         for step in Step::ALL {
-            let three = |mode| Script {
+            let three_phase = |mode| ProtocolSetup {
                 nodes: 4,
                 options: threephase::Options {
                     mode,
@@ -173,34 +173,34 @@ pub fn rows() -> Result<Vec<Row>, String> {
                     ..Default::default()
                 },
                 prepare_message: "CanCommit",
-                pre: Some("PreCommit"),
+                pre_commit_message: Some("PreCommit"),
                 decision_message: "DoCommit",
             };
-            let two = Script {
+            let two_phase = ProtocolSetup {
                 nodes: 4,
                 options: twophase::Options {
                     coordinator: Some(NodeId(4)),
                     ..Default::default()
                 },
                 prepare_message: "Prepare",
-                pre: None,
+                pre_commit_message: None,
                 decision_message: "Decision",
             };
-            let replicated = Script {
+            let replicated = ProtocolSetup {
                 nodes: 6,
                 options: replicated::Options {
                     replicas: Some(3),
                     ..Default::default()
                 },
-                prepare_message: two.prepare_message,
-                pre: None,
-                decision_message: two.decision_message,
+                prepare_message: two_phase.prepare_message,
+                pre_commit_message: None,
+                decision_message: two_phase.decision_message,
             };
             let cells = [
-                cell::<TwoPhase>(&two, step, partition),
-                cell::<ThreePhase>(&three(Mode::Classic), step, partition),
-                cell::<ThreePhase>(&three(Mode::Quorum), step, partition),
-                cell::<OverRaft>(&replicated, step, partition),
+                run_trial::<TwoPhase>(&two_phase, step, partition),
+                run_trial::<ThreePhase>(&three_phase(Mode::Classic), step, partition),
+                run_trial::<ThreePhase>(&three_phase(Mode::Quorum), step, partition),
+                run_trial::<OverRaft>(&replicated, step, partition),
             ];
             let [a, b, c, d] = cells;
             rows.push(Row {
@@ -218,8 +218,8 @@ pub fn rows() -> Result<Vec<Row>, String> {
 pub fn render(rows: &[Row]) -> String {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
-    let head = ["killed when", "network"].into_iter().chain(PROTOCOLS);
-    table.set_header(head);
+    let header = ["killed when", "network"].into_iter().chain(PROTOCOLS);
+    table.set_header(header);
     for row in rows {
         let network = match row.partition {
             true => "1 / 2 3",
@@ -227,7 +227,7 @@ pub fn render(rows: &[Row]) -> String {
         };
         let cells = row.cells.iter();
         let cells = cells.map(|cell| cell.map_or_else(|| "–".to_owned(), |cell| cell.to_string()));
-        let mut line = vec![row.step.words().to_owned(), network.to_owned()];
+        let mut line = vec![row.step.description().to_owned(), network.to_owned()];
         line.extend(cells);
         table.add_row(line);
     }
@@ -239,62 +239,66 @@ struct KillTrial<A: Algorithm> {
     world: World<A>,
     coordinator: NodeId,
     /// When each participant voted yes, and when it received the outcome.
-    voted: SortedMap<NodeId, Time>,
+    voted_at: SortedMap<NodeId, Time>,
     outcomes: SortedMap<NodeId, (Time, Outcome)>,
     diverged: bool,
     /// Messages sent of each kind before the transaction.
-    before: SortedMap<&'static str, u64>,
+    sent_before: SortedMap<&'static str, u64>,
 }
 
-fn cell<A>(script: &Script<A::Options>, step: Step, partition: bool) -> Result<Option<Cell>, String>
+fn run_trial<A>(
+    setup: &ProtocolSetup<A::Options>,
+    step: Step,
+    partition: bool,
+) -> Result<Option<Cell>, String>
 where
     A: Algorithm<Request = Request, Event = Event>,
 {
-    let pre_committed = matches!(step, Step::OnePreCommitted | Step::AllPreCommitted);
-    if pre_committed && script.pre.is_none() {
+    let is_pre_commit_step = matches!(step, Step::OnePreCommitted | Step::AllPreCommitted);
+    if is_pre_commit_step && setup.pre_commit_message.is_none() {
         return Ok(None);
     }
     let laboratory = Laboratory {
-        nodes: script.nodes,
-        options: script.options.clone(),
-        delay: DELAY,
-        sync: SYNC,
-        settle: SETTLE,
+        nodes: setup.nodes,
+        options: setup.options.clone(),
+        delay: MESSAGE_DELAY,
+        sync: SYNC_TIME,
+        settle: SETTLE_TIME,
         ..Laboratory::default()
     };
     let world = laboratory.world::<A>()?;
     let leader = world.protocol(NodeId(4)).and_then(A::leader);
     let coordinator = leader.ok_or("nobody coordinates")?;
-    let mut run = KillTrial {
+    let mut trial = KillTrial {
         world,
         coordinator,
-        voted: SortedMap::new(),
+        voted_at: SortedMap::new(),
         outcomes: SortedMap::new(),
         diverged: false,
-        before: SortedMap::new(),
+        sent_before: SortedMap::new(),
     };
-    run.warm_up(script)?;
-    run.go_to(script, step)?;
-    let killed = run.world.now();
-    run.world.crash(index_of(coordinator), None);
+    trial.warm_up(setup)?;
+    trial.run_to_step(setup, step)?;
+    let killed_at = trial.world.now();
+    trial.world.crash(index_of(coordinator), None);
     if partition {
-        run.part(true);
+        trial.set_partitioned(true);
     }
-    run.until(killed + WATCHED)?;
-    let locks = run.locks();
+    trial.run_until(killed_at + WATCHED)?;
+    let locks = trial.in_doubt_count();
     let blocked = match locks {
         0 => {
-            let last = run.outcomes.values().map(|(time, _)| *time).max();
-            last.unwrap_or(killed).since(killed)
+            let last_outcome_at = trial.outcomes.values().map(|(time, _)| *time).max();
+            last_outcome_at.unwrap_or(killed_at).since(killed_at)
         }
         _ => WATCHED,
     };
     // After the repair every participant must end with the same outcome.
-    run.part(false);
-    run.cut(false, &PARTICIPANTS);
-    run.start()?;
-    run.until(killed + WATCHED * 2)?;
-    let final_state = run.final_state(locks)?;
+    trial.set_partitioned(false);
+    trial.set_coordinator_links_cut(false, &PARTICIPANTS);
+    trial.restart_coordinator()?;
+    trial.run_until(killed_at + WATCHED * 2)?;
+    let final_state = trial.final_state(locks)?;
     Ok(Some(Cell {
         ending: final_state,
         blocked,
@@ -311,63 +315,65 @@ where
     A: Algorithm<Request = Request, Event = Event>,
 {
     /// Runs a warm-up transaction, from which the coordinator learns which nodes are up.
-    fn warm_up(&mut self, script: &Script<A::Options>) -> Result<(), String> {
+    fn warm_up(&mut self, setup: &ProtocolSetup<A::Options>) -> Result<(), String> {
         self.begin(Token(1))?;
-        self.until(self.world.now() + SETTLE)?;
-        (self.voted, self.outcomes) = Default::default();
+        self.run_until(self.world.now() + SETTLE_TIME)?;
+        (self.voted_at, self.outcomes) = Default::default();
         let kinds = [
-            Some(script.prepare_message),
+            Some(setup.prepare_message),
             Some("Vote"),
-            script.pre,
+            setup.pre_commit_message,
             Some("Attempted"),
-            Some(script.decision_message),
+            Some(setup.decision_message),
         ];
         let sent = |kind: &'static str| (kind, self.world.sent_of(kind));
-        self.before = kinds.into_iter().flatten().map(sent).collect();
+        self.sent_before = kinds.into_iter().flatten().map(sent).collect();
         Ok(())
     }
 
     fn begin(&mut self, token: Token) -> Result<(), String> {
         let work = Bytes::from_static(b"work");
         let work = PARTICIPANTS.map(|node| (node, work.clone())).to_vec();
-        self.input(self.coordinator, Request::Begin { token, work })
+        self.submit_request(self.coordinator, Request::Begin { token, work })
     }
 
     /// Runs until `step` is reached, first disconnecting the participants that the step excludes.
-    fn go_to(&mut self, script: &Script<A::Options>, step: Step) -> Result<(), String> {
+    fn run_to_step(&mut self, setup: &ProtocolSetup<A::Options>, step: Step) -> Result<(), String> {
         if step == Step::OneAsked {
-            self.cut(true, &OTHERS);
+            self.set_coordinator_links_cut(true, &UNREACHED_PARTICIPANTS);
         }
         self.begin(Token(2))?;
-        self.after(script.prepare_message, 1)?;
+        self.run_until_sent(setup.prepare_message, 1)?;
         if matches!(step, Step::OneAsked | Step::AllAsked) {
             return Ok(());
         }
-        self.after("Vote", PARTICIPANTS.len() as u64)?;
+        self.run_until_sent("Vote", PARTICIPANTS.len() as u64)?;
         if step == Step::AllVoted {
             return Ok(());
         }
-        if let Some(pre) = script.pre {
+        if let Some(pre_commit_message) = setup.pre_commit_message {
             if step == Step::OnePreCommitted {
-                self.cut(true, &OTHERS);
+                self.set_coordinator_links_cut(true, &UNREACHED_PARTICIPANTS);
             }
-            self.after(pre, 1)?;
+            self.run_until_sent(pre_commit_message, 1)?;
             if matches!(step, Step::OnePreCommitted | Step::AllPreCommitted) {
                 return Ok(());
             }
-            self.after("Attempted", PARTICIPANTS.len() as u64)?;
+            self.run_until_sent("Attempted", PARTICIPANTS.len() as u64)?;
         }
         match step {
-            Step::Decided => self.cut(true, &PARTICIPANTS),
-            step if step.is_broken() => self.cut(true, &OTHERS),
+            Step::Decided => self.set_coordinator_links_cut(true, &PARTICIPANTS),
+            step if step.drops_messages() => {
+                self.set_coordinator_links_cut(true, &UNREACHED_PARTICIPANTS)
+            }
             _ => {}
         }
-        self.after(script.decision_message, 1)
+        self.run_until_sent(setup.decision_message, 1)
     }
 
-    fn cut(&mut self, cut: bool, peers: &[NodeId]) {
+    fn set_coordinator_links_cut(&mut self, is_cut: bool, peers: &[NodeId]) {
         for node in peers {
-            match cut {
+            match is_cut {
                 true => self.world.cut(self.coordinator, *node),
                 false => self.world.mend(self.coordinator, *node),
             }
@@ -375,7 +381,7 @@ where
     }
 
     /// Partitions the first participant from all other nodes, or reconnects it.
-    fn part(&mut self, is_partitioned: bool) {
+    fn set_partitioned(&mut self, is_partitioned: bool) {
         let first = PARTICIPANTS[0];
         for node in (2..=6).map(NodeId) {
             for (from, to) in [(first, node), (node, first)] {
@@ -387,13 +393,16 @@ where
         }
     }
 
-    fn start(&mut self) -> Result<(), String> {
-        let started = self.world.start(index_of(self.coordinator));
-        self.judge(started.map(drop))
+    fn restart_coordinator(&mut self) -> Result<(), String> {
+        let start_result = self.world.start(index_of(self.coordinator));
+        self.record_divergence(start_result.map(drop))
     }
 
     /// Records divergence as a result. Any other violation is an error.
-    fn judge(&mut self, result: Result<(), consensus_core::Violation>) -> Result<(), String> {
+    fn record_divergence(
+        &mut self,
+        result: Result<(), consensus_core::Violation>,
+    ) -> Result<(), String> {
         match result {
             Err(violation) if violation.property == "ac1_agreement" => {
                 self.diverged = true;
@@ -403,9 +412,9 @@ where
         }
     }
 
-    fn input(&mut self, node: NodeId, request: Request) -> Result<(), String> {
-        let input = self.world.input(index_of(node), Input::Request(request));
-        self.judge(input.map(drop))?;
+    fn submit_request(&mut self, node: NodeId, request: Request) -> Result<(), String> {
+        let input_result = self.world.input(index_of(node), Input::Request(request));
+        self.record_divergence(input_result.map(drop))?;
         self.run_participants()
     }
 
@@ -421,7 +430,7 @@ where
                 let prepared_storage = Kept::Resource;
                 let request = match event {
                     Event::Prepare { transaction, work } => {
-                        self.voted.insert(node, now);
+                        self.voted_at.insert(node, now);
                         let vote = Vote::Yes { redo: work };
                         Request::Vote { transaction, vote }
                     }
@@ -441,24 +450,24 @@ where
                     }
                     _ => continue,
                 };
-                let input = self.world.input(index_of(node), Input::Request(request));
-                self.judge(input.map(drop))?;
+                let input_result = self.world.input(index_of(node), Input::Request(request));
+                self.record_divergence(input_result.map(drop))?;
             }
         }
     }
 
     fn step(&mut self) -> Result<bool, String> {
-        let stepped = self.world.step();
-        let idle = matches!(stepped, Ok(Progress::Idle));
-        self.judge(stepped.map(drop))?;
+        let step_result = self.world.step();
+        let idle = matches!(step_result, Ok(Progress::Idle));
+        self.record_divergence(step_result.map(drop))?;
         self.run_participants()?;
         Ok(!idle && !self.diverged)
     }
 
     /// Runs until `count` messages of a kind have been sent.
-    fn after(&mut self, kind: &str, count: u64) -> Result<(), String> {
+    fn run_until_sent(&mut self, kind: &str, count: u64) -> Result<(), String> {
         let end = self.world.now() + WATCHED;
-        let count = count + self.before.get(kind).copied().unwrap_or_default();
+        let count = count + self.sent_before.get(kind).copied().unwrap_or_default();
         while self.world.sent_of(kind) < count {
             if self.world.now() > end || !self.step()? {
                 return Err(format!("{}: {count} {kind} were never sent", A::NAME));
@@ -467,18 +476,18 @@ where
         Ok(())
     }
 
-    fn until(&mut self, end: Time) -> Result<(), String> {
+    fn run_until(&mut self, end: Time) -> Result<(), String> {
         while self.world.next().is_some_and(|next| next <= end) && self.step()? {}
         Ok(())
     }
 
     /// How many participants have voted and do not know the outcome.
-    fn locks(&self) -> usize {
-        let open = self
-            .voted
+    fn in_doubt_count(&self) -> usize {
+        let in_doubt = self
+            .voted_at
             .keys()
             .filter(|node| !self.outcomes.contains_key(node));
-        open.count()
+        in_doubt.count()
     }
 
     fn final_state(&self, locks: usize) -> Result<Ending, String> {
@@ -489,7 +498,7 @@ where
         if self.diverged || outcomes.any(|outcome| outcome != first) {
             return Ok(Ending::Diverged);
         }
-        if self.locks() > 0 {
+        if self.in_doubt_count() > 0 {
             return Err(format!(
                 "{}: still blocked after every fault was healed",
                 A::NAME

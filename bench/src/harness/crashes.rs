@@ -11,17 +11,17 @@ use consensus_core::{
 use std::time::Duration;
 
 /// One-way delay of a message.
-const DELAY: Duration = Duration::from_millis(1);
+const MESSAGE_DELAY: Duration = Duration::from_millis(1);
 /// Longer than any election with default options takes.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// A client tries another node after this long without a response.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a client retries a rejected call.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A command that does not commit within this time counts as never committing.
-const LIMIT: Duration = Duration::from_secs(30);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes per command.
-const PAYLOAD: usize = 64;
+const PAYLOAD_BYTES: usize = 64;
 
 /// The largest number of `nodes` nodes that may be down while a new write, or a transaction over
 /// all nodes, still commits.
@@ -29,22 +29,26 @@ const PAYLOAD: usize = 64;
 /// # Errors
 /// If the options are invalid, an invariant is violated, or even the full cluster does not commit.
 pub fn survived<A: Algorithm>(nodes: u16, options: &A::Options) -> Result<u16, String> {
-    if !commits::<A>(nodes, 0, options)? {
+    if !commits_after_crashes::<A>(nodes, 0, options)? {
         return Err(format!("{} commits nothing at all", A::NAME));
     }
-    for down in 1..=nodes {
-        if !commits::<A>(nodes, down, options)? {
-            return Ok(down - 1);
+    for crash_count in 1..=nodes {
+        if !commits_after_crashes::<A>(nodes, crash_count, options)? {
+            return Ok(crash_count - 1);
         }
     }
     Ok(nodes)
 }
 
-fn commits<A: Algorithm>(nodes: u16, down: u16, options: &A::Options) -> Result<bool, String> {
+fn commits_after_crashes<A: Algorithm>(
+    nodes: u16,
+    crash_count: u16,
+    options: &A::Options,
+) -> Result<bool, String> {
     let mut cluster = Cluster::<A>::start_stable(nodes, options)?;
-    cluster.crash(down);
-    cluster.run_for(SETTLE)?;
-    let mut client = Client::new(A::CONTRACT, 0, nodes, PAYLOAD);
+    cluster.crash(crash_count);
+    cluster.run_for(SETTLE_TIME)?;
+    let mut client = Client::new(A::CONTRACT, 0, nodes, PAYLOAD_BYTES);
     // The first call opens a session, if the contract has sessions.
     cluster.call_until_final(&mut client)?;
     client.advance();
@@ -61,7 +65,7 @@ struct Cluster<A: Algorithm> {
 impl<A: Algorithm> Cluster<A> {
     fn start_stable(nodes: u16, options: &A::Options) -> Result<Self, String> {
         let members = Members::new((1..=nodes).map(NodeId)).map_err(|e| e.to_string())?;
-        let config = WorldConfig::constant(DELAY, Duration::ZERO);
+        let config = WorldConfig::constant(MESSAGE_DELAY, Duration::ZERO);
         let mut world = World::new(1, members, options.clone(), config)?;
         for node_index in 0..usize::from(nodes) {
             world.start(node_index).map_err(|e| e.to_string())?;
@@ -71,33 +75,35 @@ impl<A: Algorithm> Cluster<A> {
             nodes,
             calls: 0,
         };
-        cluster.run_for(SETTLE)?;
+        cluster.run_for(SETTLE_TIME)?;
         Ok(cluster)
     }
 
-    /// Crashes `down` nodes: the leader or coordinator first, then the others in ID order.
-    fn crash(&mut self, down: u16) {
+    /// Crashes `crash_count` nodes: the leader or coordinator first, then the others in ID order.
+    fn crash(&mut self, crash_count: u16) {
         let leader = (1..=self.nodes)
             .filter_map(|node| self.world.protocol(NodeId(node)).and_then(A::leader))
             .next();
         let others = (1..=self.nodes).map(NodeId);
         let others = others.filter(|node| Some(*node) != leader);
-        for node in leader.into_iter().chain(others).take(down.into()) {
+        for node in leader.into_iter().chain(others).take(crash_count.into()) {
             self.world.crash(index_of(node), None);
         }
     }
 
     /// Calls, retrying while that may help. Returns the final response, or `None` if there is none
-    /// within [`LIMIT`].
+    /// within [`COMMIT_TIMEOUT`].
     fn call_until_final(&mut self, client: &mut Client) -> Result<Option<Answer>, String> {
-        let end = self.world.now() + LIMIT;
+        let end = self.world.now() + COMMIT_TIMEOUT;
         while self.world.now() < end {
             match self.call(client)? {
-                Some(Answer::Refused(refusal)) if client.retries(refusal) => self.run_for(PAUSE)?,
+                Some(Answer::Refused(refusal)) if client.retries(refusal) => {
+                    self.run_for(RETRY_DELAY)?
+                }
                 Some(Answer::Unknown) | None => {
                     // The node is down or does not know the outcome.
                     client.retries(Refusal::NotLeader(None));
-                    self.run_for(PAUSE)?;
+                    self.run_for(RETRY_DELAY)?;
                 }
                 response => return Ok(response),
             }
@@ -118,7 +124,7 @@ impl<A: Algorithm> Cluster<A> {
         if !accepted.map_err(|e| e.to_string())? {
             return Ok(None);
         }
-        let end = self.world.now() + TIMEOUT;
+        let end = self.world.now() + CALL_TIMEOUT;
         loop {
             let responses = self.world.take_answers();
             if let Some((.., response)) =
@@ -133,8 +139,8 @@ impl<A: Algorithm> Cluster<A> {
         }
     }
 
-    fn run_for(&mut self, span: Duration) -> Result<(), String> {
-        let end = self.world.now() + span;
+    fn run_for(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.world.now() + duration;
         // Time has to pass even if no event is due.
         self.world.call_at(end, 0);
         while self.world.next().is_some_and(|next| next <= end) {

@@ -29,9 +29,9 @@ pub struct Election {
 }
 
 /// Timeout for every awaited event other than the new leader's election.
-const LIMIT: Duration = Duration::from_secs(3_600);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The random stream for the crash time. The simulator derives all others from the same seed.
-const CRASH: u64 = 2_000;
+const CRASH_RNG_STREAM: u64 = 2_000;
 
 impl Election {
     /// The cluster of [OngaroOusterhout14 §9.3]: five servers, where two of the four survivors
@@ -56,27 +56,27 @@ impl Election {
     /// # Errors
     /// If the options are invalid, an invariant is violated, or no initial leader is elected.
     pub fn outage(&self, seed: u64) -> Result<Option<Duration>, String> {
-        let mut world = self.world(seed)?;
-        let leader = self.lead(&mut world)?;
-        let last_heartbeat = self.fall_behind(&mut world, leader)?;
-        let mut rng = Chance::new(seed, CRASH);
-        let crash_at = last_heartbeat + rng.span(Duration::ZERO..=self.heartbeat());
-        until(&mut world, crash_at)?;
+        let mut world = self.world_without_pre_vote(seed)?;
+        let leader = self.elect_first_leader(&mut world)?;
+        let last_heartbeat = self.make_followers_lag(&mut world, leader)?;
+        let mut rng = Chance::new(seed, CRASH_RNG_STREAM);
+        let crash_at = last_heartbeat + rng.span(Duration::ZERO..=self.heartbeat_interval());
+        run_until_time(&mut world, crash_at)?;
         world.crash(index_of(leader), Some(Keep::All));
         let end = crash_at + self.cutoff;
-        run(&mut world, |world| {
-            self.agreed(world, Some(leader)).is_some() || world.now() > end
+        run_until(&mut world, |world| {
+            self.agreed_leader(world, Some(leader)).is_some() || world.now() > end
         })?;
-        let has_new_leader = self.agreed(&world, Some(leader)).is_some();
+        let has_new_leader = self.agreed_leader(&world, Some(leader)).is_some();
         Ok(has_new_leader.then(|| world.now().since(crash_at)))
     }
 
-    fn heartbeat(&self) -> Duration {
+    fn heartbeat_interval(&self) -> Duration {
         *self.timeout.start() / 2
     }
 
     /// Raft as originally published, without pre-vote.
-    fn world(&self, seed: u64) -> Result<World<Raft>, String> {
+    fn world_without_pre_vote(&self, seed: u64) -> Result<World<Raft>, String> {
         self.new_world(seed, false)
     }
 
@@ -86,7 +86,7 @@ impl Election {
         config.weather.ordered = false;
         let options = Options {
             election_timeout: self.timeout.clone(),
-            heartbeat: self.heartbeat(),
+            heartbeat: self.heartbeat_interval(),
             pre_vote,
             check_quorum: false,
             ..Options::default()
@@ -97,35 +97,36 @@ impl Election {
         Ok(world)
     }
 
-    fn alive(&self) -> impl Iterator<Item = NodeId> {
+    fn live_nodes(&self) -> impl Iterator<Item = NodeId> {
         (1..=self.servers - self.down).map(NodeId)
     }
 
     /// The leader that all running nodes follow, if there is exactly one and it is not `excluded`.
-    fn agreed(&self, world: &World<Raft>, excluded: Option<NodeId>) -> Option<NodeId> {
-        let mut follow = self
-            .alive()
+    fn agreed_leader(&self, world: &World<Raft>, excluded: Option<NodeId>) -> Option<NodeId> {
+        let mut known_leaders = self
+            .live_nodes()
             .filter_map(|node| world.protocol(node))
             .map(Raft::leader);
-        let first = follow.next()??;
-        (Some(first) != excluded && follow.all(|leader| leader == Some(first))).then_some(first)
+        let first = known_leaders.next()??;
+        (Some(first) != excluded && known_leaders.all(|leader| leader == Some(first)))
+            .then_some(first)
     }
 
     /// Starts the cluster and waits for its first leader. One node gets a head start, so it usually
     /// has no rival.
-    fn lead(&self, world: &mut World<Raft>) -> Result<NodeId, String> {
+    fn elect_first_leader(&self, world: &mut World<Raft>) -> Result<NodeId, String> {
         world.start(0).map_err(|e| e.to_string())?;
-        let others = Time::ZERO + *self.timeout.start() * 9 / 10;
-        until(world, others)?;
-        for node in self.alive().skip(1) {
+        let others_start_at = Time::ZERO + *self.timeout.start() * 9 / 10;
+        run_until_time(world, others_start_at)?;
+        for node in self.live_nodes().skip(1) {
             world.start(index_of(node)).map_err(|e| e.to_string())?;
         }
         loop {
-            run(world, |world| self.agreed(world, None).is_some())?;
+            run_until(world, |world| self.agreed_leader(world, None).is_some())?;
             // Lets the first entry be replicated and committed.
-            let stable_at = world.now() + self.heartbeat() * 3 + self.sync * 2;
-            until(world, stable_at)?;
-            if let Some(leader) = self.agreed(world, None) {
+            let stable_at = world.now() + self.heartbeat_interval() * 3 + self.sync * 2;
+            run_until_time(world, stable_at)?;
+            if let Some(leader) = self.agreed_leader(world, None) {
                 return Ok(leader);
             }
         }
@@ -133,10 +134,10 @@ impl Election {
 
     /// Appends an entry that the ineligible nodes miss, then waits for a heartbeat that reaches
     /// all. Returns the time of that heartbeat.
-    fn fall_behind(&self, world: &mut World<Raft>, leader: NodeId) -> Result<Time, String> {
-        beat(world)?;
-        let before = world.now();
-        let survivors = self.alive().filter(|node| *node != leader);
+    fn make_followers_lag(&self, world: &mut World<Raft>, leader: NodeId) -> Result<Time, String> {
+        run_until_heartbeat(world)?;
+        let last_heartbeat_at = world.now();
+        let survivors = self.live_nodes().filter(|node| *node != leader);
         let lagging: Vec<_> = survivors.take(self.ineligible.into()).collect();
         lagging.iter().for_each(|node| world.cut(leader, *node));
         let mut commands = Commands::default();
@@ -149,11 +150,11 @@ impl Election {
                 Input::Request(Request::Propose { token, commands }),
             )
             .map_err(|e| e.to_string())?;
-        run(world, |world| world.sent_of("Append") > appends)?;
+        run_until(world, |world| world.sent_of("Append") > appends)?;
         lagging.iter().for_each(|node| world.mend(leader, *node));
-        let next = before + self.heartbeat();
-        until(world, next)?;
-        Ok(next)
+        let next_heartbeat_at = last_heartbeat_at + self.heartbeat_interval();
+        run_until_time(world, next_heartbeat_at)?;
+        Ok(next_heartbeat_at)
     }
 }
 
@@ -162,22 +163,29 @@ fn index_of(node: NodeId) -> usize {
 }
 
 /// Runs until a given moment.
-fn until(world: &mut World<Raft>, deadline: Time) -> Result<(), String> {
+fn run_until_time(world: &mut World<Raft>, deadline: Time) -> Result<(), String> {
     world.call_at(deadline, 0);
-    run(world, |world| world.now() >= deadline)
+    run_until(world, |world| world.now() >= deadline)
 }
 
 /// Runs until a heartbeat is sent.
-fn beat(world: &mut World<Raft>) -> Result<(), String> {
-    let sent = world.sent_of("Heartbeat");
-    run(world, |world| world.sent_of("Heartbeat") > sent)
+fn run_until_heartbeat(world: &mut World<Raft>) -> Result<(), String> {
+    let heartbeats_before = world.sent_of("Heartbeat");
+    run_until(world, |world| {
+        world.sent_of("Heartbeat") > heartbeats_before
+    })
 }
 
-fn run(world: &mut World<Raft>, is_done: impl Fn(&World<Raft>) -> bool) -> Result<(), String> {
-    let end = world.now() + LIMIT;
+fn run_until(
+    world: &mut World<Raft>,
+    is_done: impl Fn(&World<Raft>) -> bool,
+) -> Result<(), String> {
+    let end = world.now() + EVENT_TIMEOUT;
     while !is_done(world) {
         if world.next().is_none_or(|next| next > end) {
-            return Err(format!("nothing happens within {LIMIT:?} of virtual time"));
+            return Err(format!(
+                "nothing happens within {EVENT_TIMEOUT:?} of virtual time"
+            ));
         }
         world.step().map_err(|e| e.to_string())?;
     }
@@ -199,18 +207,18 @@ pub fn cost(servers: u16, pre_vote: bool) -> Result<(u64, u64), String> {
         timeout: min_timeout..=min_timeout,
         delay: delay..=delay,
         sync: Duration::ZERO,
-        cutoff: LIMIT,
+        cutoff: EVENT_TIMEOUT,
     };
     let mut world = election.new_world(1, pre_vote)?;
     world.start(0).map_err(|e| e.to_string())?;
-    until(&mut world, Time::ZERO + min_timeout / 2)?;
-    for node in election.alive().skip(1) {
+    run_until_time(&mut world, Time::ZERO + min_timeout / 2)?;
+    for node in election.live_nodes().skip(1) {
         world.start(index_of(node)).map_err(|e| e.to_string())?;
     }
-    run(&mut world, |world| world.sent_of("RequestVote") > 0)?;
+    run_until(&mut world, |world| world.sent_of("RequestVote") > 0)?;
     let started_at = world.now();
     let first = NodeId(1);
-    run(&mut world, |world| {
+    run_until(&mut world, |world| {
         world.protocol(first).and_then(Raft::leader) == Some(first)
     })?;
     let delays = world.now().since(started_at).as_nanos() / delay.as_nanos();
@@ -225,25 +233,25 @@ pub fn cost(servers: u16, pre_vote: bool) -> Result<(u64, u64), String> {
 /// # Errors
 /// If the options are invalid, or an invariant is violated.
 pub fn splits(servers: u16, alive: u16, delay: f64, seed: u64) -> Result<bool, String> {
-    let range = Duration::from_millis(100);
+    let timeout_spread = Duration::from_millis(100);
     let min_timeout = Duration::from_secs(1);
-    let delay = range.mul_f64(delay);
+    let delay = timeout_spread.mul_f64(delay);
     let election = Election {
         servers,
         down: servers - alive,
         ineligible: 0,
-        timeout: min_timeout..=min_timeout + range,
+        timeout: min_timeout..=min_timeout + timeout_spread,
         delay: delay..=delay,
         sync: Duration::ZERO,
-        cutoff: LIMIT,
+        cutoff: EVENT_TIMEOUT,
     };
-    let mut world = election.world(seed)?;
-    for node in election.alive() {
+    let mut world = election.world_without_pre_vote(seed)?;
+    for node in election.live_nodes() {
         world.start(index_of(node)).map_err(|e| e.to_string())?;
     }
     // A winner announces itself one delay later, and no node campaigns again before that.
-    let deadline = Time::ZERO + min_timeout + range + delay * 3;
-    until(&mut world, deadline)?;
+    let deadline = Time::ZERO + min_timeout + timeout_spread + delay * 3;
+    run_until_time(&mut world, deadline)?;
     let elected = world.take_told().into_iter().any(|(_, event)| {
         matches!(
             event,
@@ -277,12 +285,12 @@ mod tests {
 
     #[test]
     fn a_wider_range_of_timeouts_splits_fewer_votes() {
-        let split = |share| {
+        let count_splits = |delay_fraction| {
             (0..400)
-                .filter(|seed| splits(5, 4, share, *seed).unwrap())
+                .filter(|seed| splits(5, 4, delay_fraction, *seed).unwrap())
                 .count()
         };
-        let (wide, narrow) = (split(0.1), split(0.3));
+        let (wide, narrow) = (count_splits(0.1), count_splits(0.3));
         assert!(wide * 2 < narrow, "{wide} {narrow}");
     }
 
@@ -291,13 +299,16 @@ mod tests {
         for (servers, alive, delay, published) in
             [(5, 4, 0.1, 0.0523), (5, 4, 0.2, 0.1808), (9, 5, 0.1, 0.41)]
         {
-            let ours = split_probability(servers, alive, delay);
-            assert!((ours - published).abs() < 5e-4, "{ours} {published}");
+            let computed = split_probability(servers, alive, delay);
+            assert!(
+                (computed - published).abs() < 5e-4,
+                "{computed} {published}"
+            );
         }
     }
 
     #[test]
-    fn an_election_without_a_rival_takes_a_round_trip_and_pre_vote_another() {
+    fn an_uncontested_election_takes_one_round_trip_or_two_with_pre_vote() {
         for servers in [3, 5, 7] {
             let others = u64::from(servers) - 1;
             assert_eq!(cost(servers, false).unwrap(), (2, 2 * others));
@@ -306,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_replays() {
+    fn the_same_seed_gives_the_same_outage() {
         let ms = Duration::from_millis;
         let election = Election::published(ms(150)..=ms(300));
         assert_eq!(election.outage(3), election.outage(3));

@@ -20,7 +20,7 @@ pub struct InMemory<A: Algorithm, L> {
     nodes: Vec<Node<A>>,
     world: World<A, L>,
     /// An empty inbox, swapped with the one that is being read.
-    spare: Inbox<A>,
+    spare_inbox: Inbox<A>,
     now: Time,
     timers_fired: u64,
 }
@@ -32,7 +32,7 @@ struct Node<A: Algorithm> {
     effects: Effects<A>,
     gate: Gate,
     /// The disk's latest completion, which supersedes earlier ones.
-    durable: Option<Lsn>,
+    durable_lsn: Option<Lsn>,
     timers: PendingTimers<A::Timer>,
 }
 
@@ -41,19 +41,19 @@ struct Node<A: Algorithm> {
 #[derive(Debug)]
 struct Inbox<A: Algorithm> {
     messages: Vec<(NodeId, A::Message)>,
-    others: Vec<Input<A>>,
+    other_inputs: Vec<Input<A>>,
 }
 
 impl<A: Algorithm> Inbox<A> {
-    const fn of(others: Vec<Input<A>>) -> Self {
+    const fn with_inputs(other_inputs: Vec<Input<A>>) -> Self {
         Self {
             messages: Vec::new(),
-            others,
+            other_inputs,
         }
     }
 
     const fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.others.is_empty()
+        self.messages.is_empty() && self.other_inputs.is_empty()
     }
 }
 
@@ -83,7 +83,7 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
                 protocol,
                 effects: Effects::new(Lsn::ZERO),
                 gate: Gate::new(Lsn::ZERO),
-                durable: None,
+                durable_lsn: None,
                 timers: PendingTimers::seeded(id.0.into()),
             })
         };
@@ -92,16 +92,16 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
             world: World {
                 inboxes: members
                     .iter()
-                    .map(|_| Inbox::of(vec![Input::Start]))
+                    .map(|_| Inbox::with_inputs(vec![Input::Start]))
                     .collect(),
                 decided: vec![0; members.count()],
                 load: L::new(nodes),
             },
-            spare: Inbox::of(Vec::new()),
+            spare_inbox: Inbox::with_inputs(Vec::new()),
             now: Time::ZERO,
             timers_fired: 0,
         };
-        cluster.until(|world| world.load.is_ready());
+        cluster.run_until(|world| world.load.is_ready());
         Ok(cluster)
     }
 
@@ -116,11 +116,19 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
             load,
             decided,
         } = &mut self.world;
-        let goal = decided[0] + count as u64;
+        let target_decided = decided[0] + count as u64;
         load.propose(count, &mut |node, request| {
-            hot_vec::push(&mut inboxes[index(node)].others, Input::Request(request));
+            hot_vec::push(
+                &mut inboxes[index_of(node)].other_inputs,
+                Input::Request(request),
+            );
         });
-        self.until(|world| world.decided.iter().all(|decided| *decided == goal));
+        self.run_until(|world| {
+            world
+                .decided
+                .iter()
+                .all(|decided| *decided == target_decided)
+        });
     }
 
     /// Timers that have fired so far: none in a steady state without failures.
@@ -136,13 +144,13 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
         self.timers_fired
     }
 
-    fn until(&mut self, is_done: impl Fn(&World<A, L>) -> bool) {
+    fn run_until(&mut self, is_done: impl Fn(&World<A, L>) -> bool) {
         for _ in 0..TIMERS_MAX {
-            while self.sweep() {}
+            while self.run_pending_batches() {}
             if is_done(&self.world) {
                 return;
             }
-            if !self.next_timer() {
+            if !self.fire_next_timers() {
                 break;
             }
         }
@@ -150,35 +158,35 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
     }
 
     /// Runs one batch at every node that has inputs. Returns whether there was any.
-    fn sweep(&mut self) -> bool {
-        let mut busy = false;
+    fn run_pending_batches(&mut self) -> bool {
+        let mut has_run_batch = false;
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let inbox = &mut self.world.inboxes[index];
-            if inbox.is_empty() && node.durable.is_none() {
+            if inbox.is_empty() && node.durable_lsn.is_none() {
                 continue;
             }
-            busy = true;
-            core::mem::swap(&mut self.spare, inbox);
-            node.batch(self.now, &mut self.spare, &mut self.world);
+            has_run_batch = true;
+            core::mem::swap(&mut self.spare_inbox, inbox);
+            node.run_batch(self.now, &mut self.spare_inbox, &mut self.world);
         }
-        busy
+        has_run_batch
     }
 
     /// Advances the time to the next timer. Returns whether there is one.
     #[cold]
-    fn next_timer(&mut self) -> bool {
+    fn fire_next_timers(&mut self) -> bool {
         for node in &mut self.nodes {
-            node.timers.fold(self.now);
+            node.timers.apply_changes(self.now);
         }
-        let next = |node: &Node<A>| node.timers.next();
-        let Some(next_deadline) = self.nodes.iter().filter_map(next).min() else {
+        let deadline_of = |node: &Node<A>| node.timers.next_deadline();
+        let Some(next_deadline) = self.nodes.iter().filter_map(deadline_of).min() else {
             return false;
         };
         self.now = self.now.max(next_deadline);
         for (node, inbox) in self.nodes.iter_mut().zip(&mut self.world.inboxes) {
             while let Some(timer) = node.timers.pop(self.now) {
                 self.timers_fired += 1;
-                inbox.others.push(Input::Timer(timer));
+                inbox.other_inputs.push(Input::Timer(timer));
             }
         }
         true
@@ -186,8 +194,8 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
 }
 
 impl<A: Algorithm> Node<A> {
-    fn batch<L: Load<A>>(&mut self, now: Time, inbox: &mut Inbox<A>, world: &mut World<A, L>) {
-        if let Some(lsn) = self.durable.take() {
+    fn run_batch<L: Load<A>>(&mut self, now: Time, inbox: &mut Inbox<A>, world: &mut World<A, L>) {
+        if let Some(lsn) = self.durable_lsn.take() {
             self.protocol
                 .handle(now, Input::Durable(lsn), &mut self.effects);
         }
@@ -195,38 +203,38 @@ impl<A: Algorithm> Node<A> {
             let input = Input::Receive { from, message };
             self.protocol.handle(now, input, &mut self.effects);
         }
-        for input in inbox.others.drain(..) {
+        for input in inbox.other_inputs.drain(..) {
             self.protocol.handle(now, input, &mut self.effects);
         }
         self.protocol.flush(now, &mut self.effects);
-        let mut wire = Wire {
+        let mut outlet = InboxOutlet {
             from: self.id,
             world,
         };
         if self.effects.has_records() {
             // There is no real disk: records are dropped and count as durable, so nothing waits for
             // them.
-            let (last, _, records) = self.effects.take_records();
+            let (last_lsn, _, records) = self.effects.take_records();
             drop(records);
-            self.gate.open(last, &mut self.effects, &mut wire);
-            self.durable = Some(last);
+            self.gate.open(last_lsn, &mut self.effects, &mut outlet);
+            self.durable_lsn = Some(last_lsn);
         }
-        self.gate.admit(&mut self.effects, &mut wire);
+        self.gate.admit(&mut self.effects, &mut outlet);
         if self.effects.has_timers() {
-            self.timers.note(self.effects.take_timers(), now);
+            self.timers.buffer_changes(self.effects.take_timers(), now);
         }
     }
 }
 
-struct Wire<'a, A: Algorithm, L> {
+struct InboxOutlet<'a, A: Algorithm, L> {
     from: NodeId,
     world: &'a mut World<A, L>,
 }
 
-impl<A: Algorithm, L: Load<A>> Outlet<A::Message, A::Event> for Wire<'_, A, L> {
+impl<A: Algorithm, L: Load<A>> Outlet<A::Message, A::Event> for InboxOutlet<'_, A, L> {
     #[inline]
     fn message(&mut self, to: NodeId, message: A::Message) {
-        let messages = &mut self.world.inboxes[index(to)].messages;
+        let messages = &mut self.world.inboxes[index_of(to)].messages;
         hot_vec::push(messages, (self.from, message));
     }
 
@@ -237,15 +245,15 @@ impl<A: Algorithm, L: Load<A>> Outlet<A::Message, A::Event> for Wire<'_, A, L> {
             decided,
             load,
         } = &mut *self.world;
-        let inbox = &mut inboxes[index(self.from)];
-        let mut submit = |request| hot_vec::push(&mut inbox.others, Input::Request(request));
-        decided[index(self.from)] += load.told(self.from, event, &mut submit);
+        let inbox = &mut inboxes[index_of(self.from)];
+        let mut submit = |request| hot_vec::push(&mut inbox.other_inputs, Input::Request(request));
+        decided[index_of(self.from)] += load.told(self.from, event, &mut submit);
     }
 
     #[inline]
     fn release(&mut self, _before: Lsn) {}
 }
 
-const fn index(node: NodeId) -> usize {
+const fn index_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }

@@ -19,11 +19,11 @@ use tokio::{
 };
 
 /// The node on the thread of the clients.
-const FIRST: NodeId = NodeId(1);
+const FIRST_NODE: NodeId = NodeId(1);
 /// Bytes per command.
-const PAYLOAD: usize = 64;
+const PAYLOAD_BYTES: usize = 64;
 /// How long to wait before a retry when the node did not know the leader.
-const PAUSE: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Why a cluster in this process did not start.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub struct InProcess<A: Runnable> {
     clients: Vec<Client>,
     // Dropped after the nodes, whose tasks run on it.
     tokio: Runtime,
-    _others: Option<Runtime>,
+    _second_runtime: Option<Runtime>,
 }
 
 impl<A: Runnable> InProcess<A> {
@@ -90,51 +90,51 @@ impl<A: Runnable> InProcess<A> {
         service: impl Fn(&Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<Self, InProcessError> {
         let tokio = Builder::new_current_thread().enable_time().build()?;
-        let others = (threads == Threads::Two)
+        let second_runtime = (threads == Threads::Two)
             .then(|| {
                 let mut builder = Builder::new_multi_thread();
                 builder.worker_threads(1).enable_time().build()
             })
             .transpose()?;
-        let mut driver = Options::default();
-        if others.is_none() {
-            driver.idle_poll = Duration::ZERO;
+        let mut driver_options = Options::default();
+        if second_runtime.is_none() {
+            driver_options.idle_poll = Duration::ZERO;
         }
         let start = |parts: NodeParts<A, _>| {
-            let follower_runtime = others.as_ref().filter(|_| parts.node != FIRST);
+            let follower_runtime = second_runtime.as_ref().filter(|_| parts.node != FIRST_NODE);
             let _guard = follower_runtime.unwrap_or(&tokio).enter();
             let service = service(&parts.members, parts.node, parts.boot);
             runtime::start_on(parts, service, None, &Default::default())
         };
-        let parts = runtime::parts::<A>(nodes, options, &driver);
-        let running: Result<_, _> = parts.into_iter().map(start).collect();
-        let client = |number| Client::new(A::CONTRACT, number, nodes, PAYLOAD);
+        let parts = runtime::parts::<A>(nodes, options, &driver_options);
+        let running_nodes: Result<_, _> = parts.into_iter().map(start).collect();
+        let client = |number| Client::new(A::CONTRACT, number, nodes, PAYLOAD_BYTES);
         let mut cluster = Self {
-            nodes: running?,
+            nodes: running_nodes?,
             clients: (0..clients).map(client).collect(),
             tokio,
-            _others: others,
+            _second_runtime: second_runtime,
         };
-        cluster.each(|handles, mut client| async move {
+        cluster.run_clients(|handles, mut client| async move {
             call_until_final(&handles, &mut client, A::CONTRACT, Client::body).await;
             client
         });
         if A::CONTRACT == Contract::ReplicatedLog {
-            cluster.lead_from_the_first();
+            cluster.transfer_leadership_to_first_node();
         }
         Ok(cluster)
     }
 
     /// Moves leadership to the first node, which can respond without waking another core.
-    fn lead_from_the_first(&mut self) {
-        let is_at_first_node = |client: &Client| client.home() == FIRST;
+    fn transfer_leadership_to_first_node(&mut self) {
+        let is_at_first_node = |client: &Client| client.home() == FIRST_NODE;
         while !self.clients.iter().all(is_at_first_node) {
             let leader = usize::from(self.clients[0].home().0) - 1;
             let handle = self.nodes[leader].handle();
             // The request is rejected if leadership has moved meanwhile; the next iteration asks
             // the new leader.
             self.tokio
-                .block_on(handle.manage(Manage::Transfer(Some(FIRST))));
+                .block_on(handle.manage(Manage::Transfer(Some(FIRST_NODE))));
             self.run(1);
         }
     }
@@ -145,7 +145,7 @@ impl<A: Runnable> InProcess<A> {
     /// # Panics
     /// If an operation fails, which without faults is a bug.
     pub fn run(&mut self, operations: u64) -> Duration {
-        self.perform(operations, Client::body, false)
+        self.run_operations(operations, Client::body, false)
     }
 
     /// As [`run`](Self::run), with linearizable reads of the keys that `run` has written.
@@ -154,7 +154,7 @@ impl<A: Runnable> InProcess<A> {
     /// When a read fails, and for atomic commit, which has no reads.
     pub fn read(&mut self, operations: u64) -> Duration {
         assert_ne!(A::CONTRACT, Contract::AtomicCommit, "transfers only write");
-        self.perform(operations, Client::read_body, false)
+        self.run_operations(operations, Client::read_body, false)
     }
 
     /// As [`run`](Self::run), but all clients write the same key or accounts. An operation that loses
@@ -163,17 +163,23 @@ impl<A: Runnable> InProcess<A> {
     /// # Panics
     /// When a node rejects an operation for another reason.
     pub fn contend(&mut self, operations: u64) -> Duration {
-        self.perform(operations, Client::contended_body, true)
+        self.run_operations(operations, Client::contended_body, true)
     }
 
-    fn perform(&mut self, operations: u64, body: Body, has_conflicts: bool) -> Duration {
-        self.each(move |handles, mut client| async move {
-            let mut done = 0;
-            while done < operations {
+    fn run_operations(
+        &mut self,
+        operations: u64,
+        encode_body: BodyEncoder,
+        has_conflicts: bool,
+    ) -> Duration {
+        self.run_clients(move |handles, mut client| async move {
+            let mut completed = 0;
+            while completed < operations {
                 client.advance();
-                let response = call_until_final(&handles, &mut client, A::CONTRACT, body).await;
+                let response =
+                    call_until_final(&handles, &mut client, A::CONTRACT, encode_body).await;
                 match client.outcome(&response) {
-                    Outcome::Done => done += 1,
+                    Outcome::Done => completed += 1,
                     Outcome::Aborted | Outcome::Unknown if has_conflicts => {}
                     _ => panic!("{response:?} though nothing failed"),
                 }
@@ -184,7 +190,7 @@ impl<A: Runnable> InProcess<A> {
 
     /// Runs `work` for all clients concurrently. Returns the time from the first start to the last
     /// finish.
-    fn each<F, W>(&mut self, work: W) -> Duration
+    fn run_clients<F, W>(&mut self, work: W) -> Duration
     where
         W: Fn(Arc<[Handle]>, Client) -> F,
         F: Future<Output = Client> + Send + 'static,
@@ -214,26 +220,28 @@ impl<A: Runnable> InProcess<A> {
 }
 
 /// Encodes a client's current operation.
-type Body = fn(&Client) -> Bytes;
+type BodyEncoder = fn(&Client) -> Bytes;
 
 /// Retries until the response is final.
 async fn call_until_final(
     nodes: &[Handle],
     client: &mut Client,
     contract: Contract,
-    body: Body,
+    encode_body: BodyEncoder,
 ) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
         match node
-            .call(client.id(), client.sequence(), body(client))
+            .call(client.id(), client.sequence(), encode_body(client))
             .await
         {
-            Answer::Refused(refusal) if client.retries(refusal) => tokio::time::sleep(PAUSE).await,
+            Answer::Refused(refusal) if client.retries(refusal) => {
+                tokio::time::sleep(RETRY_DELAY).await
+            }
             // The first leader may be deposed. Retrying is safe, because a session executes a
             // command only once.
             Answer::Unknown if contract == Contract::ReplicatedLog => {
-                tokio::time::sleep(PAUSE).await
+                tokio::time::sleep(RETRY_DELAY).await
             }
             response => return response,
         }

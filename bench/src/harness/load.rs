@@ -9,7 +9,7 @@ use consensus_core::{
 };
 
 /// Bytes per command.
-const PAYLOAD: usize = 64;
+const PAYLOAD_BYTES: usize = 64;
 
 /// An application that proposes commands and counts the decisions at every node.
 pub trait Load<P: Protocol> {
@@ -37,7 +37,7 @@ pub trait Load<P: Protocol> {
 #[derive(Debug)]
 pub struct RegisterLoad {
     keys: Vec<(Bytes, register::Version)>,
-    payload: [u8; PAYLOAD],
+    payload: [u8; PAYLOAD_BYTES],
     token: u64,
 }
 
@@ -48,7 +48,7 @@ where
     fn new(_nodes: u16) -> Self {
         Self {
             keys: Vec::new(),
-            payload: [7; PAYLOAD],
+            payload: [7; PAYLOAD_BYTES],
             token: 0,
         }
     }
@@ -100,7 +100,7 @@ where
 pub struct LogLoad {
     leader: Option<NodeId>,
     nodes: Vec<LogNode>,
-    payload: [u8; PAYLOAD],
+    payload: [u8; PAYLOAD_BYTES],
     proposed: u64,
 }
 
@@ -108,31 +108,36 @@ pub struct LogLoad {
 struct LogNode {
     leader: Option<NodeId>,
     members: replicated_log::Membership,
-    compacted: Index,
+    snapshot_index: Index,
 }
 
 /// Counts the load's commands in a run. Visits each command, as applying would.
-fn commands(run: &Run) -> u64 {
+fn count_commands(run: &Run) -> u64 {
     match run.kind() {
         EntryKind::Command => run
             .iter()
-            .filter(|command| command.len() == PAYLOAD)
+            .filter(|command| command.len() == PAYLOAD_BYTES)
             .count() as u64,
         EntryKind::Noop | EntryKind::Membership => 0,
     }
 }
 
 /// Entries between two snapshots of a node.
-const COMPACT_EVERY: u64 = 8_192;
+const SNAPSHOT_INTERVAL_ENTRIES: u64 = 8_192;
 
 impl LogLoad {
-    fn node(&mut self, node: NodeId) -> &mut LogNode {
+    fn node_mut(&mut self, node: NodeId) -> &mut LogNode {
         &mut self.nodes[usize::from(node.0) - 1]
     }
 
-    fn snapshot(&mut self, node: NodeId, index: Index, epoch: Epoch) -> replicated_log::Request {
-        let node = self.node(node);
-        node.compacted = index;
+    fn take_snapshot(
+        &mut self,
+        node: NodeId,
+        index: Index,
+        epoch: Epoch,
+    ) -> replicated_log::Request {
+        let node = self.node_mut(node);
+        node.snapshot_index = index;
         replicated_log::Request::SnapshotTaken(Box::new(replicated_log::Manifest {
             id: replicated_log::SnapshotId(u128::from(index.0)),
             index,
@@ -152,7 +157,7 @@ where
         Self {
             leader: None,
             nodes: (0..nodes).map(|_| LogNode::default()).collect(),
-            payload: [7; PAYLOAD],
+            payload: [7; PAYLOAD_BYTES],
             proposed: 0,
         }
     }
@@ -164,7 +169,7 @@ where
 
     fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         let leader = self.leader.expect("is_ready comes first");
-        let mut commands = Commands::with_room(count * PAYLOAD);
+        let mut commands = Commands::with_room(count * PAYLOAD_BYTES);
         for _ in 0..count {
             self.proposed += 1;
             self.payload[..8].copy_from_slice(&self.proposed.to_le_bytes());
@@ -180,7 +185,7 @@ where
     }
 
     fn is_answer(event: &P::Event) -> bool {
-        matches!(event, replicated_log::Event::Committed(run) if commands(run) > 0)
+        matches!(event, replicated_log::Event::Committed(run) if count_commands(run) > 0)
     }
 
     #[inline]
@@ -188,18 +193,18 @@ where
         match event {
             replicated_log::Event::Committed(run) => {
                 let last = run.last();
-                if last.0 - self.node(node).compacted.0 >= COMPACT_EVERY {
-                    submit(self.snapshot(node, last, run.epoch()));
+                if last.0 - self.node_mut(node).snapshot_index.0 >= SNAPSHOT_INTERVAL_ENTRIES {
+                    submit(self.take_snapshot(node, last, run.epoch()));
                 }
-                commands(&run)
+                count_commands(&run)
             }
             replicated_log::Event::LeaderChanged { leader, .. } => {
-                self.node(node).leader = leader;
+                self.node_mut(node).leader = leader;
                 self.leader = leader.or(self.leader);
                 0
             }
             replicated_log::Event::MembersChanged { members, .. } => {
-                self.node(node).members = *members;
+                self.node_mut(node).members = *members;
                 0
             }
             replicated_log::Event::Rejected { reason, .. } => {
@@ -225,7 +230,7 @@ where
     fn new(nodes: u16) -> Self {
         Self {
             nodes,
-            work: Bytes::from_static(&[7; PAYLOAD]),
+            work: Bytes::from_static(&[7; PAYLOAD_BYTES]),
             token: 0,
         }
     }

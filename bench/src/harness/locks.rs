@@ -21,11 +21,11 @@ pub const CLIENTS: u64 = 32;
 /// Accounts at each participant.
 pub const ACCOUNTS: u64 = 1_000;
 /// Warm-up transfers before measuring, because nodes and clients do not all start together.
-const SETTLE: u64 = 10 * CLIENTS;
+const WARMUP_TRANSFERS: u64 = 10 * CLIENTS;
 /// Duration of a disk write.
 pub const SYNC: Duration = Duration::from_micros(100);
 /// A transaction deadlocked with prepared lock holders is aborted after about this long.
-const TIMEOUT: Duration = Duration::from_millis(20);
+const VOTE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The policies and their names in benchmarks.
 pub const POLICIES: [(&str, LockPolicy); 3] = [
@@ -44,7 +44,7 @@ pub trait Locking: Algorithm {
 impl Locking for TwoPhase {
     fn locking(policy: LockPolicy) -> Self::Options {
         let mut options = Self::Options {
-            resend: TIMEOUT,
+            resend: VOTE_TIMEOUT,
             vote_rounds: 1,
             ..Self::Options::default()
         };
@@ -56,7 +56,7 @@ impl Locking for TwoPhase {
 impl Locking for ThreePhase {
     fn locking(policy: LockPolicy) -> Self::Options {
         let mut options = Self::Options {
-            votes: TIMEOUT * 3 / 2,
+            votes: VOTE_TIMEOUT * 3 / 2,
             ..Self::Options::default()
         };
         options.service.policy = policy;
@@ -134,7 +134,7 @@ impl<A: Locking> Contended<A> {
         for node_index in 0..usize::from(PARTICIPANTS) {
             world.start(node_index).map_err(|e| e.to_string())?;
         }
-        let mut contended = Self {
+        let mut cluster = Self {
             world,
             keys: Keys::new(ACCOUNTS, theta).map_err(|e| e.to_string())?,
             rng: Pcg64::new(seed.into(), 1),
@@ -143,12 +143,12 @@ impl<A: Locking> Contended<A> {
             transfers: 0,
         };
         for client in 0..CLIENTS {
-            let transfer = contended.transfer();
-            contended.clients.push((transfer, 0));
-            contended.schedule_retry(client);
+            let transfer = cluster.next_transfer();
+            cluster.clients.push((transfer, 0));
+            cluster.schedule_retry(client);
         }
-        contended.commit(SETTLE)?;
-        Ok(contended)
+        cluster.commit(WARMUP_TRANSFERS)?;
+        Ok(cluster)
     }
 
     /// Runs until `count` more transfers have committed.
@@ -168,7 +168,7 @@ impl<A: Locking> Contended<A> {
                 let client = id % CLIENTS;
                 if is_committed(&response)? {
                     committed += 1;
-                    self.clients[client as usize].0 = self.transfer();
+                    self.clients[client as usize].0 = self.next_transfer();
                     self.world.call_at(self.world.now(), client);
                 } else {
                     aborted += 1;
@@ -183,7 +183,7 @@ impl<A: Locking> Contended<A> {
         })
     }
 
-    fn transfer(&mut self) -> Operation {
+    fn next_transfer(&mut self) -> Operation {
         let from = self.keys.draw(&mut self.rng);
         let mut to = self.keys.draw(&mut self.rng);
         while to == from {
@@ -206,8 +206,8 @@ impl<A: Locking> Contended<A> {
     }
 
     fn schedule_retry(&mut self, client: u64) {
-        let wait = self.jitter_rng.span(Duration::ZERO..=4 * DELAY);
-        let retry_at: Time = self.world.now() + wait;
+        let retry_delay = self.jitter_rng.span(Duration::ZERO..=4 * DELAY);
+        let retry_at: Time = self.world.now() + retry_delay;
         self.world.call_at(retry_at, client);
     }
 
@@ -244,44 +244,50 @@ mod tests {
     use super::*;
 
     fn goodput<A: Locking>(policy: LockPolicy, theta: f64) -> Goodput {
-        let mut contended = Contended::<A>::new(policy, theta, 1).unwrap();
-        contended.commit(200).unwrap()
+        let mut cluster = Contended::<A>::new(policy, theta, 1).unwrap();
+        cluster.commit(200).unwrap()
     }
 
-    fn skew_costs<A: Locking>() {
+    fn assert_skew_reduces_goodput<A: Locking>() {
         for (name, policy) in POLICIES {
-            let (even, skewed) = (goodput::<A>(policy, 0.0), goodput::<A>(policy, 1.2));
-            println!("{} {name}: {even:?} {skewed:?}", A::NAME);
-            assert!(even.a_second() > 2.0 * skewed.a_second(), "{name}");
-            assert!(even.abort_share() < skewed.abort_share(), "{name}");
+            let (uniform, skewed) = (goodput::<A>(policy, 0.0), goodput::<A>(policy, 1.2));
+            println!("{} {name}: {uniform:?} {skewed:?}", A::NAME);
+            assert!(uniform.a_second() > 2.0 * skewed.a_second(), "{name}");
+            assert!(uniform.abort_share() < skewed.abort_share(), "{name}");
         }
     }
 
     #[test]
     fn skewed_keys_cost_goodput_under_every_policy() {
-        skew_costs::<TwoPhase>();
-        skew_costs::<ThreePhase>();
+        assert_skew_reduces_goodput::<TwoPhase>();
+        assert_skew_reduces_goodput::<ThreePhase>();
     }
 
     /// Two phases and their disk writes take little more than two delays.
     #[test]
     fn clients_are_busy_from_the_start_and_pause_only_after_an_abort() {
-        let first_of = |seed| {
-            let mut contended = Contended::<TwoPhase>::new(LockPolicy::NoWait, 0.0, seed).unwrap();
-            contended.commit(CLIENTS).unwrap()
+        let initial_goodput = |seed| {
+            let mut cluster = Contended::<TwoPhase>::new(LockPolicy::NoWait, 0.0, seed).unwrap();
+            cluster.commit(CLIENTS).unwrap()
         };
-        let all = (1..=10).map(first_of).reduce(Goodput::and).unwrap();
-        let a_client = all.a_second() / CLIENTS as f64;
-        assert!(a_client * (4 * DELAY).as_secs_f64() > 1.0, "{all:?}");
+        let total = (1..=10).map(initial_goodput).reduce(Goodput::and).unwrap();
+        let rate_per_client = total.a_second() / CLIENTS as f64;
+        assert!(
+            rate_per_client * (4 * DELAY).as_secs_f64() > 1.0,
+            "{total:?}"
+        );
     }
 
     #[test]
     fn a_third_phase_holds_locks_longer() {
         let policy = LockPolicy::NoWait;
-        let (two, three) = (
+        let (two_phase, three_phase) = (
             goodput::<TwoPhase>(policy, 0.9),
             goodput::<ThreePhase>(policy, 0.9),
         );
-        assert!(two.a_second() > three.a_second(), "{two:?} {three:?}");
+        assert!(
+            two_phase.a_second() > three_phase.a_second(),
+            "{two_phase:?} {three_phase:?}"
+        );
     }
 }

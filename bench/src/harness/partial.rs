@@ -50,9 +50,9 @@ pub struct Verdict {
 /// How long the failure lasts.
 pub const LASTING: Duration = Duration::from_secs(20);
 /// Longer than any first election takes.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Interval at which commands are proposed at every node that considers itself the leader.
-const PROPOSE: Duration = Duration::from_millis(5);
+const PROPOSAL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The longest time before a leaderless Multi-Paxos node campaigns: two unanswered rounds, each up
 /// to an eighth longer than the heartbeat interval, plus the longest campaign delay.
@@ -73,50 +73,59 @@ where
     let laboratory = Laboratory {
         nodes,
         options: options.clone(),
-        settle: SETTLE,
+        settle: SETTLE_TIME,
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<A>()?;
-    let all: Vec<NodeId> = (1..=nodes as u16).map(NodeId).collect();
+    let node_ids: Vec<NodeId> = (1..=nodes as u16).map(NodeId).collect();
     let is_leader = |node: &&NodeId| world.protocol(**node).and_then(A::leader) == Some(**node);
-    let leader = *all.iter().find(is_leader).ok_or("nobody leads")?;
-    let hub = *all.iter().find(|node| **node != leader).ok_or("one node")?;
-    let spokes: Vec<NodeId> = all.iter().copied().filter(|node| *node != hub).collect();
+    let leader = *node_ids.iter().find(is_leader).ok_or("nobody leads")?;
+    let hub = *node_ids
+        .iter()
+        .find(|node| **node != leader)
+        .ok_or("one node")?;
+    let spokes: Vec<NodeId> = node_ids
+        .iter()
+        .copied()
+        .filter(|node| *node != hub)
+        .collect();
     if shape == Shape::Constrained {
-        cut_off(&mut world, hub, &spokes);
-        drive(&mut world, &all, Duration::from_millis(50), "missed")?;
+        isolate(&mut world, hub, &spokes);
+        run_with_proposals(&mut world, &node_ids, Duration::from_millis(50), "missed")?;
         spokes
             .iter()
-            .for_each(|spoke| join(&mut world, hub, *spoke));
-        part(&mut world, hub, leader);
+            .for_each(|spoke| reconnect(&mut world, hub, *spoke));
+        disconnect(&mut world, hub, leader);
     }
     for (index, a) in spokes.iter().enumerate() {
         spokes[index + 1..]
             .iter()
-            .for_each(|b| part(&mut world, *a, *b));
+            .for_each(|b| disconnect(&mut world, *a, *b));
     }
-    drive(&mut world, &all, LASTING, "after")
+    run_with_proposals(&mut world, &node_ids, LASTING, "after")
 }
 
-fn part<A: Algorithm>(world: &mut World<A>, a: NodeId, b: NodeId) {
+fn disconnect<A: Algorithm>(world: &mut World<A>, a: NodeId, b: NodeId) {
     world.cut(a, b);
     world.cut(b, a);
 }
 
-fn join<A: Algorithm>(world: &mut World<A>, a: NodeId, b: NodeId) {
+fn reconnect<A: Algorithm>(world: &mut World<A>, a: NodeId, b: NodeId) {
     world.mend(a, b);
     world.mend(b, a);
 }
 
-fn cut_off<A: Algorithm>(world: &mut World<A>, node: NodeId, others: &[NodeId]) {
-    others.iter().for_each(|other| part(world, node, *other));
+fn isolate<A: Algorithm>(world: &mut World<A>, node: NodeId, others: &[NodeId]) {
+    others
+        .iter()
+        .for_each(|other| disconnect(world, node, *other));
 }
 
 /// For `duration`, makes every leader propose `command` at the start, after each leader change, and
-/// every [`PROPOSE`].
-fn drive<A>(
+/// every [`PROPOSAL_INTERVAL`].
+fn run_with_proposals<A>(
     world: &mut World<A>,
-    all: &[NodeId],
+    node_ids: &[NodeId],
     duration: Duration,
     command: &str,
 ) -> Result<Verdict, String>
@@ -129,16 +138,16 @@ where
         epochs: 0,
     };
     let mut epochs = Vec::new();
-    let mut next = start;
+    let mut next_proposal_at = start;
     world.take_told();
-    while next < start + duration {
-        propose(world, all, command)?;
-        next = next + PROPOSE;
+    while next_proposal_at < start + duration {
+        propose_at_leaders(world, node_ids, command)?;
+        next_proposal_at = next_proposal_at + PROPOSAL_INTERVAL;
         // Time has to pass even if no event is due.
-        world.call_at(next, 0);
-        while world.next().is_some_and(|due| due <= next) {
+        world.call_at(next_proposal_at, 0);
+        while world.next().is_some_and(|due| due <= next_proposal_at) {
             world.step().map_err(|e| e.to_string())?;
-            let mut is_new = false;
+            let mut has_new_epoch = false;
             for (_, event) in world.take_told() {
                 match event {
                     Event::LeaderChanged {
@@ -146,7 +155,7 @@ where
                         leader: Some(_),
                     } if !epochs.contains(&epoch) => {
                         epochs.push(epoch);
-                        is_new = true;
+                        has_new_epoch = true;
                     }
                     Event::Committed(run)
                         if run.kind() == EntryKind::Command
@@ -157,8 +166,8 @@ where
                     _ => {}
                 }
             }
-            if is_new {
-                propose(world, all, command)?;
+            if has_new_epoch {
+                propose_at_leaders(world, node_ids, command)?;
             }
         }
     }
@@ -167,11 +176,15 @@ where
 }
 
 /// Makes every node that considers itself the leader propose `command`.
-fn propose<A>(world: &mut World<A>, all: &[NodeId], command: &str) -> Result<(), String>
+fn propose_at_leaders<A>(
+    world: &mut World<A>,
+    node_ids: &[NodeId],
+    command: &str,
+) -> Result<(), String>
 where
     A: Algorithm<Request = Request, Event = Event>,
 {
-    for node in all {
+    for node in node_ids {
         if world.protocol(*node).and_then(A::leader) == Some(*node) {
             let propose = Request::Propose {
                 token: None,

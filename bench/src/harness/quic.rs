@@ -20,21 +20,21 @@ use tokio::runtime::{Builder, Runtime};
 const CLUSTER: ClusterId = ClusterId(1);
 const NODES: u16 = 3;
 /// Bytes per command.
-const PAYLOAD: usize = 64;
+const PAYLOAD_BYTES: usize = 64;
 /// Longer than an election takes.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum attempts per transaction, enough to outlast aborts while connections are being
 /// established.
-const ATTEMPTS: u32 = 20;
+const MAX_ATTEMPTS: u32 = 20;
 /// How long to wait before a retry when the node did not know the leader.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A cluster, its directory and its single client.
 pub struct Quic<A: Runnable> {
     // Dropped first: the nodes' tasks run on it, and dropping it waits for their threads.
     tokio: Option<Runtime>,
     nodes: Vec<RunningNode<A>>,
-    line: net_quic::Client,
+    quic_client: net_quic::Client,
     client: Client,
     directory: PathBuf,
 }
@@ -56,15 +56,15 @@ impl<A: Runnable> Quic<A> {
         let tokio = Builder::new_multi_thread().enable_all().build()?;
         let directory = parent.join(format!("{}-{}", A::NAME, std::process::id()));
         let ca = ClusterCa::generate(CLUSTER)?;
-        let (nodes, line) = tokio.block_on(start::<A>(&ca, &directory))?;
+        let (nodes, quic_client) = tokio.block_on(start::<A>(&ca, &directory))?;
         let mut cluster = Self {
             tokio: Some(tokio),
             nodes,
-            line,
-            client: Client::new(A::CONTRACT, 0, NODES, PAYLOAD),
+            quic_client,
+            client: Client::new(A::CONTRACT, 0, NODES, PAYLOAD_BYTES),
             directory,
         };
-        cluster.each(0..1);
+        cluster.run_calls(0..1);
         // Warm up, so that the leader is known and all connections are established.
         cluster.run(3);
         Ok(cluster)
@@ -76,30 +76,30 @@ impl<A: Runnable> Quic<A> {
     /// # Panics
     /// If an operation fails, which without faults is a bug.
     pub fn run(&mut self, operations: u64) -> Duration {
-        self.each(1..operations + 1)
+        self.run_calls(1..operations + 1)
     }
 
     /// Makes the calls with these numbers sequentially. Number 0 opens the session.
-    fn each(&mut self, work: Range<u64>) -> Duration {
-        let (client, line) = (&mut self.client, &self.line);
+    fn run_calls(&mut self, call_numbers: Range<u64>) -> Duration {
+        let (client, quic_client) = (&mut self.client, &self.quic_client);
         let tokio = self.tokio.as_ref().expect("taken by drop alone");
         tokio.block_on(async {
             let start = Instant::now();
-            for number in work {
+            for number in call_numbers {
                 if number > 0 {
                     client.advance();
                 }
-                let mut response = execute(line, client).await;
+                let mut response = execute(quic_client, client).await;
                 // The first leader may be deposed. Retrying is safe, because a session executes a
                 // command only once.
-                for _ in 1..ATTEMPTS {
+                for _ in 1..MAX_ATTEMPTS {
                     if response == Answer::Unknown && A::CONTRACT == Contract::ReplicatedLog {
-                        response = call_until_final(line, client).await;
+                        response = call_until_final(quic_client, client).await;
                     }
                 }
                 // Contracts without sessions reject the call that opens one.
-                let done = number == 0 || client.outcome(&response) == Outcome::Done;
-                assert!(done, "{response:?} though nothing failed");
+                let has_succeeded = number == 0 || client.outcome(&response) == Outcome::Done;
+                assert!(has_succeeded, "{response:?} though nothing failed");
             }
             start.elapsed()
         })
@@ -113,12 +113,12 @@ async fn start<A: Runnable>(
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut nodes = Vec::new();
     for id in (1..=NODES).map(NodeId) {
-        let data = directory.join(id.to_string());
-        fs::create_dir_all(&data)?;
-        node::init(&data, CLUSTER, id)?;
+        let data_dir = directory.join(id.to_string());
+        fs::create_dir_all(&data_dir)?;
+        node::init(&data_dir, CLUSTER, id)?;
         let members = (1..=NODES).map(|id| (NodeId(id), any_port)).collect();
         let settings = Settings::<A> {
-            durability: Durability::fsync(data),
+            durability: Durability::fsync(data_dir),
             ..Settings::new(CLUSTER, id, ca.issue(Role::Node(id))?, members)
         };
         nodes.push(node::start(settings).await?);
@@ -131,27 +131,27 @@ async fn start<A: Runnable>(
         node.set_addresses(addresses.clone());
     }
     let identity = ca.issue(Role::Client)?;
-    let line = net_quic::Client::connect(addresses, &identity, Limits::default(), None)?;
-    Ok((nodes, line))
+    let quic_client = net_quic::Client::connect(addresses, &identity, Limits::default(), None)?;
+    Ok((nodes, quic_client))
 }
 
 /// Calls, and retries an aborted transaction: on a slow disk a vote can miss its deadline.
-async fn execute(line: &net_quic::Client, client: &mut Client) -> Answer {
-    for _ in 1..ATTEMPTS {
-        let response = call_until_final(line, client).await;
+async fn execute(quic_client: &net_quic::Client, client: &mut Client) -> Answer {
+    for _ in 1..MAX_ATTEMPTS {
+        let response = call_until_final(quic_client, client).await;
         if client.outcome(&response) != Outcome::Aborted {
             return response;
         }
         client.advance();
     }
-    call_until_final(line, client).await
+    call_until_final(quic_client, client).await
 }
 
 /// Retries until the response is final.
-async fn call_until_final(line: &net_quic::Client, client: &mut Client) -> Answer {
+async fn call_until_final(quic_client: &net_quic::Client, client: &mut Client) -> Answer {
     loop {
         let (sequence, body) = (client.sequence(), client.body());
-        let call = line.call_at(client.home(), client.id(), sequence, body, TIMEOUT);
+        let call = quic_client.call_at(client.home(), client.id(), sequence, body, CALL_TIMEOUT);
         match call.await {
             Ok(Answer::Refused(refusal)) if client.retries(refusal) => {}
             Ok(response) => return response,
@@ -159,7 +159,7 @@ async fn call_until_final(line: &net_quic::Client, client: &mut Client) -> Answe
             Err(error) if !error.is_unknown() => {}
             Err(_) => return Answer::Unknown,
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

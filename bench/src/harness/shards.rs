@@ -35,7 +35,7 @@ use twophase::TwoPhase;
 /// How many shards the cluster has.
 const SHARDS: u16 = 3;
 /// The number of differently seeded clusters in which the coordinator is killed.
-const DRAWS: u64 = 5;
+const CLUSTER_SAMPLES: u64 = 5;
 /// The value that a transaction writes to each participant.
 const VALUE: Bytes = Bytes::from_static(&[7; 64]);
 
@@ -92,12 +92,15 @@ pub struct Row {
 pub fn rows() -> Result<Vec<Row>, String> {
     Ok(vec![
         writing("one command in one Raft group", &OneGroup)?,
-        writing("writes to one shard", &Shards::writing(1))?,
-        writing("writes to two shards", &Shards::writing(2))?,
-        writing("writes to three shards", &Shards::writing(3))?,
-        writing("two-phase commit of two machines, not replicated", &Plain)?,
-        reading("reads of one shard", 1)?,
-        reading("reads of two shards", 2)?,
+        writing("writes to one shard", &ShardedTransaction::writing(1))?,
+        writing("writes to two shards", &ShardedTransaction::writing(2))?,
+        writing("writes to three shards", &ShardedTransaction::writing(3))?,
+        writing(
+            "two-phase commit of two machines, not replicated",
+            &PlainTwoPhase,
+        )?,
+        measure_reads("reads of one shard", 1)?,
+        measure_reads("reads of two shards", 2)?,
     ])
 }
 
@@ -105,14 +108,14 @@ fn writing(name: &'static str, subject: &impl Subject) -> Result<Row, String> {
     Ok(Row {
         name,
         cost: trial::cost(subject)?,
-        outage: Some(outage(subject)?),
+        outage: Some(measure_outage(subject)?),
     })
 }
 
-fn reading(name: &'static str, shards: u16) -> Result<Row, String> {
-    let subject = Shards {
-        reads: true,
-        ..Shards::writing(shards)
+fn measure_reads(name: &'static str, shards: u16) -> Result<Row, String> {
+    let subject = ShardedTransaction {
+        is_read_only: true,
+        ..ShardedTransaction::writing(shards)
     };
     Ok(Row {
         name,
@@ -127,15 +130,15 @@ fn reading(name: &'static str, shards: u16) -> Result<Row, String> {
 /// # Errors
 /// As [`rows`].
 pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
-    let subject = Shards {
+    let subject = ShardedTransaction {
         nodes,
-        ..Shards::writing(2)
+        ..ShardedTransaction::writing(2)
     };
     let mut survived = 0;
     let mut trial = Trial::start_stable(&subject, 0)?;
     for victim in 1..nodes {
         trial.kill(NodeId(victim));
-        if trial.write_again(WATCHED / 10)?.is_none() {
+        if trial.time_until_writable(WATCHED / 10)?.is_none() {
             break;
         }
         survived = victim;
@@ -149,23 +152,23 @@ pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
 }
 
 /// Kills the coordinator's machine after each step of a transaction in turn.
-fn outage(subject: &impl Subject) -> Result<Outage, String> {
+fn measure_outage(subject: &impl Subject) -> Result<Outage, String> {
     let mut outage_times = Vec::new();
     let mut seed = 0;
-    for _ in 0..DRAWS {
-        let mut blocked = None;
+    for _ in 0..CLUSTER_SAMPLES {
+        let mut max_in_doubt = None;
         for steps in 0.. {
             let mut trial = Trial::start_stable(subject, seed)?;
             seed = trial.seed;
             if !trial.kill_after(steps)? {
                 break;
             }
-            match trial.write_again(WATCHED)? {
-                Some(after) => outage_times.push(after),
-                None => blocked = blocked.max(Some(trial.in_doubt())),
+            match trial.time_until_writable(WATCHED)? {
+                Some(outage_time) => outage_times.push(outage_time),
+                None => max_in_doubt = max_in_doubt.max(Some(trial.count_nodes_in_doubt())),
             }
         }
-        if let Some(in_doubt) = blocked {
+        if let Some(in_doubt) = max_in_doubt {
             return Ok(Outage::Lasts { in_doubt });
         }
         seed += 1;
@@ -207,7 +210,7 @@ pub fn render(rows: &[Row]) -> String {
 }
 
 /// Options under which no heartbeat falls between the messages of a transaction.
-fn quiet_group() -> raft::Options {
+fn rare_heartbeat_options() -> raft::Options {
     raft::Options {
         heartbeat: Duration::from_secs(100),
         election_timeout: Duration::from_secs(300)..=Duration::from_secs(400),
@@ -224,8 +227,8 @@ impl Subject for OneGroup {
         3
     }
 
-    fn quiet(&self) -> raft::Options {
-        quiet_group()
+    fn quiet_options(&self) -> raft::Options {
+        rare_heartbeat_options()
     }
 
     fn coordinator(&self, world: &World<Raft>) -> Option<NodeId> {
@@ -241,16 +244,16 @@ impl Subject for OneGroup {
     }
 }
 
-struct Plain;
+struct PlainTwoPhase;
 
-impl Subject for Plain {
+impl Subject for PlainTwoPhase {
     type Algorithm = TwoPhase;
 
     fn nodes(&self) -> u16 {
         2
     }
 
-    fn quiet(&self) -> twophase::Options {
+    fn quiet_options(&self) -> twophase::Options {
         twophase::Options::default()
     }
 
@@ -268,13 +271,13 @@ impl Subject for Plain {
 }
 
 /// A transaction on one key of each of the first shards.
-struct Shards {
+struct ShardedTransaction {
     nodes: u16,
     keys: Vec<Bytes>,
-    reads: bool,
+    is_read_only: bool,
 }
 
-impl Shards {
+impl ShardedTransaction {
     fn writing(shards: u16) -> Self {
         let key_of = |shard| {
             let mut keys = (0..).map(|number| Bytes::from(format!("key {number}")));
@@ -283,21 +286,21 @@ impl Shards {
         Self {
             nodes: 3,
             keys: (1..=shards).filter_map(key_of).collect(),
-            reads: false,
+            is_read_only: false,
         }
     }
 }
 
-impl Subject for Shards {
+impl Subject for ShardedTransaction {
     type Algorithm = OverShards;
 
     fn nodes(&self) -> u16 {
         self.nodes
     }
 
-    fn quiet(&self) -> sharded::Options<Raft, TwoPhase> {
+    fn quiet_options(&self) -> sharded::Options<Raft, TwoPhase> {
         sharded::Options {
-            group: quiet_group(),
+            group: rare_heartbeat_options(),
             ..self.options()
         }
     }
@@ -326,7 +329,7 @@ impl Subject for Shards {
 
     fn body(&self, _: u64) -> Bytes {
         let keys = self.keys.clone();
-        if self.reads {
+        if self.is_read_only {
             return encode(&Operation::Read { keys });
         }
         let put = |key| Step::Put { key, value: VALUE };

@@ -10,7 +10,7 @@ use consensus_core::{
 use std::time::Duration;
 
 /// Longer than any election with the options that suit these distances.
-const SETTLE: Duration = Duration::from_secs(60);
+const SETTLE_TIME: Duration = Duration::from_secs(60);
 
 /// The time from proposal to commit at a leader in site `leader` of [`SITES`], with one node per
 /// site and free disks.
@@ -29,21 +29,22 @@ where
     };
     let mut world = laboratory.world::<A>()?;
     for (a, b) in (0..SITES.len()).flat_map(|a| (0..SITES.len()).map(move |b| (a, b))) {
-        world.distance(node(a), node(b), round_trip(a, b) / 2);
+        world.distance(node_at_site(a), node_at_site(b), round_trip(a, b) / 2);
     }
     settle(&mut world)?;
     // Send the transfer request to the current leader or, if there is none, to the intended one.
-    let first = world.protocol(node(0)).and_then(A::leader);
-    let initial_leader = first.unwrap_or(node(leader));
-    if first != Some(node(leader)) {
+    let known_leader = world.protocol(node_at_site(0)).and_then(A::leader);
+    let initial_leader = known_leader.unwrap_or(node_at_site(leader));
+    if known_leader != Some(node_at_site(leader)) {
         let request = Request::TransferLeadership {
             token: Token(1),
-            to: Some(node(leader)),
+            to: Some(node_at_site(leader)),
         };
         submit(&mut world, initial_leader, request)?;
         settle(&mut world)?;
     }
-    let is_leader = world.protocol(node(leader)).and_then(A::leader) == Some(node(leader));
+    let is_leader =
+        world.protocol(node_at_site(leader)).and_then(A::leader) == Some(node_at_site(leader));
     if !is_leader {
         return Err(format!("{} does not lead from {}", A::NAME, SITES[leader]));
     }
@@ -54,12 +55,12 @@ where
     let started_at = world.now();
     submit(
         &mut world,
-        node(leader),
+        node_at_site(leader),
         Request::Propose { token, commands },
     )?;
     loop {
         let committed = world.take_told().into_iter().any(|(node_id, event)| {
-            node_id == node(leader)
+            node_id == node_at_site(leader)
                 && matches!(event, Event::Committed(run) if run.kind() == EntryKind::Command)
         });
         if committed {
@@ -69,7 +70,7 @@ where
     }
 }
 
-fn node(site: usize) -> NodeId {
+fn node_at_site(site: usize) -> NodeId {
     NodeId(site as u16 + 1)
 }
 
@@ -84,7 +85,7 @@ fn submit<A: Algorithm>(
 }
 
 fn settle<A: Algorithm>(world: &mut World<A>) -> Result<(), String> {
-    let end = world.now() + SETTLE;
+    let end = world.now() + SETTLE_TIME;
     world.call_at(end, 0);
     while world.next().is_some_and(|next| next <= end) {
         world.step().map_err(|e| e.to_string())?;
@@ -103,12 +104,12 @@ mod tests {
             ..multipaxos::Options::default()
         };
         for (leader, name) in SITES.into_iter().enumerate() {
-            let mut trips: Vec<_> = (0..SITES.len())
+            let mut round_trips: Vec<_> = (0..SITES.len())
                 .map(|site| round_trip(leader, site))
                 .collect();
-            trips.sort_unstable();
+            round_trips.sort_unstable();
             let latency = commit_latency::<multipaxos::MultiPaxos>(leader, &options).unwrap();
-            assert_eq!(latency, trips[2], "{name}");
+            assert_eq!(latency, round_trips[2], "{name}");
         }
     }
 }

@@ -13,14 +13,14 @@ use raft::Raft;
 use std::time::Duration;
 
 /// One-way delay. Disks are free.
-const DELAY: Duration = Duration::from_millis(1);
+const MESSAGE_DELAY: Duration = Duration::from_millis(1);
 /// No timer fires within this time.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// Timeout for any awaited event.
-const LIMIT: Duration = Duration::from_secs(10);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER: NodeId = NodeId(1);
 /// The node that campaigns after the leader has failed.
-const TARGET: NodeId = NodeId(2);
+const CANDIDATE: NodeId = NodeId(2);
 
 /// Bytes of an entry's command.
 pub const PAYLOAD: usize = 256;
@@ -54,11 +54,11 @@ trait Campaign: Algorithm<Request = Request, Event = Event> {
 
     /// Starts these nodes, none of which may be running. On return, the first is just starting its
     /// campaign.
-    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Baseline, String>;
+    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<TimedCounts, String>;
 }
 
 /// A point in time, and the counts just before it.
-type Baseline = (Time, Counts);
+type TimedCounts = (Time, Counts);
 
 impl Campaign for Raft {
     fn options() -> raft::Options {
@@ -72,15 +72,15 @@ impl Campaign for Raft {
     }
 
     /// The node that starts first times out first, so there is only one candidate at a time.
-    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Baseline, String> {
+    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<TimedCounts, String> {
         start(world, &nodes[..1])?;
-        pass(world, QUIET_PERIOD)?;
+        run_for(world, QUIET_PERIOD)?;
         for node in &nodes[1..] {
             start(world, &[*node])?;
-            pass(world, DELAY * 10)?;
+            run_for(world, MESSAGE_DELAY * 10)?;
         }
         let vote_requests = world.sent_of("RequestVote");
-        run(world, |world| world.sent_of("RequestVote") > vote_requests)
+        run_until(world, |world| world.sent_of("RequestVote") > vote_requests)
     }
 }
 
@@ -93,15 +93,15 @@ impl Campaign for MultiPaxos {
         }
     }
 
-    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Baseline, String> {
+    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<TimedCounts, String> {
         start(world, nodes)?;
-        pass(world, QUIET_PERIOD)?;
+        run_for(world, QUIET_PERIOD)?;
         let baseline = (world.now(), world.counts());
-        let lead = Request::TransferLeadership {
+        let transfer_request = Request::TransferLeadership {
             token: Token::default(),
             to: Some(nodes[0]),
         };
-        submit(world, nodes[0], lead)?;
+        submit(world, nodes[0], transfer_request)?;
         Ok(baseline)
     }
 }
@@ -111,53 +111,62 @@ impl Campaign for MultiPaxos {
 ///
 /// # Errors
 /// If an invariant is violated, or the run makes no progress.
-pub fn raft(suffix: u64, target_has_them: bool) -> Result<Succession, String> {
-    succeed::<Raft>(suffix, target_has_them)
+pub fn raft(suffix: u64, candidate_has_suffix: bool) -> Result<Succession, String> {
+    measure_leader_change::<Raft>(suffix, candidate_has_suffix)
 }
 
 /// The same for Multi-Paxos.
 ///
 /// # Errors
 /// If an invariant is violated, or the run makes no progress.
-pub fn multipaxos(suffix: u64, target_has_them: bool) -> Result<Succession, String> {
-    succeed::<MultiPaxos>(suffix, target_has_them)
+pub fn multipaxos(suffix: u64, candidate_has_suffix: bool) -> Result<Succession, String> {
+    measure_leader_change::<MultiPaxos>(suffix, candidate_has_suffix)
 }
 
-fn succeed<A: Campaign>(suffix: u64, target_has_them: bool) -> Result<Succession, String> {
+fn measure_leader_change<A: Campaign>(
+    suffix: u64,
+    candidate_has_suffix: bool,
+) -> Result<Succession, String> {
     let members = Members::new((1..=NODES).map(NodeId)).map_err(|e| e.to_string())?;
-    let mut config = WorldConfig::constant(DELAY, Duration::ZERO);
+    let mut config = WorldConfig::constant(MESSAGE_DELAY, Duration::ZERO);
     config.wire = true;
     let mut world = World::<A>::new(1, members.clone(), A::options(), config)?;
-    let all: Vec<NodeId> = members.iter().collect();
-    A::campaign(&mut world, &all)?;
-    run(&mut world, |world| is_leader(world, LEADER))?;
-    pass(&mut world, DELAY * 10)?;
-    leave_behind(&mut world, &all, suffix, target_has_them)?;
+    let node_ids: Vec<NodeId> = members.iter().collect();
+    A::campaign(&mut world, &node_ids)?;
+    run_until(&mut world, |world| is_leader(world, LEADER))?;
+    run_for(&mut world, MESSAGE_DELAY * 10)?;
+    replicate_uncommitted_suffix(&mut world, &node_ids, suffix, candidate_has_suffix)?;
 
-    for node in &all {
+    for node in &node_ids {
         world.crash(index_of(*node), Some(Keep::All));
     }
-    let survivors: Vec<_> = all.iter().copied().filter(|node| *node != LEADER).collect();
-    let (started_at, before) = A::campaign(&mut world, &survivors)?;
+    let survivors: Vec<_> = node_ids
+        .iter()
+        .copied()
+        .filter(|node| *node != LEADER)
+        .collect();
+    let (started_at, counts_before) = A::campaign(&mut world, &survivors)?;
     let cost = |time: Time, counts: Counts| {
-        let sent = counts.since(before);
+        let sent = counts.since(counts_before);
         Cost {
-            delays: (time.since(started_at).as_nanos() / DELAY.as_nanos()) as u64,
+            delays: (time.since(started_at).as_nanos() / MESSAGE_DELAY.as_nanos()) as u64,
             messages: sent.messages,
             bytes: sent.bytes,
         }
     };
     let has_leader = |world: &World<A>| survivors.iter().any(|node| is_leader(world, *node));
-    let (time, counts) = run(&mut world, has_leader)?;
-    if !is_leader(&world, TARGET) {
+    let (time, counts) = run_until(&mut world, has_leader)?;
+    if !is_leader(&world, CANDIDATE) {
         return Ok(Succession {
             elected: None,
             repaired: None,
         });
     }
     let elected = cost(time, counts);
-    let last_index = log(&world, TARGET).0;
-    let (time, counts) = run(&mut world, |world| log(world, TARGET).1 >= last_index)?;
+    let last_index = last_and_commit_index(&world, CANDIDATE).0;
+    let (time, counts) = run_until(&mut world, |world| {
+        last_and_commit_index(world, CANDIDATE).1 >= last_index
+    })?;
     Ok(Succession {
         elected: Some(elected),
         repaired: Some(cost(time, counts)),
@@ -165,17 +174,17 @@ fn succeed<A: Campaign>(suffix: u64, target_has_them: bool) -> Result<Succession
 }
 
 /// Replicates entries to the followers while dropping their acknowledgements.
-fn leave_behind<A: Campaign>(
+fn replicate_uncommitted_suffix<A: Campaign>(
     world: &mut World<A>,
-    all: &[NodeId],
+    node_ids: &[NodeId],
     suffix: u64,
-    target_has_them: bool,
+    candidate_has_suffix: bool,
 ) -> Result<(), String> {
-    for node in all.iter().filter(|node| **node != LEADER) {
+    for node in node_ids.iter().filter(|node| **node != LEADER) {
         world.cut(*node, LEADER);
     }
-    if !target_has_them {
-        world.cut(LEADER, TARGET);
+    if !candidate_has_suffix {
+        world.cut(LEADER, CANDIDATE);
     }
     let mut commands = Commands::default();
     (0..suffix).for_each(|_| commands.push(&[7; PAYLOAD]));
@@ -183,11 +192,11 @@ fn leave_behind<A: Campaign>(
         let token = None;
         submit(world, LEADER, Request::Propose { token, commands })?;
     }
-    pass(world, DELAY * 10)?;
-    for node in all.iter().filter(|node| **node != LEADER) {
+    run_for(world, MESSAGE_DELAY * 10)?;
+    for node in node_ids.iter().filter(|node| **node != LEADER) {
         world.mend(*node, LEADER);
     }
-    world.mend(LEADER, TARGET);
+    world.mend(LEADER, CANDIDATE);
     Ok(())
 }
 
@@ -200,7 +209,7 @@ fn is_leader<A: Algorithm>(world: &World<A>, node: NodeId) -> bool {
 }
 
 /// A node's last log index and commit index.
-fn log<A: Algorithm>(world: &World<A>, node: NodeId) -> (Index, Index) {
+fn last_and_commit_index<A: Algorithm>(world: &World<A>, node: NodeId) -> (Index, Index) {
     let view = world.protocol(node).and_then(A::view);
     view.map(|view| (view.last, view.commit))
         .unwrap_or_default()
@@ -222,39 +231,42 @@ where
 }
 
 /// Lets time pass.
-fn pass<A: Algorithm>(world: &mut World<A>, span: Duration) -> Result<(), String> {
-    let end = world.now() + span;
+fn run_for<A: Algorithm>(world: &mut World<A>, duration: Duration) -> Result<(), String> {
+    let end = world.now() + duration;
     world.call_at(end, 0);
-    run(world, |world| world.now() >= end).map(|_| ())
+    run_until(world, |world| world.now() >= end).map(|_| ())
 }
 
 /// Runs until `is_done` holds. Returns that time, and the counts before the step that made it true.
-fn run<A: Algorithm>(
+fn run_until<A: Algorithm>(
     world: &mut World<A>,
     is_done: impl Fn(&World<A>) -> bool,
-) -> Result<Baseline, String> {
-    let end = world.now() + LIMIT;
-    let mut before = world.counts();
+) -> Result<TimedCounts, String> {
+    let end = world.now() + EVENT_TIMEOUT;
+    let mut counts_before = world.counts();
     while !is_done(world) {
         if world.next().is_none_or(|next| next > end) {
-            return Err(format!("nothing happens within {LIMIT:?} of virtual time"));
+            return Err(format!(
+                "nothing happens within {EVENT_TIMEOUT:?} of virtual time"
+            ));
         }
-        before = world.counts();
+        counts_before = world.counts();
         world.step().map_err(|e| e.to_string())?;
     }
-    Ok((world.now(), before))
+    Ok((world.now(), counts_before))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SUFFIX: u64 = 100;
-    const ENTRIES: u64 = SUFFIX * PAYLOAD as u64;
+    const SUFFIX_ENTRIES: u64 = 100;
+    const SUFFIX_BYTES: u64 = SUFFIX_ENTRIES * PAYLOAD as u64;
 
     #[test]
     fn raft_elects_an_up_to_date_node_and_transfers_no_entry() {
-        let [without_suffix, with_suffix] = [0, SUFFIX].map(|suffix| raft(suffix, true).unwrap());
+        let [without_suffix, with_suffix] =
+            [0, SUFFIX_ENTRIES].map(|suffix| raft(suffix, true).unwrap());
         let (without_suffix, with_suffix) = (
             without_suffix.elected.unwrap(),
             with_suffix.elected.unwrap(),
@@ -265,18 +277,21 @@ mod tests {
             with_suffix.bytes <= without_suffix.bytes + 4,
             "{with_suffix:?} {without_suffix:?}"
         );
-        assert_eq!(raft(SUFFIX, false).unwrap().elected, None);
+        assert_eq!(raft(SUFFIX_ENTRIES, false).unwrap().elected, None);
     }
 
     #[test]
-    fn multipaxos_elects_anybody_and_every_guarantee_moves_the_suffix() {
-        for target_has_them in [true, false] {
+    fn multipaxos_elects_any_node_and_every_promise_carries_the_suffix() {
+        for candidate_has_suffix in [true, false] {
             let [without_suffix, with_suffix] =
-                [0, SUFFIX].map(|n| multipaxos(n, target_has_them).unwrap());
+                [0, SUFFIX_ENTRIES].map(|n| multipaxos(n, candidate_has_suffix).unwrap());
             let cost = with_suffix.elected.unwrap();
             assert_eq!((cost.delays, cost.messages), (2, 7));
-            let moved = cost.bytes - without_suffix.elected.unwrap().bytes;
-            assert!((3 * ENTRIES..4 * ENTRIES).contains(&moved), "{moved}");
+            let transferred_bytes = cost.bytes - without_suffix.elected.unwrap().bytes;
+            assert!(
+                (3 * SUFFIX_BYTES..4 * SUFFIX_BYTES).contains(&transferred_bytes),
+                "{transferred_bytes}"
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{ops::RangeInclusive, time::Duration};
 type Change<T> = (T, Option<RangeInclusive<Duration>>);
 
 /// How many changes are buffered before they are processed.
-const UNREAD: usize = 8_192;
+const MAX_BUFFERED_CHANGES: usize = 8_192;
 
 /// One node's timers. Changes are buffered, and processed only when the cluster is idle or the
 /// buffer is full, because most timers are set for a command and cancelled when it is decided.
@@ -29,25 +29,25 @@ impl<T: Copy + Ord> PendingTimers<T> {
         }
     }
 
-    /// Buffers the changes of a batch at `now`. [`fold`](Self::fold) must be called between two
+    /// Buffers the changes of a batch at `now`. [`apply_changes`](Self::apply_changes) must be called between two
     /// calls with different `now`.
     #[inline]
-    pub(super) fn note(&mut self, changes: impl Iterator<Item = Change<T>>, now: Time) {
+    pub(super) fn buffer_changes(&mut self, changes: impl Iterator<Item = Change<T>>, now: Time) {
         for change in changes {
             // Fast path: a timer that every message resets is the latest change.
             match self.changes.last_mut() {
                 Some(existing) if existing.0 == change.0 => *existing = change,
-                _ => self.enter(change),
+                _ => self.replace_or_push(change),
             }
         }
-        if self.changes.len() > UNREAD {
-            self.shorten(now);
+        if self.changes.len() > MAX_BUFFERED_CHANGES {
+            self.compact_changes(now);
         }
     }
 
-    fn enter(&mut self, change: Change<T>) {
-        let newest = self.changes.iter_mut().rev().take(4);
-        match newest
+    fn replace_or_push(&mut self, change: Change<T>) {
+        let recent_changes = self.changes.iter_mut().rev().take(4);
+        match recent_changes
             .into_iter()
             .find(|(existing, _)| *existing == change.0)
         {
@@ -57,45 +57,46 @@ impl<T: Copy + Ord> PendingTimers<T> {
     }
 
     #[cold]
-    fn shorten(&mut self, now: Time) {
-        self.forget_overridden();
-        if self.changes.len() > UNREAD / 2 {
-            self.fold(now);
+    fn compact_changes(&mut self, now: Time) {
+        self.drop_superseded_changes();
+        if self.changes.len() > MAX_BUFFERED_CHANGES / 2 {
+            self.apply_changes(now);
         }
     }
 
     /// Keeps only the last change of each timer, and applies cancellations.
-    fn forget_overridden(&mut self) {
+    fn drop_superseded_changes(&mut self) {
         self.changes.reverse();
         self.changes.sort_by_key(|(timer, _)| *timer);
         self.changes.dedup_by_key(|(timer, _)| *timer);
         let pending = &mut self.pending;
-        self.changes.retain(|(timer, after)| {
-            if after.is_none() {
+        self.changes.retain(|(timer, delay_range)| {
+            if delay_range.is_none() {
                 pending.cancel(*timer);
             }
-            after.is_some()
+            delay_range.is_some()
         });
     }
 
     /// Applies all changes; their durations count from `now`.
     #[cold]
-    pub(super) fn fold(&mut self, now: Time) {
-        for (timer, after) in self.changes.drain(..) {
-            match after {
+    pub(super) fn apply_changes(&mut self, now: Time) {
+        for (timer, delay_range) in self.changes.drain(..) {
+            match delay_range {
                 None => self.pending.cancel(timer),
                 Some(range) => {
                     let (low, high) = (range.start().as_nanos(), range.end().as_nanos());
-                    let draw = self.rng.random_range(low..=high.max(low));
-                    let draw = u64::try_from(draw).unwrap_or(u64::MAX);
-                    self.pending.set(timer, now + Duration::from_nanos(draw));
+                    let delay_nanos = self.rng.random_range(low..=high.max(low));
+                    let delay_nanos = u64::try_from(delay_nanos).unwrap_or(u64::MAX);
+                    self.pending
+                        .set(timer, now + Duration::from_nanos(delay_nanos));
                 }
             }
         }
     }
 
-    /// When the next timer fires, after [`fold`](Self::fold).
-    pub(super) fn next(&self) -> Option<Time> {
+    /// When the next timer fires, after [`apply_changes`](Self::apply_changes).
+    pub(super) fn next_deadline(&self) -> Option<Time> {
         self.pending.next()
     }
 
@@ -109,37 +110,43 @@ impl<T: Copy + Ord> PendingTimers<T> {
 mod tests {
     use super::*;
 
-    fn at(nanoseconds: u64) -> Option<RangeInclusive<Duration>> {
+    fn fixed_delay(nanoseconds: u64) -> Option<RangeInclusive<Duration>> {
         let offset = Duration::from_nanos(nanoseconds);
         Some(offset..=offset)
     }
 
     #[test]
     fn last_change_of_a_timer_wins() {
-        for rounds in [1, UNREAD as u64] {
+        for rounds in [1, MAX_BUFFERED_CHANGES as u64] {
             let mut timers = PendingTimers::seeded(1);
             for i in 1..=rounds {
-                timers.note(
-                    [(1, at(i)), (2, at(i)), (3, at(i)), (2, None)].into_iter(),
+                timers.buffer_changes(
+                    [
+                        (1, fixed_delay(i)),
+                        (2, fixed_delay(i)),
+                        (3, fixed_delay(i)),
+                        (2, None),
+                    ]
+                    .into_iter(),
                     Time::ZERO,
                 );
             }
-            timers.note([(3, None), (1, at(7))].into_iter(), Time::ZERO);
-            timers.fold(Time::ZERO);
-            assert_eq!(timers.next(), Some(Time::from_nanos(7)));
+            timers.buffer_changes([(3, None), (1, fixed_delay(7))].into_iter(), Time::ZERO);
+            timers.apply_changes(Time::ZERO);
+            assert_eq!(timers.next_deadline(), Some(Time::from_nanos(7)));
             assert_eq!(timers.pop(Time::from_nanos(7)), Some(1));
-            assert_eq!(timers.next(), None);
+            assert_eq!(timers.next_deadline(), None);
         }
     }
 
     #[test]
     fn many_live_timers_are_all_kept() {
         let mut timers = PendingTimers::seeded(1);
-        let count = 3 * UNREAD as u64;
+        let count = 3 * MAX_BUFFERED_CHANGES as u64;
         for i in 0..count {
-            timers.note(std::iter::once((i, at(i))), Time::ZERO);
+            timers.buffer_changes(std::iter::once((i, fixed_delay(i))), Time::ZERO);
         }
-        timers.fold(Time::ZERO);
+        timers.apply_changes(Time::ZERO);
         for i in 0..count {
             assert_eq!(timers.pop(Time::MAX), Some(i));
         }

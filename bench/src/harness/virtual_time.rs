@@ -16,11 +16,11 @@ use std::time::Duration;
 /// One-way delay in every measurement here.
 pub const DELAY: Duration = Duration::from_millis(1);
 /// A command that is not decided within this time counts as never decided.
-const LIMIT: Duration = Duration::from_secs(60);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(60);
 /// All messages caused by a command arrive within this time.
-const DRAIN: Duration = Duration::from_millis(10);
+const DRAIN_TIME: Duration = Duration::from_millis(10);
 /// Longer than any election with default options takes.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// A cluster in virtual time with one client.
 pub struct VirtualTime<A: Algorithm, L> {
@@ -69,7 +69,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             world: laboratory.world::<A>()?,
             load: L::new(nodes),
         };
-        cluster.run(SETTLE, |_, load, _| load.is_ready())?;
+        cluster.run_until(SETTLE_TIME, |_, load, _| load.is_ready())?;
         // Election messages must not count towards the first command.
         cluster.run_for(100 * DELAY)?;
         Ok(cluster)
@@ -88,21 +88,21 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             gather: DELAY / 10,
             ..Laboratory::default()
         };
-        let round = 2 * (laboratory.delay + laboratory.gather);
+        let round_trip = 2 * (laboratory.delay + laboratory.gather);
         let mut cluster = Self::start_stable(nodes, laboratory)?;
-        let before = cluster.world.counts();
+        let counts_before = cluster.world.counts();
         for _ in 0..count {
             let mut requests = Vec::new();
             cluster
                 .load
                 .propose(1, &mut |node, request| requests.push((node, request)));
             cluster.submit(requests, None)?;
-            cluster.run_for(round)?;
+            cluster.run_for(round_trip)?;
         }
-        let busy = cluster.world.counts();
-        cluster.run_for(count * round)?;
-        let idle = cluster.world.counts().since(busy);
-        Ok(busy.since(before).without(idle))
+        let counts_after_load = cluster.world.counts();
+        cluster.run_for(count * round_trip)?;
+        let idle_counts = cluster.world.counts().since(counts_after_load);
+        Ok(counts_after_load.since(counts_before).without(idle_counts))
     }
 
     /// Returns the virtual time from a proposal to the response at the proposing node. Then
@@ -120,7 +120,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     /// # Errors
     /// As [`decide`](Self::decide).
     pub fn bill(&mut self) -> Result<(Duration, Counts), String> {
-        let before = self.world.counts();
+        let counts_before = self.world.counts();
         let mut requests = Vec::new();
         self.load
             .propose(1, &mut |node, request| requests.push((node, request)));
@@ -128,7 +128,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         let proposer = requests.first().map(|(node, _)| *node);
         let mut has_responded = self.submit(requests, proposer)?;
         if !has_responded {
-            self.run(LIMIT, |events, _, _| {
+            self.run_until(DECISION_TIMEOUT, |events, _, _| {
                 has_responded |= events
                     .iter()
                     .any(|(node, event)| Some(*node) == proposer && L::is_answer(event));
@@ -136,8 +136,8 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             })?;
         }
         let latency = self.world.now().since(start);
-        self.run_for(DRAIN)?;
-        Ok((latency, self.world.counts().since(before)))
+        self.run_for(DRAIN_TIME)?;
+        Ok((latency, self.world.counts().since(counts_before)))
     }
 
     /// Delivers requests. Returns whether `proposer` got its response immediately.
@@ -182,12 +182,12 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         }
     }
 
-    fn run(
+    fn run_until(
         &mut self,
-        limit: Duration,
+        timeout: Duration,
         mut is_done: impl FnMut(&[(NodeId, A::Event)], &L, &World<A>) -> bool,
     ) -> Result<(), String> {
-        let end = self.world.now() + limit;
+        let end = self.world.now() + timeout;
         loop {
             let events = self.deliver_events()?;
             if is_done(&events, &self.load, &self.world) {
@@ -196,15 +196,15 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             let is_past_deadline = self.world.next().is_none_or(|next| next > end);
             if is_past_deadline || self.world.step().map_err(|e| e.to_string())? == Step::Idle {
                 return Err(format!(
-                    "{} is not there after {limit:?} of virtual time",
+                    "{} is not there after {timeout:?} of virtual time",
                     A::NAME
                 ));
             }
         }
     }
 
-    fn run_for(&mut self, span: Duration) -> Result<(), String> {
-        let end = self.world.now() + span;
+    fn run_for(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.world.now() + duration;
         // Time has to pass even if no event is due.
         self.world.call_at(end, 0);
         while self.world.next().is_some_and(|next| next <= end) {
@@ -277,7 +277,7 @@ pub fn duel_options(backoff: Backoff, give_up: GiveUp) -> Options {
         backoff,
         give_up,
         // No message is lost in a duel, so resending would only distort it.
-        resend: LIMIT,
+        resend: DECISION_TIMEOUT,
         ..Options::default()
     }
 }
@@ -301,14 +301,14 @@ pub const STAGED_DELAY: Duration = Duration::from_millis(3);
 
 /// Runs a deterministic duel between `nodes` nodes that are a constant [`STAGED_DELAY`] apart. One
 /// node proposes at each time in `starts`, and retries immediately. Returns when the first of them
-/// learns a decision, if within `limit`, and how many ballots were started.
+/// learns a decision, if within `timeout`, and how many ballots were started.
 ///
 /// # Errors
 /// If an invariant is violated.
 pub fn staged(
     nodes: usize,
     starts: &[Duration],
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(Option<Duration>, u64), String> {
     let laboratory = Laboratory {
         nodes,
@@ -323,7 +323,10 @@ pub fn staged(
         world.call_at(Time::ZERO + *start, node_index as u64);
     }
     let ballots = |world: &World<Paxos>| world.sent_of("Prepare") / (nodes as u64 - 1);
-    while world.next().is_some_and(|next| next <= Time::ZERO + limit) {
+    while world
+        .next()
+        .is_some_and(|next| next <= Time::ZERO + timeout)
+    {
         if let Step::Called(node_index) = world.step().map_err(|e| e.to_string())? {
             let request = duel_request(NodeId(node_index as u16 + 1));
             world

@@ -84,15 +84,15 @@ impl<C: Caller> Load<C> {
     }
 
     /// Executes one operation and records its result.
-    pub async fn perform(&self, client: &mut LoadClient, intended: Duration) {
-        let question = client.question();
-        let group = self.groups.of(client.number, question.operation.as_ref());
-        let started = self.now();
+    pub async fn perform(&self, client: &mut LoadClient, intended_start: Duration) {
+        let request = client.question();
+        let group = self.groups.of(client.number, request.operation.as_ref());
+        let started_at = self.now();
         let (outcome, response) = self
-            .request_with_backoff(client, intended, group, &question)
+            .request_with_backoff(client, intended_start, group, &request)
             .await;
         let ended_at = self.now();
-        let has_conflicted = match question.account {
+        let has_conflicted = match request.account {
             Some(_) => outcome != Outcome::Done && is_conflict(response.as_ref()),
             None => outcome == Outcome::Aborted,
         };
@@ -101,31 +101,35 @@ impl<C: Caller> Load<C> {
         if !self.outages.is_empty() && !has_conflicted {
             let traffic = Traffic {
                 site: self.groups.site_of(client.number),
-                kind: question.kind,
+                kind: request.kind,
             };
-            for part in self.groups.proven(group, &question) {
-                self.outages
-                    .record(traffic, part, (started, ended_at), outcome == Outcome::Done);
+            for partition in self.groups.proven(group, &request) {
+                self.outages.record(
+                    traffic,
+                    partition,
+                    (started_at, ended_at),
+                    outcome == Outcome::Done,
+                );
             }
         }
         self.records.transacted(
             client.number,
-            &question,
-            (started, ended_at),
+            &request,
+            (started_at, ended_at),
             outcome,
             response.as_ref(),
         );
-        if let Some(account) = question.account {
+        if let Some(account) = request.account {
             self.records.transferred(client.number, account, outcome);
         }
         let pending = Begun {
             client: client.number,
-            intended,
-            started,
-            kind: question.kind,
-            operation: question.operation,
+            intended: intended_start,
+            started: started_at,
+            kind: request.kind,
+            operation: request.operation,
         };
-        let response = response.filter(|_| question.transaction.is_none());
+        let response = response.filter(|_| request.transaction.is_none());
         let result = response.as_ref().and_then(app::result);
         self.records.end(pending, ended_at, outcome, result);
     }
@@ -134,34 +138,34 @@ impl<C: Caller> Load<C> {
     async fn request_with_backoff(
         &self,
         client: &mut LoadClient,
-        intended: Duration,
+        intended_start: Duration,
         group: usize,
-        question: &Question,
+        request: &Question,
     ) -> Response {
-        let deadline = self.deadline(client, intended);
-        let backs_off = question.account.is_some() && self.caller.options().backoff;
+        let deadline = self.deadline(client, intended_start);
+        let backs_off = request.account.is_some() && self.caller.options().backoff;
         let mut aborts = 0;
         loop {
-            let sent = backs_off.then(|| self.now());
-            let body = question.body.clone();
+            let sent_at = backs_off.then(|| self.now());
+            let body = request.body.clone();
             let (outcome, response) = self
-                .request_once(client, intended, group, client.sequence(), body)
+                .request_once(client, intended_start, group, client.sequence(), body)
                 .await;
-            let Some(sent) = sent else {
+            let Some(sent_at) = sent_at else {
                 return (outcome, response);
             };
             if outcome == Outcome::Done {
-                client.backoff.on_commit(self.now() - sent);
+                client.backoff.on_commit(self.now() - sent_at);
                 return (outcome, response);
             }
             if !is_conflict(response.as_ref()) {
                 return (outcome, response);
             }
             aborts += 1;
-            self.records.retried(client.number, self.now());
+            self.records.record_retry(client.number, self.now());
             let pause = client
                 .backoff
-                .pause(aborts, self.caller.options().round_trip);
+                .retry_delay(aborts, self.caller.options().round_trip);
             sleep(pause.min(deadline.saturating_sub(self.now()))).await;
             if self.now() >= deadline {
                 // An abort would not count in the latency, which would hide that this client starved.
@@ -176,12 +180,14 @@ impl<C: Caller> Load<C> {
     pub(super) async fn request_once(
         &self,
         client: &mut LoadClient,
-        intended: Duration,
+        intended_start: Duration,
         group: usize,
         sequence: Sequence,
         body: Bytes,
     ) -> Response {
-        let timeout = self.deadline(client, intended).saturating_sub(self.now());
+        let timeout = self
+            .deadline(client, intended_start)
+            .saturating_sub(self.now());
         if timeout.is_zero() {
             return (Outcome::Timeout, None);
         }
@@ -194,8 +200,8 @@ impl<C: Caller> Load<C> {
         C::execute(self, client, request).await
     }
 
-    fn deadline(&self, client: &LoadClient, intended: Duration) -> Duration {
-        intended + client.timeout.unwrap_or(self.window.timeout)
+    fn deadline(&self, client: &LoadClient, intended_start: Duration) -> Duration {
+        intended_start + client.timeout.unwrap_or(self.window.timeout)
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 /// The longest pause is 2⁵ round trips.
 const DOUBLINGS_MAX: u32 = 5;
 /// The resolution of the runtime's timers.
-const UNIT_MIN: Duration = Duration::from_millis(1);
+const MIN_BASE_DELAY: Duration = Duration::from_millis(1);
 
 /// One client's randomized exponential back-off.
 pub(super) struct Backoff {
@@ -33,12 +33,12 @@ impl Backoff {
     }
 
     /// The pause after the transaction's abort number `aborts`: up to 2^`aborts` round trips.
-    pub(super) fn pause(&mut self, aborts: u32, round_trip: Duration) -> Duration {
+    pub(super) fn retry_delay(&mut self, aborts: u32, round_trip: Duration) -> Duration {
         // Slow disks or busy nodes hold locks for longer than the links suggest. A commit takes up to
         // two round trips; an abort says nothing, because a local participant rejects immediately.
-        let unit = round_trip.max(self.fastest_commit.unwrap_or_default() / 2);
-        let longest = unit.max(UNIT_MIN) * (1 << aborts.min(DOUBLINGS_MAX));
-        longest.mul_f64(self.rng.random())
+        let base_delay = round_trip.max(self.fastest_commit.unwrap_or_default() / 2);
+        let max_delay = base_delay.max(MIN_BASE_DELAY) * (1 << aborts.min(DOUBLINGS_MAX));
+        max_delay.mul_f64(self.rng.random())
     }
 }
 
@@ -67,14 +67,14 @@ mod tests {
     const ROUND_TRIP: Duration = Duration::from_millis(10);
 
     /// Simulated nodes that follow tokio's paused clock.
-    struct Simulated<A: Algorithm> {
+    struct SimulatedCluster<A: Algorithm> {
         world: World<A>,
         started_at: Instant,
         calls: u64,
         responses: BTreeMap<CallId, Answer>,
     }
 
-    impl<A: Algorithm> Simulated<A> {
+    impl<A: Algorithm> SimulatedCluster<A> {
         fn advance(&mut self) -> &mut Self {
             let now = Time::ZERO + self.started_at.elapsed();
             self.world.call_at(now, 0);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     /// Each client calls its own node.
-    struct Coordinators<A: Algorithm>(Mutex<Simulated<A>>, LoadOptions);
+    struct Coordinators<A: Algorithm>(Mutex<SimulatedCluster<A>>, LoadOptions);
 
     impl<A: Algorithm + 'static> Caller for Coordinators<A>
     where
@@ -169,7 +169,7 @@ mod tests {
             world.start(node.into()).unwrap();
         }
         let started_at = Instant::now();
-        let nodes = Simulated {
+        let nodes = SimulatedCluster {
             world,
             started_at,
             calls: 0,
@@ -219,12 +219,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn with_wait_die_coordinators_abort_rarely_and_take_turns() {
-        let (mut two, mut three) = <(twophase::Options, threephase::Options)>::default();
-        (two.coordinator, two.service.policy) = (None, LockPolicy::WaitDie);
-        (three.coordinator, three.service.policy) = (None, LockPolicy::WaitDie);
+        let (mut two_phase, mut three_phase) =
+            <(twophase::Options, threephase::Options)>::default();
+        (two_phase.coordinator, two_phase.service.policy) = (None, LockPolicy::WaitDie);
+        (three_phase.coordinator, three_phase.service.policy) = (None, LockPolicy::WaitDie);
         for (commits, aborts, fairness) in [
-            contend::<twophase::TwoPhase>(two, true).await,
-            contend::<threephase::ThreePhase>(three, true).await,
+            contend::<twophase::TwoPhase>(two_phase, true).await,
+            contend::<threephase::ThreePhase>(three_phase, true).await,
         ] {
             println!("{commits} commits, {aborts} aborts, fairness {fairness:?}");
             assert!(commits >= 150 && (1..=4 * commits).contains(&aborts));

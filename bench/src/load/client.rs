@@ -8,7 +8,7 @@ use super::{
 use crate::{
     app::{bank, kv as app},
     recorder::{Kind, Outcome},
-    workload::{Operations, Purpose, Workload, WorkloadError, generator},
+    workload::{Operations, RngStream, Workload, WorkloadError, seeded_rng},
 };
 use bytes::Bytes;
 use consensus_core::{ClientId, Contract, Sequence, kv, service::Answer};
@@ -80,7 +80,7 @@ impl LoadClient {
             is_open: false,
             kind: Kind::Write,
             age: 1,
-            backoff: Backoff::new(generator(workload.seed, Purpose::Backoff, number)),
+            backoff: Backoff::new(seeded_rng(workload.seed, RngStream::Backoff, number)),
             sessions: AssertUnwindSafe(Vec::new()),
             participants: Participants::new(nodes, None),
             contract,
@@ -104,23 +104,23 @@ impl LoadClient {
     /// The next operation.
     pub fn question(&mut self) -> Question {
         let (kind, operation) = self.operations.next().expect("a workload has no end");
-        self.next_question(kind, operation)
+        self.build_request(kind, operation)
     }
 
     /// A write to a key or to accounts that no other client uses, in one part of the data; see
     /// [`Groups::parts`](super::Groups::parts).
-    pub fn probe(&mut self, part: usize) -> Question {
+    pub fn probe(&mut self, partition: usize) -> Question {
         let operation = kv::Operation::Put {
             key: app::key(u64::MAX),
             value: Bytes::copy_from_slice(&self.id.0.to_be_bytes()),
         };
         match self.shards {
-            None => self.next_question(Kind::Write, operation),
+            None => self.build_request(Kind::Write, operation),
             Some(shards) => {
                 self.sequence += 1;
                 Question {
                     kind: Kind::Write,
-                    body: store::probe(part, shards),
+                    body: store::probe(partition, shards),
                     operation: None,
                     transaction: None,
                     account: None,
@@ -132,7 +132,7 @@ impl LoadClient {
     /// Draws the next operation, and returns only its key number.
     pub fn next_number(&mut self) -> u64 {
         let next = self.operations.next();
-        next.map_or(0, |(_, operation)| split(operation).0)
+        next.map_or(0, |(_, operation)| key_number_and_value(operation).0)
     }
 
     /// A read of accounts on shards.
@@ -142,20 +142,20 @@ impl LoadClient {
 
     /// A read of a key.
     pub fn get(&mut self, key: Bytes) -> Question {
-        self.next_question(Kind::Read, kv::Operation::Get { key })
+        self.build_request(Kind::Read, kv::Operation::Get { key })
     }
 
     /// A write to the key or the accounts of this number, with the run's payload size.
     pub fn write_to(&mut self, number: u64) -> Question {
         let operation = self.operations.put(number);
-        self.next_question(Kind::Write, operation)
+        self.build_request(Kind::Write, operation)
     }
 
-    fn next_question(&mut self, kind: Kind, operation: kv::Operation) -> Question {
+    fn build_request(&mut self, kind: Kind, operation: kv::Operation) -> Question {
         self.sequence += 1;
         self.kind = kind;
         if let Some(shards) = self.shards {
-            return self.transact(kind, operation, shards);
+            return self.build_sharded_request(kind, operation, shards);
         }
         match self.contract {
             Contract::Register | Contract::ReplicatedLog => Question {
@@ -169,7 +169,7 @@ impl LoadClient {
                 account: None,
             },
             Contract::AtomicCommit => {
-                let (account, note) = split(operation);
+                let (account, note) = key_number_and_value(operation);
                 let transfer = self.participants.transfer(account, self.age, note);
                 Question {
                     kind: Kind::Write,
@@ -183,8 +183,8 @@ impl LoadClient {
     }
 
     /// A transaction on shards over the same accounts as a transfer.
-    fn transact(&self, kind: Kind, operation: kv::Operation, shards: u16) -> Question {
-        let (number, note) = split(operation);
+    fn build_sharded_request(&self, kind: Kind, operation: kv::Operation, shards: u16) -> Question {
+        let (number, note) = key_number_and_value(operation);
         let accounts = Accounts {
             number,
             banks: self.nodes,
@@ -192,8 +192,8 @@ impl LoadClient {
         };
         let element = (u64::from(self.number) << 32) | (self.sequence & u64::from(u32::MAX));
         let (transaction, body) = match kind {
-            Kind::Write => accounts.change(element, note),
-            Kind::Read => accounts.read(element),
+            Kind::Write => accounts.append_transaction(element, note),
+            Kind::Read => accounts.read_transaction(element),
         };
         Question {
             kind,
@@ -215,7 +215,7 @@ impl LoadClient {
 }
 
 /// The number of an operation's key, and its value.
-fn split(operation: kv::Operation) -> (u64, Bytes) {
+fn key_number_and_value(operation: kv::Operation) -> (u64, Bytes) {
     let (key, value) = match operation {
         kv::Operation::Put { key, value } => (key, value),
         kv::Operation::Get { key } => (key, Bytes::new()),

@@ -6,20 +6,20 @@ use tokio::task::JoinSet;
 
 /// Starts the clients.
 pub(super) fn start<C: Caller>(load: &Arc<Load<C>>, clients: Vec<LoadClient>) -> JoinSet<()> {
-    let mut running = JoinSet::new();
+    let mut client_tasks = JoinSet::new();
     for mut client in clients {
         let load = Arc::clone(load);
-        running.spawn(async move {
+        client_tasks.spawn(async move {
             load.open(&mut client).await;
             loop {
-                let intended = load.now();
-                if intended >= load.window.end() {
+                let intended_start = load.now();
+                if intended_start >= load.window.end() {
                     break;
                 }
-                load.records.issue(client.number, intended);
-                load.perform(&mut client, intended).await;
+                load.records.issue(client.number, intended_start);
+                load.perform(&mut client, intended_start).await;
             }
         });
     }
-    running
+    client_tasks
 }

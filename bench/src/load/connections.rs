@@ -26,8 +26,8 @@ const CONCURRENT_CONNECTS: usize = 16;
 /// The connections of a load. Clients at one site share a few of them.
 pub struct Connections {
     /// Those of clients without a location.
-    unlocated: Vec<Connection>,
-    sites: Vec<Vec<Connection>>,
+    default_connections: Vec<Connection>,
+    site_connections: Vec<Vec<Connection>>,
     options: LoadOptions,
 }
 
@@ -37,34 +37,34 @@ type Connection = Vec<GroupClient>;
 struct GroupClient {
     client: Client,
     /// The same client with its preference for the nearest node, which only the load knows.
-    located: OnceLock<Client>,
+    nearest_node_client: OnceLock<Client>,
 }
 
 impl GroupClient {
-    fn new(line: &Client, group: GroupId) -> Self {
+    fn new(connection: &Client, group: GroupId) -> Self {
         Self {
-            client: line.group(group),
-            located: OnceLock::new(),
+            client: connection.group(group),
+            nearest_node_client: OnceLock::new(),
         }
     }
 }
 
-fn for_groups(lines: &[Client], groups: &[GroupId]) -> Vec<Connection> {
-    let of_groups = |line: &Client| {
+fn with_group_clients(connections: &[Client], groups: &[GroupId]) -> Vec<Connection> {
+    let group_clients = |connection: &Client| {
         groups
             .iter()
-            .map(|group| GroupClient::new(line, *group))
+            .map(|group| GroupClient::new(connection, *group))
             .collect()
     };
-    lines.iter().map(of_groups).collect()
+    connections.iter().map(group_clients).collect()
 }
 
 impl Connections {
-    /// Each of `lines` for all of these groups.
-    pub fn new(lines: &[Client], groups: &[GroupId]) -> Self {
+    /// Each of `connections` for all of these groups.
+    pub fn new(connections: &[Client], groups: &[GroupId]) -> Self {
         Self {
-            unlocated: for_groups(lines, groups),
-            sites: Vec::new(),
+            default_connections: with_group_clients(connections, groups),
+            site_connections: Vec::new(),
             options: LoadOptions::default(),
         }
     }
@@ -77,12 +77,15 @@ impl Connections {
     }
 
     /// Adds the lines of the next site.
-    pub fn add_site(&mut self, lines: &[Client], groups: &[GroupId]) {
-        self.sites.push(for_groups(lines, groups));
+    pub fn add_site(&mut self, connections: &[Client], groups: &[GroupId]) {
+        self.site_connections
+            .push(with_group_clients(connections, groups));
     }
 
-    fn lines(&self, site: Option<usize>) -> &[Connection] {
-        site.map_or(&self.unlocated, |site| &self.sites[site])
+    fn connections_at(&self, site: Option<usize>) -> &[Connection] {
+        site.map_or(&self.default_connections, |site| {
+            &self.site_connections[site]
+        })
     }
 
     /// Connects all lines of each site to the given node, as many at a time as a node accepts from
@@ -90,25 +93,31 @@ impl Connections {
     pub async fn open(&self, routes: &BTreeSet<(Option<usize>, NodeId)>, timeout: Duration) {
         let mut targets = Vec::new();
         for (site, node) in routes {
-            let lines = self.lines(*site).iter().filter_map(|groups| groups.first());
-            targets.extend(lines.map(|line| (line, *node)));
+            let connections = self
+                .connections_at(*site)
+                .iter()
+                .filter_map(|groups| groups.first());
+            targets.extend(connections.map(|connection| (connection, *node)));
         }
         for batch in targets.chunks(CONCURRENT_CONNECTS) {
-            let mut opened = JoinSet::new();
-            for (line, node) in batch {
-                let (line, node) = (line.client.clone(), *node);
-                opened.spawn(async move { line.inspect(node, timeout).await.is_ok() });
+            let mut connect_tasks = JoinSet::new();
+            for (connection, node) in batch {
+                let (connection, node) = (connection.client.clone(), *node);
+                connect_tasks.spawn(async move { connection.inspect(node, timeout).await.is_ok() });
             }
-            opened.join_all().await;
+            connect_tasks.join_all().await;
         }
     }
 
     /// Sets the address of a node.
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
-        let lines = self.unlocated.iter().chain(self.sites.iter().flatten());
+        let connections = self
+            .default_connections
+            .iter()
+            .chain(self.site_connections.iter().flatten());
         // The clients of all groups share their table of addresses.
-        for line in lines.filter_map(|groups| groups.first()) {
-            line.client.set_address(node, address);
+        for connection in connections.filter_map(|groups| groups.first()) {
+            connection.client.set_address(node, address);
         }
     }
 }
@@ -122,8 +131,8 @@ impl Caller for Connections {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let lines = self.lines(from);
-        lines[(client.0 % lines.len() as u128) as usize][group]
+        let connections = self.connections_at(from);
+        connections[(client.0 % connections.len() as u128) as usize][group]
             .client
             .call_at(node, client, sequence, body, timeout)
             .await
@@ -172,11 +181,14 @@ impl Load<Connections> {
     }
 
     fn group_client(&self, number: u32, group: usize) -> &Client {
-        let lines = self.caller.lines(self.groups.site_of(number));
+        let connections = self.caller.connections_at(self.groups.site_of(number));
         let number_at_site = number as usize / self.groups.sites().len().max(1);
-        let GroupClient { client, located } = &lines[number_at_site % lines.len()][group];
-        match self.groups.nearest(number, group) {
-            Some(node) => located.get_or_init(|| client.near(node)),
+        let GroupClient {
+            client,
+            nearest_node_client,
+        } = &connections[number_at_site % connections.len()][group];
+        match self.groups.preferred_node(number, group) {
+            Some(node) => nearest_node_client.get_or_init(|| client.near(node)),
             None => client,
         }
     }
@@ -204,9 +216,9 @@ impl Load<Connections> {
         let session = match slot {
             Some(session) => session,
             None => {
-                let opened = Box::pin(group_client.session(timeout)).await;
+                let session_result = Box::pin(group_client.session(timeout)).await;
                 timeout = deadline.saturating_sub(self.now());
-                slot.insert(opened.map_err(|error| match error {
+                slot.insert(session_result.map_err(|error| match error {
                     // The command itself has not been sent.
                     SessionError::Unknown => SessionError::Refused(Refusal::NotLeader(None)),
                     error => error,

@@ -26,7 +26,7 @@ pub struct Groups {
     pub(super) routers: Routers,
     shards: Option<u16>,
     /// The nearest node of each site.
-    sites: Vec<NodeId>,
+    nearest_nodes: Vec<NodeId>,
     /// Clients with lower numbers are at a site. The others preload and verify data.
     located_clients: u32,
 }
@@ -39,7 +39,7 @@ impl Groups {
             nodes: nodes.into(),
             routers: Routers::new((0..groups).map(|_| NodeId(1)), nodes),
             shards: None,
-            sites: Vec::new(),
+            nearest_nodes: Vec::new(),
             located_clients: 0,
         }
     }
@@ -51,7 +51,7 @@ impl Groups {
             nodes: nodes.into(),
             routers: Routers::new((1..=nodes).map(NodeId), nodes),
             shards: Some(shards),
-            sites: Vec::new(),
+            nearest_nodes: Vec::new(),
             located_clients: 0,
         }
     }
@@ -59,7 +59,7 @@ impl Groups {
     /// Spreads `clients` clients evenly over sites, given the nearest node of each site.
     #[must_use]
     pub fn with_sites(mut self, nearest: &[NodeId], clients: u32) -> Self {
-        self.sites = nearest.to_vec();
+        self.nearest_nodes = nearest.to_vec();
         self.routers.set_sites(nearest);
         self.located_clients = clients;
         self
@@ -67,19 +67,19 @@ impl Groups {
 
     /// The nearest node of each site. Empty if clients have no location.
     pub fn sites(&self) -> impl ExactSizeIterator<Item = NodeId> {
-        self.sites.iter().copied()
+        self.nearest_nodes.iter().copied()
     }
 
     /// The index of a client's site, if it has one.
     pub fn site_of(&self, client: u32) -> Option<usize> {
-        let site = (client as usize).checked_rem(self.sites.len());
+        let site = (client as usize).checked_rem(self.nearest_nodes.len());
         site.filter(|_| client < self.located_clients)
     }
 
     /// The node that a client calls first, if it has a preference.
-    pub(super) fn nearest(&self, client: u32, group: usize) -> Option<NodeId> {
+    pub(super) fn preferred_node(&self, client: u32, group: usize) -> Option<NodeId> {
         match self.site_of(client) {
-            Some(site) => Some(self.sites[site]),
+            Some(site) => Some(self.nearest_nodes[site]),
             None => self.shards.map(|_| NodeId(group as u16 + 1)),
         }
     }
@@ -130,16 +130,16 @@ impl Groups {
     }
 
     /// The partitions that a completed operation, sent to `group`, proves to be available.
-    pub fn proven(&self, group: usize, question: &Question) -> Vec<usize> {
-        match question.transaction {
+    pub fn proven(&self, group: usize, request: &Question) -> Vec<usize> {
+        match request.transaction {
             Some(transaction) => transaction.concerned().into_iter().collect(),
             None => vec![group],
         }
     }
 
     /// The group to which a probe of a partition is sent.
-    pub fn serving(&self, part: usize) -> usize {
-        part % self.count()
+    pub fn serving(&self, partition: usize) -> usize {
+        partition % self.count()
     }
 }
 
@@ -165,7 +165,12 @@ mod tests {
     #[test]
     fn clients_of_shards_are_spread_over_the_nodes() {
         let groups = Groups::of_shards(4, 3);
-        let node = |client| groups.nearest(client, groups.of(client, None)).unwrap().0;
+        let node = |client| {
+            groups
+                .preferred_node(client, groups.of(client, None))
+                .unwrap()
+                .0
+        };
         assert_eq!([0, 1, 2, 3].map(node), [1, 2, 3, 1]);
         assert_eq!((groups.parts(), groups.ids()), (4, vec![GroupId(0); 3]));
     }

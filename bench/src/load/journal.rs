@@ -8,9 +8,9 @@ use std::time::Duration;
 /// A tag, a client, three times in nanoseconds, and an outcome.
 const ENTRY_BYTES: usize = 1 + 4 + 3 * 8 + 1;
 const LATE_TAG: u8 = 0;
-const WRITE: u8 = 1;
-const READ: u8 = 2;
-const EMPTY_READ: u8 = 3;
+const WRITE_TAG: u8 = 1;
+const READ_TAG: u8 = 2;
+const EMPTY_READ_TAG: u8 = 3;
 const RETRIED_TAG: u8 = 4;
 const OUTCOMES: [Outcome; 5] = [
     Outcome::Done,
@@ -24,7 +24,10 @@ const OUTCOMES: [Outcome; 5] = [
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Event {
     /// A free client started an operation late.
-    Late { intended: Duration, by: Duration },
+    Late {
+        intended: Duration,
+        lateness: Duration,
+    },
     /// An attempt was aborted, and its operation continues.
     Retried { at: Duration },
     /// An operation ended. `is_empty`: it was a read that found no value.
@@ -34,13 +37,17 @@ pub(super) enum Event {
 /// Appends an event of a client.
 pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
     let (tag, times, outcome) = match event {
-        Event::Late { intended, by } => (LATE_TAG, [intended, by, Duration::ZERO], Outcome::Done),
+        Event::Late { intended, lateness } => (
+            LATE_TAG,
+            [intended, lateness, Duration::ZERO],
+            Outcome::Done,
+        ),
         Event::Retried { at } => (RETRIED_TAG, [at; 3], Outcome::Aborted),
         Event::Ended { sample, is_empty } => {
             let tag = match sample.kind {
-                Kind::Write => WRITE,
-                Kind::Read if is_empty => EMPTY_READ,
-                Kind::Read => READ,
+                Kind::Write => WRITE_TAG,
+                Kind::Read if is_empty => EMPTY_READ_TAG,
+                Kind::Read => READ_TAG,
             };
             (
                 tag,
@@ -73,13 +80,13 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
                     client,
                     Event::Late {
                         intended,
-                        by: started,
+                        lateness: started,
                     },
                 ));
             }
             RETRIED_TAG => return Some((client, Event::Retried { at: ended_at })),
-            WRITE => Kind::Write,
-            READ | EMPTY_READ => Kind::Read,
+            WRITE_TAG => Kind::Write,
+            READ_TAG | EMPTY_READ_TAG => Kind::Read,
             _ => return None,
         };
         let sample = Sample {
@@ -89,7 +96,7 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
             kind,
             outcome,
         };
-        let is_empty = tag == EMPTY_READ;
+        let is_empty = tag == EMPTY_READ_TAG;
         Some((client, Event::Ended { sample, is_empty }))
     })
 }
@@ -110,14 +117,15 @@ mod tests {
             measured: ms(100),
             timeout: ms(50),
         };
-        let new = || RecordShards::new(window, false, 2).with_sites(2);
-        let (local, remote, replayed) = (new(), new().with_journal(), new());
+        let new_records = || RecordShards::new(window, false, 2).with_sites(2);
+        let (local, remote, replayed) =
+            (new_records(), new_records().with_journal(), new_records());
         for records in [&local, &remote] {
             for client in 0..10 {
                 let intended = ms(u64::from(client) * 7);
                 records.issue(client, intended);
                 records.late(client, intended, ms(1));
-                records.retried(client, intended);
+                records.record_retry(client, intended);
                 let kind = [Kind::Read, Kind::Write][client as usize % 2];
                 let pending = Begun {
                     client,
@@ -136,8 +144,8 @@ mod tests {
         }
         let journal = remote.take_journal();
         replayed.replay(&journal, 10).unwrap();
-        assert!(new().replay(&journal[1..], 10).is_err());
-        assert!(new().replay(&journal, 9).is_err());
+        assert!(new_records().replay(&journal[1..], 10).is_err());
+        assert!(new_records().replay(&journal, 9).is_err());
         let [local, replayed] = [local, replayed].map(|records| {
             let records = records.close();
             (

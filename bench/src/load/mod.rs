@@ -127,7 +127,7 @@ pub async fn clients<C: Caller>(load: &Arc<Load<C>>) -> anyhow::Result<Vec<LoadC
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     match load.groups.count() {
         1 if load.groups.sites().len() == 0 => Ok(clients),
-        _ => Ok(open::open_all(load, clients).await),
+        _ => Ok(open::open_sessions(load, clients).await),
     }
 }
 
@@ -142,7 +142,7 @@ pub async fn clients_at(
     load.connect_sites(|other| other == site).await;
     let numbers = (0..load.clients).filter(|number| load.groups.site_of(*number) == Some(site));
     let clients = numbers.map(|number| load.measured_client(number));
-    Ok(open::open_all(load, clients.collect::<Result<_, _>>()?).await)
+    Ok(open::open_sessions(load, clients.collect::<Result<_, _>>()?).await)
 }
 
 /// Starts all clients. They finish by themselves: they send nothing after the window, and every

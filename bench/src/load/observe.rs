@@ -5,7 +5,7 @@ use super::{
     Load,
     attempt::Caller,
     client::{LoadClient, Question},
-    reread::{PAUSE, sum},
+    reread::{RETRY_DELAY, join_readers},
 };
 use crate::recorder::Outcome;
 use std::{
@@ -20,7 +20,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 /// A client number that neither the load nor the preload uses, which keeps the observer's
 /// transactions unique.
-const OBSERVER: u32 = u32::MAX - 10_000;
+const OBSERVER_CLIENT_NUMBER: u32 = u32::MAX - 10_000;
 const READERS: u32 = 32;
 /// Pause between reads during the run: short enough to observe transactions at every stage, long
 /// enough to add little load.
@@ -34,32 +34,32 @@ pub async fn observe<C: Caller>(load: Arc<Load<C>>, mut client: LoadClient) {
     while load.now() < load.window.end() {
         // The same distribution as that of the load.
         let number = client.next_number();
-        let question = client.read(number);
-        load.read(&mut client, &question).await;
+        let request = client.read(number);
+        load.read(&mut client, &request).await;
         sleep(READ_INTERVAL).await;
     }
 }
 
 /// State shared by all readers.
-struct Reading {
-    changed: Vec<u64>,
-    next: AtomicUsize,
-    shards: Vec<Shard>,
+struct ReadProgress {
+    changed_accounts: Vec<u64>,
+    next_index: AtomicUsize,
+    shards: Vec<ShardLiveness>,
     /// Timeout for a shard, which may have to elect a leader first.
     timeout: Duration,
 }
 
 #[derive(Default)]
-struct Shard {
+struct ShardLiveness {
     /// When it last served a read, in microseconds since the start of the run.
-    last_response: AtomicU64,
+    last_response_micros: AtomicU64,
     /// Whether it timed out. Its remaining accounts are then skipped.
-    silent: AtomicBool,
+    has_timed_out: AtomicBool,
 }
 
-impl Shard {
+impl ShardLiveness {
     fn has_responded_since(&self, started_at: Duration) -> bool {
-        Duration::from_micros(self.last_response.load(Relaxed)) > started_at
+        Duration::from_micros(self.last_response_micros.load(Relaxed)) > started_at
     }
 }
 
@@ -85,29 +85,34 @@ pub async fn read_all<C: Caller>(
     timeout: Duration,
     mut on_progress: impl FnMut(usize, usize),
 ) -> anyhow::Result<Option<String>> {
-    let changed: Vec<_> = load.records.changed().into_iter().collect();
-    let count = changed.len();
-    let reading = Arc::new(Reading {
-        changed,
-        next: AtomicUsize::new(0),
-        shards: (0..load.groups.parts()).map(|_| Shard::default()).collect(),
+    let changed_accounts: Vec<_> = load.records.changed().into_iter().collect();
+    let count = changed_accounts.len();
+    let progress = Arc::new(ReadProgress {
+        changed_accounts,
+        next_index: AtomicUsize::new(0),
+        shards: (0..load.groups.parts())
+            .map(|_| ShardLiveness::default())
+            .collect(),
         timeout,
     });
     let mut readers = JoinSet::new();
     for reader in 1..=READERS {
-        let mut client = load.client(OBSERVER - reader)?;
+        let mut client = load.client(OBSERVER_CLIENT_NUMBER - reader)?;
         client.timeout = Some(READ_TIMEOUT + load.slack);
-        let (load, reading) = (Arc::clone(load), Arc::clone(&reading));
+        let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {
             let mut unread = 0;
-            while let Some(number) = reading.changed.get(reading.next.fetch_add(1, Relaxed)) {
-                unread += usize::from(!load.read_changed(&mut client, *number, &reading).await);
+            while let Some(number) = progress
+                .changed_accounts
+                .get(progress.next_index.fetch_add(1, Relaxed))
+            {
+                unread += usize::from(!load.read_changed(&mut client, *number, &progress).await);
             }
             unread
         });
     }
-    let unread = sum(readers, || {
-        on_progress(reading.next.load(Relaxed).min(count), count)
+    let unread = join_readers(readers, || {
+        on_progress(progress.next_index.load(Relaxed).min(count), count)
     })
     .await?;
     Ok((unread > 0).then(|| format!("the accounts of {unread} of {count} numbers")))
@@ -119,31 +124,36 @@ impl<C: Caller> Load<C> {
     /// # Errors
     /// When the workload is invalid.
     pub fn observer(&self) -> anyhow::Result<LoadClient> {
-        Ok(self.client(OBSERVER)?)
+        Ok(self.client(OBSERVER_CLIENT_NUMBER)?)
     }
 
     /// Reads the accounts with this number after the load. Returns whether that succeeded.
-    async fn read_changed(&self, client: &mut LoadClient, number: u64, reading: &Reading) -> bool {
+    async fn read_changed(
+        &self,
+        client: &mut LoadClient,
+        number: u64,
+        progress: &ReadProgress,
+    ) -> bool {
         let started_at = self.now();
-        let mut failed = false;
+        let mut failed_while_available = false;
         loop {
             let attempted_at = self.now();
-            let question = client.read(number);
-            let affected_shards = self.groups.proven(0, &question);
+            let request = client.read(number);
+            let affected_shards = self.groups.proven(0, &request);
             let mut shards: Vec<_> = affected_shards
                 .iter()
-                .map(|index| &reading.shards[*index])
+                .map(|index| &progress.shards[*index])
                 .collect();
-            if shards.iter().any(|shard| shard.silent.load(Relaxed)) {
+            if shards.iter().any(|shard| shard.has_timed_out.load(Relaxed)) {
                 return false;
             }
-            let outcome = self.read(client, &question).await;
+            let outcome = self.read(client, &request).await;
             let now = self.now();
             match outcome {
                 Outcome::Done => {
                     let now = now.as_micros() as u64;
                     for shard in shards {
-                        shard.last_response.fetch_max(now, Relaxed);
+                        shard.last_response_micros.fetch_max(now, Relaxed);
                     }
                     return true;
                 }
@@ -154,31 +164,32 @@ impl<C: Caller> Load<C> {
             }
             // A shard may have recovered during this attempt. Only if all shards served other reads
             // during two consecutive attempts are these accounts locked permanently.
-            let serve = shards
+            let all_shards_responded = shards
                 .iter()
                 .all(|shard| shard.has_responded_since(attempted_at));
-            let is_locked = mem::replace(&mut failed, serve) && serve;
+            let is_locked = mem::replace(&mut failed_while_available, all_shards_responded)
+                && all_shards_responded;
             shards.retain(|shard| !shard.has_responded_since(started_at));
-            if is_locked || now >= started_at + reading.timeout {
+            if is_locked || now >= started_at + progress.timeout {
                 for shard in shards {
-                    shard.silent.store(true, Relaxed);
+                    shard.has_timed_out.store(true, Relaxed);
                 }
                 return false;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Reads accounts, and records that for the checker only.
-    async fn read(&self, client: &mut LoadClient, question: &Question) -> Outcome {
+    async fn read(&self, client: &mut LoadClient, request: &Question) -> Outcome {
         let group = self.groups.of(client.number, None);
-        let (started, body) = (self.now(), question.body.clone());
+        let (started, body) = (self.now(), request.body.clone());
         let (outcome, response) = self
             .request_once(client, started, group, client.sequence(), body)
             .await;
         let times = (started, self.now());
         self.records
-            .transacted(client.number, question, times, outcome, response.as_ref());
+            .transacted(client.number, request, times, outcome, response.as_ref());
         outcome
     }
 }

@@ -30,11 +30,11 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// A backlog of at most `max_clients` operations.
+    /// A backlog of at most `capacity` operations.
     #[must_use]
-    pub const fn of(max_clients: usize) -> Self {
+    pub const fn of(capacity: usize) -> Self {
         Self {
-            capacity: max_clients,
+            capacity,
             is_exceeded: AtomicBool::new(false),
         }
     }
@@ -66,13 +66,13 @@ impl Backlog {
 /// The free clients, and the scheduled start times that are waiting for one.
 #[derive(Default)]
 struct ClientPool {
-    free: Vec<LoadClient>,
-    waiting: VecDeque<Duration>,
+    idle_clients: Vec<LoadClient>,
+    queued_starts: VecDeque<Duration>,
 }
 
-type Shared = Arc<Mutex<ClientPool>>;
+type SharedPool = Arc<Mutex<ClientPool>>;
 
-fn lock(pool: &Shared) -> MutexGuard<'_, ClientPool> {
+fn lock(pool: &SharedPool) -> MutexGuard<'_, ClientPool> {
     pool.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -88,19 +88,21 @@ pub(super) fn start<C: Caller>(
     let runtime = Handle::current();
     pacer.spawn(async move {
         // Operations are assigned to sites round-robin; each site has its own clients and queue.
-        let mut pools: Vec<Option<Shared>> = vec![None; load.groups.sites().len().max(1)];
-        for client in open_all(&load, clients).await {
+        let mut pools: Vec<Option<SharedPool>> = vec![None; load.groups.sites().len().max(1)];
+        for client in open_sessions(&load, clients).await {
             let site = load.groups.site_of(client.number).unwrap_or_default();
-            lock(pools[site].get_or_insert_default()).free.push(client);
+            lock(pools[site].get_or_insert_default())
+                .idle_clients
+                .push(client);
         }
         // The pacer needs its own thread: the runtime's timers have a resolution of a millisecond,
         // which would dominate the measured latency. Nothing is sent on the channel. It closes when
         // this task is dropped because the run was interrupted or aborted, and so stops the thread.
-        let (_running, stopped) = channel();
-        let paced = tokio::task::spawn_blocking(move || {
-            keep_pace(&load, &pools, schedule, &stopped, &runtime)
+        let (_stop_tx, stop_rx) = channel();
+        let pacer_thread = tokio::task::spawn_blocking(move || {
+            run_schedule(&load, &pools, schedule, &stop_rx, &runtime)
         });
-        if let Ok(clients) = paced.await {
+        if let Ok(clients) = pacer_thread.await {
             clients.join_all().await;
         }
     });
@@ -108,7 +110,7 @@ pub(super) fn start<C: Caller>(
 }
 
 /// Opens the sessions of all clients concurrently.
-pub(super) async fn open_all<C: Caller>(
+pub(super) async fn open_sessions<C: Caller>(
     load: &Arc<Load<C>>,
     clients: Vec<LoadClient>,
 ) -> Vec<LoadClient> {
@@ -123,39 +125,43 @@ pub(super) async fn open_all<C: Caller>(
     open_tasks.join_all().await
 }
 
-/// Starts a client at every scheduled moment within the window, until `stopped` is closed or too many operations wait.
-fn keep_pace<C: Caller>(
+/// Starts a client at every scheduled moment within the window, until `stop_rx` is closed or too many operations wait.
+fn run_schedule<C: Caller>(
     load: &Arc<Load<C>>,
-    pools: &[Option<Shared>],
+    pools: &[Option<SharedPool>],
     schedule: Schedule,
-    stopped: &Receiver<()>,
+    stop_rx: &Receiver<()>,
     runtime: &Handle,
 ) -> JoinSet<()> {
     let mut clients = JoinSet::new();
     let start_times = schedule.take_while(|time| *time < load.window.end());
-    for (intended, pool) in start_times.zip(pools.iter().cycle()) {
+    for (intended_start, pool) in start_times.zip(pools.iter().cycle()) {
         // A generator on another machine runs the clients of that site, from the same schedule.
         let Some(pool) = pool else { continue };
-        let wait = intended.saturating_sub(load.now());
-        if stopped.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
+        let wait = intended_start.saturating_sub(load.now());
+        if stop_rx.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
             break;
         }
-        load.records.issue(0, intended);
-        let free = {
+        load.records.issue(0, intended_start);
+        let idle_client = {
             let mut pool = lock(pool);
-            let free = pool.free.pop();
-            if free.is_none() {
-                if !load.backlog.has_room(pool.waiting.len() * pools.len()) {
+            let idle_client = pool.idle_clients.pop();
+            if idle_client.is_none() {
+                if !load
+                    .backlog
+                    .has_room(pool.queued_starts.len() * pools.len())
+                {
                     // Drop the backlog, or the clients would work on it for minutes.
-                    pool.waiting = VecDeque::new();
+                    pool.queued_starts = VecDeque::new();
                     break;
                 }
-                pool.waiting.push_back(intended);
+                pool.queued_starts.push_back(intended_start);
             }
-            free
+            idle_client
         };
-        if let Some(client) = free {
-            let work = serve(Arc::clone(load), Arc::clone(pool), client, intended);
+        if let Some(client) = idle_client {
+            let work =
+                run_client_until_idle(Arc::clone(load), Arc::clone(pool), client, intended_start);
             clients.spawn_on(work, runtime);
         }
         // Finished tasks are collected regularly, or they would accumulate.
@@ -165,21 +171,21 @@ fn keep_pace<C: Caller>(
 }
 
 /// Performs one scheduled operation, then any that are queued.
-async fn serve<C: Caller>(
+async fn run_client_until_idle<C: Caller>(
     load: Arc<Load<C>>,
-    pool: Shared,
+    pool: SharedPool,
     mut client: LoadClient,
-    mut intended: Duration,
+    mut intended_start: Duration,
 ) {
-    let lateness = load.now().saturating_sub(intended);
-    load.records.late(client.number, intended, lateness);
+    let lateness = load.now().saturating_sub(intended_start);
+    load.records.late(client.number, intended_start, lateness);
     loop {
-        load.perform(&mut client, intended).await;
+        load.perform(&mut client, intended_start).await;
         let mut pool = lock(&pool);
-        match pool.waiting.pop_front() {
-            Some(next) => intended = next,
+        match pool.queued_starts.pop_front() {
+            Some(next) => intended_start = next,
             None => {
-                pool.free.push(client);
+                pool.idle_clients.push(client);
                 return;
             }
         }

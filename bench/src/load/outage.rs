@@ -8,7 +8,7 @@ use std::{
 
 /// A client that starts an operation within this time of its previous one counts as waiting
 /// continuously.
-const NO_BREAK: Duration = Duration::from_millis(10);
+const MAX_CONTINUOUS_WAIT_GAP: Duration = Duration::from_millis(10);
 
 /// Tracks the outage after each fault. An outage ends when every group serves again. Times are
 /// relative to the start of the run.
@@ -25,8 +25,8 @@ const NO_BREAK: Duration = Duration::from_millis(10);
 /// Only a write proves that the nodes have recovered. A leader without a quorum serves reads until
 /// its lease expires, so the outage of reads may begin later than that of writes.
 pub struct Outages {
-    faults: usize,
-    outages: Mutex<Vec<Fault>>,
+    fault_count: usize,
+    outages: Mutex<Vec<FaultObservations>>,
 }
 
 /// A period of unavailability after a fault.
@@ -62,13 +62,13 @@ impl Traffic {
 
 /// The observations after one fault.
 #[derive(Clone)]
-struct Fault {
+struct FaultObservations {
     times: FaultTimes,
     /// The writes of all clients, together with the probes.
-    writes: Vec<Service>,
+    writes: Vec<GroupActivity>,
     has_client_writes: bool,
     /// Every other traffic that has occurred.
-    others: Vec<(Traffic, Vec<Service>)>,
+    other_traffic: Vec<(Traffic, Vec<GroupActivity>)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -78,55 +78,58 @@ struct FaultTimes {
     /// When it had taken effect.
     injected_at: Option<Duration>,
     /// When the next fault began.
-    next: Option<Duration>,
+    next_fault_at: Option<Duration>,
 }
 
 /// A group's activity since a fault.
 #[derive(Clone, Default)]
-struct Service {
+struct GroupActivity {
     /// When it first completed an operation that began after the fault.
     recovered_at: Option<Duration>,
-    /// When its last operation completed. `longest` is the longest outage so far.
-    last: Duration,
-    longest: Away,
-    /// Gaps between completions that are longer than `longest`. They are not yet known to be
+    /// When its last operation completed. `longest_outage` is the longest outage so far.
+    last_completed_at: Duration,
+    longest_outage: Away,
+    /// Gaps between completions that are longer than `longest_outage`. They are not yet known to be
     /// outages: there may have been no requests, or an operation that began then may still be in
     /// flight.
-    silent: Vec<Away>,
+    candidate_gaps: Vec<Away>,
     /// The earliest start of an operation that failed since the last completion.
     first_failed_start: Option<Duration>,
     /// The latest start of an operation that failed.
     last_failed_start: Option<Duration>,
     /// The latest time at which a client gave up an operation.
-    given_up: Option<Duration>,
+    last_failed_end: Option<Duration>,
     /// Until when measured clients kept waiting after `recovered_at`.
-    clients_waited: Option<Duration>,
+    clients_waited_until: Option<Duration>,
     /// Whether a measured client has completed an operation since `recovered_at`.
     clients_resumed: bool,
 }
 
-impl Service {
+impl GroupActivity {
     /// When the outage ended for the measured clients.
-    fn back_for_clients(&self) -> Option<Duration> {
-        self.recovered_at.max(self.clients_waited)
+    fn client_recovery_time(&self) -> Option<Duration> {
+        self.recovered_at.max(self.clients_waited_until)
     }
 
     /// Extends the outage by a client's operation that was pending when the outage seemed to end.
-    fn client_waited(&mut self, started: Duration, ended_at: Duration, is_done: bool) {
+    fn record_client_wait(&mut self, started: Duration, ended_at: Duration, is_done: bool) {
         if self.clients_resumed && is_done {
             // Threads may report their operations out of order.
-            self.clients_waited = self.clients_waited.min(Some(ended_at));
+            self.clients_waited_until = self.clients_waited_until.min(Some(ended_at));
         }
-        let Some(until) = self.back_for_clients().filter(|_| !self.clients_resumed) else {
+        let Some(until) = self
+            .client_recovery_time()
+            .filter(|_| !self.clients_resumed)
+        else {
             return;
         };
-        if started <= until + NO_BREAK {
-            self.clients_waited = Some(until.max(ended_at));
+        if started <= until + MAX_CONTINUOUS_WAIT_GAP {
+            self.clients_waited_until = Some(until.max(ended_at));
         }
         self.clients_resumed = is_done;
     }
 
-    fn resume(&mut self, now: Duration) {
+    fn record_recovery(&mut self, now: Duration) {
         self.recovered_at = Some(
             self.recovered_at
                 .map_or(now, |recovered_at| recovered_at.min(now)),
@@ -135,32 +138,34 @@ impl Service {
 
     fn record_failure(&mut self, started: Duration, ended_at: Duration) {
         self.last_failed_start = self.last_failed_start.max(Some(started));
-        self.given_up = self.given_up.max(Some(ended_at));
+        self.last_failed_end = self.last_failed_end.max(Some(ended_at));
         self.first_failed_start = Some(
             self.first_failed_start
                 .map_or(started, |first_request_at| first_request_at.min(started)),
         );
     }
 
-    fn done(&mut self, fault: FaultTimes, started: Duration, ended_at: Duration) {
+    fn record_success(&mut self, fault: FaultTimes, started: Duration, ended_at: Duration) {
         if fault
             .injected_at
             .is_some_and(|injected_at| started >= injected_at)
         {
-            self.resume(ended_at);
+            self.record_recovery(ended_at);
         }
-        let Some(started_at) = fault.armed_at else {
+        let Some(armed_at) = fault.armed_at else {
             return;
         };
         // After service has resumed, further gaps belong to the next fault.
-        let until = match (fault.next, self.recovered_at) {
-            (Some(next), Some(recovered_at)) => ended_at.min(next.max(recovered_at)),
+        let until = match (fault.next_fault_at, self.recovered_at) {
+            (Some(next_fault_at), Some(recovered_at)) => {
+                ended_at.min(next_fault_at.max(recovered_at))
+            }
             _ => ended_at,
         };
-        let since = self.last.max(started_at);
+        let since = self.last_completed_at.max(armed_at);
         let duration = until.saturating_sub(since);
-        if duration > self.longest.lasted {
-            self.silent.push(Away {
+        if duration > self.longest_outage.lasted {
+            self.candidate_gaps.push(Away {
                 since,
                 lasted: duration,
             });
@@ -169,44 +174,51 @@ impl Service {
             .first_failed_start
             .take()
             .map_or(started, |first_request_at| first_request_at.min(started));
-        for silent in &self.silent {
-            let since = silent.since.max(first_request_at);
-            let duration = (silent.since + silent.lasted).saturating_sub(since);
-            if duration > self.longest.lasted {
-                self.longest = Away {
+        for candidate_gaps in &self.candidate_gaps {
+            let since = candidate_gaps.since.max(first_request_at);
+            let duration = (candidate_gaps.since + candidate_gaps.lasted).saturating_sub(since);
+            if duration > self.longest_outage.lasted {
+                self.longest_outage = Away {
                     since,
                     lasted: duration,
                 };
             }
         }
-        let longest = self.longest.lasted;
-        self.silent.retain(|silent| silent.lasted > longest);
-        self.last = self.last.max(ended_at);
+        let longest_outage = self.longest_outage.lasted;
+        self.candidate_gaps
+            .retain(|candidate_gaps| candidate_gaps.lasted > longest_outage);
+        self.last_completed_at = self.last_completed_at.max(ended_at);
     }
 }
 
-impl Fault {
+impl FaultObservations {
     /// The state of each group for this traffic, if there was any.
-    fn groups(&self, traffic: Traffic) -> Option<&[Service]> {
+    fn groups(&self, traffic: Traffic) -> Option<&[GroupActivity]> {
         if traffic == Traffic::WRITES {
             return Some(&self.writes);
         }
-        let (_, groups) = self.others.iter().find(|(other, _)| *other == traffic)?;
+        let (_, groups) = self
+            .other_traffic
+            .iter()
+            .find(|(other, _)| *other == traffic)?;
         Some(groups)
     }
 
-    fn groups_mut(&mut self, traffic: Traffic) -> &mut [Service] {
+    fn groups_mut(&mut self, traffic: Traffic) -> &mut [GroupActivity] {
         if traffic == Traffic::WRITES {
             self.has_client_writes = true;
             return &mut self.writes;
         }
-        let index = self.others.iter().position(|(other, _)| *other == traffic);
+        let index = self
+            .other_traffic
+            .iter()
+            .position(|(other, _)| *other == traffic);
         let index = index.unwrap_or_else(|| {
-            self.others
-                .push((traffic, vec![Service::default(); self.writes.len()]));
-            self.others.len() - 1
+            self.other_traffic
+                .push((traffic, vec![GroupActivity::default(); self.writes.len()]));
+            self.other_traffic.len() - 1
         });
-        &mut self.others[index].1
+        &mut self.other_traffic[index].1
     }
 
     fn record(
@@ -216,45 +228,52 @@ impl Fault {
         (started, ended_at): (Duration, Duration),
         is_done: bool,
     ) {
-        let (mut times, recovered) = (self.times, self.writes[group].recovered_at);
+        let (mut times, writes_recovered_at) = (self.times, self.writes[group].recovered_at);
         if traffic.kind == Kind::Read && times.armed_at.is_none() {
             // Until the nodes have recovered, any fault may have a delayed effect on reads.
-            (times.armed_at, times.next) = (times.injected_at, recovered);
+            (times.armed_at, times.next_fault_at) = (times.injected_at, writes_recovered_at);
         }
-        let service = &mut self.groups_mut(traffic)[group];
+        let activity = &mut self.groups_mut(traffic)[group];
         // From then on, the outage lasts only while this traffic is waiting.
-        if let Some(recovered) = recovered {
-            service.resume(recovered);
+        if let Some(writes_recovered_at) = writes_recovered_at {
+            activity.record_recovery(writes_recovered_at);
         }
         match is_done {
-            true => service.done(times, started, ended_at),
-            false => service.record_failure(started, ended_at),
+            true => activity.record_success(times, started, ended_at),
+            false => activity.record_failure(started, ended_at),
         }
-        service.client_waited(started, ended_at, is_done);
+        activity.record_client_wait(started, ended_at, is_done);
     }
 
-    /// The outage of one group, which committed a write again at `recovered`. `None` if it still
+    /// The outage of one group, which committed a write again at `writes_recovered_at`. `None` if it still
     /// lasted when the run ended.
-    fn group_away(&self, group: &Service, recovered: Option<Duration>) -> Option<Away> {
+    fn group_outage(
+        &self,
+        group: &GroupActivity,
+        writes_recovered_at: Option<Duration>,
+    ) -> Option<Away> {
         let FaultTimes {
-            armed_at: began,
-            injected_at: struck,
-            next,
+            armed_at,
+            injected_at,
+            next_fault_at,
         } = self.times;
-        let (since, recovered_at) = (struck?, group.back_for_clients().or(recovered));
-        let has_failed_last = group.last_failed_start > Some(group.last);
-        let is_open = match began {
-            None => recovered.is_none() && has_failed_last,
-            Some(_) if recovered_at.is_some() => next.is_none() && has_failed_last,
+        let (since, recovered_at) = (
+            injected_at?,
+            group.client_recovery_time().or(writes_recovered_at),
+        );
+        let has_failed_last = group.last_failed_start > Some(group.last_completed_at);
+        let is_ongoing = match armed_at {
+            None => writes_recovered_at.is_none() && has_failed_last,
+            Some(_) if recovered_at.is_some() => next_fault_at.is_none() && has_failed_last,
             // The fault may have taken effect after the clients had stopped.
-            Some(began) => group.given_up > Some(group.last.max(began)),
+            Some(armed_at) => group.last_failed_end > Some(group.last_completed_at.max(armed_at)),
         };
-        if is_open || began.is_some() {
-            return (!is_open).then_some(group.longest);
+        if is_ongoing || armed_at.is_some() {
+            return (!is_ongoing).then_some(group.longest_outage);
         }
         let duration = recovered_at?.saturating_sub(since);
-        Some(longer(
-            group.longest,
+        Some(longer_outage(
+            group.longest_outage,
             Away {
                 since,
                 lasted: duration,
@@ -262,11 +281,11 @@ impl Fault {
         ))
     }
 
-    fn away(&self, traffic: Traffic) -> Option<Away> {
+    fn outage(&self, traffic: Traffic) -> Option<Away> {
         let groups = self.groups(traffic)?;
         // The nodes serve other sites, but every operation of this one has failed since.
         if let ([only_group], Some(_)) = (groups, traffic.site)
-            && only_group.clients_waited.is_some()
+            && only_group.clients_waited_until.is_some()
             && !only_group.clients_resumed
         {
             return None;
@@ -275,41 +294,41 @@ impl Fault {
             .iter()
             .zip(&self.writes)
             .try_fold(Away::default(), |longest, (group, writes)| {
-                Some(longer(
+                Some(longer_outage(
                     longest,
-                    self.group_away(group, writes.recovered_at)?,
+                    self.group_outage(group, writes.recovered_at)?,
                 ))
             })
     }
 }
 
 /// The longer outage, or the second of two equal ones.
-fn longer(first: Away, second: Away) -> Away {
+fn longer_outage(first: Away, second: Away) -> Away {
     std::cmp::max_by_key(first, second, |gap| gap.lasted)
 }
 
 impl Outages {
     /// No fault has taken effect yet.
-    pub fn new(faults: usize, groups: usize) -> Self {
-        let outage = Fault {
+    pub fn new(fault_count: usize, groups: usize) -> Self {
+        let outage = FaultObservations {
             times: FaultTimes::default(),
-            writes: vec![Service::default(); groups],
+            writes: vec![GroupActivity::default(); groups],
             has_client_writes: false,
-            others: Vec::new(),
+            other_traffic: Vec::new(),
         };
         Self {
-            faults,
-            outages: Mutex::new(vec![outage; faults]),
+            fault_count,
+            outages: Mutex::new(vec![outage; fault_count]),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Fault>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<FaultObservations>> {
         self.outages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether there are no faults.
     pub const fn is_empty(&self) -> bool {
-        self.faults == 0
+        self.fault_count == 0
     }
 
     /// Records the start of a fault with delayed effect. Call [`struck`](Self::struck) once it has
@@ -353,7 +372,7 @@ impl Outages {
     /// A group has completed a probe.
     pub fn probed(&self, group: usize, started: Duration, ended_at: Duration) {
         for outage in self.lock().iter_mut() {
-            outage.writes[group].done(outage.times, started, ended_at);
+            outage.writes[group].record_success(outage.times, started, ended_at);
         }
     }
 
@@ -367,7 +386,7 @@ impl Outages {
     pub fn waiting(&self, fault: usize) -> Vec<usize> {
         let outages = self.lock();
         let groups = outages[fault].writes.iter().enumerate();
-        let waiting = groups.filter(|(_, service)| service.recovered_at.is_none());
+        let waiting = groups.filter(|(_, activity)| activity.recovered_at.is_none());
         waiting.map(|(group, _)| group).collect()
     }
 
@@ -375,16 +394,16 @@ impl Outages {
     pub fn is_back(&self, fault: usize) -> bool {
         let outages = self.lock();
         let mut groups = outages[fault].writes.iter();
-        groups.all(|service| service.recovered_at.is_some())
+        groups.all(|activity| activity.recovered_at.is_some())
     }
 
     /// The longer of the outages of writes and reads that a fault caused; `None` if either had not
     /// ended by the end of the run.
     pub fn away(&self, fault: usize) -> Option<Away> {
         let fault = &self.lock()[fault];
-        let writes = fault.away(Traffic::WRITES)?;
+        let writes = fault.outage(Traffic::WRITES)?;
         match fault.groups(Traffic::READS) {
-            Some(_) => Some(longer(fault.away(Traffic::READS)?, writes)),
+            Some(_) => Some(longer_outage(fault.outage(Traffic::READS)?, writes)),
             None => Some(writes),
         }
     }
@@ -403,33 +422,29 @@ impl Outages {
     /// was not [measured](Self::is_measured).
     pub fn of_traffic(&self, fault: usize, traffic: Traffic) -> Option<Away> {
         let fault = &self.lock()[fault];
-        let gap = fault.away(traffic)?;
+        let gap = fault.outage(traffic)?;
         // If no operation of this kind was waiting, the clients of a closed loop may all have been
         // waiting with the other kind. Their outage then lasted beyond the nodes' recovery.
         let kind = match traffic.kind {
             Kind::Read => Kind::Write,
             Kind::Write => Kind::Read,
         };
-        let other = fault.away(Traffic { kind, ..traffic });
+        let other = fault.outage(Traffic { kind, ..traffic });
         let mut groups = fault.groups(traffic)?.iter();
-        let was_absent =
-            fault.times.armed_at.is_none() && groups.all(|group| group.clients_waited.is_none());
+        let had_no_waiting_client = fault.times.armed_at.is_none()
+            && groups.all(|group| group.clients_waited_until.is_none());
         Some(
             other
-                .filter(|_| was_absent)
-                .map_or(gap, |other| longer(other, gap)),
+                .filter(|_| had_no_waiting_client)
+                .map_or(gap, |other| longer_outage(other, gap)),
         )
     }
 
     /// The time from a fault until every group had committed a new write. `None` if one never did,
     /// and for a fault with delayed effect.
     pub fn nodes_recovered(&self, fault: usize) -> Option<Duration> {
-        let Fault {
-            times: moments,
-            writes,
-            ..
-        } = &self.lock()[fault];
-        let injected_at = moments.injected_at.filter(|_| moments.armed_at.is_none())?;
+        let FaultObservations { times, writes, .. } = &self.lock()[fault];
+        let injected_at = times.injected_at.filter(|_| times.armed_at.is_none())?;
         let recovered_at = writes.iter().try_fold(injected_at, |last, group| {
             Some(last.max(group.recovered_at?))
         })?;
@@ -438,16 +453,17 @@ impl Outages {
 
     /// How long after a fault the nodes served again, if the measured clients took noticeably longer.
     pub fn served_earlier(&self, fault: usize) -> Option<Duration> {
-        let served = self.nodes_recovered(fault)?;
-        (served + NO_BREAK < self.away(fault)?.lasted).then_some(served)
+        let recovery_time = self.nodes_recovered(fault)?;
+        (recovery_time + MAX_CONTINUOUS_WAIT_GAP < self.away(fault)?.lasted)
+            .then_some(recovery_time)
     }
 }
 
 /// Records the start of a new fault as the `next` of all earlier ones.
-fn mark_next_fault(outages: &mut [Fault], now: Duration) {
+fn mark_next_fault(outages: &mut [FaultObservations], now: Duration) {
     let fault_times = outages.iter_mut().map(|outage| &mut outage.times);
     for earlier in fault_times.filter(|fault_times| fault_times.injected_at.is_some()) {
-        earlier.next.get_or_insert(now);
+        earlier.next_fault_at.get_or_insert(now);
     }
 }
 
@@ -526,7 +542,7 @@ mod tests {
 
     /// The old leader keeps serving for a while, so its next operation does not end the outage.
     #[test]
-    fn the_outage_of_a_fault_that_takes_a_while_is_the_longest_time_without_an_operation() {
+    fn the_outage_of_a_delayed_fault_is_the_longest_gap_between_completions() {
         let outages = Outages::new(1, 1);
         outages.done(0, ms(1), ms(2));
         outages.begins(0, ms(10));
@@ -542,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_is_open_when_the_last_operations_were_given_up() {
+    fn an_outage_is_ongoing_when_the_last_operations_failed() {
         let outages = Outages::new(1, 1);
         outages.begins(0, ms(10));
         outages.struck(0, ms(11));
@@ -555,7 +571,7 @@ mod tests {
 
     /// The members of many groups change one after another, which may take longer than the measured time.
     #[test]
-    fn a_fault_that_is_through_when_the_clients_have_ended_leaves_no_outage_open() {
+    fn a_fault_that_completes_after_the_clients_stop_leaves_no_ongoing_outage() {
         let outages = Outages::new(1, 2);
         outages.begins(0, ms(10));
         outages.done(0, ms(11), ms(12));
@@ -585,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outage_of_the_next_fault_is_not_that_of_the_one_before() {
+    fn an_outage_is_not_attributed_to_the_previous_fault() {
         let outages = Outages::new(2, 1);
         outages.begins(0, ms(10));
         outages.struck(0, ms(11));
@@ -632,8 +648,8 @@ mod tests {
         ] {
             outages.record(sites[site], 0, (ms(started), ms(ended_at)), is_done);
         }
-        let of_sites = sites.map(|site| outages.of_traffic(0, site).map(|gap| gap.lasted));
-        assert_eq!(of_sites, [Some(ms(15)), Some(ms(250)), None]);
+        let site_outages = sites.map(|site| outages.of_traffic(0, site).map(|gap| gap.lasted));
+        assert_eq!(site_outages, [Some(ms(15)), Some(ms(250)), None]);
         assert_eq!(outages.nodes_recovered(0), Some(ms(15)));
         assert!(!outages.is_measured(0, Traffic::READS));
     }

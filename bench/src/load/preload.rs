@@ -39,18 +39,18 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for the whole preload.
 const PRELOAD_TIMEOUT: Duration = Duration::from_secs(180);
 /// After this long, the rate so far is used to predict whether the time limit will be met.
-const PACE_AFTER: Duration = Duration::from_secs(20);
+const RATE_CHECK_DELAY: Duration = Duration::from_secs(20);
 
 /// Whether the current rate, which may still rise, would write fewer than half of the keys in time.
 fn is_far_too_slow(written: u64, keys: u64, elapsed: Duration) -> bool {
     let expected = keys as f64 * elapsed.as_secs_f64() / PRELOAD_TIMEOUT.as_secs_f64();
-    elapsed >= PACE_AFTER && (written as f64) < expected / 2.0
+    elapsed >= RATE_CHECK_DELAY && (written as f64) < expected / 2.0
 }
 
 /// Whether keys have to be written first. Runs without reads do not need them, and plain transfers read nothing.
 pub fn is_needed<C>(load: &Load<C>) -> bool {
-    let reads = load.contract != Contract::AtomicCommit || load.groups.shards().is_some();
-    reads && load.workload.read_ratio > 0.0
+    let supports_reads = load.contract != Contract::AtomicCommit || load.groups.shards().is_some();
+    supports_reads && load.workload.read_ratio > 0.0
 }
 
 /// Tries one operation of the run's payload size.
@@ -60,10 +60,10 @@ pub fn is_needed<C>(load: &Load<C>) -> bool {
 pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
     let mut client = load.client(u32::MAX - 1)?;
     load.open(&mut client).await;
-    load.store(&mut client, UNUSED_KEY).await;
+    load.preload_key(&mut client, UNUSED_KEY).await;
     // Any other result would also occur in the run, where it is counted.
     match load.refusals.for_good() {
-        Some(reason) => Err(refused(load.workload.payload, reason)),
+        Some(reason) => Err(payload_rejected_error(load.workload.payload, reason)),
         None => Ok(()),
     }
 }
@@ -74,29 +74,29 @@ pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
 /// If a write is permanently rejected, or the preload is too slow.
 pub async fn fill<C: Caller>(
     load: &Arc<Load<C>>,
-    mut written_so_far: impl FnMut(u64),
+    mut on_progress: impl FnMut(u64),
 ) -> anyhow::Result<()> {
     let keys = load.workload.keys;
     let clients = max_in_flight(load.workload.payload).min(CLIENTS_MAX);
     let clients = clients.min(keys as usize) as u32;
-    let (next, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let (next_key, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
     for number in 0..clients {
         // Use client numbers that no measured client has, so that values stay unique.
         let mut client = load.client(u32::MAX - 2 - number)?;
         client.timeout = Some(WRITE_TIMEOUT);
-        let (load, next) = (Arc::clone(load), Arc::clone(&next));
+        let (load, next_key) = (Arc::clone(load), Arc::clone(&next_key));
         let written = Arc::clone(&written);
         writers.spawn(async move {
             load.open(&mut client).await;
             loop {
-                let key = next.fetch_add(1, Relaxed);
+                let key = next_key.fetch_add(1, Relaxed);
                 if key >= keys {
                     return Ok(());
                 }
-                while load.store(&mut client, key).await != Outcome::Done {
+                while load.preload_key(&mut client, key).await != Outcome::Done {
                     if let Some(reason) = load.refusals.for_good() {
-                        return Err(refused(load.workload.payload, reason));
+                        return Err(payload_rejected_error(load.workload.payload, reason));
                     }
                 }
                 written.fetch_add(1, Relaxed);
@@ -104,7 +104,8 @@ pub async fn fill<C: Caller>(
         });
     }
     let started_at = Instant::now();
-    let (mut ticker, mut before, mut moved) = (interval(PROGRESS_INTERVAL), 0, started_at);
+    let (mut ticker, mut last_written_count, mut last_progress_at) =
+        (interval(PROGRESS_INTERVAL), 0, started_at);
     loop {
         tokio::select! {
             ended = writers.join_next() => match ended {
@@ -113,12 +114,12 @@ pub async fn fill<C: Caller>(
             },
             _ = ticker.tick() => {
                 let now = written.load(Relaxed);
-                if now > before {
-                    (before, moved) = (now, Instant::now());
+                if now > last_written_count {
+                    (last_written_count, last_progress_at) = (now, Instant::now());
                 }
-                written_so_far(now);
+                on_progress(now);
                 let elapsed = started_at.elapsed();
-                if moved.elapsed() > STALL_TIMEOUT
+                if last_progress_at.elapsed() > STALL_TIMEOUT
                     || elapsed > PRELOAD_TIMEOUT
                     || is_far_too_slow(now, keys, elapsed)
                 {
@@ -139,30 +140,30 @@ pub async fn fill<C: Caller>(
 
 impl<C: Caller> Load<C> {
     /// Writes a key, and records it for the checker only.
-    async fn store(&self, client: &mut LoadClient, key: u64) -> Outcome {
-        let question = client.write_to(key);
-        let group = self.groups.of(client.number, question.operation.as_ref());
-        let (started, body) = (self.now(), question.body.clone());
+    async fn preload_key(&self, client: &mut LoadClient, key: u64) -> Outcome {
+        let request = client.write_to(key);
+        let group = self.groups.of(client.number, request.operation.as_ref());
+        let (started, body) = (self.now(), request.body.clone());
         let (outcome, response) = self
             .request_once(client, started, group, client.sequence(), body)
             .await;
         // The run's clock starts after the preload.
         let times = (Duration::ZERO, Duration::ZERO);
         // Probes write the key that no client uses, so the checker must not see it.
-        if key != UNUSED_KEY && question.transaction.is_some() {
+        if key != UNUSED_KEY && request.transaction.is_some() {
             self.records
-                .transacted(client.number, &question, times, outcome, response.as_ref());
+                .transacted(client.number, &request, times, outcome, response.as_ref());
         } else if key != UNUSED_KEY {
             let result = response.as_ref().and_then(crate::app::kv::result);
             self.records
-                .remember(client.number, question.operation, times, outcome, result);
+                .remember(client.number, request.operation, times, outcome, result);
         }
         outcome
     }
 }
 
 /// The error for operations that the nodes always reject.
-fn refused(payload: usize, reason: &str) -> anyhow::Error {
+fn payload_rejected_error(payload: usize, reason: &str) -> anyhow::Error {
     anyhow!(
         "operations with values of {payload} bytes are rejected: {reason}; use a smaller --payload"
     )

@@ -14,25 +14,28 @@ const SERVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between probes, which is the resolution of an outage.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// Groups or shards that are probed at the same time; the others follow in turn.
-const PARTS: usize = 8;
+const MAX_CONCURRENT_PARTITIONS: usize = 8;
 
 /// Probes until service is back or the measured time is over.
 pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
     let mut probes = JoinSet::new();
-    let mut number = 0;
+    let mut round = 0;
     while !load.outages.is_back(fault) && load.now() < load.window.end() {
-        let node = NodeId(number % load.groups.nodes() + 1);
+        let node = NodeId(round % load.groups.nodes() + 1);
         // Every node is tried before the next groups have their turn.
-        let turn = usize::from(number / load.groups.nodes()) * PARTS;
-        number = number.wrapping_add(1);
-        let waiting = load.outages.waiting(fault);
-        let skipped = turn % waiting.len().max(1);
-        let next = waiting.iter().cycle().skip(skipped);
-        for part in next.take(waiting.len().min(PARTS)).copied() {
+        let rotation = usize::from(round / load.groups.nodes()) * MAX_CONCURRENT_PARTITIONS;
+        round = round.wrapping_add(1);
+        let unavailable_partitions = load.outages.waiting(fault);
+        let offset = rotation % unavailable_partitions.len().max(1);
+        let rotated_partitions = unavailable_partitions.iter().cycle().skip(offset);
+        for partition in rotated_partitions
+            .take(unavailable_partitions.len().min(MAX_CONCURRENT_PARTITIONS))
+            .copied()
+        {
             let load = Arc::clone(&load);
             probes.spawn(async move {
                 let started = load.now();
-                let group = load.groups.serving(part);
+                let group = load.groups.serving(partition);
                 let replica = Replica {
                     group,
                     node,
@@ -40,8 +43,8 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
                 };
                 // A short timeout of the clients must not hide that the nodes have recovered.
                 let timeout = load.window.timeout.max(2 * SERVE_TIMEOUT + load.slack);
-                if once(&load, replica, part, timeout).await {
-                    load.outages.probed(part, started, load.now());
+                if probe_once(&load, replica, partition, timeout).await {
+                    load.outages.probed(partition, started, load.now());
                 }
             });
         }
@@ -53,11 +56,11 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault: usize) {
 
 /// Whether the cluster is serving: in every group and shard, some node completes an operation.
 pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
-    let mut parts = JoinSet::new();
-    for part in 0..load.groups.parts() {
+    let mut probes = JoinSet::new();
+    for partition in 0..load.groups.parts() {
         let load = Arc::clone(load);
-        parts.spawn(async move {
-            let group = load.groups.serving(part);
+        probes.spawn(async move {
+            let group = load.groups.serving(partition);
             // One node at a time, because their probes would contend.
             for node in (1..=load.groups.nodes()).map(NodeId) {
                 let replica = Replica {
@@ -65,18 +68,23 @@ pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
                     node,
                     from: None,
                 };
-                if once(&load, replica, part, SERVE_TIMEOUT + load.slack).await {
+                if probe_once(&load, replica, partition, SERVE_TIMEOUT + load.slack).await {
                     return true;
                 }
             }
             false
         });
     }
-    parts.join_all().await.into_iter().all(|served| served)
+    probes.join_all().await.into_iter().all(|served| served)
 }
 
 /// One operation on a key that no client uses, so that it disturbs no client and is not in the history.
-async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, timeout: Duration) -> bool {
+async fn probe_once<C: Caller>(
+    load: &Load<C>,
+    replica: Replica,
+    partition: usize,
+    timeout: Duration,
+) -> bool {
     let workload = Workload {
         keys: 1,
         zipf: 0.0,
@@ -98,12 +106,12 @@ async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, timeout:
             return is_open;
         }
     }
-    let question = match load.contract {
+    let request = match load.contract {
         // Proposers that shared a key would duel.
         Contract::Register => client.write_to(u64::MAX - u64::from(replica.node.0)),
-        _ => client.probe(part),
+        _ => client.probe(partition),
     };
-    let call = caller.call(replica, id, client.sequence(), question.body, timeout);
+    let call = caller.call(replica, id, client.sequence(), request.body, timeout);
     let response = call.await;
     response.is_ok_and(|response| client.outcome(&response) == Outcome::Done)
 }

@@ -53,7 +53,7 @@ pub struct ClientRecords {
     breakdown: Breakdown,
     transfers: Transfers,
     /// Measured reads that returned no value.
-    found_nothing: u64,
+    empty_reads: u64,
     retries: u64,
     history: Option<Vec<Entry>>,
     /// The history of transactions on shards.
@@ -63,15 +63,15 @@ pub struct ClientRecords {
 }
 
 impl ClientRecords {
-    fn new(window: Window, check: bool) -> Self {
+    fn new(window: Window, record_history: bool) -> Self {
         Self {
             recorder: Recorder::new(window),
             breakdown: Breakdown::new(window, 0),
             transfers: Transfers::default(),
-            found_nothing: 0,
+            empty_reads: 0,
             retries: 0,
-            history: check.then(Vec::new),
-            transactions: check.then(Vec::new),
+            history: record_history.then(Vec::new),
+            transactions: record_history.then(Vec::new),
             journal: None,
         }
     }
@@ -93,7 +93,7 @@ impl ClientRecords {
 
     /// Measured reads that found no value.
     pub const fn found_nothing(&self) -> u64 {
-        self.found_nothing
+        self.empty_reads
     }
 
     /// Attempts that were aborted within the measured time without ending their operation.
@@ -138,10 +138,10 @@ impl ClientRecords {
             kind: pending.kind,
             outcome,
         };
-        let is_empty = is_nothing(result.as_ref());
+        let is_empty = is_empty_read(result.as_ref());
         self.record(pending.client, Event::Ended { sample, is_empty });
         let times = (pending.started, ended_at);
-        self.remember(pending.client, pending.operation, times, outcome, result);
+        self.record_in_history(pending.client, pending.operation, times, outcome, result);
     }
 
     /// Records an event for the figures.
@@ -150,7 +150,7 @@ impl ClientRecords {
             return journal::write(journal, client, event);
         }
         let (sample, is_empty) = match event {
-            Event::Late { intended, by } => return self.recorder.late(intended, by),
+            Event::Late { intended, lateness } => return self.recorder.late(intended, lateness),
             Event::Retried { at } => {
                 self.retries += u64::from(self.recorder.window().contains(at));
                 return;
@@ -158,18 +158,18 @@ impl ClientRecords {
             Event::Ended { sample, is_empty } => (sample, is_empty),
         };
         self.recorder.record(&sample);
-        let response = self.recorder.counted_response(&sample);
-        self.breakdown.record(client, &sample, response);
-        let (done, open) = effects(sample.outcome);
+        let response_time = self.recorder.counted_response_time(&sample);
+        self.breakdown.record(client, &sample, response_time);
+        let (done, uncertain) = execution_counts(sample.outcome);
         self.transfers.done += done;
-        self.transfers.open += open;
+        self.transfers.open += uncertain;
         let window = self.recorder.window();
-        let measured = sample.intended >= window.warmup && sample.intended < window.end();
-        self.found_nothing += u64::from(measured && is_empty);
+        let is_measured = sample.intended >= window.warmup && sample.intended < window.end();
+        self.empty_reads += u64::from(is_measured && is_empty);
     }
 
     /// Records for the checker: the operation, its start and end, and its outcome.
-    fn remember(
+    fn record_in_history(
         &mut self,
         client: u32,
         operation: Option<kv::Operation>,
@@ -183,14 +183,14 @@ impl ClientRecords {
         let (returned, outcome) = match outcome {
             // Certainly not executed, so it is not part of the history.
             Outcome::Failed | Outcome::Aborted => return,
-            Outcome::Done => (Some(time(ended_at)), result.map(brief_result)),
+            Outcome::Done => (Some(to_checker_time(ended_at)), result.map(shorten_result)),
             Outcome::Timeout | Outcome::Unknown => (None, None),
         };
         history.push(Entry {
             client,
-            invoked: time(started),
+            invoked: to_checker_time(started),
             returned,
-            operation: brief_operation(operation),
+            operation: shorten_operation(operation),
             outcome,
         });
     }
@@ -201,16 +201,16 @@ impl ClientRecords {
 pub struct RecordShards {
     shards: Vec<Mutex<ClientRecords>>,
     /// Whether histories are recorded.
-    checks: bool,
+    records_history: bool,
 }
 
 impl RecordShards {
     /// Creates empty record shards.
-    pub fn new(window: Window, check: bool, shards: usize) -> Self {
-        let records = |_| Mutex::new(ClientRecords::new(window, check));
+    pub fn new(window: Window, record_history: bool, shards: usize) -> Self {
+        let records = |_| Mutex::new(ClientRecords::new(window, record_history));
         Self {
             shards: (0..shards.max(1)).map(records).collect(),
-            checks: check,
+            records_history: record_history,
         }
     }
 
@@ -264,19 +264,14 @@ impl RecordShards {
 
     /// Records that a client was idle at `intended`, but started the operation late by `lateness`.
     pub fn late(&self, client: u32, intended: Duration, lateness: Duration) {
-        self.shard(client).record(
-            client,
-            Event::Late {
-                intended,
-                by: lateness,
-            },
-        );
+        self.shard(client)
+            .record(client, Event::Late { intended, lateness });
     }
 
     /// Records an aborted attempt of an operation that continues.
-    pub(super) fn retried(&self, client: u32, index: Duration) {
+    pub(super) fn record_retry(&self, client: u32, aborted_at: Duration) {
         self.shard(client)
-            .record(client, Event::Retried { at: index });
+            .record(client, Event::Retried { at: aborted_at });
     }
 
     /// Records the end of an operation. `result` is its response, if it completed.
@@ -301,15 +296,15 @@ impl RecordShards {
         result: Option<kv::Outcome>,
     ) {
         self.shard(client)
-            .remember(client, operation, times, outcome, result);
+            .record_in_history(client, operation, times, outcome, result);
     }
 
     /// Records the outcome of a transfer, for the checker only.
     pub fn transferred(&self, client: u32, account: u64, outcome: Outcome) {
-        let effects = effects(outcome);
-        if self.checks && effects != (0, 0) {
+        let counts = execution_counts(outcome);
+        if self.records_history && counts != (0, 0) {
             let accounts = &mut self.shard(client).transfers.accounts;
-            add(accounts.entry(account).or_default(), effects);
+            add_counts(accounts.entry(account).or_default(), counts);
         }
     }
 
@@ -318,15 +313,15 @@ impl RecordShards {
     pub fn transacted(
         &self,
         client: u32,
-        question: &Question,
+        request: &Question,
         (started, ended_at): (Duration, Duration),
         outcome: Outcome,
         response: Option<&Answer>,
     ) {
-        let Some(transaction) = question.transaction.filter(|_| self.checks) else {
+        let Some(transaction) = request.transaction.filter(|_| self.records_history) else {
             return;
         };
-        let times = (time(started), time(ended_at));
+        let times = (to_checker_time(started), to_checker_time(ended_at));
         if let Some(entry) = transaction.entry(times, outcome, response) {
             self.shard(client)
                 .transactions
@@ -357,7 +352,7 @@ impl RecordShards {
         for records in &self.shards {
             let records = records.lock().unwrap_or_else(PoisonError::into_inner);
             let entries = records.transactions.iter().flatten();
-            changed.extend(entries.filter_map(store::changed));
+            changed.extend(entries.filter_map(store::changed_account_number));
         }
         changed
     }
@@ -377,25 +372,30 @@ impl RecordShards {
             .shards
             .into_iter()
             .map(|records| records.into_inner().unwrap_or_else(PoisonError::into_inner));
-        let mut all = shards.next().expect("there is at least one shard");
+        let mut merged = shards.next().expect("there is at least one shard");
         for records in shards {
-            all.recorder.merge(&records.recorder);
-            all.breakdown.merge(&records.breakdown);
-            all.transfers.done += records.transfers.done;
-            all.transfers.open += records.transfers.open;
-            for (account, effects) in records.transfers.accounts {
-                add(all.transfers.accounts.entry(account).or_default(), effects);
+            merged.recorder.merge(&records.recorder);
+            merged.breakdown.merge(&records.breakdown);
+            merged.transfers.done += records.transfers.done;
+            merged.transfers.open += records.transfers.open;
+            for (account, counts) in records.transfers.accounts {
+                add_counts(
+                    merged.transfers.accounts.entry(account).or_default(),
+                    counts,
+                );
             }
-            all.found_nothing += records.found_nothing;
-            all.retries += records.retries;
-            if let (Some(all), Some(additional)) = (&mut all.history, records.history) {
-                all.extend(additional);
+            merged.empty_reads += records.empty_reads;
+            merged.retries += records.retries;
+            if let (Some(merged), Some(additional)) = (&mut merged.history, records.history) {
+                merged.extend(additional);
             }
-            if let (Some(all), Some(additional)) = (&mut all.transactions, records.transactions) {
-                all.extend(additional);
+            if let (Some(merged), Some(additional)) =
+                (&mut merged.transactions, records.transactions)
+            {
+                merged.extend(additional);
             }
         }
-        all
+        merged
     }
 
     fn shard(&self, client: u32) -> MutexGuard<'_, ClientRecords> {
@@ -405,7 +405,7 @@ impl RecordShards {
 }
 
 /// How many operations this outcome counts as certainly executed, and how many as possibly.
-const fn effects(outcome: Outcome) -> (u64, u64) {
+const fn execution_counts(outcome: Outcome) -> (u64, u64) {
     match outcome {
         Outcome::Done => (1, 0),
         Outcome::Timeout | Outcome::Unknown => (0, 1),
@@ -413,30 +413,30 @@ const fn effects(outcome: Outcome) -> (u64, u64) {
     }
 }
 
-fn add((done, open): &mut (u64, u64), increment: (u64, u64)) {
+fn add_counts((done, uncertain): &mut (u64, u64), increment: (u64, u64)) {
     *done += increment.0;
-    *open += increment.1;
+    *uncertain += increment.1;
 }
 
 /// Whether a read returned no value.
-fn is_nothing(result: Option<&kv::Outcome>) -> bool {
+fn is_empty_read(result: Option<&kv::Outcome>) -> bool {
     matches!(result, Some(kv::Outcome::Value { version, .. }) if *version == Version::ZERO)
 }
 
 /// Longer values are shortened: a history of thousands of reads per second would not fit into memory.
 const MAX_FULL_VALUE_BYTES: usize = 64;
 
-fn brief_operation(operation: kv::Operation) -> kv::Operation {
+fn shorten_operation(operation: kv::Operation) -> kv::Operation {
     match operation {
         kv::Operation::Put { key, value } => kv::Operation::Put {
             key,
-            value: brief(value),
+            value: shorten_value(value),
         },
         other => other,
     }
 }
 
-fn brief_result(result: kv::Outcome) -> kv::Outcome {
+fn shorten_result(result: kv::Outcome) -> kv::Outcome {
     match result {
         kv::Outcome::Value {
             position,
@@ -445,7 +445,7 @@ fn brief_result(result: kv::Outcome) -> kv::Outcome {
         } => kv::Outcome::Value {
             position,
             version,
-            value: brief(value),
+            value: shorten_value(value),
         },
         other => other,
     }
@@ -453,7 +453,7 @@ fn brief_result(result: kv::Outcome) -> kv::Outcome {
 
 /// Shortens a value to its unique prefix plus a hash of the whole value, so that a different suffix
 /// is still detected.
-fn brief(value: Bytes) -> Bytes {
+fn shorten_value(value: Bytes) -> Bytes {
     if value.len() <= MAX_FULL_VALUE_BYTES {
         return value;
     }
@@ -464,6 +464,6 @@ fn brief(value: Bytes) -> Bytes {
 }
 
 /// Converts a time in the run to the checker's time.
-fn time(time: Duration) -> Time {
+fn to_checker_time(time: Duration) -> Time {
     Time::from_nanos(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))
 }

@@ -10,7 +10,7 @@ use std::{
 #[derive(Default)]
 pub struct Refusals {
     counts: Mutex<SortedMap<String, u64>>,
-    for_good: OnceLock<String>,
+    first_permanent: OnceLock<String>,
 }
 
 impl Refusals {
@@ -22,18 +22,18 @@ impl Refusals {
     /// Records a rejection that the same operation would always get.
     pub fn note_for_good(&self, reason: &impl Display) {
         self.note(reason);
-        self.for_good.get_or_init(|| reason.to_string());
+        self.first_permanent.get_or_init(|| reason.to_string());
     }
 
     /// The first permanent rejection.
     pub fn for_good(&self) -> Option<&str> {
-        self.for_good.get().map(String::as_str)
+        self.first_permanent.get().map(String::as_str)
     }
 
     /// The most common rejection.
     pub fn most_common(&self) -> Option<String> {
         let counts = self.lock();
-        let most_frequent = counts.iter().max_by_key(|(_, times)| **times)?;
+        let most_frequent = counts.iter().max_by_key(|(_, count)| **count)?;
         Some(most_frequent.0.clone())
     }
 

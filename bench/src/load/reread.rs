@@ -17,26 +17,26 @@ use tokio::{
 };
 
 /// Client numbers that neither the load nor the preload has.
-const READER: u32 = u32::MAX - 20_000;
+const FIRST_READER_NUMBER: u32 = u32::MAX - 20_000;
 /// The minimum number of readers: enough to batch round trips and syncs, too few to fill queues.
-const READERS: u32 = 128;
+const MIN_READERS: u32 = 128;
 /// Timeout for one attempt, in addition to the slack of the links. The read is then retried,
 /// possibly at another node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a log, where no other node could serve the read sooner.
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause before a retry.
-pub(super) const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Interval at which progress is checked.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// State shared by all readers.
-struct Reading {
+struct ReadProgress {
     keys: Vec<Bytes>,
-    next: AtomicUsize,
+    next_index: AtomicUsize,
     /// For each group, whether it timed out. Its remaining keys are then skipped.
-    silent: Vec<AtomicBool>,
+    group_timed_out: Vec<AtomicBool>,
     /// Timeout for a group, which may have to elect a leader first.
     timeout: Duration,
 }
@@ -53,19 +53,19 @@ pub async fn read_written<C: Caller>(
 ) -> anyhow::Result<Option<String>> {
     let keys: Vec<_> = load.records.written().into_iter().collect();
     let count = keys.len();
-    let reading = Arc::new(Reading {
+    let progress = Arc::new(ReadProgress {
         keys,
-        next: AtomicUsize::new(0),
-        silent: (0..load.groups.count()).map(|_| false.into()).collect(),
+        next_index: AtomicUsize::new(0),
+        group_timed_out: (0..load.groups.count()).map(|_| false.into()).collect(),
         timeout: time_limit,
     });
     let mut readers = JoinSet::new();
     // The cluster has already served this many clients. Large values need fewer readers, or they
     // would all queue until they time out.
-    let side_by_side = load.clients.max(READERS) as usize;
-    let side_by_side = side_by_side.min(max_in_flight(load.workload.payload));
-    for reader in 0..side_by_side.min(count) {
-        let mut client = load.client(READER - reader as u32)?;
+    let concurrency = load.clients.max(MIN_READERS) as usize;
+    let concurrency = concurrency.min(max_in_flight(load.workload.payload));
+    for reader in 0..concurrency.min(count) {
+        let mut client = load.client(FIRST_READER_NUMBER - reader as u32)?;
         let timeout = load.slack
             + if client.keeps_session() {
                 LOG_TIMEOUT
@@ -73,24 +73,24 @@ pub async fn read_written<C: Caller>(
                 ATTEMPT_TIMEOUT
             };
         client.timeout = Some(timeout.max(load.window.timeout));
-        let (load, reading) = (Arc::clone(load), Arc::clone(&reading));
+        let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {
             let mut unread = 0;
-            while let Some(key) = reading.keys.get(reading.next.fetch_add(1, Relaxed)) {
-                unread += usize::from(!load.reread(&mut client, key, &reading).await);
+            while let Some(key) = progress.keys.get(progress.next_index.fetch_add(1, Relaxed)) {
+                unread += usize::from(!load.reread(&mut client, key, &progress).await);
             }
             unread
         });
     }
-    let unread = sum(readers, || {
-        on_progress(reading.next.load(Relaxed).min(count), count)
+    let unread = join_readers(readers, || {
+        on_progress(progress.next_index.load(Relaxed).min(count), count)
     })
     .await?;
     Ok((unread > 0).then(|| format!("{unread} of {count} keys")))
 }
 
 /// Sums the readers' counts of unread keys, and calls `on_progress` periodically.
-pub(super) async fn sum(
+pub(super) async fn join_readers(
     mut readers: JoinSet<usize>,
     mut on_progress: impl FnMut(),
 ) -> anyhow::Result<usize> {
@@ -108,30 +108,30 @@ pub(super) async fn sum(
 
 impl<C: Caller> Load<C> {
     /// Reads a key, and records it for the checker only. Returns whether that succeeded.
-    async fn reread(&self, client: &mut LoadClient, key: &Bytes, reading: &Reading) -> bool {
-        let until = self.now() + reading.timeout;
+    async fn reread(&self, client: &mut LoadClient, key: &Bytes, progress: &ReadProgress) -> bool {
+        let deadline = self.now() + progress.timeout;
         loop {
-            let question = client.get(key.clone());
-            let group = self.groups.of(client.number, question.operation.as_ref());
-            if reading.silent[group].load(Relaxed) {
+            let request = client.get(key.clone());
+            let group = self.groups.of(client.number, request.operation.as_ref());
+            if progress.group_timed_out[group].load(Relaxed) {
                 return false;
             }
             let started = self.now();
-            if started >= until {
-                reading.silent[group].store(true, Relaxed);
+            if started >= deadline {
+                progress.group_timed_out[group].store(true, Relaxed);
                 return false;
             }
             let (outcome, response) = self
-                .request_once(client, started, group, client.sequence(), question.body)
+                .request_once(client, started, group, client.sequence(), request.body)
                 .await;
             if outcome == Outcome::Done {
                 let result = response.as_ref().and_then(crate::app::kv::result);
                 let times = (started, self.now());
                 self.records
-                    .remember(client.number, question.operation, times, outcome, result);
+                    .remember(client.number, request.operation, times, outcome, result);
                 return true;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct Transaction {
     /// Unique in the run.
     element: u64,
     accounts: Accounts,
-    reads: bool,
+    is_read_only: bool,
 }
 
 impl Accounts {
@@ -49,34 +49,34 @@ impl Accounts {
     }
 
     /// Returns a transaction that changes all accounts, and its encoded body.
-    pub(super) fn change(self, element: u64, note: Bytes) -> (Transaction, Bytes) {
+    pub(super) fn append_transaction(self, element: u64, note: Bytes) -> (Transaction, Bytes) {
         let value = Bytes::copy_from_slice(&element.to_le_bytes());
-        let appended = self.keys().map(|key| Step::Append {
+        let append_steps = self.keys().map(|key| Step::Append {
             key,
             value: value.clone(),
         });
         // Put the note on the first account's shard, so that it involves no additional shard.
         let shard = shard_index(&key(self.number, 0), self.shards);
         let note = Step::Put {
-            key: key_at(shard, self.number, self.shards),
+            key: non_account_key_on_shard(shard, self.number, self.shards),
             value: note,
         };
-        let steps = appended.chain([note]).collect();
+        let steps = append_steps.chain([note]).collect();
         let change = Transaction {
             element,
             accounts: self,
-            reads: false,
+            is_read_only: false,
         };
         (change, encode(&Operation::Transact { steps }))
     }
 
     /// Returns a transaction that reads all accounts atomically, and its encoded body.
-    pub(super) fn read(self, element: u64) -> (Transaction, Bytes) {
+    pub(super) fn read_transaction(self, element: u64) -> (Transaction, Bytes) {
         let keys = self.keys().collect();
         let read = Transaction {
             element,
             accounts: self,
-            reads: true,
+            is_read_only: true,
         };
         (read, encode(&Operation::Read { keys }))
     }
@@ -85,7 +85,7 @@ impl Accounts {
 /// Returns a transaction on one shard (zero-based) that touches no client's accounts.
 pub(super) fn probe(shard: usize, shards: u16) -> Bytes {
     let step = Step::Put {
-        key: key_at(shard, u64::MAX, shards),
+        key: non_account_key_on_shard(shard, u64::MAX, shards),
         value: Bytes::new(),
     };
     encode(&Operation::Transact { steps: vec![step] })
@@ -98,7 +98,7 @@ fn key(number: u64, bank: u16) -> Bytes {
 }
 
 /// A key on this shard that is not an account.
-fn key_at(shard: usize, number: u64, shards: u16) -> Bytes {
+fn non_account_key_on_shard(shard: usize, number: u64, shards: u16) -> Bytes {
     let keys = (BANKS_MAX as u16..).map(|extra| key(number, extra));
     let mut shard_keys = keys.filter(|key| shard_index(key, shards) == shard);
     shard_keys.next().expect("a hash reaches every shard")
@@ -137,14 +137,17 @@ impl Transaction {
     ) -> Option<Entry> {
         let is_done = match outcome {
             Outcome::Done => true,
-            Outcome::Timeout | Outcome::Unknown if !self.reads => false,
+            Outcome::Timeout | Outcome::Unknown if !self.is_read_only => false,
             _ => return None,
         };
         let Accounts { number, banks, .. } = self.accounts;
         let accounts = (0..u64::from(banks)).map(|bank| number * BANKS_MAX + bank);
-        let (appended, read) = match self.reads {
+        let (appended, read) = match self.is_read_only {
             false => (accounts.collect(), Vec::new()),
-            true => (Vec::new(), accounts.zip(lists(response?)?).collect()),
+            true => (
+                Vec::new(),
+                accounts.zip(decode_account_lists(response?)?).collect(),
+            ),
         };
         Some(Entry {
             element: self.element,
@@ -157,12 +160,12 @@ impl Transaction {
 }
 
 /// The number of the accounts that a transaction has changed.
-pub(super) fn changed(entry: &Entry) -> Option<u64> {
+pub(super) fn changed_account_number(entry: &Entry) -> Option<u64> {
     Some(entry.appended.first()? / BANKS_MAX)
 }
 
 /// The changes of each account that was read.
-fn lists(response: &Answer) -> Option<Vec<Vec<u64>>> {
+fn decode_account_lists(response: &Answer) -> Option<Vec<Vec<u64>>> {
     let Answer::Done(body) = response else {
         return None;
     };
@@ -191,7 +194,7 @@ mod tests {
     fn note_touches_only_the_shards_of_the_accounts() {
         for number in 0..100 {
             let accounts = Accounts { number, ..ACCOUNTS };
-            let (_, body) = accounts.change(1, Bytes::from_static(b"note"));
+            let (_, body) = accounts.append_transaction(1, Bytes::from_static(b"note"));
             let Ok(Operation::Transact { steps }) = Operation::decode(body) else {
                 panic!("a change is a transaction")
             };
@@ -217,8 +220,8 @@ mod tests {
     #[test]
     fn history_includes_every_transaction_that_may_have_taken_effect() {
         let times = (Time::from_nanos(1), Time::from_nanos(2));
-        let (change, _) = ACCOUNTS.change(7, Bytes::new());
-        let (read, _) = ACCOUNTS.read(8);
+        let (change, _) = ACCOUNTS.append_transaction(7, Bytes::new());
+        let (read, _) = ACCOUNTS.read_transaction(8);
         let unknown = change.entry(times, Outcome::Timeout, None);
         let unknown = unknown.expect("it may have taken effect");
         assert_eq!(

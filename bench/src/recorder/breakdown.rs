@@ -1,6 +1,6 @@
 //! Results that the totals of a run hide: latency by site, fairness between clients, and stalls.
 
-use super::{Kind, Outcome, Sample, Window, histogram::Times};
+use super::{Kind, Outcome, Sample, Window, histogram::LatencyHistogram};
 use crate::report::model::Site;
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use std::time::Duration;
 pub struct Breakdown {
     window: Window,
     /// Operations that each client completed within the measured time.
-    completed: Vec<u64>,
+    completed_by_client: Vec<u64>,
     /// One bit for each measured millisecond: whether an operation completed in it.
     active_ms: Vec<u64>,
     /// Operations that completed in each [`STEP`](Self::STEP) of the measured time.
-    steps: Vec<u64>,
+    completed_by_step: Vec<u64>,
     /// Client `i` is at site `i % sites.len()`.
     sites: Vec<SiteTimes>,
 }
 
 #[derive(Clone, Debug)]
 struct SiteTimes {
-    reads: Times,
-    writes: Times,
+    reads: LatencyHistogram,
+    writes: LatencyHistogram,
 }
 
 impl Breakdown {
@@ -31,51 +31,69 @@ impl Breakdown {
     /// An empty record for clients that are spread over `sites` sites, or have no location if zero.
     pub(crate) fn new(window: Window, sites: usize) -> Self {
         let site = |_| SiteTimes {
-            reads: Times::up_to(window.timeout),
-            writes: Times::up_to(window.timeout),
+            reads: LatencyHistogram::up_to(window.timeout),
+            writes: LatencyHistogram::up_to(window.timeout),
         };
         Self {
             window,
-            completed: Vec::new(),
+            completed_by_client: Vec::new(),
             active_ms: vec![0; window.measured.as_millis() as usize / 64 + 1],
-            steps: vec![0; (window.measured.as_millis() / Self::STEP.as_millis()) as usize],
+            completed_by_step: vec![
+                0;
+                (window.measured.as_millis() / Self::STEP.as_millis()) as usize
+            ],
             sites: (0..sites).map(site).collect(),
         }
     }
 
-    /// Records an operation. `response` is its response time, if that counts for the run's latency.
-    pub(crate) fn record(&mut self, client: u32, sample: &Sample, response: Option<Duration>) {
+    /// Records an operation. `response_time` is its response time, if that counts for the run's latency.
+    pub(crate) fn record(&mut self, client: u32, sample: &Sample, response_time: Option<Duration>) {
         let client = client as usize;
         if sample.outcome == Outcome::Done && self.window.contains(sample.ended) {
-            if self.completed.len() <= client {
-                self.completed.resize(client + 1, 0);
+            if self.completed_by_client.len() <= client {
+                self.completed_by_client.resize(client + 1, 0);
             }
-            self.completed[client] += 1;
+            self.completed_by_client[client] += 1;
             let ms = self.window.clamp(sample.ended).as_millis() as usize;
             self.active_ms[ms / 64] |= 1 << (ms % 64);
-            if let Some(step) = self.steps.get_mut(ms / Self::STEP.as_millis() as usize) {
+            if let Some(step) = self
+                .completed_by_step
+                .get_mut(ms / Self::STEP.as_millis() as usize)
+            {
                 *step += 1;
             }
         }
-        if let Some((response, site)) = response.zip(client.checked_rem(self.sites.len())) {
+        if let Some((response_time, site)) = response_time.zip(client.checked_rem(self.sites.len()))
+        {
             match sample.kind {
-                Kind::Read => self.sites[site].reads.record(response),
-                Kind::Write => self.sites[site].writes.record(response),
+                Kind::Read => self.sites[site].reads.record(response_time),
+                Kind::Write => self.sites[site].writes.record(response_time),
             }
         }
     }
 
     /// Adds the record of another worker of the same run.
     pub(crate) fn merge(&mut self, other: &Self) {
-        let clients = self.completed.len().max(other.completed.len());
-        self.completed.resize(clients, 0);
-        for (ours, theirs) in self.completed.iter_mut().zip(&other.completed) {
+        let clients = self
+            .completed_by_client
+            .len()
+            .max(other.completed_by_client.len());
+        self.completed_by_client.resize(clients, 0);
+        for (ours, theirs) in self
+            .completed_by_client
+            .iter_mut()
+            .zip(&other.completed_by_client)
+        {
             *ours += theirs;
         }
         for (ours, theirs) in self.active_ms.iter_mut().zip(&other.active_ms) {
             *ours |= theirs;
         }
-        for (ours, theirs) in self.steps.iter_mut().zip(&other.steps) {
+        for (ours, theirs) in self
+            .completed_by_step
+            .iter_mut()
+            .zip(&other.completed_by_step)
+        {
             *ours += theirs;
         }
         for (ours, theirs) in self.sites.iter_mut().zip(&other.sites) {
@@ -87,7 +105,7 @@ impl Breakdown {
     /// The operations that completed in each whole [`STEP`](Self::STEP) of the measured time.
     #[must_use]
     pub fn progress(&self) -> &[u64] {
-        &self.steps
+        &self.completed_by_step
     }
 
     /// The longest part of the measured time in which no operation completed, to a millisecond.
@@ -107,7 +125,7 @@ impl Breakdown {
     /// completed. None if no operation completed.
     #[must_use]
     pub fn fairness(&self, clients: u32) -> Option<f64> {
-        let counts = || self.completed.iter().map(|count| *count as f64);
+        let counts = || self.completed_by_client.iter().map(|count| *count as f64);
         let (sum, squares): (f64, f64) = (counts().sum(), counts().map(|x| x * x).sum());
         (sum > 0.0).then(|| sum * sum / (f64::from(clients) * squares))
     }
@@ -115,9 +133,9 @@ impl Breakdown {
     /// Fills in the latencies of the sites.
     pub fn fill(&self, sites: &mut [Site]) {
         for (site, times) in sites.iter_mut().zip(&self.sites) {
-            let mut all = times.reads.clone();
-            all.merge(&times.writes);
-            site.latency_us = all.latency();
+            let mut merged = times.reads.clone();
+            merged.merge(&times.writes);
+            site.latency_us = merged.latency();
             site.reads_us = times.reads.latency();
             site.writes_us = times.writes.latency();
         }
@@ -135,7 +153,7 @@ mod tests {
     };
 
     /// Records `(client, end in ms, outcome)` in turn by two workers. Client `i` takes `i + 1` ms.
-    fn recorded(sites: usize, operations: &[(u32, u64, Outcome)]) -> Breakdown {
+    fn breakdown_of(sites: usize, operations: &[(u32, u64, Outcome)]) -> Breakdown {
         let mut workers = [0, 1].map(|_| Breakdown::new(WINDOW, sites));
         for (index, (client, ended_at, outcome)) in operations.iter().copied().enumerate() {
             let latency = Duration::from_millis(u64::from(client) + 1);
@@ -149,14 +167,14 @@ mod tests {
             };
             workers[index % 2].record(client, &sample, Some(latency));
         }
-        let [mut all, other] = workers;
-        all.merge(&other);
-        all
+        let [mut merged, other] = workers;
+        merged.merge(&other);
+        merged
     }
 
     #[test]
     fn only_completed_operations_end_a_stall_and_the_edges_count() {
-        let stall = |operations: &[_]| recorded(0, operations).longest_stall().as_millis();
+        let stall = |operations: &[_]| breakdown_of(0, operations).longest_stall().as_millis();
         let (done, aborted) = (Outcome::Done, Outcome::Aborted);
         assert_eq!(stall(&[]), 1_000);
         assert_eq!(stall(&[(0, 50, done), (0, 600, aborted)]), 1_000);
@@ -167,16 +185,22 @@ mod tests {
 
     #[test]
     fn a_starved_client_lowers_the_fairness() {
-        let two = recorded(0, &[(0, 200, Outcome::Done), (1, 200, Outcome::Done)]);
-        assert_eq!((two.fairness(2), two.fairness(4)), (Some(1.0), Some(0.5)));
-        assert_eq!(recorded(0, &[(0, 200, Outcome::Timeout)]).fairness(2), None);
+        let two_clients = breakdown_of(0, &[(0, 200, Outcome::Done), (1, 200, Outcome::Done)]);
+        assert_eq!(
+            (two_clients.fairness(2), two_clients.fairness(4)),
+            (Some(1.0), Some(0.5))
+        );
+        assert_eq!(
+            breakdown_of(0, &[(0, 200, Outcome::Timeout)]).fairness(2),
+            None
+        );
     }
 
     #[test]
     fn each_site_has_the_latencies_of_its_own_clients() {
         let operations = [0, 1, 2].map(|client| (client, 200, Outcome::Done));
         let mut sites = [Site::default(), Site::default()];
-        recorded(2, &operations).fill(&mut sites);
+        breakdown_of(2, &operations).fill(&mut sites);
         let max = |site: &Site| {
             [site.latency_us, site.reads_us, site.writes_us].map(|times| Some(times?.max))
         };
@@ -189,7 +213,7 @@ mod tests {
         let end_times = (100..1_100).filter(|ms| !(220..420).contains(ms));
         let operations: Vec<_> = end_times.map(|ms| (0, ms, Outcome::Done)).collect();
         assert_eq!(
-            recorded(0, &operations).progress()[..8],
+            breakdown_of(0, &operations).progress()[..8],
             [50, 50, 20, 0, 0, 0, 30, 50]
         );
     }

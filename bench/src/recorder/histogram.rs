@@ -9,21 +9,21 @@ use hdrhistogram::{
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(super) struct Times {
+pub(super) struct LatencyHistogram {
     histogram: Histogram<u32>,
     min_ns: u64,
     max_ns: u64,
     sum_ns: u128,
 }
 
-impl Times {
+impl LatencyHistogram {
     /// Sized for times up to `timeout`; grows for longer ones.
     pub(super) fn up_to(timeout: Duration) -> Self {
-        let high = u64::try_from(timeout.as_micros())
+        let max_micros = u64::try_from(timeout.as_micros())
             .unwrap_or(u64::MAX / 2)
             .max(2);
-        let mut histogram =
-            Histogram::new_with_bounds(1, high, 3).expect("1 to at least 2 at 3 digits is legal");
+        let mut histogram = Histogram::new_with_bounds(1, max_micros, 3)
+            .expect("1 to at least 2 at 3 digits is legal");
         histogram.auto(true);
         Self {
             histogram,

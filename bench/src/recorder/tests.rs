@@ -69,21 +69,21 @@ fn operation_rejected_until_its_deadline_counts_as_the_timeout() {
 
 #[test]
 fn warm_up_is_not_measured_and_a_drained_tail_is() {
-    let early = measure_one(sample(999, 999, 1_100, Outcome::Done));
-    assert_eq!(early.counts.done, 0);
+    let started_in_warmup = measure_one(sample(999, 999, 1_100, Outcome::Done));
+    assert_eq!(started_in_warmup.counts.done, 0);
     assert_eq!(
-        early.throughput_ops, 0.25,
+        started_in_warmup.throughput_ops, 0.25,
         "it ended within the measured time"
     );
-    let after_window = measure_one(sample(4_999, 4_999, 5_200, Outcome::Done));
-    assert_eq!(after_window.counts.done, 1);
-    assert_eq!(after_window.latency.max, 201_000);
+    let ended_after_window = measure_one(sample(4_999, 4_999, 5_200, Outcome::Done));
+    assert_eq!(ended_after_window.counts.done, 1);
+    assert_eq!(ended_after_window.latency.max, 201_000);
     assert_eq!(
-        after_window.throughput_ops, 0.0,
+        ended_after_window.throughput_ops, 0.0,
         "it ended after the measured time"
     );
-    let after = measure_one(sample(5_000, 5_000, 5_001, Outcome::Done));
-    assert_eq!(after.counts.done, 0);
+    let started_after_window = measure_one(sample(5_000, 5_000, 5_001, Outcome::Done));
+    assert_eq!(started_after_window.counts.done, 0);
 }
 
 #[test]
@@ -104,8 +104,8 @@ fn the_timeline_has_a_point_for_every_second_and_shows_an_outage() {
 
 #[test]
 fn merged_recorders_equal_a_single_recorder() {
-    let mut all = Recorder::new(WINDOW);
-    let mut parts = [Recorder::new(WINDOW), Recorder::new(WINDOW)];
+    let mut single_recorder = Recorder::new(WINDOW);
+    let mut worker_recorders = [Recorder::new(WINDOW), Recorder::new(WINDOW)];
     for i in 0..1_000 {
         let sample = sample(
             500 + 5 * i,
@@ -113,23 +113,26 @@ fn merged_recorders_equal_a_single_recorder() {
             501 + 5 * i + i % 37,
             Outcome::Done,
         );
-        for recorder in [&mut all, &mut parts[(i % 2) as usize]] {
+        for recorder in [
+            &mut single_recorder,
+            &mut worker_recorders[(i % 2) as usize],
+        ] {
             recorder.issue(sample.intended);
             recorder.record(&sample);
         }
     }
-    let [mut first, second] = parts;
+    let [mut first, second] = worker_recorders;
     first.merge(&second);
-    assert_eq!(first.measured(), all.measured());
+    assert_eq!(first.measured(), single_recorder.measured());
 }
 
 #[test]
 fn the_histogram_can_be_read_back() {
     let measured = measure_one(sample(2_000, 2_000, 2_123, Outcome::Done));
     let bytes = STANDARD.decode(&measured.histogram).unwrap();
-    let read: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).unwrap();
-    assert_eq!(read.len(), 1);
-    assert!(read.equivalent(read.max(), 123_000));
+    let decoded: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).unwrap();
+    assert_eq!(decoded.len(), 1);
+    assert!(decoded.equivalent(decoded.max(), 123_000));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Criterion's saved results as three tables, with one column for each algorithm.
 
 use super::{
-    number::{grouped, micros},
-    table::{table_of, wrapped},
+    number::{format_thousands, micros},
+    table::{table_of, wrap_paragraph},
 };
 use serde_json::Value;
 use std::{
@@ -12,7 +12,7 @@ use std::{
 };
 
 /// Columns come in this order; other algorithms follow.
-const ORDER: [&str; 5] = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
+const COLUMN_ORDER: [&str; 5] = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
 
 const TITLES: [&str; 3] = [
     "Throughput, in operations per second (higher is better)",
@@ -58,10 +58,10 @@ struct Measurement {
 
 /// A result and its position in the tables.
 struct Cell {
-    table: usize,
+    table_index: usize,
     /// The kind of benchmark, in the order of rows, and its numeric parameters.
-    order: (usize, String, Vec<u64>),
-    row: String,
+    sort_key: (usize, String, Vec<u64>),
+    row_label: String,
     algorithm: String,
     text: String,
 }
@@ -70,20 +70,20 @@ struct Cell {
 #[must_use]
 pub fn tables(directory: &Path, since: SystemTime) -> String {
     let mut measurements = Vec::new();
-    collect(directory, since, &mut measurements);
+    collect_measurements(directory, since, &mut measurements);
     render(&measurements)
 }
 
-fn collect(directory: &Path, since: SystemTime, measurements: &mut Vec<Measurement>) {
-    measurements.extend(read(&directory.join("new"), since));
+fn collect_measurements(directory: &Path, since: SystemTime, measurements: &mut Vec<Measurement>) {
+    measurements.extend(read_measurement(&directory.join("new"), since));
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect(&entry.path(), since, measurements);
+            collect_measurements(&entry.path(), since, measurements);
         }
     }
 }
 
-fn read(directory: &Path, since: SystemTime) -> Option<Measurement> {
+fn read_measurement(directory: &Path, since: SystemTime) -> Option<Measurement> {
     let estimates = directory.join("estimates.json");
     let modified = fs::metadata(&estimates).ok()?.modified().ok()?;
     // A result from the future was saved before the clock was set back, or on another machine.
@@ -105,8 +105,8 @@ fn read(directory: &Path, since: SystemTime) -> Option<Measurement> {
 }
 
 /// None for benchmarks that compare no algorithms, such as those of the storage.
-fn cell(measurement: &Measurement) -> Option<Cell> {
-    let rate = grouped(measurement.operations * 1e9 / measurement.nanoseconds);
+fn to_cell(measurement: &Measurement) -> Option<Cell> {
+    let rate = format_thousands(measurement.operations * 1e9 / measurement.nanoseconds);
     let time = micros(measurement.nanoseconds / 1e3);
     let parts: Vec<&str> = measurement.id.split('/').collect();
     let (table, kind, row, algorithm, text) = match parts[..] {
@@ -129,12 +129,12 @@ fn cell(measurement: &Measurement) -> Option<Cell> {
         }
         _ => return None,
     };
-    let mut cells = vec![row.clone()];
+    let mut label_parts = vec![row.clone()];
     let mut numbers = Vec::new();
     for parameter in parts[2].split('_') {
         let (name, value) = parameter.split_at(parameter.find(|c: char| c.is_ascii_digit())?);
         numbers.push((value.parse::<f64>().ok()? * 1e3) as u64);
-        cells.push(match name {
+        label_parts.push(match name {
             "n" => format!("{value} nodes"),
             "w" => format!("{value} in flight"),
             "c" if value == "1" => "1 client".to_owned(),
@@ -144,29 +144,32 @@ fn cell(measurement: &Measurement) -> Option<Cell> {
         });
     }
     Some(Cell {
-        table,
-        order: (kind, row, numbers),
-        row: cells.join(", "),
+        table_index: table,
+        sort_key: (kind, row, numbers),
+        row_label: label_parts.join(", "),
         algorithm: algorithm.to_owned(),
         text,
     })
 }
 
 fn render(measurements: &[Measurement]) -> String {
-    let mut cells: Vec<Cell> = measurements.iter().filter_map(cell).collect();
-    cells.sort_by(|a, b| a.order.cmp(&b.order));
+    let mut cells: Vec<Cell> = measurements.iter().filter_map(to_cell).collect();
+    cells.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
     let mut text = String::new();
     for (number, title) in TITLES.into_iter().enumerate() {
-        let cells: Vec<&Cell> = cells.iter().filter(|cell| cell.table == number).collect();
+        let cells: Vec<&Cell> = cells
+            .iter()
+            .filter(|cell| cell.table_index == number)
+            .collect();
         if !cells.is_empty() {
-            text.push_str(&format!("\n{title}\n{}", table(&cells)));
-            for kind in cells.chunk_by(|a, b| a.order.0 == b.order.0) {
-                text.push_str(&wrapped(SETUPS[number][kind[0].order.0], "- "));
+            text.push_str(&format!("\n{title}\n{}", render_table(&cells)));
+            for kind in cells.chunk_by(|a, b| a.sort_key.0 == b.sort_key.0) {
+                text.push_str(&wrap_paragraph(SETUPS[number][kind[0].sort_key.0], "- "));
             }
         }
     }
-    let is_commit = |cell: &Cell| ORDER[3..].contains(&cell.algorithm.as_str());
-    if cells.iter().any(is_commit) && !cells.iter().all(is_commit) {
+    let is_atomic_commit = |cell: &Cell| COLUMN_ORDER[3..].contains(&cell.algorithm.as_str());
+    if cells.iter().any(is_atomic_commit) && !cells.iter().all(is_atomic_commit) {
         text.push_str(
             "Replication (paxos, multipaxos, raft) and atomic commit (twophase, threephase) solve\n\
              different problems; compare within each.\n",
@@ -175,19 +178,19 @@ fn render(measurements: &[Measurement]) -> String {
     text
 }
 
-fn table(cells: &[&Cell]) -> String {
+fn render_table(cells: &[&Cell]) -> String {
     let mut algorithms: Vec<&str> = cells.iter().map(|cell| cell.algorithm.as_str()).collect();
-    let position = |name: &str| ORDER.iter().position(|candidate| *candidate == name);
-    algorithms.sort_by_key(|name| (position(name).unwrap_or(ORDER.len()), *name));
+    let position = |name: &str| COLUMN_ORDER.iter().position(|candidate| *candidate == name);
+    algorithms.sort_by_key(|name| (position(name).unwrap_or(COLUMN_ORDER.len()), *name));
     algorithms.dedup();
     let header = ["benchmark"].into_iter().chain(algorithms.iter().copied());
     let mut rows = Vec::new();
-    for row in cells.chunk_by(|a, b| a.row == b.row) {
+    for row in cells.chunk_by(|a, b| a.row_label == b.row_label) {
         let texts = algorithms.iter().map(|algorithm| {
             let cell = row.iter().find(|cell| cell.algorithm == *algorithm);
             cell.map_or("–", |cell| &cell.text)
         });
-        let texts = [row[0].row.as_str()].into_iter().chain(texts);
+        let texts = [row[0].row_label.as_str()].into_iter().chain(texts);
         rows.push(texts.map(String::from).collect());
     }
     table_of(header.map(String::from).collect(), 1, rows)
@@ -212,14 +215,14 @@ mod tests {
             ("quic/echo", 1, 7e3),
         ];
         for (id, elements, nanoseconds) in saved {
-            let new = directory.join(id).join("new");
-            fs::create_dir_all(&new).unwrap();
+            let result_dir = directory.join(id).join("new");
+            fs::create_dir_all(&result_dir).unwrap();
             let benchmark =
                 format!(r#"{{"full_id":"{id}","throughput":{{"Elements":{elements}}}}}"#);
-            fs::write(new.join("benchmark.json"), benchmark).unwrap();
+            fs::write(result_dir.join("benchmark.json"), benchmark).unwrap();
             let estimates =
                 format!(r#"{{"slope":null,"mean":{{"point_estimate":{nanoseconds}}}}}"#);
-            fs::write(new.join("estimates.json"), estimates).unwrap();
+            fs::write(result_dir.join("estimates.json"), estimates).unwrap();
         }
         let text = tables(&directory, SystemTime::UNIX_EPOCH);
         let future_tables = tables(&directory, SystemTime::now() + Duration::from_secs(3_600));

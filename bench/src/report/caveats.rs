@@ -3,9 +3,9 @@
 use super::model::Run;
 
 /// From this share of aborted transactions on, the latency of the rest is not representative.
-pub(super) const MANY_ABORTS: f64 = 0.05;
+pub(super) const ABORT_WARNING_SHARE: f64 = 0.05;
 /// From this share of writes to cold keys on, their extra round trip is worth a warning.
-pub(super) const MANY_COLD_KEYS: f64 = 0.05;
+pub(super) const COLD_KEY_WARNING_SHARE: f64 = 0.05;
 /// The number of keys whose version a Paxos node caches by default.
 const CACHED_KEYS: f64 = 65_536.0;
 
@@ -22,13 +22,13 @@ impl Run {
         if !self.has_figures() {
             return;
         }
-        if self.abort_share() >= MANY_ABORTS {
+        if self.abort_share() >= ABORT_WARNING_SHARE {
             self.verdict.reasons.push(
                 "aborts: many transactions were aborted, and latency covers only those that committed"
                     .to_owned(),
             );
         }
-        if self.cold_key_share() >= MANY_COLD_KEYS {
+        if self.cold_key_share() >= COLD_KEY_WARNING_SHARE {
             self.verdict.reasons.push(
                 "cold keys: many writes needed an extra round trip to read the key's version; use \
                  fewer --keys"
@@ -53,17 +53,19 @@ impl Run {
         if self.algorithm != "paxos" || self.operations == 0 || self.read_ratio >= 1.0 {
             return 0.0;
         }
-        let measured = self.operations as f64;
-        let warmup = measured / self.seconds * self.warmup_s;
-        let buckets = popularity(self.keys as f64, self.zipf);
+        let measured_operations = self.operations as f64;
+        let warmup_operations = measured_operations / self.seconds * self.warmup_s;
+        let buckets = zipf_buckets(self.keys as f64, self.zipf);
         // No cache of this size can hit more often than one that holds the most popular keys.
-        let uncached = buckets.iter().filter(|bucket| bucket.first > CACHED_KEYS);
-        let evicted: f64 = uncached
+        let uncached = buckets
+            .iter()
+            .filter(|bucket| bucket.first_rank > CACHED_KEYS);
+        let miss_probability: f64 = uncached
             .map(|bucket| bucket.keys * bucket.probability)
             .sum();
         if self.preloaded || self.read_ratio > 0.0 {
             // Every key is written before a run with reads.
-            return evicted;
+            return miss_probability;
         }
         // The first write of a key needs no read, and nothing is evicted until the cache is full.
         let keys_used = |operations: f64| -> f64 {
@@ -71,9 +73,13 @@ impl Run {
                 |bucket: &Bucket| bucket.keys * (1.0 - (1.0 - bucket.probability).powf(operations));
             buckets.iter().map(used).sum()
         };
-        let (before, after) = (keys_used(warmup), keys_used(warmup + measured));
-        match after > CACHED_KEYS {
-            true => (evicted - (after - before) / measured).max(0.0),
+        let (keys_after_warmup, keys_after_run) = (
+            keys_used(warmup_operations),
+            keys_used(warmup_operations + measured_operations),
+        );
+        match keys_after_run > CACHED_KEYS {
+            true => (miss_probability - (keys_after_run - keys_after_warmup) / measured_operations)
+                .max(0.0),
             false => 0.0,
         }
     }
@@ -82,24 +88,24 @@ impl Run {
 /// Keys of about the same popularity.
 struct Bucket {
     /// The rank of the most popular key, from 1.
-    first: f64,
+    first_rank: f64,
     keys: f64,
     /// The probability that an operation picks one given key.
     probability: f64,
 }
 
 /// A Zipf distribution in buckets that grow by 5 %, so that 100 million keys take few steps.
-fn popularity(keys: f64, exponent: f64) -> Vec<Bucket> {
+fn zipf_buckets(keys: f64, exponent: f64) -> Vec<Bucket> {
     let mut buckets = Vec::new();
-    let mut first = 1.0;
-    while first <= keys {
-        let count = f64::ceil(first * 0.05).min(keys - first + 1.0);
+    let mut first_rank = 1.0;
+    while first_rank <= keys {
+        let count = f64::ceil(first_rank * 0.05).min(keys - first_rank + 1.0);
         buckets.push(Bucket {
-            first,
+            first_rank,
             keys: count,
-            probability: (first + (count - 1.0) / 2.0).powf(-exponent),
+            probability: (first_rank + (count - 1.0) / 2.0).powf(-exponent),
         });
-        first += count;
+        first_rank += count;
     }
     let total: f64 = buckets.iter().map(|b| b.keys * b.probability).sum();
     for bucket in &mut buckets {

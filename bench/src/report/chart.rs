@@ -5,7 +5,7 @@
 
 use super::{
     model::Run,
-    number::{grouped, micros},
+    number::{format_thousands, micros},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hdrhistogram::{Histogram, serialization::Deserializer};
@@ -32,14 +32,14 @@ pub(super) struct Axis<'a, R>(pub R, pub usize, pub &'a dyn Fn(f64) -> String);
 const LABELS_MAX: usize = 11;
 
 /// Two charts fit side by side on a desktop, and one is still legible on a phone.
-pub(super) const SIZE: (u32, u32) = (520, 340);
+pub(super) const CHART_SIZE: (u32, u32) = (520, 340);
 /// The size of labels for plotters, which draws them a fifth smaller.
 const FONT: (&str, u32) = ("sans-serif", 17);
-const GRID: RGBColor = RGBColor(128, 128, 128);
-const FAULT: RGBColor = RGBColor(204, 68, 68);
+const GRID_COLOUR: RGBColor = RGBColor(128, 128, 128);
+const FAULT_COLOUR: RGBColor = RGBColor(204, 68, 68);
 
 /// Algorithms with a fixed colour, in the order of [`PALETTE`].
-const COLOURED: [&str; 9] = [
+const FIXED_COLOUR_ALGORITHMS: [&str; 9] = [
     "raft",
     "paxos",
     "multipaxos",
@@ -51,7 +51,7 @@ const COLOURED: [&str; 9] = [
     "unreplicated-sync",
 ];
 
-/// The colours of [`COLOURED`], then those of all other algorithms.
+/// The colours of [`FIXED_COLOUR_ALGORITHMS`], then those of all other algorithms.
 const PALETTE: [(u8, u8, u8); 12] = [
     (51, 119, 204),
     (221, 119, 17),
@@ -69,7 +69,7 @@ const PALETTE: [(u8, u8, u8); 12] = [
 
 /// Dash patterns, as the pixels of a dash and of a gap. Each load of an algorithm gets the next
 /// pattern, cyclically.
-const LINES: [Option<(i32, i32)>; 8] = [
+const DASH_PATTERNS: [Option<(i32, i32)>; 8] = [
     None,
     Some((9, 5)),
     Some((2, 4)),
@@ -86,23 +86,27 @@ pub(super) struct Style {
     /// The colour index, shared by all series of one algorithm.
     pub(super) hue: usize,
     /// The dash pattern, which differs for each load of the algorithm.
-    pub(super) line: usize,
+    pub(super) dash_index: usize,
 }
 
 impl Style {
     /// A solid line in the colour of an algorithm, which is the same in every report.
     pub(super) fn of(algorithm: &str) -> Self {
-        let colour_index = COLOURED.iter().position(|name| *name == algorithm);
+        let colour_index = FIXED_COLOUR_ALGORITHMS
+            .iter()
+            .position(|name| *name == algorithm);
         let hash = algorithm.bytes().map(usize::from).sum::<usize>();
-        let hue = colour_index.unwrap_or(COLOURED.len() + hash % (PALETTE.len() - COLOURED.len()));
-        Self { hue, line: 0 }
+        let hue = colour_index.unwrap_or(
+            FIXED_COLOUR_ALGORITHMS.len() + hash % (PALETTE.len() - FIXED_COLOUR_ALGORITHMS.len()),
+        );
+        Self { hue, dash_index: 0 }
     }
 
     /// The style for one more series of an algorithm, given the styles in use.
     pub(super) fn next(algorithm: &str, used: impl Iterator<Item = Self>) -> Self {
         let hue = Self::of(algorithm).hue;
-        let line = used.filter(|style| style.hue == hue).count();
-        Self { hue, line }
+        let dash_index = used.filter(|style| style.hue == hue).count();
+        Self { hue, dash_index }
     }
 
     /// A point of a series. It takes its colour from the enclosing element.
@@ -113,9 +117,9 @@ impl Style {
             "m0 -5l5 9h-10z",
             "m0 -5l5 5l-5 5l-5 -5z",
         ];
-        let is_hollow = self.line / SHAPES.len() % 2 == 1;
+        let is_hollow = self.dash_index / SHAPES.len() % 2 == 1;
         html! {
-            path d={ "M" (x) " " (y) (SHAPES[self.line % SHAPES.len()]) } fill=[is_hollow.then_some("none")] {}
+            path d={ "M" (x) " " (y) (SHAPES[self.dash_index % SHAPES.len()]) } fill=[is_hollow.then_some("none")] {}
         }
     }
 
@@ -130,7 +134,7 @@ impl Style {
     /// The style as a CSS background for a line.
     pub(super) fn css(self) -> String {
         let colour = self.colour();
-        match LINES[self.line % LINES.len()] {
+        match DASH_PATTERNS[self.dash_index % DASH_PATTERNS.len()] {
             None => colour,
             Some((dash, gap)) => format!(
                 "repeating-linear-gradient(90deg, {colour} 0 {dash}px, transparent 0 {}px)",
@@ -139,16 +143,16 @@ impl Style {
         }
     }
 
-    pub(super) fn ink(self) -> RGBColor {
+    pub(super) fn rgb(self) -> RGBColor {
         let (r, g, b) = PALETTE[self.hue % PALETTE.len()];
         RGBColor(r, g, b)
     }
 
     /// A dot on its line: filled for the first load of an algorithm, a ring for others.
     fn dot(self) -> ShapeStyle {
-        match self.line {
-            0 => self.ink().filled(),
-            _ => self.ink().stroke_width(2),
+        match self.dash_index {
+            0 => self.rgb().filled(),
+            _ => self.rgb().stroke_width(2),
         }
     }
 
@@ -160,7 +164,7 @@ impl Style {
 
     /// The dashes of a stroke in SVG.
     pub(super) fn dashes(self) -> String {
-        match LINES[self.line % LINES.len()] {
+        match DASH_PATTERNS[self.dash_index % DASH_PATTERNS.len()] {
             None => "none".to_owned(),
             Some((dash, gap)) => format!("{dash} {gap}"),
         }
@@ -172,7 +176,7 @@ impl Style {
         points: Vec<(f64, f64)>,
         stroke: ShapeStyle,
     ) -> iter::Once<DynElement<'static, SVGBackend<'a>, (f64, f64)>> {
-        iter::once(match LINES[self.line % LINES.len()] {
+        iter::once(match DASH_PATTERNS[self.dash_index % DASH_PATTERNS.len()] {
             None => PathElement::new(points, stroke).into_dyn(),
             Some((dash, gap)) => DashedPathElement::new(points, dash, gap, stroke).into_dyn(),
         })
@@ -182,7 +186,7 @@ impl Style {
 /// A logarithmic axis for response times that starts and ends at a label. The default labels of
 /// `plotters` are powers of ten, and often none is in range.
 #[inline]
-fn times(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
+fn latency_axis(lowest: f64, highest: f64) -> WithKeyPoints<LogCoord<f64>> {
     // Room for the dots.
     let (low, high) = (lowest.max(1.0) * 0.9, highest.max(1.0) * 1.1);
     // More labels would overlap.
@@ -209,21 +213,21 @@ pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
         .filter_map(|(style, run)| Some((*style, quantiles(&run.histogram)?)))
         .collect();
     let points = || curves.iter().flat_map(|(_, points)| points.iter().copied());
-    let top = points().map(|(_, y)| y).reduce(f64::max)?;
-    let bottom = points().map(|(_, y)| y).reduce(f64::min)?;
-    let right = points().map(|(x, _)| x).reduce(f64::max)?.max(100.0);
-    let x = Axis((1.0..right).log_scale(), LABELS_MAX, &percentile);
-    let y = Axis(times(bottom, top), LABELS_MAX, &micros);
-    svg("Response time by percentile", (0, 0), x, y, |chart| {
+    let y_max = points().map(|(_, y)| y).reduce(f64::max)?;
+    let y_min = points().map(|(_, y)| y).reduce(f64::min)?;
+    let x_max = points().map(|(x, _)| x).reduce(f64::max)?.max(100.0);
+    let x = Axis((1.0..x_max).log_scale(), LABELS_MAX, &percentile_label);
+    let y = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
+    render_svg("Response time by percentile", (0, 0), x, y, |chart| {
         for (style, points) in curves {
-            chart.draw_series(style.line(points, style.ink().stroke_width(2)))?;
+            chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
         }
         Ok(html! {})
     })
 }
 
 /// The share of the timeline's height that the bar of one outage takes, with its gap.
-const LANE: f64 = 0.055;
+const OUTAGE_LANE_SHARE: f64 = 0.055;
 /// The labels of more outages of one run would overlap.
 const LABELLED_OUTAGES_MAX: usize = 3;
 
@@ -231,61 +235,73 @@ const LABELLED_OUTAGES_MAX: usize = 3;
 #[inline]
 pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let points = || runs.iter().flat_map(|(_, run)| &run.timeline);
-    let all = runs.iter().flat_map(|(_, run)| rates(run));
-    let faulty = || runs.iter().filter(|(_, run)| !run.faults.is_empty());
+    let all_rates = runs.iter().flat_map(|(_, run)| rates(run));
+    let runs_with_faults = || runs.iter().filter(|(_, run)| !run.faults.is_empty());
     // The bars are above the lines, below the labels of the faults.
-    let lanes = faulty().count() as f64;
-    let lane = LANE.min(0.45 / lanes);
-    let highest = all.map(|(_, rate)| rate).reduce(f64::max)?.max(1.0);
-    let top = highest / (0.9 - lanes * lane);
-    let right = f64::from(points().map(|point| point.second).max()? + 1);
+    let lanes = runs_with_faults().count() as f64;
+    let lane_share = OUTAGE_LANE_SHARE.min(0.45 / lanes);
+    let highest = all_rates.map(|(_, rate)| rate).reduce(f64::max)?.max(1.0);
+    let y_max = highest / (0.9 - lanes * lane_share);
+    let x_max = f64::from(points().map(|point| point.second).max()? + 1);
     let seconds = |x: f64| format!("{x:.0} s");
-    let x = Axis(0.0..right, (right as usize + 1).min(LABELS_MAX), &seconds);
-    let y = Axis(0.0..top, LABELS_MAX, &grouped);
+    let x = Axis(0.0..x_max, (x_max as usize + 1).min(LABELS_MAX), &seconds);
+    let y = Axis(0.0..y_max, LABELS_MAX, &format_thousands);
     let name = "Operations per second over time, with the faults";
-    svg(name, (0, 0), x, y, |chart| {
+    render_svg(name, (0, 0), x, y, |chart| {
         for (style, run) in runs {
             let points: Vec<_> = rates(run).collect();
             if let [only_point] = points[..] {
                 // A line through a single point is invisible, so draw a dot.
                 chart.draw_series(iter::once(Circle::new(only_point, 5, style.dot())))?;
             }
-            chart.draw_series(style.line(points, style.ink().stroke_width(2)))?;
+            chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
         }
-        for (number, (style, run)) in faulty().enumerate() {
-            let middle = top * (0.93 - (number as f64 + 0.5) * lane);
-            let (upper, lower) = (middle + top * lane * 0.3, middle - top * lane * 0.3);
-            for fault in run.faults.iter().filter(|fault| !fault.away_ms().is_nan()) {
-                let end = fault.at_s + (fault.away_ms() / 1e3).max(right / 200.0);
-                let corners = [(fault.at_s, upper), (end.min(right), lower)];
-                chart.draw_series(iter::once(Rectangle::new(corners, style.ink().filled())))?;
+        for (number, (style, run)) in runs_with_faults().enumerate() {
+            let middle = y_max * (0.93 - (number as f64 + 0.5) * lane_share);
+            let (upper, lower) = (
+                middle + y_max * lane_share * 0.3,
+                middle - y_max * lane_share * 0.3,
+            );
+            for fault in run
+                .faults
+                .iter()
+                .filter(|fault| !fault.effective_outage_ms().is_nan())
+            {
+                let end = fault.at_s + (fault.effective_outage_ms() / 1e3).max(x_max / 200.0);
+                let corners = [(fault.at_s, upper), (end.min(x_max), lower)];
+                chart.draw_series(iter::once(Rectangle::new(corners, style.rgb().filled())))?;
                 if run.faults.len() > LABELLED_OUTAGES_MAX {
                     continue;
                 }
-                let (x, side) = match end < 0.8 * right {
-                    true => (end + right / 100.0, text_anchor::HPos::Left),
-                    false => (fault.at_s - right / 100.0, text_anchor::HPos::Right),
+                let (x, side) = match end < 0.8 * x_max {
+                    true => (end + x_max / 100.0, text_anchor::HPos::Left),
+                    false => (fault.at_s - x_max / 100.0, text_anchor::HPos::Right),
                 };
                 let font = TextStyle::from(FONT)
                     .pos(text_anchor::Pos::new(side, text_anchor::VPos::Center));
-                let label = super::summary::outage(run, fault, fault.away_ms());
+                let label = super::summary::format_outage(run, fault, fault.effective_outage_ms());
                 chart.draw_series(iter::once(Text::new(label, (x, middle), font)))?;
             }
         }
-        let mut previous = None;
-        for (at_s, label) in marks(runs) {
-            let line = vec![(at_s, 0.0), (at_s, top)];
-            chart.draw_series(DashedLineSeries::new(line, 4, 4, FAULT.stroke_width(1)))?;
-            if previous.replace(label.clone()).as_ref() == Some(&label) {
+        let mut previous_label = None;
+        for (at_s, label) in fault_marks(runs) {
+            let line = vec![(at_s, 0.0), (at_s, y_max)];
+            chart.draw_series(DashedLineSeries::new(
+                line,
+                4,
+                4,
+                FAULT_COLOUR.stroke_width(1),
+            ))?;
+            if previous_label.replace(label.clone()).as_ref() == Some(&label) {
                 continue;
             }
-            let side = match at_s < 0.7 * right {
+            let side = match at_s < 0.7 * x_max {
                 true => text_anchor::HPos::Left,
                 false => text_anchor::HPos::Right,
             };
-            let style = FONT.into_font().color(&FAULT);
+            let style = FONT.into_font().color(&FAULT_COLOUR);
             let style = style.pos(text_anchor::Pos::new(side, text_anchor::VPos::Top));
-            chart.draw_series(iter::once(Text::new(label, (at_s, top), style)))?;
+            chart.draw_series(iter::once(Text::new(label, (at_s, y_max), style)))?;
         }
         Ok(html! {})
     })
@@ -312,7 +328,7 @@ fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
 }
 
 /// Where faults were injected. Runs differ by milliseconds, so each fault is marked once.
-fn marks(runs: &[(Style, &Run)]) -> Vec<(f64, String)> {
+fn fault_marks(runs: &[(Style, &Run)]) -> Vec<(f64, String)> {
     let mut marks: Vec<(f64, String)> = Vec::new();
     for fault in runs.iter().flat_map(|(_, run)| &run.faults) {
         let (at_s, name) = (fault.at_s, format!("{} {}", fault.kind, fault.target));
@@ -332,22 +348,22 @@ pub(super) type Point = (f64, f64, f64);
 /// Response time over throughput: a dot for the median, and a line up to the 99th percentile. Loads of one
 /// series are joined in their order. `None` when there is no point.
 #[inline]
-pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
+pub(super) fn latency_over_throughput(series: &[(Style, Vec<Point>)]) -> Option<String> {
     let points = || series.iter().flat_map(|(_, points)| points);
-    let right = points().map(|point| point.0).reduce(f64::max)? * 1.1;
-    let top = points().map(|point| point.2).reduce(f64::max)?;
-    let bottom = points().map(|point| point.1).reduce(f64::min)?;
-    let rate = |x: f64| format!("{} /s", grouped(x));
-    let x = Axis(0.0..right.max(1.0), 5, &rate);
-    let y = Axis(times(bottom, top), LABELS_MAX, &micros);
-    svg("Response time over throughput", (0, 0), x, y, |chart| {
+    let x_max = points().map(|point| point.0).reduce(f64::max)? * 1.1;
+    let y_max = points().map(|point| point.2).reduce(f64::max)?;
+    let y_min = points().map(|point| point.1).reduce(f64::min)?;
+    let rate = |x: f64| format!("{} /s", format_thousands(x));
+    let x = Axis(0.0..x_max.max(1.0), 5, &rate);
+    let y = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
+    render_svg("Response time over throughput", (0, 0), x, y, |chart| {
         for (style, points) in series {
-            let ink = style.ink();
+            let colour = style.rgb();
             let medians: Vec<_> = points.iter().map(|(x, median, _)| (*x, *median)).collect();
-            chart.draw_series(style.line(medians.clone(), ink.stroke_width(1)))?;
-            for &(x, median, slow) in points {
-                let whisker = vec![(x, median), (x, slow)];
-                chart.draw_series(style.line(whisker, ink.mix(0.6).stroke_width(2)))?;
+            chart.draw_series(style.line(medians.clone(), colour.stroke_width(1)))?;
+            for &(x, median, p99) in points {
+                let whisker = vec![(x, median), (x, p99)];
+                chart.draw_series(style.line(whisker, colour.mix(0.6).stroke_width(2)))?;
             }
             let dots = medians.into_iter();
             chart.draw_series(dots.map(|centre| Circle::new(centre, 5, style.dot())))?;
@@ -364,14 +380,14 @@ fn quantiles(encoded: &str) -> Option<Vec<(f64, f64)>> {
     let count = histogram.len();
     let points = histogram.iter_quantiles(8).map(|value| {
         // Plot the slowest operation at 1/count, because its quantile of 1 is off the axis.
-        let slower = (1.0 - value.quantile()).max(1.0 / count as f64);
-        (1.0 / slower, value.value_iterated_to() as f64)
+        let slower_share = (1.0 - value.quantile()).max(1.0 / count as f64);
+        (1.0 / slower_share, value.value_iterated_to() as f64)
     });
     (count > 0).then(|| points.collect())
 }
 
 /// 1 → `0 %`, 10 → `90 %`, 1000 → `99.9 %`.
-fn percentile(inverse: f64) -> String {
+fn percentile_label(inverse: f64) -> String {
     let nines = inverse.log10().round() as usize;
     format!(
         "{:.*} %",
@@ -384,23 +400,23 @@ fn percentile(inverse: f64) -> String {
 /// note, and markers in the legend.
 pub(super) fn standalone_svg(
     rows: &[Vec<String>],
-    key: &[(Style, String)],
+    legend: &[(Style, String)],
     note: Option<&str>,
 ) -> String {
-    const LINE: usize = 20;
+    const LINE_HEIGHT: usize = 20;
     const MARGIN: usize = 20;
-    let (chart_width, chart_height) = (SIZE.0 as usize, SIZE.1 as usize);
+    let (chart_width, chart_height) = (CHART_SIZE.0 as usize, CHART_SIZE.1 as usize);
     // A character is at most about 8 pixels wide.
-    let longest = key.iter().map(|(_, name)| name.chars().count()).max();
-    let entry_width = 70 + 8 * longest.unwrap_or(0);
+    let longest_name_chars = legend.iter().map(|(_, name)| name.chars().count()).max();
+    let entry_width = 70 + 8 * longest_name_chars.unwrap_or(0);
     let columns = rows.iter().map(Vec::len).max().unwrap_or(1);
     let note_width = note.map_or(0, |note| 7 * note.chars().count());
     let width = (columns * chart_width).max(MARGIN + entry_width.max(note_width));
     let per_line = (width - MARGIN) / entry_width;
-    let first = rows.len() * chart_height + LINE;
-    let last = first + LINE * key.len().div_ceil(per_line);
-    let height = last + LINE / 2 + note.map_or(0, |_| LINE / 2);
-    let placed = |row: usize, column: usize, chart: &str| {
+    let legend_top = rows.len() * chart_height + LINE_HEIGHT;
+    let legend_bottom = legend_top + LINE_HEIGHT * legend.len().div_ceil(per_line);
+    let height = legend_bottom + LINE_HEIGHT / 2 + note.map_or(0, |_| LINE_HEIGHT / 2);
+    let position_chart = |row: usize, column: usize, chart: &str| {
         // A nested chart would fill the whole file unless it has a size.
         let (x, y) = (column * chart_width, row * chart_height);
         let svg_tag =
@@ -412,14 +428,14 @@ pub(super) fn standalone_svg(
             viewBox={ "0 0 " (width) " " (height) } font-family="sans-serif" font-size="13" {
             rect width="100%" height="100%" fill="white" {}
             @for (row, charts) in rows.iter().enumerate() {
-                @for (column, chart) in charts.iter().enumerate() { (placed(row, column, chart)) }
+                @for (column, chart) in charts.iter().enumerate() { (position_chart(row, column, chart)) }
             }
-            @for (at, (style, name)) in key.iter().enumerate() {
-                @let (x, y) = (MARGIN + at % per_line * entry_width, first + at / per_line * LINE);
+            @for (at, (style, name)) in legend.iter().enumerate() {
+                @let (x, y) = (MARGIN + at % per_line * entry_width, legend_top + at / per_line * LINE_HEIGHT);
                 (style.sample(x as f64, y as f64, note.is_some()))
                 text x=(x + 52) y=(y + 4) { (name) }
             }
-            @if let Some(note) = note { text x=(MARGIN) y=(last + 6) fill="#555" { (note) } }
+            @if let Some(note) = note { text x=(MARGIN) y=(legend_bottom + 6) fill="#555" { (note) } }
         }
     };
     file.into_string() + "\n"
@@ -428,7 +444,7 @@ pub(super) fn standalone_svg(
 /// Renders a chart. `name` is its label for screen readers; the figures are in the page's tables.
 /// `above` and `below` are the pixels to leave free for captions.
 #[inline]
-pub(super) fn svg<X, Y>(
+pub(super) fn render_svg<X, Y>(
     name: &str,
     (above, below): (u32, u32),
     Axis(x, x_labels, x_text): Axis<'_, X>,
@@ -441,7 +457,7 @@ where
 {
     let mut text = String::new();
     let overlay = {
-        let root = SVGBackend::with_string(&mut text, SIZE).into_drawing_area();
+        let root = SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area();
         let mut chart = ChartBuilder::on(&root)
             .margin(10)
             .margin_top(10 + above)
@@ -453,8 +469,8 @@ where
         chart
             .configure_mesh()
             .light_line_style(TRANSPARENT)
-            .bold_line_style(GRID.mix(0.3))
-            .axis_style(GRID)
+            .bold_line_style(GRID_COLOUR.mix(0.3))
+            .axis_style(GRID_COLOUR)
             .label_style(FONT)
             .x_labels(x_labels)
             .y_labels(y_labels)
@@ -470,6 +486,6 @@ where
     let label = format!(" role=\"img\" aria-label=\"{name}\"");
     // Inline SVG needs no namespace. Without it, the page contains no URL at all.
     let text = text.replacen(" xmlns=\"http://www.w3.org/2000/svg\"", &label, 1);
-    let (width, height) = SIZE;
+    let (width, height) = CHART_SIZE;
     Some(text.replacen(&format!("width=\"{width}\" height=\"{height}\""), "", 1))
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 pub fn flags_of(command: &str) -> BTreeSet<(&str, String)> {
     let is_separator =
         |character: char| character.is_whitespace() || matches!(character, '\'' | '\\');
-    let mut all = BTreeSet::new();
+    let mut all_flags = BTreeSet::new();
     for line in command.lines() {
         let mut flags: Vec<(&str, String)> = Vec::new();
         for word in line.split(is_separator) {
@@ -20,7 +20,7 @@ pub fn flags_of(command: &str) -> BTreeSet<(&str, String)> {
                 value.push_str(word);
             }
         }
-        all.extend(flags);
+        all_flags.extend(flags);
     }
-    all
+    all_flags
 }

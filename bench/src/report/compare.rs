@@ -7,7 +7,7 @@ mod searched;
 pub use crate::compat::compare::{Comparison, Difference};
 
 use super::{
-    group::{Group, groups, is_same},
+    group::{RunGroup, groups, is_repetition},
     layout::Layout,
     model::{Report, Run},
     table::setting,
@@ -22,11 +22,11 @@ use metric::{METRICS, Metric, THROUGHPUT};
 /// are on the worse side, so at most 5 % of the comparisons without a change fail.
 const ALPHA: f64 = 0.1;
 /// Relative differences below this threshold are ignored.
-const NEGLIGIBLE: f64 = 0.02;
+const NEGLIGIBLE_CHANGE: f64 = 0.02;
 /// With fewer repetitions on either side, the variance between runs is unknown. The interval is
 /// then computed from per-second samples, and a difference counts only if it is too large to be
 /// noise between two single runs.
-const REPETITIONS: usize = 5;
+const MIN_REPETITIONS: usize = 5;
 /// If the ratio of the whole runs is more than this fraction outside the per-second interval, it is
 /// reported instead of the per-second ratio.
 const OUTLIER_MARGIN: f64 = 0.1;
@@ -77,12 +77,12 @@ impl Change {
     /// are.
     #[must_use]
     pub fn is_by_size(&self) -> bool {
-        self.call != Call::Open && side(&self.ratio).is_none()
+        self.call != Call::Open && significant_direction(&self.ratio).is_none()
     }
 
     /// Whether one of our algorithms lost more than `share`, with this verdict.
-    pub(crate) fn exceeds(&self, share: f64, call: Call) -> bool {
-        self.subject == Subject::Algorithm && self.call == call && self.loss > share
+    pub(crate) fn exceeds(&self, share: f64, verdict: Call) -> bool {
+        self.subject == Subject::Algorithm && self.call == verdict && self.loss > share
     }
 
     /// The loss in words: `raft, …: p99 is 12.0 % worse`.
@@ -118,34 +118,34 @@ impl Subject {
     }
 }
 
-fn is_ours(group: &Group<'_>) -> bool {
+fn is_own_algorithm(group: &RunGroup<'_>) -> bool {
     Subject::of(group.first()) == Subject::Algorithm
 }
 
-fn title(group: &Group<'_>) -> String {
+fn title(group: &RunGroup<'_>) -> String {
     format!("{}, {}", group.first().title(), setting(group.first()))
 }
 
 /// The side of 1 on which a ratio certainly lies, if its interval shows that.
-fn side(ratio: &Estimate) -> Option<Side> {
-    if ratio.value > 1.0 + NEGLIGIBLE && ratio.is_above(1.0 + NEGLIGIBLE) {
-        Some(Side::More)
-    } else if ratio.value < 1.0 - NEGLIGIBLE && ratio.is_below(1.0 - NEGLIGIBLE) {
-        Some(Side::Less)
+fn significant_direction(ratio: &Estimate) -> Option<Direction> {
+    if ratio.value > 1.0 + NEGLIGIBLE_CHANGE && ratio.is_above(1.0 + NEGLIGIBLE_CHANGE) {
+        Some(Direction::Higher)
+    } else if ratio.value < 1.0 - NEGLIGIBLE_CHANGE && ratio.is_below(1.0 - NEGLIGIBLE_CHANGE) {
+        Some(Direction::Lower)
     } else {
         None
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Side {
-    More,
-    Less,
+enum Direction {
+    Higher,
+    Lower,
 }
 
-impl Side {
+impl Direction {
     fn of(old: f64, new: f64) -> Self {
-        if new > old { Self::More } else { Self::Less }
+        if new > old { Self::Higher } else { Self::Lower }
     }
 }
 
@@ -165,19 +165,22 @@ impl Diff {
     /// Compares `second` with `first`.
     #[must_use]
     pub fn between(first: &Report, second: &Report) -> Self {
-        let (ours, theirs) = (groups(first), groups(second));
+        let (first_groups, second_groups) = (groups(first), groups(second));
         let mut comparison = Self::default();
         let mut pairs = Vec::new();
-        for a in &ours {
+        for a in &first_groups {
             let subject = title(a);
-            let same = theirs.iter().find(|b| is_same(a.first(), b.first()));
-            match same {
+            let counterpart = second_groups
+                .iter()
+                .find(|b| is_repetition(a.first(), b.first()));
+            match counterpart {
                 None => {
-                    comparison
-                        .left_out
-                        .push(format!("{subject}: {}", why_unmatched(a.first(), &theirs)));
+                    comparison.left_out.push(format!(
+                        "{subject}: {}",
+                        unmatched_reason(a.first(), &second_groups)
+                    ));
                     // The shares of a searched rate depend on the search, which is judged itself.
-                    if is_ours(a) && a.first().share.is_none() {
+                    if is_own_algorithm(a) && a.first().share.is_none() {
                         comparison.missing.push(subject);
                     }
                 }
@@ -194,15 +197,20 @@ impl Diff {
                 Some(b) => pairs.push((a, b)),
             }
         }
-        let judged_pairs: Vec<_> = pairs.iter().copied().filter(|(a, _)| is_ours(a)).collect();
-        let rounds = round_means(&judged_pairs);
-        let rows =
-            (judged_pairs.len() + usize::from(rounds.is_some()) + searched::count(first, second))
-                .max(1);
+        let algorithm_pairs: Vec<_> = pairs
+            .iter()
+            .copied()
+            .filter(|(a, _)| is_own_algorithm(a))
+            .collect();
+        let rounds = round_means(&algorithm_pairs);
+        let row_count = (algorithm_pairs.len()
+            + usize::from(rounds.is_some())
+            + searched::count(first, second))
+        .max(1);
         for (a, b) in pairs {
             let subject = title(a);
             for metric in &METRICS {
-                match difference(&subject, metric, a, b, rows) {
+                match compare_metric(&subject, metric, a, b, row_count) {
                     Ok(differences) => comparison.differences.extend(differences),
                     Err(error) => comparison
                         .left_out
@@ -212,15 +220,18 @@ impl Diff {
         }
         comparison
             .differences
-            .extend(rounds.and_then(|[before, after]| overall(&before, &after, rows)));
-        for b in &theirs {
-            if !ours.iter().any(|a| is_same(a.first(), b.first())) {
+            .extend(rounds.and_then(|[before, after]| overall_change(&before, &after, row_count)));
+        for b in &second_groups {
+            if !first_groups
+                .iter()
+                .any(|a| is_repetition(a.first(), b.first()))
+            {
                 let (run, setting) = (b.first(), setting(b.first()));
                 let left_out = format!("{}, {setting}: only in the second", run.title());
                 comparison.left_out.push(left_out);
             }
         }
-        searched::compare(first, second, THROUGHPUT.alpha(rows), &mut comparison);
+        searched::compare(first, second, THROUGHPUT.alpha(row_count), &mut comparison);
         // Baselines measure the machine. On their own, a "better" would be mistaken for a result
         // about the algorithms.
         let is_baseline = |difference: &Change| matches!(difference.subject, Subject::Baseline(_));
@@ -248,18 +259,19 @@ impl Diff {
     /// because they measure the machine.
     #[must_use]
     pub fn invalidated(first: &Report, second: &Report) -> Vec<String> {
-        let (ours, theirs) = (groups(first), groups(second));
-        let compared = theirs.iter().filter(|b| is_ours(b));
+        let (first_groups, second_groups) = (groups(first), groups(second));
+        let compared = second_groups.iter().filter(|b| is_own_algorithm(b));
         let invalidated = compared.filter(|b| {
-            let was_better = |a: &&Group<'_>| match b.is_safe() {
+            let was_better = |a: &&RunGroup<'_>| match b.is_safe() {
                 true => !b.is_valid() && a.is_valid() && a.is_safe(),
                 // This applies even if the first run was invalid.
                 false => a.is_safe(),
             };
-            let mut before = ours.iter().filter(was_better);
-            before.any(|a| is_same(a.first(), b.first()))
+            let mut before = first_groups.iter().filter(was_better);
+            before.any(|a| is_repetition(a.first(), b.first()))
         });
-        let describe = |group: &Group<'_>| format!("{}: {}", title(group), reason(group));
+        let describe =
+            |group: &RunGroup<'_>| format!("{}: {}", title(group), invalid_reason(group));
         let lost = searched::lost_rates(first, second);
         invalidated.map(describe).chain(lost).collect()
     }
@@ -310,7 +322,7 @@ impl Diff {
             let table = Layout::new(
                 header.map(String::from).into(),
                 1,
-                changes.iter().map(cells).collect(),
+                changes.iter().map(table_row).collect(),
             );
             text.push_str(&format!("{}\n{}", changes[0].what, table.render()));
         }
@@ -353,7 +365,7 @@ impl Diff {
 }
 
 /// A row of the table.
-fn cells(change: &Change) -> Vec<String> {
+fn table_row(change: &Change) -> Vec<String> {
     let Change {
         ratio,
         repetitions: (before, after),
@@ -363,9 +375,10 @@ fn cells(change: &Change) -> Vec<String> {
     let interval = ratio
         .interval
         .map(|(low, high)| format!("{low:.3} – {high:.3}{star}"));
-    let is_unchanged =
-        !change.by_second && ratio.is_above(1.0 - NEGLIGIBLE) && ratio.is_below(1.0 + NEGLIGIBLE);
-    let call = match change.call {
+    let is_unchanged = !change.by_second
+        && ratio.is_above(1.0 - NEGLIGIBLE_CHANGE)
+        && ratio.is_below(1.0 + NEGLIGIBLE_CHANGE);
+    let verdict = match change.call {
         Call::Worse => "worse",
         Call::Better => "better",
         Call::Open if is_unchanged => "unchanged",
@@ -380,14 +393,14 @@ fn cells(change: &Change) -> Vec<String> {
         format!("{:.3}", ratio.value),
         interval.unwrap_or_else(|| "–".to_owned()),
         format!("{before}, {after}"),
-        format!("{call}{dagger}"),
+        format!("{verdict}{dagger}"),
     ]
 }
 
 /// Why a run of the first report has no counterpart among the groups of the second.
-fn why_unmatched(run: &Run, others: &[Group<'_>]) -> String {
+fn unmatched_reason(run: &Run, others: &[RunGroup<'_>]) -> String {
     let differs_in_load = |other: &&Run| {
-        is_same(
+        is_repetition(
             &Run {
                 load: other.load.clone(),
                 ..run.clone()
@@ -395,7 +408,7 @@ fn why_unmatched(run: &Run, others: &[Group<'_>]) -> String {
             other,
         )
     };
-    match others.iter().map(Group::first).find(differs_in_load) {
+    match others.iter().map(RunGroup::first).find(differs_in_load) {
         Some(other) => format!(
             "the loads differ ({}); measure both with the same load",
             run.load.differences(&other.load).join(", ")
@@ -406,8 +419,8 @@ fn why_unmatched(run: &Run, others: &[Group<'_>]) -> String {
 
 /// For both reports, the geometric mean of all throughputs in each round. A round is one sample,
 /// because its runs share the state of the machine. None without several rows of equal length.
-fn round_means(pairs: &[(&Group<'_>, &Group<'_>)]) -> Option<[Vec<f64>; 2]> {
-    let means_by_round = |groups: Vec<&Group<'_>>| {
+fn round_means(pairs: &[(&RunGroup<'_>, &RunGroup<'_>)]) -> Option<[Vec<f64>; 2]> {
+    let means_by_round = |groups: Vec<&RunGroup<'_>>| {
         let rounds = groups.get(1)?.runs.len();
         let mean = |round: usize| {
             let logs = groups
@@ -416,7 +429,7 @@ fn round_means(pairs: &[(&Group<'_>, &Group<'_>)]) -> Option<[Vec<f64>; 2]> {
             (logs.sum::<f64>() / groups.len() as f64).exp()
         };
         let is_complete = groups.iter().all(|group| group.runs.len() == rounds);
-        (is_complete && rounds >= REPETITIONS).then(|| (0..rounds).map(mean).collect())
+        (is_complete && rounds >= MIN_REPETITIONS).then(|| (0..rounds).map(mean).collect())
     };
     let (before, after) = pairs.iter().copied().unzip();
     Some([means_by_round(before)?, means_by_round(after)?])
@@ -424,15 +437,15 @@ fn round_means(pairs: &[(&Group<'_>, &Group<'_>)]) -> Option<[Vec<f64>; 2]> {
 
 /// The change of the [`round_means`]. It resolves a loss in shared code that is within the noise of
 /// each single row.
-fn overall(before: &[f64], after: &[f64], rows: usize) -> Option<Change> {
-    let ratio = student::ratio(after, before, THROUGHPUT.alpha(rows))?;
+fn overall_change(before: &[f64], after: &[f64], row_count: usize) -> Option<Change> {
+    let ratio = student::ratio(after, before, THROUGHPUT.alpha(row_count))?;
     Some(Change {
         what: "all algorithms, geometric mean".to_owned(),
         metric: THROUGHPUT.name,
         ratio,
         repetitions: (before.len(), after.len()),
         by_second: false,
-        call: THROUGHPUT.call(side(&ratio)),
+        call: THROUGHPUT.verdict(significant_direction(&ratio)),
         loss: 1.0 - ratio.value,
         subject: Subject::Algorithm,
         medians: Some(
@@ -443,7 +456,7 @@ fn overall(before: &[f64], after: &[f64], rows: usize) -> Option<Change> {
 
 /// Whether all runs of both groups had the same rate. Runs at a fraction of a searched rate may
 /// not, and their latencies are then not comparable.
-fn is_same_rate(a: &Group<'_>, b: &Group<'_>) -> bool {
+fn is_same_rate(a: &RunGroup<'_>, b: &RunGroup<'_>) -> bool {
     let rates = a.runs.iter().chain(&b.runs).map(|run| run.rate);
     let mut rates = rates.map(|rate| rate.map(f64::to_bits));
     let first = rates.next();
@@ -451,7 +464,7 @@ fn is_same_rate(a: &Group<'_>, b: &Group<'_>) -> bool {
 }
 
 /// Why a group is invalid. A safety violation takes precedence.
-fn reason(group: &Group<'_>) -> String {
+fn invalid_reason(group: &RunGroup<'_>) -> String {
     let mut checks = group.runs.iter().filter_map(|run| run.check.as_ref());
     if let Some(check) = checks.find(|check| check.is_broken()) {
         return format!("not {}: {}", check.kind, check.detail);
@@ -462,13 +475,13 @@ fn reason(group: &Group<'_>) -> String {
 }
 
 /// Returns `None` if the metric is zero in both reports, such as syncs in memory, or if service
-/// resumed in neither. `rows` is the number of rows that the comparison judges.
-fn difference(
+/// resumed in neither. `row_count` is the number of rows that the comparison judges.
+fn compare_metric(
     subject: &str,
     metric: &Metric,
-    a: &Group<'_>,
-    b: &Group<'_>,
-    rows: usize,
+    a: &RunGroup<'_>,
+    b: &RunGroup<'_>,
+    row_count: usize,
 ) -> Result<Option<Change>, String> {
     let (before, after) = (a.samples(metric.select), b.samples(metric.select));
     let medians = [&before, &after].map(|samples| statistics::median(samples));
@@ -489,33 +502,35 @@ fn difference(
         value: overall_ratio,
         interval: None,
     };
-    let repeated = before.len() >= REPETITIONS && after.len() >= REPETITIONS;
-    if repeated {
-        ratio = student::ratio(&after, &before, metric.alpha(rows)).unwrap_or(ratio);
+    let has_enough_repetitions = before.len() >= MIN_REPETITIONS && after.len() >= MIN_REPETITIONS;
+    if has_enough_repetitions {
+        ratio = student::ratio(&after, &before, metric.alpha(row_count)).unwrap_or(ratio);
     } else {
         // An interval resampled from two or three medians would claim too much certainty.
-        let seconds = metric.ratio_of_seconds(a, b);
-        ratio.interval = seconds.and_then(|seconds| seconds.interval);
+        let per_second_ratio = metric.ratio_of_seconds(a, b);
+        ratio.interval = per_second_ratio.and_then(|per_second_ratio| per_second_ratio.interval);
         // The per-second ratio is the better estimate if it agrees with the whole runs. Otherwise
         // the runs show an effect that most seconds do not.
-        if let Some((seconds, (low, high))) = seconds.zip(ratio.interval)
+        if let Some((per_second_ratio, (low, high))) = per_second_ratio.zip(ratio.interval)
             && (low * (1.0 - OUTLIER_MARGIN)..=high * (1.0 + OUTLIER_MARGIN)).contains(&ratio.value)
         {
-            ratio.value = seconds.value;
+            ratio.value = per_second_ratio.value;
         }
     }
-    let certain = side(&ratio).filter(|_| repeated && (new - old).abs() > metric.negligible);
-    let side = certain.or_else(|| {
-        let side = Side::of(old, new);
-        let large = metric.is_large(old, new, if repeated { 1 } else { rows })
-            && (!repeated || metric.is_mostly_large(&before, &after, side));
-        large.then(|| {
+    let significant_change = significant_direction(&ratio)
+        .filter(|_| has_enough_repetitions && (new - old).abs() > metric.negligible_difference);
+    let direction = significant_change.or_else(|| {
+        let direction = Direction::of(old, new);
+        let is_large =
+            metric.is_large(old, new, if has_enough_repetitions { 1 } else { row_count })
+                && (!has_enough_repetitions || metric.is_mostly_large(&before, &after, direction));
+        is_large.then(|| {
             ratio.value = overall_ratio;
-            side
+            direction
         })
     });
-    let call = metric.call(side);
-    let loss = if metric.gain {
+    let call = metric.verdict(direction);
+    let loss = if metric.is_higher_better {
         1.0 - ratio.value
     } else {
         ratio.value - 1.0
@@ -525,7 +540,7 @@ fn difference(
         metric: metric.name,
         ratio,
         repetitions: (before.len(), after.len()),
-        by_second: !repeated && ratio.interval.is_some(),
+        by_second: !has_enough_repetitions && ratio.interval.is_some(),
         call,
         loss,
         subject: Subject::of(a.first()),

@@ -6,11 +6,11 @@ mod leaders;
 mod tests;
 
 use super::{
-    caveats::{MANY_ABORTS, MANY_COLD_KEYS},
+    caveats::{ABORT_WARNING_SHARE, COLD_KEY_WARNING_SHARE},
     conditions::{self, printable},
-    group::{Family, Group, TAIL_SCATTER, cohorts, groups},
+    group::{Family, RunGroup, TAIL_SCATTER, cohorts, groups},
     model::{Latency, Report, Run},
-    number::{decimals, factor, listed, micros, percent, rate},
+    number::{decimals, format_factor, format_rate, join_with_and, micros, percent},
     search::search_results,
     sites::{Kind, SiteRow},
     summary,
@@ -22,14 +22,14 @@ impl Report {
     /// exceeds the noise, which measured cost explains it, and which figures need care.
     #[must_use]
     pub fn conclusions(&self) -> Vec<String> {
-        of(self, &groups(self))
+        from_groups(self, &groups(self))
     }
 }
 
 /// The conclusions of a report whose runs are already grouped.
-pub(super) fn of(report: &Report, groups: &[Group<'_>]) -> Vec<String> {
-    let mut sentences = Vec::from_iter(broken(groups));
-    sentences.extend(searches(report));
+pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<String> {
+    let mut sentences = Vec::from_iter(safety_violation_sentence(groups));
+    sentences.extend(search_sentences(report));
     let sweep = Sweep::of(groups);
     for cohort in cohorts(groups) {
         let ranked: Vec<_> = cohort.into_iter().filter(|g| g.rank.is_some()).collect();
@@ -40,32 +40,41 @@ pub(super) fn of(report: &Report, groups: &[Group<'_>]) -> Vec<String> {
         let (is_lowest, is_highest) = sweep
             .as_ref()
             .map_or((true, true), |s| s.is_at_extremes(first));
-        let scope = scope(groups, first, &conditions::label(groups, first, None));
+        let scope = scope_prefix(groups, first, &conditions::label(groups, first, None));
         // After a fault the outage is the main result.
-        let mut scoped = Vec::new();
+        let mut cohort_sentences = Vec::new();
         if is_highest {
-            scoped.extend(outages(&ranked));
+            cohort_sentences.extend(outage_sentences(&ranked));
         }
         if is_lowest || is_highest {
-            scoped.push(leaders::sentence(&ranked, &report.environment, is_highest));
+            cohort_sentences.push(leaders::sentence(&ranked, &report.environment, is_highest));
         }
         if is_highest {
-            scoped.extend(match first.first().regions.is_empty() {
-                true => reads_and_writes(&ranked),
-                false => locations(&ranked),
+            cohort_sentences.extend(match first.first().regions.is_empty() {
+                true => read_write_latency_sentences(&ranked),
+                false => region_sentences(&ranked),
             });
         }
-        sentences.extend(scoped.iter().map(|sentence| format!("{scope}{sentence}")));
+        sentences.extend(
+            cohort_sentences
+                .iter()
+                .map(|sentence| format!("{scope}{sentence}")),
+        );
     }
     if let Some(sweep) = &sweep {
-        sentences.extend(sweep.panels.iter().filter_map(|panel| trend(sweep, panel)));
+        sentences.extend(
+            sweep
+                .panels
+                .iter()
+                .filter_map(|panel| trend_sentence(sweep, panel)),
+        );
     }
-    sentences.extend(livelocks(groups));
-    sentences.extend(families(groups));
-    sentences.extend(ignored_reads(groups));
-    sentences.extend(aborts(groups));
-    sentences.extend(cold_keys(groups));
-    sentences.extend(invalid(groups));
+    sentences.extend(livelock_sentence(groups));
+    sentences.extend(mixed_families_sentence(groups));
+    sentences.extend(ignored_reads_sentence(groups));
+    sentences.extend(aborts_sentence(groups));
+    sentences.extend(cold_keys_sentence(groups));
+    sentences.extend(invalid_runs_sentence(groups));
     if sentences.is_empty() {
         sentences.push("No algorithm was measured, so there is nothing to compare.".to_owned());
     }
@@ -73,7 +82,7 @@ pub(super) fn of(report: &Report, groups: &[Group<'_>]) -> Vec<String> {
 }
 
 /// Says which rows a sentence is about: `Replication, 5 nodes: `.
-fn scope(groups: &[Group<'_>], group: &Group<'_>, label: &str) -> String {
+fn scope_prefix(groups: &[RunGroup<'_>], group: &RunGroup<'_>, label: &str) -> String {
     match (Family::are_mixed(groups), label.is_empty()) {
         (true, true) => format!("{}: ", group.family.title()),
         (true, false) => format!("{}, {label}: ", group.family.title()),
@@ -82,12 +91,12 @@ fn scope(groups: &[Group<'_>], group: &Group<'_>, label: &str) -> String {
     }
 }
 
-fn has_figures(group: &Group<'_>) -> bool {
+fn has_figures(group: &RunGroup<'_>) -> bool {
     group.is_safe() && group.is_valid() && !group.first().is_baseline() && group.goodput() > 0.0
 }
 
 /// The conditions that tell a group from other rows with its title; empty if there are none.
-fn qualifier(groups: &[Group<'_>], group: &Group<'_>) -> String {
+fn qualifier(groups: &[RunGroup<'_>], group: &RunGroup<'_>) -> String {
     let title = group.first().title();
     let same_title = groups.iter().filter(|other| other.first().title() == title);
     match same_title.count() {
@@ -96,19 +105,22 @@ fn qualifier(groups: &[Group<'_>], group: &Group<'_>) -> String {
     }
 }
 
-fn qualified(title: String, qualifier: &str) -> String {
+fn qualified_title(title: String, qualifier: &str) -> String {
     match qualifier {
         "" => title,
         _ => format!("{title} ({qualifier})"),
     }
 }
 
-fn name(groups: &[Group<'_>], group: &Group<'_>) -> String {
-    qualified(group.first().title(), &qualifier(groups, group))
+fn group_name(groups: &[RunGroup<'_>], group: &RunGroup<'_>) -> String {
+    qualified_title(group.first().title(), &qualifier(groups, group))
 }
 
 /// The groups for which `is_selected` holds, with each title once; none if there is no such group.
-fn names(groups: &[Group<'_>], is_selected: impl Fn(&Group<'_>) -> bool) -> Option<String> {
+fn selected_names(
+    groups: &[RunGroup<'_>],
+    is_selected: impl Fn(&RunGroup<'_>) -> bool,
+) -> Option<String> {
     let mut titles: Vec<(String, Vec<String>)> = Vec::new();
     for group in groups.iter().filter(|group| is_selected(group)) {
         let (title, qualifier) = (group.first().title(), qualifier(groups, group));
@@ -119,25 +131,25 @@ fn names(groups: &[Group<'_>], is_selected: impl Fn(&Group<'_>) -> bool) -> Opti
     }
     let names = titles
         .into_iter()
-        .map(|(title, qualifiers)| qualified(title, &qualifiers.join("; ")));
+        .map(|(title, qualifiers)| qualified_title(title, &qualifiers.join("; ")));
     let names: Vec<_> = names.collect();
-    (!names.is_empty()).then(|| listed(&names))
+    (!names.is_empty()).then(|| join_with_and(&names))
 }
 
-fn broken(groups: &[Group<'_>]) -> Option<String> {
-    let names = names(groups, |group| !group.is_safe())?;
+fn safety_violation_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
+    let names = selected_names(groups, |group| !group.is_safe())?;
     Some(format!(
         "{names} violated a safety property; the figures are withheld."
     ))
 }
 
-fn invalid(groups: &[Group<'_>]) -> Option<String> {
-    let is_invalid = |g: &Group<'_>| g.is_safe() && !g.is_valid() && !g.first().is_baseline();
-    let names = names(groups, is_invalid)?;
+fn invalid_runs_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
+    let is_invalid = |g: &RunGroup<'_>| g.is_safe() && !g.is_valid() && !g.first().is_baseline();
+    let names = selected_names(groups, is_invalid)?;
     Some(format!("Not ranked because of an invalid run: {names}."))
 }
 
-fn families(groups: &[Group<'_>]) -> Option<String> {
+fn mixed_families_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
     Family::are_mixed(groups).then(|| {
         "Replication and atomic commit answer different questions, so they are ranked apart: \
          replication keeps copies of the same data and needs a majority, while atomic commit \
@@ -146,8 +158,8 @@ fn families(groups: &[Group<'_>]) -> Option<String> {
     })
 }
 
-fn ignored_reads(groups: &[Group<'_>]) -> Option<String> {
-    let names = names(groups, |group| group.ignores_reads)?;
+fn ignored_reads_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
+    let names = selected_names(groups, |group| group.ignores_reads)?;
     Some(format!(
         "{names} ignored --read-ratio and ran only writes, because transfers cannot read. The table \
          shows those writes without a rank."
@@ -155,11 +167,11 @@ fn ignored_reads(groups: &[Group<'_>]) -> Option<String> {
 }
 
 /// The group with figures that has the highest value of at least `threshold`, and how many have so much.
-fn worst<'a>(
-    groups: &'a [Group<'a>],
+fn highest_above_threshold<'a>(
+    groups: &'a [RunGroup<'a>],
     select: fn(&Run) -> f64,
     threshold: f64,
-) -> Option<(&'a Group<'a>, f64, usize)> {
+) -> Option<(&'a RunGroup<'a>, f64, usize)> {
     let values = groups.iter().filter(|group| has_figures(group));
     let values = values.map(|group| (group, group.median(select)));
     let above_threshold: Vec<_> = values.filter(|(_, value)| *value >= threshold).collect();
@@ -167,35 +179,37 @@ fn worst<'a>(
     Some((group, *value, above_threshold.len()))
 }
 
-fn aborts(groups: &[Group<'_>]) -> Option<String> {
-    let (group, share, count) = worst(groups, Run::abort_share, MANY_ABORTS)?;
+fn aborts_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
+    let (group, share, count) =
+        highest_above_threshold(groups, Run::abort_share, ABORT_WARNING_SHARE)?;
     Some(format!(
         "{} aborted {} of its transactions. Latency covers only those that committed, so {} marked * \
          cannot be compared with an algorithm that makes conflicting operations wait.",
-        name(groups, group),
+        group_name(groups, group),
         percent(share),
         if count == 1 { "the row" } else { "the rows" },
     ))
 }
 
-fn cold_keys(groups: &[Group<'_>]) -> Option<String> {
-    let (group, share, _) = worst(groups, Run::cold_key_share, MANY_COLD_KEYS)?;
+fn cold_keys_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
+    let (group, share, _) =
+        highest_above_threshold(groups, Run::cold_key_share, COLD_KEY_WARNING_SHARE)?;
     Some(format!(
         "{} pays an extra round trip for a cold key, whose version it must read before it writes: an \
          estimated {} of its writes. Fewer --keys reduce that share.",
-        name(groups, group),
+        group_name(groups, group),
         percent(share)
     ))
 }
 
-fn livelocks(groups: &[Group<'_>]) -> Option<String> {
-    let names = names(groups, |group| group.is_safe() && group.livelocks() > 0)?;
+fn livelock_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
+    let names = selected_names(groups, |group| group.is_safe() && group.livelocks() > 0)?;
     Some(format!(
         "Livelock: {names} kept retrying while almost no operation completed."
     ))
 }
 
-fn searches(report: &Report) -> Vec<String> {
+fn search_sentences(report: &Report) -> Vec<String> {
     let found = search_results(report);
     let family =
         |algorithm: &str| Family::of_algorithm(algorithm.split([':', ',']).next().unwrap_or(""));
@@ -210,7 +224,7 @@ fn searches(report: &Report) -> Vec<String> {
             .collect();
         let bound = micros(found.first()?.bound_us as f64);
         let lead = match found[..] {
-            [first, second, ..] => leaders::of_searches(first, second),
+            [first, second, ..] => leaders::search_lead_sentence(first, second),
             _ => String::new(),
         };
         Some(format!(
@@ -223,17 +237,17 @@ fn searches(report: &Report) -> Vec<String> {
 }
 
 /// One sentence for each fault, with the shortest outage first.
-fn outages(ranked: &[&Group<'_>]) -> Vec<String> {
+fn outage_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
     let sentence = |fault: usize| {
         let outages = ranked.iter().map(|group| (group, group.outages()[fault]));
         let mut outages: Vec<_> = outages.filter(|(_, ms)| !ms.is_nan()).collect();
         outages.sort_by(|a, b| a.1.total_cmp(&b.1));
         let texts = outages.iter().map(|(group, ms)| {
             let run = group.first();
-            let outage = summary::outage(run, &run.faults[fault], *ms);
+            let outage = summary::format_outage(run, &run.faults[fault], *ms);
             match group.median(|run| run.faults[fault].served_ms.unwrap_or(f64::NAN)) {
-                served if served < *ms => format!(
-                    "{outage} with {} (the nodes served again after {served:.0} ms, but the clients \
+                served_ms if served_ms < *ms => format!(
+                    "{outage} with {} (the nodes served again after {served_ms:.0} ms, but the clients \
                      were still waiting)",
                     run.title()
                 ),
@@ -243,22 +257,22 @@ fn outages(ranked: &[&Group<'_>]) -> Vec<String> {
         if outages.is_empty() {
             return None;
         }
-        let outage = |run: &Run| run.faults[fault].away_ms();
+        let outage = |run: &Run| run.faults[fault].effective_outage_ms();
         // An election waits for a random time, and may be repeated.
         let is_resolved = outages
             .windows(2)
             .all(|pair| pair[0].0.is_lower_than(pair[1].0, outage, TAIL_SCATTER));
-        let noise = match is_resolved {
+        let noise_note = match is_resolved {
             true => "",
             false => " Not all of these differences are resolved.",
         };
         let in_doubt = super::outages::in_doubt_sentence(ranked, fault);
         let fault = &ranked[0].first().faults[fault];
         Some(format!(
-            "After {} {}, clients saw an outage of {}.{noise}{in_doubt}",
+            "After {} {}, clients saw an outage of {}.{noise_note}{in_doubt}",
             fault.kind,
             fault.target,
-            listed(&texts.collect::<Vec<_>>())
+            join_with_and(&texts.collect::<Vec<_>>())
         ))
     };
     let faults = 0..ranked[0].first().faults.len();
@@ -266,7 +280,7 @@ fn outages(ranked: &[&Group<'_>]) -> Vec<String> {
 }
 
 /// The median latencies of a load with reads, the lowest first.
-fn reads_and_writes(ranked: &[&Group<'_>]) -> Vec<String> {
+fn read_write_latency_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
     let list = |label: &str, select: fn(&Run) -> Option<Latency>| {
         let p50 = |run: &Run| select(run).map_or(f64::NAN, |latency| latency.p50 as f64);
         let medians = ranked
@@ -292,13 +306,16 @@ fn reads_and_writes(ranked: &[&Group<'_>]) -> Vec<String> {
 }
 
 /// How latency depends on the clients' region, and how well the round-trip times predict it.
-fn locations(ranked: &[&Group<'_>]) -> Vec<String> {
-    let rows: Vec<_> = ranked.iter().map(|group| SiteRow::all(group)).collect();
+fn region_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
+    let rows: Vec<_> = ranked
+        .iter()
+        .map(|group| SiteRow::of_group(group))
+        .collect();
     let sentence = |kind: Kind| {
-        let range = |(group, rows): (&&Group<'_>, &Vec<SiteRow>)| {
+        let range = |(group, rows): (&&RunGroup<'_>, &Vec<SiteRow>)| {
             let medians = rows
                 .iter()
-                .map(|row| (row.of(kind).p50, printable(&row.name)));
+                .map(|row| (row.latency_of(kind).p50, printable(&row.name)));
             let mut medians: Vec<_> = medians.filter(|(p50, _)| !p50.is_nan()).collect();
             medians.sort_by(|a, b| a.0.total_cmp(&b.0));
             let describe = |(p50, name): &(f64, String)| format!("{} in {name}", micros(*p50));
@@ -312,9 +329,9 @@ fn locations(ranked: &[&Group<'_>]) -> Vec<String> {
             })
         };
         let ranges: Vec<_> = ranked.iter().zip(&rows).filter_map(range).collect();
-        let times = rows.iter().flatten().map(|row| row.of(kind));
+        let times = rows.iter().flatten().map(|row| row.latency_of(kind));
         let errors = times.map(|times| (times.p50 - times.predicted).abs());
-        let model = errors
+        let prediction_note = errors
             .filter(|microseconds| !microseconds.is_nan())
             .reduce(f64::max)
             .map(|microseconds| {
@@ -324,33 +341,36 @@ fn locations(ranked: &[&Group<'_>]) -> Vec<String> {
                 )
             });
         (!ranges.is_empty()).then(|| {
-            let (kind, model) = (kind.word(), model.unwrap_or_default());
+            let (kind, prediction_note) = (kind.label(), prediction_note.unwrap_or_default());
             format!(
-                "Median {kind} latency by region: {}.{model}",
+                "Median {kind} latency by region: {}.{prediction_note}",
                 ranges.join("; ")
             )
         })
     };
     let sentences = Kind::ALL.into_iter().filter_map(sentence);
-    sentences.chain(super::sites::best_leader(ranked)).collect()
+    sentences
+        .chain(super::sites::best_leader_sentence(ranked))
+        .collect()
 }
 
 /// How each algorithm changes from the lowest to the highest value of the swept setting.
-fn trend(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
-    let (mut changes, mut steady) = (Vec::new(), Vec::new());
+fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
+    let (mut changes, mut unresolved_series) = (Vec::new(), Vec::new());
     let (low, high) = (*panel.values.first()?, *panel.values.last()?);
     for series in &panel.series {
-        let group_at = |value| series.at(value).filter(|group| group.rank.is_some());
+        let group_at = |value| series.group_at(value).filter(|group| group.rank.is_some());
         let Some((from, to)) = group_at(low).zip(group_at(high)).filter(|_| low < high) else {
             continue;
         };
         let has_collapsed = from.livelocks() == 0 && to.livelocks() > 0;
         if !has_collapsed && !from.is_ahead_of(to) && !to.is_ahead_of(from) {
-            steady.push(series.name.clone());
+            unresolved_series.push(series.name.clone());
             continue;
         }
-        let (before, after) = (leaders::headline(from), leaders::headline(to));
-        let retries = [from, to].map(|group| group.detail(|run| run.per_operation.retries));
+        let (before, after) = (leaders::ranking_figure(from), leaders::ranking_figure(to));
+        let retries =
+            [from, to].map(|group| group.optional_median(|run| run.per_operation.retries));
         let retries = match retries[1] - retries[0] >= costs::MANY_RETRIES {
             true => format!(", with {} retries per operation", decimals(retries[1], 1)),
             false => String::new(),
@@ -358,22 +378,22 @@ fn trend(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
         changes.push(match from.first().rate {
             Some(_) => format!("{} goes from {before} to {after}{retries}", series.name),
             None => {
-                let [before, after] = [from, to].map(Group::goodput);
+                let [before, after] = [from, to].map(RunGroup::goodput);
                 let change = match after / before {
                     ratio if !ratio.is_normal() => String::new(),
                     ratio if ratio < 1.0 => format!(" (−{})", percent(1.0 - ratio)),
-                    ratio => format!(" ({})", factor(ratio)),
+                    ratio => format!(" ({})", format_factor(ratio)),
                 };
                 let verb = if after < before { "falls" } else { "rises" };
-                let (name, before, after) = (&series.name, rate(before), rate(after));
+                let (name, before, after) = (&series.name, format_rate(before), format_rate(after));
                 format!("{name} {verb} from {before} to {after} operations/s{change}{retries}")
             }
         });
     }
-    if !steady.is_empty() {
+    if !unresolved_series.is_empty() {
         changes.push(format!(
             "the change is not resolved for {}",
-            listed(&steady)
+            join_with_and(&unresolved_series)
         ));
     }
     let [low, high] = [low, high].map(|value| conditions::phrase(sweep.axis, value));

@@ -2,17 +2,17 @@
 //! differences.
 
 use super::{
-    group::Group,
+    group::RunGroup,
     model::{Run, Setting},
-    number::{count_with_noun, grouped},
-    table::disk,
+    number::{count_with_noun, format_thousands},
+    table::durability_name,
 };
 
 /// One condition: the setting that can sweep it, if any, and its phrase.
 pub(super) type Condition = (Option<Setting>, String);
 
 /// The conditions of a group, always in the same order. A phrase is empty where it does not apply.
-pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
+pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
     let run = group.first();
     let is_swept = |setting| run.swept.contains(&setting);
     // In a sweep of proposers the number of clients follows that of the proposers.
@@ -21,7 +21,7 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
         false => Setting::Clients,
     };
     // In a sweep of nodes, "all nodes" is the same condition for every size.
-    let sites = match sites(run) {
+    let sites = match sites_phrase(run) {
         sites if sites.is_empty() => "clients at one node".to_owned(),
         sites if is_swept(Setting::Proposers) => sites,
         sites => format!("clients {sites}"),
@@ -43,13 +43,13 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
     });
     let rate = match (run.share, run.rate) {
         (Some(share), _) => format!("{share} % of the searched rate"),
-        (None, Some(rate)) => format!("open loop at {} /s", grouped(rate)),
+        (None, Some(rate)) => format!("open loop at {} /s", format_thousands(rate)),
         (None, None) => "closed loop".to_owned(),
     };
     let swept_condition = |setting| (Some(setting), phrase(setting, run.setting(setting)));
     vec![
         swept_condition(Setting::Nodes),
-        (None, disk(run).to_owned()),
+        (None, durability_name(run).to_owned()),
         (Some(Setting::Proposers), sites),
         (Some(clients), phrase(Setting::Clients, run.clients.into())),
         (None, rate),
@@ -58,7 +58,7 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
         swept_condition(Setting::Zipf),
         swept_condition(Setting::ReadRatio),
         (None, run.load.phrases().join(", ")),
-        (None, link(run)),
+        (None, link_phrase(run)),
         (None, regions),
         (None, faults.collect::<Vec<_>>().join(" and ")),
     ]
@@ -72,21 +72,25 @@ pub(super) fn phrase(setting: Setting, value: f64) -> String {
         Setting::Proposers => count_with_noun(value, "proposer"),
         Setting::Keys => count_with_noun(value, "key"),
         Setting::Zipf => format!("zipf {value}"),
-        Setting::Payload => format!("{} B", grouped(value)),
+        Setting::Payload => format!("{} B", format_thousands(value)),
         Setting::ReadRatio => format!("{} % reads", (value * 1e5).round() / 1e3),
     }
 }
 
 /// The conditions in which a group differs from some other algorithm's group, without those that
 /// belong to `axis`. Empty if there are none.
-pub(super) fn label(groups: &[Group<'_>], group: &Group<'_>, axis: Option<Setting>) -> String {
-    let others = || groups.iter().filter(|other| !other.first().is_baseline());
+pub(super) fn label(
+    groups: &[RunGroup<'_>],
+    group: &RunGroup<'_>,
+    axis: Option<Setting>,
+) -> String {
+    let algorithm_groups = || groups.iter().filter(|other| !other.first().is_baseline());
     let conditions = group.conditions.iter().enumerate();
     let differing = conditions.filter(|(index, (setting, phrase))| {
         let is_axis = setting.is_some() && *setting == axis;
         !is_axis
             && !phrase.is_empty()
-            && others().any(|other| other.conditions[*index].1 != *phrase)
+            && algorithm_groups().any(|other| other.conditions[*index].1 != *phrase)
     });
     let phrases: Vec<_> = differing.map(|(_, (_, phrase))| phrase.as_str()).collect();
     phrases.join(", ")
@@ -98,16 +102,19 @@ pub(super) fn caption(run: &Run, axis: Setting) -> String {
         .into_iter()
         .filter(|setting| *setting != axis);
     let phrases = settings.map(|setting| phrase(setting, run.setting(setting)));
-    phrases.chain([link(run)]).collect::<Vec<_>>().join(", ")
+    phrases
+        .chain([link_phrase(run)])
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
-fn link(run: &Run) -> String {
+fn link_phrase(run: &Run) -> String {
     printable(run.link.as_deref().unwrap_or("no added delay"))
 }
 
 /// Where the clients are: `at all nodes`, `at ireland + tokyo`, `3 proposers`. Empty if they have no
 /// location.
-pub(super) fn sites(run: &Run) -> String {
+pub(super) fn sites_phrase(run: &Run) -> String {
     let names: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
     match names.len() {
         0 => String::new(),
@@ -120,7 +127,7 @@ pub(super) fn sites(run: &Run) -> String {
 }
 
 /// Each distinct placement of nodes in regions: `node 1 in ireland, node 2 in tokyo`.
-pub(super) fn regions(groups: &[Group<'_>]) -> Vec<String> {
+pub(super) fn region_placements(groups: &[RunGroup<'_>]) -> Vec<String> {
     let mut lines = Vec::new();
     for group in groups {
         let nodes = (1..).zip(&group.first().regions);

@@ -9,7 +9,7 @@ use super::{
 use serde_json::Value;
 
 /// The columns that describe a run and its validity.
-const SETTINGS: [&str; 19] = [
+const SETTING_COLUMNS: [&str; 19] = [
     "algorithm",
     "repetition",
     "verdict.valid",
@@ -32,7 +32,7 @@ const SETTINGS: [&str; 19] = [
 ];
 
 /// The columns that hold measurements.
-const FIGURES: [&str; 37] = [
+const FIGURE_COLUMNS: [&str; 37] = [
     "seconds",
     "operations",
     "failed",
@@ -73,13 +73,14 @@ const FIGURES: [&str; 37] = [
 ];
 
 /// Columns that may contain commas. Simple tools can cut the columns before them.
-const TEXTS: [&str; 4] = ["placement", "link", "faults", "verdict.reasons"];
+const TEXT_COLUMNS: [&str; 4] = ["placement", "link", "faults", "verdict.reasons"];
 
-/// Figures that were added after the first release. They follow [`TEXTS`], so that the older columns
+/// Figures that were added after the first release. They follow [`TEXT_COLUMNS`], so that the older columns
 /// keep their positions.
-const LATER_FIGURES: [&str; 3] = ["per_operation.retries", "longest_stall_ms", "fairness"];
-const LATER_TEXTS: [&str; 4] = ["livelocked", "options", "regions", "sites"];
-const LOAD: [&str; 3] = ["load.version", "load.participants", "load.site_keys"];
+const APPENDED_FIGURE_COLUMNS: [&str; 3] =
+    ["per_operation.retries", "longest_stall_ms", "fairness"];
+const APPENDED_TEXT_COLUMNS: [&str; 4] = ["livelocked", "options", "regions", "sites"];
+const LOAD_COLUMNS: [&str; 3] = ["load.version", "load.participants", "load.site_keys"];
 
 /// The figures of a site in `sites.csv`.
 const SITE_FIGURES: [&str; 9] = [
@@ -97,7 +98,7 @@ const SITE_FIGURES: [&str; 9] = [
 /// `sites.csv`, with a line for each site of each run. `run` is the run's index in `runs.csv`. None if
 /// the clients have no locations.
 #[inline]
-pub(super) fn sites(report: &Report) -> Option<String> {
+pub(super) fn render_sites(report: &Report) -> Option<String> {
     let mut lines = String::new();
     for (number, run) in report.runs.iter().enumerate() {
         for site in &run.sites {
@@ -106,7 +107,7 @@ pub(super) fn sites(report: &Report) -> Option<String> {
                 true => field(&fields, name),
                 false => String::new(),
             });
-            let (variant, name) = (quoted(run.variant()), quoted(site.name.clone()));
+            let (variant, name) = (escape_cell(run.variant()), escape_cell(site.name.clone()));
             let (repetition, figures) = (run.repetition, figures.join(","));
             lines.push_str(&format!(
                 "{number},{variant},{repetition},{name},{figures}\n"
@@ -124,54 +125,54 @@ fn field(fields: &Value, name: &str) -> String {
 
 /// Renders the file: a header line, then one line per run in report order.
 #[inline]
-pub(super) fn runs(report: &Report) -> String {
+pub(super) fn render_runs(report: &Report) -> String {
     let names = [
-        &SETTINGS[..],
-        &FIGURES,
-        &TEXTS,
-        &LATER_FIGURES,
-        &LATER_TEXTS,
-        &LOAD,
+        &SETTING_COLUMNS[..],
+        &FIGURE_COLUMNS,
+        &TEXT_COLUMNS,
+        &APPENDED_FIGURE_COLUMNS,
+        &APPENDED_TEXT_COLUMNS,
+        &LOAD_COLUMNS,
     ]
     .concat();
     let mut text = names.join(",");
     text.push('\n');
     for run in &report.runs {
-        text.push_str(&line(run));
+        text.push_str(&render_run_line(run));
         text.push('\n');
     }
     text
 }
 
 #[inline]
-fn line(run: &Run) -> String {
+fn render_run_line(run: &Run) -> String {
     let fields = serde_json::to_value(run).expect("names are strings");
     let field = |name: &str| field(&fields, name);
     // A run that was aborted or violated a safety property has counts, but they are not results.
     let has_figures = run.has_figures() && run.is_safe();
-    let mut cells: Vec<String> = SETTINGS.into_iter().map(field).collect();
+    let mut cells: Vec<String> = SETTING_COLUMNS.into_iter().map(field).collect();
     let figure = |name| match has_figures {
         true => field(name),
         false => String::new(),
     };
-    cells.extend(FIGURES.map(figure));
-    cells.extend(TEXTS.into_iter().map(|name| match name {
+    cells.extend(FIGURE_COLUMNS.map(figure));
+    cells.extend(TEXT_COLUMNS.into_iter().map(|name| match name {
         "faults" => {
-            let described: Vec<_> = run.faults.iter().map(summary::describe_fault).collect();
-            quoted(described.join("; "))
+            let descriptions: Vec<_> = run.faults.iter().map(summary::describe_fault).collect();
+            escape_cell(descriptions.join("; "))
         }
         name => field(name),
     }));
-    cells.extend(LATER_FIGURES.map(figure));
+    cells.extend(APPENDED_FIGURE_COLUMNS.map(figure));
     let variant = run.variant();
     let sites: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
     cells.extend([
         run.livelocked.to_string(),
-        quoted(variant.split_once(':').unwrap_or_default().1.to_owned()),
-        quoted(run.regions.join("; ")),
-        quoted(sites.join("; ")),
+        escape_cell(variant.split_once(':').unwrap_or_default().1.to_owned()),
+        escape_cell(run.regions.join("; ")),
+        escape_cell(sites.join("; ")),
     ]);
-    cells.extend(LOAD.map(field));
+    cells.extend(LOAD_COLUMNS.map(field));
     cells.join(",")
 }
 
@@ -179,10 +180,10 @@ fn line(run: &Run) -> String {
 fn cell(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
-        Some(Value::String(text)) => quoted(text.clone()),
+        Some(Value::String(text)) => escape_cell(text.clone()),
         Some(Value::Array(texts)) => {
             let texts: Vec<_> = texts.iter().filter_map(Value::as_str).collect();
-            quoted(texts.join("; "))
+            escape_cell(texts.join("; "))
         }
         Some(other) => other.to_string(),
     }
@@ -191,7 +192,7 @@ fn cell(value: Option<&Value>) -> String {
 /// A text as a cell. It is quoted if it contains a separator, and follows an apostrophe if a
 /// spreadsheet would evaluate it as a formula. Spreadsheets in many locales split at semicolons, so a
 /// formula may also start after one.
-fn quoted(text: String) -> String {
+fn escape_cell(text: String) -> String {
     let escaped = text.split_inclusive([';', '\t']).map(|part| {
         let (space, rest) = part.split_at(part.len() - part.trim_start().len());
         let guard = if rest.starts_with(['=', '+', '-', '@']) {

@@ -2,11 +2,11 @@
 
 use super::{
     chart::{self, Point, Style},
-    conditions::sites,
-    group::Group,
-    html::own_setting,
+    conditions::sites_phrase,
+    group::RunGroup,
+    html::row_setting,
     model::{Loop, Run},
-    table::{placement_of, work},
+    table::{describe_operations, placement_of},
 };
 
 /// The suffixes of the charts' file names.
@@ -18,40 +18,46 @@ pub(super) const FILE_SUFFIXES: [&str; 4] = [
 ];
 
 /// The entries of a legend: each series' style and name.
-pub(super) type Key = Vec<(Style, String)>;
+pub(super) type Legend = Vec<(Style, String)>;
 
 /// All charts. A chart without data is `None`.
-pub(super) struct Drawings {
+pub(super) struct Charts {
     /// Response time over throughput.
     pub(super) load: Option<String>,
     /// Its legend; several loads form one curve.
-    pub(super) curves: Key,
+    pub(super) curve_legend: Legend,
     /// Response time by percentile.
     pub(super) latency: Option<String>,
     /// Operations per second over time.
     pub(super) throughput: Option<String>,
     /// The legend of the previous two charts.
-    pub(super) runs: Key,
+    pub(super) run_legend: Legend,
     /// Whether there are baselines that are not drawn.
-    pub(super) leaves_baselines_out: bool,
+    pub(super) omits_baselines: bool,
 }
 
-impl Drawings {
+impl Charts {
     /// The texts of their files, in the order of the first three [`FILE_SUFFIXES`]; none for a drawing that shows nothing.
-    pub(super) fn files(&self) -> [Option<String>; 3] {
-        let all = [
-            (&self.load, &self.curves),
-            (&self.latency, &self.runs),
-            (&self.throughput, &self.runs),
+    pub(super) fn svg_files(&self) -> [Option<String>; 3] {
+        let charts = [
+            (&self.load, &self.curve_legend),
+            (&self.latency, &self.run_legend),
+            (&self.throughput, &self.run_legend),
         ];
-        all.map(|(drawing, key)| Some(chart::standalone_svg(&[vec![drawing.clone()?]], key, None)))
+        charts.map(|(drawing, legend)| {
+            Some(chart::standalone_svg(
+                &[vec![drawing.clone()?]],
+                legend,
+                None,
+            ))
+        })
     }
 
     #[inline]
-    pub(super) fn of(groups: &[Group<'_>]) -> Self {
+    pub(super) fn of(groups: &[RunGroup<'_>]) -> Self {
         let plotted_runs = runs_to_plot(groups);
         let has_baselines = groups.iter().any(|group| group.first().is_baseline());
-        let curves = curves(&plotted_runs);
+        let curve_legend = curves(&plotted_runs);
         // For a search, the first chart shows all fractions of the rate, and the others only the
         // full rate.
         let full_rate_runs: Vec<(Style, &Run)> = plotted_runs
@@ -59,37 +65,37 @@ impl Drawings {
             .filter(|plotted| is_at_full_rate(plotted.run))
             .map(|plotted| (plotted.style, plotted.run))
             .collect();
-        let points: Vec<(Style, Vec<Point>)> = curves
+        let points: Vec<(Style, Vec<Point>)> = curve_legend
             .iter()
-            .map(|curve| (curve.style, curve.in_order()))
+            .map(|curve| (curve.style, curve.points_by_load()))
             .collect();
         Self {
-            load: chart::load(&points),
-            curves: curves
+            load: chart::latency_over_throughput(&points),
+            curve_legend: curve_legend
                 .iter()
                 .map(|curve| (curve.style, curve.name(groups)))
                 .collect(),
             latency: chart::latency(&full_rate_runs),
             throughput: chart::throughput(&full_rate_runs),
-            runs: full_rate_runs
+            run_legend: full_rate_runs
                 .iter()
                 .map(|(style, run)| (*style, name(groups, run, run.verdict.valid)))
                 .collect(),
-            leaves_baselines_out: has_baselines
+            omits_baselines: has_baselines
                 && !plotted_runs.iter().any(|plotted| plotted.run.is_baseline()),
         }
     }
 }
 
-fn name(groups: &[Group<'_>], run: &Run, is_valid: bool) -> String {
+fn name(groups: &[RunGroup<'_>], run: &Run, is_valid: bool) -> String {
     let suffix = if is_valid { "" } else { " (invalid)" };
-    format!("{}, {}{suffix}", run.title(), own_setting(groups, run))
+    format!("{}, {}{suffix}", run.title(), row_setting(groups, run))
 }
 
 /// A group in the drawings.
 struct PlottedRun<'a> {
     style: Style,
-    group: &'a Group<'a>,
+    group: &'a RunGroup<'a>,
     /// The first repetition with figures.
     run: &'a Run,
 }
@@ -97,13 +103,13 @@ struct PlottedRun<'a> {
 /// The groups to draw: the algorithms, or the baselines if there are none. Next to algorithms,
 /// baselines would dominate the scale, and they run without emulated links or faults, and for a
 /// shorter time.
-fn runs_to_plot<'a>(groups: &'a [Group<'a>]) -> Vec<PlottedRun<'a>> {
-    let mut used: Vec<Style> = Vec::new();
+fn runs_to_plot<'a>(groups: &'a [RunGroup<'a>]) -> Vec<PlottedRun<'a>> {
+    let mut used_styles: Vec<Style> = Vec::new();
     let mut plotted_runs = Vec::new();
     for group in groups {
-        let style = Style::next(&group.first().algorithm, used.iter().copied());
+        let style = Style::next(&group.first().algorithm, used_styles.iter().copied());
         if is_at_full_rate(group.first()) {
-            used.push(style);
+            used_styles.push(style);
         }
         if let Some(run) = group.runs.iter().find(|run| run.has_figures())
             && group.is_safe()
@@ -121,7 +127,7 @@ fn runs_to_plot<'a>(groups: &'a [Group<'a>]) -> Vec<PlottedRun<'a>> {
 }
 
 /// The name of a series: an algorithm and its placement.
-fn series(run: &Run) -> String {
+fn series_name(run: &Run) -> String {
     format!("{} {}", run.title(), placement_of(run))
 }
 
@@ -133,7 +139,7 @@ fn is_at_full_rate(run: &Run) -> bool {
 /// Runs of one algorithm and setting that differ only in concurrency or rate.
 struct Curve<'a> {
     style: Style,
-    first: &'a Run,
+    first_run: &'a Run,
     are_valid: bool,
     /// Each with its load: the rate of an open loop, or else the clients.
     points: Vec<(f64, Point)>,
@@ -141,14 +147,14 @@ struct Curve<'a> {
 
 impl Curve<'_> {
     /// Orders the points by load, not by throughput: under overload the curve bends back.
-    fn in_order(&self) -> Vec<Point> {
+    fn points_by_load(&self) -> Vec<Point> {
         let mut points = self.points.clone();
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
         points.into_iter().map(|(_, point)| point).collect()
     }
 
-    fn name(&self, groups: &[Group<'_>]) -> String {
-        let run = self.first;
+    fn name(&self, groups: &[RunGroup<'_>]) -> String {
+        let run = self.first_run;
         if self.points.len() == 1 {
             return name(groups, run, self.are_valid);
         }
@@ -161,8 +167,8 @@ impl Curve<'_> {
         } else {
             " (some invalid)"
         };
-        let (title, placement, work) = (run.title(), placement_of(run), work(run));
-        let sites = Some(sites(run)).filter(|sites| !sites.is_empty());
+        let (title, placement, work) = (run.title(), placement_of(run), describe_operations(run));
+        let sites = Some(sites_phrase(run)).filter(|sites| !sites.is_empty());
         let sites = sites.map_or_else(String::new, |sites| format!(", {sites}"));
         format!("{title}, {placement}, {mode} loop{sites}, {work}{suffix}")
     }
@@ -174,8 +180,8 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
         let (group, run) = (plotted.group, plotted.run);
         let point = (
             group.median(|run| run.throughput_ops),
-            group.response(|latency| latency.p50),
-            group.response(|latency| latency.p99),
+            group.response_time(|latency| latency.p50),
+            group.response_time(|latency| latency.p99),
         );
         if [point.0, point.1, point.2].iter().any(|part| part.is_nan()) {
             continue;
@@ -184,7 +190,7 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
         let are_valid = group.is_valid();
         match curves
             .iter_mut()
-            .find(|curve| is_one_curve(curve.first, run))
+            .find(|curve| is_same_curve(curve.first_run, run))
         {
             Some(curve) => {
                 curve.are_valid &= are_valid;
@@ -195,8 +201,11 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
                 let same_hue = curves.iter().filter(|curve| curve.style.hue == hue);
                 let line = same_hue.count();
                 curves.push(Curve {
-                    style: Style { hue, line },
-                    first: run,
+                    style: Style {
+                        hue,
+                        dash_index: line,
+                    },
+                    first_run: run,
                     are_valid,
                     points: vec![point],
                 });
@@ -206,15 +215,23 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
     curves
 }
 
-fn is_one_curve(a: &Run, b: &Run) -> bool {
+fn is_same_curve(a: &Run, b: &Run) -> bool {
     let faults = |run: &Run| -> Vec<String> {
         let faults = run.faults.iter();
         faults
             .map(|fault| format!("{} {}", fault.kind, fault.target))
             .collect()
     };
-    let kind = |run: &Run| (series(run), run.mode, work(run), sites(run), faults(run));
-    kind(a) == kind(b)
+    let curve_key = |run: &Run| {
+        (
+            series_name(run),
+            run.mode,
+            describe_operations(run),
+            sites_phrase(run),
+            faults(run),
+        )
+    };
+    curve_key(a) == curve_key(b)
 }
 
 #[cfg(test)]
@@ -222,22 +239,22 @@ mod tests {
     use super::*;
     use crate::report::{group::groups, model::Report};
 
-    /// The first run of the sample, changed for each of `all`.
-    fn report<T>(all: impl IntoIterator<Item = T>, change: impl Fn(&mut Run, T)) -> Report {
+    /// The first run of the sample, changed for each of `variants`.
+    fn report<T>(variants: impl IntoIterator<Item = T>, change: impl Fn(&mut Run, T)) -> Report {
         let sample = include_str!("../../testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).unwrap();
-        let first = report.runs[0].clone();
-        let changed = |variant| {
-            let mut run = first.clone();
+        let first_run = report.runs[0].clone();
+        let build_run = |variant| {
+            let mut run = first_run.clone();
             change(&mut run, variant);
             run
         };
-        report.runs = all.into_iter().map(changed).collect();
+        report.runs = variants.into_iter().map(build_run).collect();
         report
     }
 
-    fn are_distinct(key: &Key) -> bool {
-        let styles: Vec<_> = key.iter().map(|(style, _)| style.css()).collect();
+    fn are_distinct(legend: &Legend) -> bool {
+        let styles: Vec<_> = legend.iter().map(|(style, _)| style.css()).collect();
         (0..styles.len()).all(|index| !styles[..index].contains(&styles[index]))
     }
 
@@ -245,18 +262,18 @@ mod tests {
     fn no_two_series_look_the_same() {
         // `peers` measures this many loads.
         let loads = report(1..=7, |run, clients| run.clients = clients);
-        let key = Drawings::of(&groups(&loads)).runs;
-        assert!(key.len() == 7 && are_distinct(&key), "{key:?}");
+        let legend = Charts::of(&groups(&loads)).run_legend;
+        assert!(legend.len() == 7 && are_distinct(&legend), "{legend:?}");
 
         // Two reports that were joined.
         let names = "paxos multipaxos raft twophase threephase echo unreplicated unreplicated-sync";
-        let all = [3, 5].map(|nodes| names.split(' ').map(move |name| (name, nodes)));
-        let placements = report(all.into_iter().flatten(), |run, (name, nodes)| {
+        let variants = [3, 5].map(|nodes| names.split(' ').map(move |name| (name, nodes)));
+        let placements = report(variants.into_iter().flatten(), |run, (name, nodes)| {
             (run.algorithm, run.nodes) = (name.into(), nodes);
         });
-        let drawings = Drawings::of(&groups(&placements));
-        for key in [drawings.runs, drawings.curves] {
-            assert!(key.len() == 10 && are_distinct(&key), "{key:?}");
+        let drawings = Charts::of(&groups(&placements));
+        for legend in [drawings.run_legend, drawings.curve_legend] {
+            assert!(legend.len() == 10 && are_distinct(&legend), "{legend:?}");
         }
     }
 
@@ -265,7 +282,7 @@ mod tests {
         let loads = [(64, 30_000.0), (1, 1_000.0), (512, 20_000.0)];
         let report = report(loads, |run, load| (run.clients, run.throughput_ops) = load);
         let groups = groups(&report);
-        let points = curves(&runs_to_plot(&groups))[0].in_order();
+        let points = curves(&runs_to_plot(&groups))[0].points_by_load();
         let rates: Vec<_> = points.iter().map(|point| point.0).collect();
         assert_eq!(rates, [1_000.0, 30_000.0, 20_000.0]);
     }
@@ -275,8 +292,8 @@ mod tests {
         let report = report([0, 1], |run, repetition| {
             (run.repetition, run.verdict.valid) = (repetition, repetition == 0);
         });
-        let key = Drawings::of(&groups(&report)).curves;
-        assert!(key[0].1.ends_with(" (invalid)"), "{key:?}");
+        let legend = Charts::of(&groups(&report)).curve_legend;
+        assert!(legend[0].1.ends_with(" (invalid)"), "{legend:?}");
     }
 
     /// Regression test: both points exceeded the axis and were clamped to its end.
@@ -286,7 +303,7 @@ mod tests {
             (run.clients, run.seconds) = (clients, 0.3);
             run.timeline[0].operations = operations;
         });
-        let svg = Drawings::of(&groups(&report)).throughput.unwrap();
+        let svg = Charts::of(&groups(&report)).throughput.unwrap();
         let dots = svg.split("cy=\"").skip(1);
         let heights: Vec<_> = dots.filter_map(|dot| dot.split('"').next()).collect();
         assert!(

@@ -8,22 +8,22 @@ use std::{fmt, fs, path::Path, process::Command, thread};
 pub const UNKNOWN: &str = "unknown";
 
 impl Environment {
-    /// This machine and the source tree at `root`, with `busy` processes and client threads that
+    /// This machine and the source tree at `root`, with `busy_threads` processes and client threads that
     /// compute at the same time.
     #[must_use]
-    pub fn here(root: &Path, busy: u32) -> Self {
+    pub fn here(root: &Path, busy_threads: u32) -> Self {
         let cores = cores();
         Self {
-            git: git(root),
+            git: git_commit(root),
             rustc: env!("BUILD_RUSTC").to_owned(),
             profile: Some(env!("BUILD_PROFILE").to_owned()),
-            cpu: cpu(),
+            cpu: cpu_model(),
             cores,
             kernel: fs::read_to_string("/proc/sys/kernel/osrelease").map_or_else(
-                |_| output("uname", &["-r"], root),
+                |_| command_output("uname", &["-r"], root),
                 |text| text.trim().to_owned(),
             ),
-            oversubscribed: busy > cores,
+            oversubscribed: busy_threads > cores,
             hosts: Vec::new(),
         }
     }
@@ -31,29 +31,35 @@ impl Environment {
     /// The differences from another environment, with both values: `cores 2 and 8`.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<String> {
-        let pairs = self.parts().into_iter().zip(other.parts());
+        let pairs = self
+            .named_properties()
+            .into_iter()
+            .zip(other.named_properties());
         let different = pairs.filter(|(old, new)| old != new);
         // The addresses of the hosts are part of each run's placement.
-        let replaced = self.hosts.iter().filter_map(|old| {
+        let changed_hosts = self.hosts.iter().filter_map(|old| {
             let new = other.hosts.iter().find(|new| new.name == old.name)?;
             (old.to_string() != new.to_string())
                 .then(|| format!("host {} ({old}) and ({new})", old.name))
         });
         different
             .map(|((property, old), (_, new))| format!("{property} {old} and {new}"))
-            .chain(replaced)
+            .chain(changed_hosts)
             .collect()
     }
 
     /// The properties that neither system reported, and that may therefore differ.
     #[must_use]
     pub fn unknown_to_both(&self, other: &Self) -> Vec<&'static str> {
-        let pairs = self.parts().into_iter().zip(other.parts());
+        let pairs = self
+            .named_properties()
+            .into_iter()
+            .zip(other.named_properties());
         let unknown = pairs.filter(|((_, old), (_, new))| old == UNKNOWN && new == UNKNOWN);
         unknown.map(|((property, _), _)| property).collect()
     }
 
-    fn parts(&self) -> [(&'static str, String); 7] {
+    fn named_properties(&self) -> [(&'static str, String); 7] {
         let profile = self.profile.as_deref();
         [
             ("commit", self.git.clone()),
@@ -95,13 +101,13 @@ pub fn cores() -> u32 {
 }
 
 /// The commit of the tree at `root`. A source archive may have been unpacked inside another repository.
-fn git(root: &Path) -> String {
+fn git_commit(root: &Path) -> String {
     let git_args = ["ls-files", "--error-unmatch", "."];
-    if output("git", &git_args, root) == UNKNOWN {
+    if command_output("git", &git_args, root) == UNKNOWN {
         return UNKNOWN.to_owned();
     }
-    let commit = output("git", &["rev-parse", "--short=12", "HEAD"], root);
-    let changes = output(
+    let commit = command_output("git", &["rev-parse", "--short=12", "HEAD"], root);
+    let changes = command_output(
         "git",
         &["status", "--porcelain", "--untracked-files=no"],
         root,
@@ -112,8 +118,8 @@ fn git(root: &Path) -> String {
     }
 }
 
-fn output(program: &str, arguments: &[&str], root: &Path) -> String {
-    let run = Command::new(program)
+fn command_output(program: &str, arguments: &[&str], root: &Path) -> String {
+    let process_output = Command::new(program)
         .args(arguments)
         .current_dir(root)
         // Inside a git hook these point to the hook's repository.
@@ -121,17 +127,21 @@ fn output(program: &str, arguments: &[&str], root: &Path) -> String {
         .env_remove("GIT_INDEX_FILE")
         .env_remove("GIT_WORK_TREE")
         .output();
-    match run {
-        Ok(run) if run.status.success() => String::from_utf8_lossy(&run.stdout).trim().to_owned(),
+    match process_output {
+        Ok(process_output) if process_output.status.success() => {
+            String::from_utf8_lossy(&process_output.stdout)
+                .trim()
+                .to_owned()
+        }
         _ => UNKNOWN.to_owned(),
     }
 }
 
-fn cpu() -> String {
+fn cpu_model() -> String {
     match fs::read_to_string("/proc/cpuinfo") {
         Ok(text) => cpu_in(&text).unwrap_or_else(|| UNKNOWN.to_owned()),
         // macOS has no `/proc`.
-        Err(_) => output(
+        Err(_) => command_output(
             "sysctl",
             &["-n", "machdep.cpu.brand_string"],
             Path::new("/"),
@@ -142,7 +152,7 @@ fn cpu() -> String {
 /// Extracts the CPU name from `/proc/cpuinfo`.
 #[must_use]
 pub fn cpu_in(text: &str) -> Option<String> {
-    let all = |key: &str| {
+    let values_of = |key: &str| {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         let values = fields.filter(|(name, _)| name.trim() == key);
         let values: SortedSet<_> = values.map(|(_, value)| value.trim()).collect();
@@ -151,12 +161,12 @@ pub fn cpu_in(text: &str) -> Option<String> {
     };
     // On ARM the kernel reports only numbers. `Hardware` names the board, which may have different
     // processors.
-    let numbered = || {
-        let (implementer, part) = (all("CPU implementer")?, all("CPU part")?);
+    let name_from_ids = || {
+        let (implementer, part) = (values_of("CPU implementer")?, values_of("CPU part")?);
         Some(format!("implementer {implementer}, part {part}"))
     };
-    let name = all("model name").or_else(numbered);
-    name.or_else(|| all("Hardware"))
+    let name = values_of("model name").or_else(name_from_ids);
+    name.or_else(|| values_of("Hardware"))
 }
 
 #[cfg(test)]
@@ -168,16 +178,11 @@ mod tests {
         let local = Environment::here(Path::new("/"), u32::MAX);
         assert_eq!(local.git, UNKNOWN);
         assert!(local.cores >= 1 && local.oversubscribed);
-        let written = serde_json::to_value(&local).expect("it has no maps");
-        assert_eq!(written["profile"], env!("BUILD_PROFILE"));
-        assert!(
-            !written["rustc"]
-                .as_str()
-                .expect("a text")
-                .contains("profile")
-        );
+        let json = serde_json::to_value(&local).expect("it has no maps");
+        assert_eq!(json["profile"], env!("BUILD_PROFILE"));
+        assert!(!json["rustc"].as_str().expect("a text").contains("profile"));
         assert_eq!(
-            serde_json::from_value::<Environment>(written).ok(),
+            serde_json::from_value::<Environment>(json).ok(),
             Some(local.clone())
         );
         assert!(!local.kernel.is_empty() && !local.cpu.is_empty());
@@ -190,14 +195,15 @@ mod tests {
         let directory = temporary.path().join("git");
         fs::create_dir_all(&directory).expect("a directory");
         fs::write(directory.join("Cargo.toml"), "").expect("a file");
-        let run = |line: &str| output("git", &line.split(' ').collect::<Vec<_>>(), &directory);
+        let run =
+            |line: &str| command_output("git", &line.split(' ').collect::<Vec<_>>(), &directory);
         let commit = "-c user.name=a -c user.email=a@b.c -c commit.gpgsign=false commit -q --allow-empty -m a";
         let has_git = run("init -q") != UNKNOWN;
         run(commit);
-        let untracked = git(&directory);
+        let untracked = git_commit(&directory);
         run("add Cargo.toml");
         run(commit);
-        let tracked_state = git(&directory);
+        let tracked_state = git_commit(&directory);
         assert_eq!(untracked, UNKNOWN);
         assert_eq!(tracked_state != UNKNOWN, has_git, "{tracked_state}");
     }

@@ -2,14 +2,14 @@
 
 mod rank;
 
-pub(super) use rank::{REPETITIONS, TAIL_SCATTER, THROUGHPUT_SCATTER};
+pub(super) use rank::{MIN_REPETITIONS, TAIL_SCATTER, THROUGHPUT_SCATTER};
 
 use super::{
-    caveats::MANY_ABORTS,
+    caveats::ABORT_WARNING_SHARE,
     conditions::{self, Condition},
-    missing::figure,
+    missing::figure_or_nan,
     model::{FaultReport, Latency, Loop, PerOperation, Report, Run, Setting},
-    number::{grouped, micros, rate, with_range},
+    number::{format_rate, format_thousands, micros, with_range},
 };
 use crate::statistics;
 use std::fmt;
@@ -17,15 +17,15 @@ use std::fmt;
 const CONFIDENCE: f64 = 0.95;
 /// With fewer runs the interval of the median is their range, which covers the true median less
 /// often than [`CONFIDENCE`]: with two runs, half of the time.
-const INTERVAL_RUNS: usize = 6;
+const MIN_RUNS_FOR_INTERVAL: usize = 6;
 /// Reports of older releases lack the scheduled time. Their faults match if they were injected
 /// within this many seconds of each other.
-const LATE_S: f64 = 0.5;
+const INJECTION_TOLERANCE_S: f64 = 0.5;
 /// The tolerance for comparing scheduled times.
 const TIME_TOLERANCE_S: f64 = 1e-6;
 
 /// Fewer retries per operation than this are not contention.
-const FEW_RETRIES: f64 = 0.05;
+const MIN_CONTENDED_RETRIES: f64 = 0.05;
 
 /// The problem that an algorithm solves. Only algorithms of one family are ranked together.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -60,7 +60,7 @@ impl Family {
     }
 
     /// Whether a report has algorithms of both families.
-    pub(super) fn are_mixed(groups: &[Group<'_>]) -> bool {
+    pub(super) fn are_mixed(groups: &[RunGroup<'_>]) -> bool {
         let has_family = |family| {
             groups
                 .iter()
@@ -71,22 +71,22 @@ impl Family {
 }
 
 /// Repetitions of one measurement.
-pub(super) struct Group<'a> {
+pub(super) struct RunGroup<'a> {
     pub(super) runs: Vec<&'a Run>,
     pub(super) conditions: Vec<Condition>,
     pub(super) family: Family,
     /// The index of the first group that ran under the same conditions.
-    pub(super) workload: usize,
+    pub(super) workload_index: usize,
     /// Whether it ran only writes although reads were asked for.
     pub(super) ignores_reads: bool,
     /// The rank, from 1, among valid groups that did the same work. Groups within the noise share a
     /// rank. `None` at a fraction of a searched rate, where the search is ranked instead.
     pub(super) rank: Option<usize>,
     /// The number of pairs of groups that its ranking tests.
-    tests: usize,
+    pairwise_tests: usize,
 }
 
-impl Group<'_> {
+impl RunGroup<'_> {
     pub(super) fn first(&self) -> &Run {
         self.runs[0]
     }
@@ -96,7 +96,7 @@ impl Group<'_> {
         match self.first() {
             // Baselines differ in durability, and still belong together.
             run if run.is_baseline() => (Some(run.clients), 0, Family::Replication),
-            _ => (None, self.workload, self.family),
+            _ => (None, self.workload_index, self.family),
         }
     }
 
@@ -121,7 +121,7 @@ impl Group<'_> {
     }
 
     /// The median of an optional figure; `NaN` when no run measured it.
-    pub(super) fn detail(&self, select: impl Fn(&Run) -> Option<f64>) -> f64 {
+    pub(super) fn optional_median(&self, select: impl Fn(&Run) -> Option<f64>) -> f64 {
         let samples: Vec<_> = self.runs.iter().copied().filter_map(select).collect();
         statistics::median(&samples).unwrap_or(f64::NAN)
     }
@@ -139,7 +139,7 @@ impl Group<'_> {
     /// Whether its operations conflicted, or it is part of a measurement of conflicts.
     pub(super) fn is_contended(&self) -> bool {
         self.livelocks() > 0
-            || self.detail(|run| run.per_operation.retries) >= FEW_RETRIES
+            || self.optional_median(|run| run.per_operation.retries) >= MIN_CONTENDED_RETRIES
             || self.first().swept.contains(&Setting::Proposers)
     }
 
@@ -148,7 +148,7 @@ impl Group<'_> {
     }
 
     pub(super) fn has_many_aborts(&self) -> bool {
-        self.median(Run::abort_share) >= MANY_ABORTS
+        self.median(Run::abort_share) >= ABORT_WARNING_SHARE
     }
 
     /// Whether the percentile for this share of the operations is a timeout, and so only a lower bound.
@@ -169,7 +169,7 @@ impl Group<'_> {
             let samples = (run.attempts() - run.aborted) as f64;
             let has_enough = share <= 0.5 || (samples * (1.0 - share) * 1e3).round() >= 1e3;
             let latency = latency(run).filter(|_| has_enough).unwrap_or_default();
-            figure(&latency, |latency| select(latency) as f64)
+            figure_or_nan(&latency, |latency| select(latency) as f64)
         });
         if microseconds.is_nan() {
             return micros(microseconds);
@@ -180,12 +180,12 @@ impl Group<'_> {
     }
 
     /// The number of operations with one outcome.
-    pub(super) fn count(&self, select: fn(&Run) -> u64) -> Count {
+    pub(super) fn count(&self, select: fn(&Run) -> u64) -> OutcomeCount {
         let counts = self.samples(|run| match run.has_figures() {
             true => select(run) as f64,
             false => f64::NAN,
         });
-        Count {
+        OutcomeCount {
             median: statistics::median(&counts).unwrap_or(f64::NAN),
             max: counts.into_iter().fold(0.0, f64::max),
         }
@@ -195,7 +195,7 @@ impl Group<'_> {
     /// measured it or the fault had no target.
     pub(super) fn outages(&self) -> Vec<f64> {
         let outage = |run: &Run, fault: usize| match run.has_figures() {
-            true => run.faults[fault].away_ms(),
+            true => run.faults[fault].effective_outage_ms(),
             false => f64::NAN,
         };
         // Repetitions have the same faults.
@@ -206,35 +206,35 @@ impl Group<'_> {
     }
 
     /// A percentile of response time.
-    pub(super) fn response(&self, select: fn(&Latency) -> u64) -> f64 {
-        self.median(|run| figure(&run.latency_us, |latency| select(latency) as f64))
+    pub(super) fn response_time(&self, select: fn(&Latency) -> u64) -> f64 {
+        self.median(|run| figure_or_nan(&run.latency_us, |latency| select(latency) as f64))
     }
 
     /// A percentile of service time.
-    pub(super) fn service(&self, select: fn(&Latency) -> u64) -> f64 {
-        self.median(|run| figure(&run.service_us, |latency| select(latency) as f64))
+    pub(super) fn service_time(&self, select: fn(&Latency) -> u64) -> f64 {
+        self.median(|run| figure_or_nan(&run.service_us, |latency| select(latency) as f64))
     }
 
     /// One of the costs per operation.
     pub(super) fn cost(&self, select: fn(&PerOperation) -> f64) -> f64 {
-        self.median(|run| figure(&run.per_operation, select))
+        self.median(|run| figure_or_nan(&run.per_operation, select))
     }
 
     /// The CPU usage of all idle nodes together, as a percentage of one core. `None` if it was not
     /// measured.
-    pub(super) fn idle(&self) -> Option<String> {
+    pub(super) fn idle_cpu_text(&self) -> Option<String> {
         let cores = self.median(|run| run.idle_cores.unwrap_or(f64::NAN));
         (!cores.is_nan()).then(|| format!("{:.1} %", cores * 100.0))
     }
 
-    /// The median; where there are repetitions, with their [`brackets`] and their number.
-    pub(super) fn throughput(&self) -> String {
+    /// The median; where there are repetitions, with their [`range_description`] and their number.
+    pub(super) fn throughput_text(&self) -> String {
         let samples = self.samples(|run| run.throughput_ops);
         let Some(estimate) = statistics::estimate(&samples, CONFIDENCE, self.first().seed) else {
             return String::new();
         };
         match estimate.interval {
-            None => rate(estimate.value),
+            None => format_rate(estimate.value),
             Some((low, high)) => {
                 let range = with_range(estimate.value, low, high);
                 format!("{range}, {} runs", samples.len())
@@ -245,45 +245,48 @@ impl Group<'_> {
 
 /// The number of operations with one outcome, across repetitions.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Count {
+pub(super) struct OutcomeCount {
     /// `NaN` when no run has figures.
     median: f64,
     max: f64,
 }
 
-impl Count {
+impl OutcomeCount {
     pub(super) fn is_zero(self) -> bool {
         self.max == 0.0
     }
 }
 
-impl fmt::Display for Count {
+impl fmt::Display for OutcomeCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.median == 0.0 && self.max > 0.0 {
-            return write!(f, "up to {}", grouped(self.max));
+            return write!(f, "up to {}", format_thousands(self.max));
         }
         // The median of an even number of runs can be half an operation.
-        f.write_str(&grouped(self.median.ceil()))
+        f.write_str(&format_thousands(self.median.ceil()))
     }
 }
 
 /// Groups the runs that differ only in seed and repetition, in the order of the report.
-pub(super) fn groups(report: &Report) -> Vec<Group<'_>> {
-    let mut groups: Vec<Group<'_>> = Vec::new();
+pub(super) fn groups(report: &Report) -> Vec<RunGroup<'_>> {
+    let mut groups: Vec<RunGroup<'_>> = Vec::new();
     for run in &report.runs {
-        match groups.iter_mut().find(|group| is_same(group.first(), run)) {
+        match groups
+            .iter_mut()
+            .find(|group| is_repetition(group.first(), run))
+        {
             Some(group) => group.runs.push(run),
             None => {
                 let mut earlier = groups.iter();
-                let workload = earlier.position(|group| is_comparable(group.first(), run));
-                groups.push(Group {
+                let workload_index = earlier.position(|group| is_comparable(group.first(), run));
+                groups.push(RunGroup {
                     runs: vec![run],
                     conditions: Vec::new(),
                     family: Family::of(run),
-                    workload: workload.unwrap_or(groups.len()),
+                    workload_index: workload_index.unwrap_or(groups.len()),
                     ignores_reads: false,
                     rank: None,
-                    tests: 1,
+                    pairwise_tests: 1,
                 });
             }
         }
@@ -297,24 +300,24 @@ pub(super) fn groups(report: &Report) -> Vec<Group<'_>> {
         .map(|run| run.read_ratio);
     let others_read = ratios.reduce(f64::min).is_some_and(|min| min > 0.0);
     for group in &mut groups {
-        group.conditions = conditions::of(group);
+        group.conditions = conditions::of_group(group);
         let only_writes = group.family == Family::AtomicCommit && group.first().read_ratio == 0.0;
         group.ignores_reads =
             group.runs.iter().all(|run| run.writes_only) || (only_writes && others_read);
     }
-    rank::rank(&mut groups);
+    rank::assign_ranks(&mut groups);
     groups
 }
 
 /// The groups in the order of tables: by workload and family, the best first, and baselines last.
-pub(super) fn sorted<'a>(groups: &'a [Group<'a>]) -> Vec<&'a Group<'a>> {
+pub(super) fn sorted<'a>(groups: &'a [RunGroup<'a>]) -> Vec<&'a RunGroup<'a>> {
     let mut sorted: Vec<_> = groups.iter().collect();
     sorted.sort_by(|a, b| {
-        let key = |group: &Group<'_>| (group.cohort(), group.rank.unwrap_or(usize::MAX));
-        let is_shown = a.is_safe() && b.is_safe() && !a.first().is_baseline();
-        let by_score = || rank::order(a, b);
+        let key = |group: &RunGroup<'_>| (group.cohort(), group.rank.unwrap_or(usize::MAX));
+        let is_scored = a.is_safe() && b.is_safe() && !a.first().is_baseline();
+        let by_score = || rank::compare_scores(a, b);
         let by_key = (key(a), !a.is_safe()).cmp(&(key(b), !b.is_safe()));
-        if is_shown {
+        if is_scored {
             by_key.then_with(by_score)
         } else {
             by_key
@@ -324,14 +327,14 @@ pub(super) fn sorted<'a>(groups: &'a [Group<'a>]) -> Vec<&'a Group<'a>> {
 }
 
 /// The [`sorted`] groups, split into those that may be compared with each other.
-pub(super) fn cohorts<'a>(groups: &'a [Group<'a>]) -> Vec<Vec<&'a Group<'a>>> {
+pub(super) fn cohorts<'a>(groups: &'a [RunGroup<'a>]) -> Vec<Vec<&'a RunGroup<'a>>> {
     let sorted = sorted(groups);
     let cohorts = sorted.chunk_by(|a, b| a.cohort() == b.cohort());
     cohorts.map(<[_]>::to_vec).collect()
 }
 
 /// Whether two runs differ only in seed and repetition.
-pub(super) fn is_same(a: &Run, b: &Run) -> bool {
+pub(super) fn is_repetition(a: &Run, b: &Run) -> bool {
     a.algorithm == b.algorithm && is_comparable(a, b) && a.options == b.options
 }
 
@@ -357,11 +360,11 @@ fn is_comparable(a: &Run, b: &Run) -> bool {
             (run.keys, run.zipf.to_bits(), run.read_ratio.to_bits()),
         )
     };
-    let [ours, theirs] = [a, b].map(|run| run.sites.iter().map(|site| &site.name));
+    let [sites_a, sites_b] = [a, b].map(|run| run.sites.iter().map(|site| &site.name));
     key(a) == key(b)
         && a.load == b.load
         && a.regions == b.regions
-        && ours.eq(theirs)
+        && sites_a.eq(sites_b)
         && a.faults.len() == b.faults.len()
         && {
             let mut pairs = a.faults.iter().zip(&b.faults);
@@ -374,19 +377,19 @@ fn is_comparable(a: &Run, b: &Run) -> bool {
 fn is_same_fault(a: &FaultReport, b: &FaultReport) -> bool {
     let is_same_moment = match a.planned_s.zip(b.planned_s) {
         Some((a, b)) => (a - b).abs() < TIME_TOLERANCE_S,
-        None => (a.at_s - b.at_s).abs() < LATE_S,
+        None => (a.at_s - b.at_s).abs() < INJECTION_TOLERANCE_S,
     };
     a.kind == b.kind && a.target == b.target && is_same_moment
 }
 
 /// Describes the bracketed range after a throughput. `None` without repetitions.
-pub(super) fn brackets(groups: &[Group<'_>]) -> Option<&'static str> {
+pub(super) fn range_description(groups: &[RunGroup<'_>]) -> Option<&'static str> {
     let runs = groups
         .iter()
         .map(|group| group.samples(|run| run.throughput_ops).len());
     let (small_samples, large_samples): (Vec<_>, Vec<_>) = runs
         .filter(|runs| *runs > 1)
-        .partition(|runs| *runs < INTERVAL_RUNS);
+        .partition(|runs| *runs < MIN_RUNS_FOR_INTERVAL);
     match (small_samples.is_empty(), large_samples.is_empty()) {
         (true, true) => None,
         (false, true) => Some("the range of the runs"),

@@ -8,15 +8,15 @@ mod terms;
 
 #[allow(deprecated)]
 pub use crate::compat::render::html::page;
-pub(super) use comparison::own_setting;
+pub(super) use comparison::row_setting;
 
 use super::{
     chart::Style,
     conclusions,
-    drawing::Drawings,
-    group::{Group, groups},
+    drawing::Charts,
+    group::{RunGroup, groups},
     model::{Environment, Report, Setting},
-    number::grouped,
+    number::format_thousands,
     search::search_results,
     study::{Answer, Experiment, LEGEND},
     sweep::{self, Sweep},
@@ -24,7 +24,7 @@ use super::{
 };
 use consensus_core::sorted::SortedSet;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use terms::Terms;
+use terms::ExplainedTerms;
 
 /// A heading and its content. Parts without content are left out.
 type Part = (String, Option<Markup>);
@@ -39,23 +39,26 @@ impl Report {
     #[inline]
     pub fn to_html(&self) -> String {
         let groups = groups(self);
-        let drawings = Drawings::of(&groups);
+        let drawings = Charts::of(&groups);
         let mut parts = vec![
             part("Conclusions", conclusions(self, &groups)),
-            part("Comparison", comparison(&groups, &mut Terms::default())),
+            part(
+                "Comparison",
+                comparison(&groups, &mut ExplainedTerms::default()),
+            ),
             tables::searches(&search_results(self)),
-            swept(Sweep::of(&groups).as_ref()),
+            sweep_part(Sweep::of(&groups).as_ref()),
             part("Latency by location", comparison::sites(&groups)),
             part("Verdicts", verdicts(&groups)),
             part(
                 "Charts",
                 charts(
                     &drawings,
-                    &[Chart::Load, Chart::Percentiles, Chart::Timeline],
+                    &[ChartKind::Load, ChartKind::Percentiles, ChartKind::Timeline],
                 ),
             ),
         ];
-        parts.extend(tables::all(&groups));
+        parts.extend(tables::detail_tables(&groups));
         parts.push(part("Environment", environment(&self.environment)));
         document(
             "Cluster report",
@@ -70,7 +73,7 @@ impl Report {
 /// The page of a study.
 #[inline]
 pub(super) fn study(command: &str, sections: &[Experiment]) -> String {
-    let mut terms = Terms::default();
+    let mut terms = ExplainedTerms::default();
     let answers: Vec<_> = sections.iter().map(Experiment::answer).collect();
     document(
         "Study",
@@ -101,7 +104,7 @@ fn bars(answer: &Answer<'_>) -> Markup {
             th scope="row" { (grid::breakable(&run.title())) }
             @for column in &answer.columns {
                 @let cell = &column.cells[index];
-                td { (cell.text) (grid::bar(run, cell.share)) }
+                td { (cell.text) (grid::bar(run, cell.bar_length)) }
             }
         } } }
     } }
@@ -109,32 +112,36 @@ fn bars(answer: &Answer<'_>) -> Markup {
 
 /// Renders one section of a study: the question and its chart, with everything else folded away.
 #[inline]
-fn study_section(section: &Experiment, answer: Option<&Answer<'_>>, terms: &mut Terms) -> Markup {
+fn study_section(
+    section: &Experiment,
+    answer: Option<&Answer<'_>>,
+    terms: &mut ExplainedTerms,
+) -> Markup {
     let report = &section.report;
     let groups = groups(report);
     let sweep = Sweep::of(&groups);
     let sites = comparison::sites(&groups);
     let mut chart_kinds = match sweep.as_ref().map(|sweep| sweep.axis) {
-        Some(Setting::Clients) => vec![Chart::Load],
-        None if sites.is_none() => vec![Chart::Percentiles],
+        Some(Setting::Clients) => vec![ChartKind::Load],
+        None if sites.is_none() => vec![ChartKind::Percentiles],
         _ => Vec::new(),
     };
     if report.runs.iter().any(|run| !run.faults.is_empty()) {
-        chart_kinds.insert(0, Chart::Timeline);
+        chart_kinds.insert(0, ChartKind::Timeline);
     }
-    let main = [
+    let main_parts = [
         tables::searches(&search_results(report)),
-        swept(sweep.as_ref()),
+        sweep_part(sweep.as_ref()),
         part(
             "Charts",
-            (!chart_kinds.is_empty()).then(|| charts(&Drawings::of(&groups), &chart_kinds)),
+            (!chart_kinds.is_empty()).then(|| charts(&Charts::of(&groups), &chart_kinds)),
         ),
         part("Latency by location", sites),
         part("Comparison", comparison(&groups, terms)),
     ];
-    let mut detail_tables = tables::all(&groups);
+    let mut detail_tables = tables::detail_tables(&groups);
     detail_tables.push(part("Verdicts", verdicts(&groups)));
-    let list = |parts: &[Part]| {
+    let render_parts = |parts: &[Part]| {
         html! {
             @for (title, content) in parts { @if let Some(content) = content { h3 { (title) } (content) } }
         }
@@ -147,8 +154,8 @@ fn study_section(section: &Experiment, answer: Option<&Answer<'_>>, terms: &mut 
             details open[answer.is_none()] {
                 summary { "All results, costs, warnings and commands" }
                 (conclusions(report, &groups))
-                (list(&main))
-                (list(&detail_tables))
+                (render_parts(&main_parts))
+                (render_parts(&detail_tables))
                 pre { code { (report.command) } }
             }
         }
@@ -171,18 +178,18 @@ fn document(title: &str, content: &Markup) -> String {
             } }
         }
     };
-    numbers::keep_whole(&page.into_string())
+    numbers::prevent_line_breaks(&page.into_string())
 }
 
-fn conclusions(report: &Report, groups: &[Group<'_>]) -> Markup {
-    html! { ul.conclusions { @for sentence in conclusions::of(report, groups) { li { (sentence) } } } }
+fn conclusions(report: &Report, groups: &[RunGroup<'_>]) -> Markup {
+    html! { ul.conclusions { @for sentence in conclusions::from_groups(report, groups) { li { (sentence) } } } }
 }
 
-fn comparison(groups: &[Group<'_>], terms: &mut Terms) -> Markup {
+fn comparison(groups: &[RunGroup<'_>], terms: &mut ExplainedTerms) -> Markup {
     html! { (comparison::comparison(groups)) (terms.explain(groups)) }
 }
 
-fn verdicts(groups: &[Group<'_>]) -> Markup {
+fn verdicts(groups: &[RunGroup<'_>]) -> Markup {
     let runs = || groups.iter().flat_map(|group| &group.runs);
     // A reason that applies to many runs is shown once.
     let mut seen_reasons: SortedSet<(bool, &str)> = SortedSet::new();
@@ -201,7 +208,7 @@ fn verdicts(groups: &[Group<'_>]) -> Markup {
             @for run in runs() { @if let Some(check) = &run.check {
                 li class=[(!check.ok).then_some("bad")] {
                     (distinct_title(groups, run)) ", repetition " (run.repetition) ": " (check.kind) " check of "
-                    (grouped(check.operations as f64)) " operations: "
+                    (format_thousands(check.operations as f64)) " operations: "
                     @if check.ok { "holds" } @else if check.is_broken() { "broken: " } (check.detail)
                 }
             } }
@@ -211,13 +218,13 @@ fn verdicts(groups: &[Group<'_>]) -> Markup {
 }
 
 /// The charts against the swept setting.
-fn swept(sweep: Option<&Sweep<'_>>) -> Part {
+fn sweep_part(sweep: Option<&Sweep<'_>>) -> Part {
     let Some(sweep) = sweep else {
         return part("", None);
     };
     let figures = sweep.figures();
     let content = html! {
-        p.key { @for (style, name) in &sweep.key { span {
+        p.key { @for (style, name) in &sweep.legend { span {
             svg viewBox="0 0 44 14" aria-hidden="true" { (style.sample(0.0, 7.0, true)) }
             (grid::breakable(name))
         } } }
@@ -239,31 +246,31 @@ fn key(entries: &[(Style, String)]) -> Markup {
 }
 
 #[derive(Clone, Copy)]
-enum Chart {
+enum ChartKind {
     Load,
     Percentiles,
     Timeline,
 }
 
-fn charts(drawings: &Drawings, chart_kinds: &[Chart]) -> Markup {
-    let section = |chart: &Chart| {
+fn charts(drawings: &Charts, chart_kinds: &[ChartKind]) -> Markup {
+    let section = |chart: &ChartKind| {
         let (title, svg, entries, note) = match chart {
-            Chart::Load => (
+            ChartKind::Load => (
                 "Response time over throughput",
                 &drawings.load,
-                &drawings.curves,
+                &drawings.curve_legend,
                 "Dots are medians, and lines reach up to the 99th percentile. Lower and further right is better.",
             ),
-            Chart::Percentiles => (
+            ChartKind::Percentiles => (
                 "Response time by percentile",
                 &drawings.latency,
-                &drawings.runs,
+                &drawings.run_legend,
                 "From the first repetition of each.",
             ),
-            Chart::Timeline => (
+            ChartKind::Timeline => (
                 "Operations per second over time",
                 &drawings.throughput,
-                &drawings.runs,
+                &drawings.run_legend,
                 "From the first repetition of each. A dashed line marks a fault, and a bar next to it has the length of the outage.",
             ),
         };
@@ -277,7 +284,7 @@ fn charts(drawings: &Drawings, chart_kinds: &[Chart]) -> Markup {
     };
     html! {
         div.charts { @for chart in chart_kinds { (section(chart)) } }
-        @if drawings.leaves_baselines_out { p.faint { "The baselines are only in the tables." } }
+        @if drawings.omits_baselines { p.faint { "The baselines are only in the tables." } }
     }
 }
 

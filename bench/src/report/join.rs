@@ -6,12 +6,12 @@
 use super::{
     command::flags_of,
     environment::UNKNOWN,
-    group::is_same,
+    group::is_repetition,
     model::{Report, Run},
 };
 
 /// Flags of `cargo xtask cluster` that affect the figures but are not recorded in a run.
-const FLAGS: [&str; 8] = [
+const UNRECORDED_FLAGS: [&str; 8] = [
     "--apply-apart",
     "--commit-delay",
     "--election-timeout",
@@ -45,19 +45,19 @@ pub enum JoinError {
 
 impl Report {
     /// Adds the runs of `other`, whose one-based position among the joined reports is `number`.
-    /// Runs with equal settings become repetitions. With `mixed`, `other` may have been measured
+    /// Runs with equal settings become repetitions. With `allow_mixed`, `other` may have been measured
     /// under different conditions, such as on another machine. Its runs then carry `number` in
     /// their [title](Run::title), and a remark in their verdicts.
     ///
     /// # Errors
     /// If the reports cannot be joined. `self` is then unchanged.
-    pub fn join(&mut self, other: Self, number: u32, mixed: bool) -> Result<(), JoinError> {
+    pub fn join(&mut self, other: Self, number: u32, allow_mixed: bool) -> Result<(), JoinError> {
         if !(self.searches.is_empty() && other.searches.is_empty()) {
             return Err(JoinError::Search);
         }
         // Reports that were joined before have lower numbers.
-        let is_taken = self.runs.iter().any(|run| run.origin >= Some(number));
-        if is_taken || other.runs.iter().any(|run| run.origin.is_some()) {
+        let is_number_taken = self.runs.iter().any(|run| run.origin >= Some(number));
+        if is_number_taken || other.runs.iter().any(|run| run.origin.is_some()) {
             return Err(JoinError::Mixed);
         }
         let (ours, theirs) = (settings(self), settings(&other));
@@ -78,18 +78,18 @@ impl Report {
             differences.extend(ours.load.differences(&theirs.load));
         }
         let differences = differences.join(", ");
-        if !(mixed || differences.is_empty()) {
+        if !(allow_mixed || differences.is_empty()) {
             return Err(JoinError::Conditions(differences));
         }
-        let is_known = |run: &Run| self.runs.iter().any(|existing| is_copy(existing, run));
-        if differences.is_empty() && other.runs.iter().any(is_known) {
+        let is_duplicate = |run: &Run| self.runs.iter().any(|existing| is_copy(existing, run));
+        if differences.is_empty() && other.runs.iter().any(is_duplicate) {
             return Err(JoinError::Copy);
         }
-        let mut unknown = self.environment.unknown_to_both(&environment);
+        let mut unknown_properties = self.environment.unknown_to_both(&environment);
         if environment.git.ends_with("-dirty") && environment.git == self.environment.git {
-            unknown.push("changes since the commit");
+            unknown_properties.push("changes since the commit");
         }
-        let unknown = unknown.join(", ");
+        let unknown_properties = unknown_properties.join(", ");
         self.environment.oversubscribed = oversubscribed;
         for host in environment.hosts {
             if !self
@@ -112,20 +112,23 @@ impl Report {
                     "report {number}: measured under other conditions than the first: {differences}"
                 ));
             }
-            if !unknown.is_empty() {
+            if !unknown_properties.is_empty() {
                 run.verdict.reasons.push(format!(
-                    "report {number}: unknown, and perhaps different from the first: {unknown}"
+                    "report {number}: unknown, and perhaps different from the first: {unknown_properties}"
                 ));
             }
-            let same = self.runs.iter().filter(|existing| is_same(existing, &run));
-            run.repetition = u32::try_from(same.count()).unwrap_or(u32::MAX);
+            let repetitions = self
+                .runs
+                .iter()
+                .filter(|existing| is_repetition(existing, &run));
+            run.repetition = u32::try_from(repetitions.count()).unwrap_or(u32::MAX);
             self.runs.push(run);
         }
         Ok(())
     }
 }
 
-/// The report-wide settings that [`is_same`] ignores, with their values.
+/// The report-wide settings that [`is_repetition`] ignores, with their values.
 fn settings(report: &Report) -> Vec<(&'static str, String)> {
     // Baselines are measured for a shorter time.
     let run = report.runs.iter().find(|run| !run.is_baseline());
@@ -144,7 +147,7 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
         // The environment is that of the clients' machine.
         ("place", describe(|run| run.placement.clone())),
     ];
-    settings.extend(FLAGS.map(|flag| (flag, value(&report.command, flag))));
+    settings.extend(UNRECORDED_FLAGS.map(|flag| (flag, flag_values(&report.command, flag))));
     settings
 }
 
@@ -154,9 +157,9 @@ fn system(run: &Run) -> String {
 }
 
 /// The values of a flag in a command. For joined reports, the first command is used.
-fn value(command: &str, flag: &str) -> String {
-    let first = command.lines().next().unwrap_or_default();
-    let occurrences = flags_of(first)
+fn flag_values(command: &str, flag: &str) -> String {
+    let first_command = command.lines().next().unwrap_or_default();
+    let occurrences = flags_of(first_command)
         .into_iter()
         .filter(|(name, _)| *name == flag);
     let values = occurrences.map(|(_, value)| match value.is_empty() {
@@ -173,7 +176,7 @@ fn is_copy(a: &Run, b: &Run) -> bool {
         let (latency, rate) = (run.latency_us.mean, run.throughput_ops);
         (run.seed, run.operations, latency.to_bits(), rate.to_bits())
     };
-    a.operations > 0 && figures(a) == figures(b) && is_same(a, b)
+    a.operations > 0 && figures(a) == figures(b) && is_repetition(a, b)
 }
 
 #[cfg(test)]
@@ -279,8 +282,8 @@ mod tests {
         assert_eq!(joined.runs[3].title(), "paxos, report 2");
         assert_eq!(ranks(&joined), [3, 1, 0]);
         assert!(joined.plain_html().contains(differences));
-        let read: Report = serde_json::from_str(&joined.to_json()).unwrap();
-        assert_eq!(read, joined);
+        let parsed: Report = serde_json::from_str(&joined.to_json()).unwrap();
+        assert_eq!(parsed, joined);
         // A third report would get the number that the second has.
         assert_eq!(joined.join(report(1024), 2, true), Err(JoinError::Mixed));
         assert_eq!(report(1024).join(joined, 2, true), Err(JoinError::Mixed));
@@ -333,13 +336,17 @@ mod tests {
 
     #[test]
     fn condition_unknown_in_both_reports_becomes_a_warning() {
-        let unknown = |payload| {
+        let report_without_commit = |payload| {
             let mut report = report(payload);
             report.environment.git = UNKNOWN.into();
             report
         };
         for (mut joined, other, expected) in [
-            (unknown(64), unknown(1024), "first: commit"),
+            (
+                report_without_commit(64),
+                report_without_commit(1024),
+                "first: commit",
+            ),
             (report(64), report(1024), "first: changes since the commit"),
         ] {
             joined.join(other, 2, false).unwrap();
@@ -350,15 +357,15 @@ mod tests {
 
     #[test]
     fn a_search_is_not_joined() {
-        let mut searched = report(64);
-        searched.searches = vec![crate::report::model::Search {
+        let mut search_report = report(64);
+        search_report.searches = vec![crate::report::model::Search {
             algorithm: "raft".into(),
             repetition: 0,
             bound_us: 10_000,
             rate: None,
             steps: Vec::new(),
         }];
-        let joined = report(64).join(searched, 2, true);
+        let joined = report(64).join(search_report, 2, true);
         assert_eq!(joined, Err(JoinError::Search));
     }
 }

@@ -3,50 +3,54 @@
 use comfy_table::{CellAlignment, Table, presets};
 
 /// The maximum width of a table.
-const WIDTH: usize = 120;
+const MAX_TABLE_WIDTH: usize = 120;
 /// Cells are not wrapped to fewer characters than this while columns can still be moved.
-const NARROW: usize = 24;
+const MIN_WRAP_WIDTH: usize = 24;
 
 /// A table whose first columns identify the row. They are aligned left, and all others right.
 pub(super) struct Layout {
     header: Vec<String>,
-    keys: usize,
+    key_columns: usize,
     rows: Vec<Vec<String>>,
     /// Sets of columns that move to a second table, in this order, before any cell is wrapped.
-    pub(super) secondary: &'static [&'static [&'static str]],
+    pub(super) secondary_columns: &'static [&'static [&'static str]],
 }
 
 impl Layout {
-    pub(super) const fn new(header: Vec<String>, keys: usize, rows: Vec<Vec<String>>) -> Self {
+    pub(super) const fn new(
+        header: Vec<String>,
+        key_columns: usize,
+        rows: Vec<Vec<String>>,
+    ) -> Self {
         Self {
             header,
-            keys,
+            key_columns,
             rows,
-            secondary: &[],
+            secondary_columns: &[],
         }
     }
 
     /// The table. Columns that do not fit follow in further tables, which repeat the keys.
     pub(super) fn render(&self) -> String {
-        let mut remaining: Vec<_> = (self.keys..self.header.len()).collect();
+        let mut remaining: Vec<_> = (self.key_columns..self.header.len()).collect();
         let mut columns = remaining.clone();
-        for names in self.secondary {
-            if !fits(&self.table(&columns, WIDTH)) {
+        for names in self.secondary_columns {
+            if !fits(&self.table(&columns, MAX_TABLE_WIDTH)) {
                 columns.retain(|column| !names.contains(&self.header[*column].as_str()));
             }
         }
         let mut text = String::new();
         loop {
-            while columns.len() > 1 && !fits(&self.table(&columns, NARROW)) {
+            while columns.len() > 1 && !fits(&self.table(&columns, MIN_WRAP_WIDTH)) {
                 columns.pop();
             }
-            let mut tables = (8..=WIDTH)
+            let mut tables = (8..=MAX_TABLE_WIDTH)
                 .rev()
                 .step_by(4)
-                .map(|limit| self.table(&columns, limit));
+                .map(|max_chars| self.table(&columns, max_chars));
             let table = tables
                 .find(fits)
-                .unwrap_or_else(|| self.table(&columns, NARROW));
+                .unwrap_or_else(|| self.table(&columns, MIN_WRAP_WIDTH));
             text.push_str(&format!("{table}\n"));
             remaining.retain(|column| !columns.contains(column));
             if remaining.is_empty() {
@@ -56,12 +60,12 @@ impl Layout {
         }
     }
 
-    /// The keys and these columns, with at most `limit` characters in a line of a cell.
-    fn table(&self, columns: &[usize], limit: usize) -> Table {
+    /// The keys and these columns, with at most `max_chars` characters in a line of a cell.
+    fn table(&self, columns: &[usize], max_chars: usize) -> Table {
         let cells = |row: &Vec<String>| -> Vec<String> {
-            let visible_columns = (0..self.keys).chain(columns.iter().copied());
+            let visible_columns = (0..self.key_columns).chain(columns.iter().copied());
             visible_columns
-                .map(|column| wrap(&row[column], limit))
+                .map(|column| wrap(&row[column], max_chars))
                 .collect()
         };
         let mut table = Table::new();
@@ -69,7 +73,7 @@ impl Layout {
         table
             .set_header(cells(&self.header))
             .add_rows(self.rows.iter().map(cells));
-        for column in table.column_iter_mut().skip(self.keys) {
+        for column in table.column_iter_mut().skip(self.key_columns) {
             column.set_cell_alignment(CellAlignment::Right);
         }
         table
@@ -79,13 +83,13 @@ impl Layout {
 fn fits(table: &Table) -> bool {
     // Each column has two spaces of padding and a border; one more border closes the row.
     let widths = table.column_max_content_widths().into_iter();
-    widths.map(|width| usize::from(width) + 3).sum::<usize>() < WIDTH
+    widths.map(|width| usize::from(width) + 3).sum::<usize>() < MAX_TABLE_WIDTH
 }
 
-/// Breaks a text into lines of at most `limit` characters, preferably after punctuation.
-fn wrap(mut text: &str, limit: usize) -> String {
+/// Breaks a text into lines of at most `max_chars` characters, preferably after punctuation.
+fn wrap(mut text: &str, max_chars: usize) -> String {
     let mut lines = Vec::new();
-    while let Some((end, _)) = text.char_indices().nth(limit) {
+    while let Some((end, _)) = text.char_indices().nth(max_chars) {
         let line = &text[..end];
         // A space after a digit separates thousands or precedes a unit.
         let mut spaces = line.rmatch_indices(' ').map(|(offset, _)| offset);
@@ -109,7 +113,7 @@ mod tests {
     fn assert_fits(text: &str) {
         let borders = text.lines().filter(|line| line.starts_with('┌'));
         let widest = borders.map(|line| line.chars().count()).max();
-        assert!(widest.unwrap() <= WIDTH, "{text}");
+        assert!(widest.unwrap() <= MAX_TABLE_WIDTH, "{text}");
     }
 
     #[test]

@@ -6,27 +6,27 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// For `#[serde(with)]`: writes an all-zero value as null.
-pub(super) fn serialize<T, S>(value: &T, to: S) -> Result<S::Ok, S::Error>
+pub(super) fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
 where
     T: Serialize + Default + PartialEq,
     S: Serializer,
 {
     let measured = (*value != T::default()).then_some(value);
-    measured.serialize(to)
+    measured.serialize(serializer)
 }
 
 /// The inverse of `serialize`. A field that is missing from the file is still an error.
-pub(super) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+pub(super) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
     T: Deserialize<'de> + Default,
     D: Deserializer<'de>,
 {
-    Ok(Option::deserialize(from)?.unwrap_or_default())
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 /// A number that is null when it is `NaN`, as JSON requires.
-pub(super) fn number<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
-    Ok(Option::deserialize(from)?.unwrap_or(f64::NAN))
+pub(super) fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or(f64::NAN))
 }
 
 /// The value of a field that earlier releases did not write.
@@ -35,7 +35,7 @@ pub(super) const fn unknown() -> f64 {
 }
 
 /// One figure of a latency or a cost; `NaN` when it was not measured.
-pub(super) fn figure<T: Default + PartialEq>(value: &T, select: impl Fn(&T) -> f64) -> f64 {
+pub(super) fn figure_or_nan<T: Default + PartialEq>(value: &T, select: impl Fn(&T) -> f64) -> f64 {
     if *value == T::default() {
         f64::NAN
     } else {

@@ -42,7 +42,7 @@ use crate::baseline::Baseline;
 use consensus_core::sorted::SortedSet;
 use consensus_core::text::{self, TextError};
 use consensus_node_core::files;
-use drawing::Drawings;
+use drawing::Charts;
 use model::{Report, Run, SCHEMA};
 use std::{
     fs,
@@ -99,11 +99,11 @@ impl Report {
     #[must_use]
     #[inline]
     pub fn to_json(&self) -> String {
-        let concluded = study::Concluded {
+        let with_conclusions = study::WithConclusions {
             conclusions: self.conclusions(),
             rest: self,
         };
-        let mut text = serde_json::to_string_pretty(&concluded).expect("names are strings");
+        let mut text = serde_json::to_string_pretty(&with_conclusions).expect("names are strings");
         text.push('\n');
         text
     }
@@ -117,28 +117,28 @@ impl Report {
     /// The first file that could not be written or removed.
     #[inline]
     pub fn write(&self, dir: &Path) -> Result<(), ReportError> {
-        let raw = dir.join("runs");
-        fs::create_dir_all(&raw).map_err(file("create", &raw))?;
+        let runs_dir = dir.join("runs");
+        fs::create_dir_all(&runs_dir).map_err(file_error("create", &runs_dir))?;
         write(&dir.join("report.json"), &self.to_json())?;
-        write(&dir.join("runs.csv"), &csv::runs(self))?;
-        match csv::sites(self) {
+        write(&dir.join("runs.csv"), &csv::render_runs(self))?;
+        match csv::render_sites(self) {
             Some(text) => write(&dir.join("sites.csv"), &text)?,
-            None => remove_old(&dir.join("sites.csv"))?,
+            None => remove_if_exists(&dir.join("sites.csv"))?,
         }
-        let mut written = SortedSet::new();
+        let mut written_files = SortedSet::new();
         for (number, run) in self.runs.iter().enumerate() {
             let name = format!("{number:03}-{}-{}", run.algorithm, run.repetition);
             let text = serde_json::to_string_pretty(run).expect("names are strings");
-            let parts = [text, timeline(run)].into_iter().zip(PARTS);
-            for (text, part) in parts {
-                let name = format!("{name}{part}");
-                write(&raw.join(&name), &text)?;
-                written.insert(name);
+            let parts = [text, timeline_csv(run)].into_iter().zip(RUN_FILE_SUFFIXES);
+            for (text, suffix) in parts {
+                let name = format!("{name}{suffix}");
+                write(&runs_dir.join(&name), &text)?;
+                written_files.insert(name);
             }
         }
-        remove_others(&raw, &written)?;
+        remove_stale_run_files(&runs_dir, &written_files)?;
         for end in drawing::FILE_SUFFIXES {
-            remove_old(&Self::drawing(dir, end))?;
+            remove_if_exists(&Self::chart_path(dir, end))?;
         }
         write(&dir.join("report.html"), &self.to_html())
     }
@@ -150,11 +150,11 @@ impl Report {
     /// If the report is missing, or does not match this schema.
     #[inline]
     pub fn read(dir: &Path) -> Result<Self, ReportError> {
-        let path = match is_report(dir) {
+        let path = match is_report_file(dir) {
             true => dir.to_owned(),
             false => dir.join("report.json"),
         };
-        let bytes = fs::read(&path).map_err(file("read", &path))?;
+        let bytes = fs::read(&path).map_err(file_error("read", &path))?;
         let text = text::read(&bytes).map_err(|source| ReportError::Text {
             path: path.clone(),
             source,
@@ -183,7 +183,7 @@ impl Report {
     /// The page is next to that file and has the same stem: `before.json` has `before.html`.
     #[must_use]
     pub fn page(dir: &Path) -> PathBuf {
-        if !is_report(dir) {
+        if !is_report_file(dir) {
             return dir.join("report.html");
         }
         let is_json = dir.extension().is_some_and(|kind| kind == "json");
@@ -216,28 +216,31 @@ impl Report {
     /// The first file that could not be written.
     #[inline]
     pub fn write_drawings(&self, dir: &Path) -> Result<Vec<PathBuf>, ReportError> {
-        let mut written = Vec::new();
+        let mut written_files = Vec::new();
         let groups = group::groups(self);
         let sweep_svg =
-            sweep::Sweep::of(&groups).and_then(|all| sweep::file(&all, &all.figures()[..2]));
-        let texts = Drawings::of(&groups).files().into_iter().chain([sweep_svg]);
-        for (end, text) in drawing::FILE_SUFFIXES.into_iter().zip(texts) {
-            let path = Self::drawing(dir, end);
+            sweep::Sweep::of(&groups).and_then(|all| sweep::render_file(&all, &all.figures()[..2]));
+        let texts = Charts::of(&groups)
+            .svg_files()
+            .into_iter()
+            .chain([sweep_svg]);
+        for (suffix, text) in drawing::FILE_SUFFIXES.into_iter().zip(texts) {
+            let path = Self::chart_path(dir, suffix);
             match text {
                 Some(text) => {
                     write(&path, &text)?;
-                    written.push(path);
+                    written_files.push(path);
                 }
-                None => remove_old(&path)?,
+                None => remove_if_exists(&path)?,
             }
         }
-        Ok(written)
+        Ok(written_files)
     }
 
     /// The path of the chart with this suffix.
-    fn drawing(dir: &Path, end: &str) -> PathBuf {
+    fn chart_path(dir: &Path, suffix: &str) -> PathBuf {
         let mut path = Self::page(dir).with_extension("").into_os_string();
-        path.push(end);
+        path.push(suffix);
         path.into()
     }
 }
@@ -267,44 +270,49 @@ impl Run {
 }
 
 /// Whether this is a report's file, and not the directory of one.
-fn is_report(path: &Path) -> bool {
+fn is_report_file(path: &Path) -> bool {
     path.exists() && !path.is_dir()
 }
 
 /// Suffixes of a run's files: the complete run, and its timeline.
-const PARTS: [&str; 2] = [".json", ".timeline.csv"];
+const RUN_FILE_SUFFIXES: [&str; 2] = [".json", ".timeline.csv"];
 
-/// Removes the files of runs that are not among `written`: an earlier report in the same directory
+/// Removes the files of runs that are not among `written_files`: an earlier report in the same directory
 /// had more runs, or others.
-fn remove_others(raw: &Path, written: &SortedSet<String>) -> Result<(), ReportError> {
-    for entry in fs::read_dir(raw).map_err(file("read", raw))? {
-        let entry = entry.map_err(file("read", raw))?;
+fn remove_stale_run_files(
+    runs_dir: &Path,
+    written_files: &SortedSet<String>,
+) -> Result<(), ReportError> {
+    for entry in fs::read_dir(runs_dir).map_err(file_error("read", runs_dir))? {
+        let entry = entry.map_err(file_error("read", runs_dir))?;
         let name = entry.file_name();
         if let Some(name) = name.to_str()
-            && is_run(name)
-            && !written.contains(name)
+            && is_run_file_name(name)
+            && !written_files.contains(name)
             && entry.file_type().is_ok_and(|kind| kind.is_file())
         {
             let path = entry.path();
-            fs::remove_file(&path).map_err(file("remove", &path))?;
+            fs::remove_file(&path).map_err(file_error("remove", &path))?;
         }
     }
     Ok(())
 }
 
 /// Removes a file of an earlier report, if there is one.
-fn remove_old(path: &Path) -> Result<(), ReportError> {
+fn remove_if_exists(path: &Path) -> Result<(), ReportError> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(file("remove", path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error("remove", path)(error)),
         _ => Ok(()),
     }
 }
 
 /// Whether a file name is one that [`Report::write`] produces, such as `000-raft-0.json`. A date
 /// does not match.
-fn is_run(name: &str) -> bool {
+fn is_run_file_name(name: &str) -> bool {
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let stem = PARTS.iter().find_map(|part| name.strip_suffix(part));
+    let stem = RUN_FILE_SUFFIXES
+        .iter()
+        .find_map(|suffix| name.strip_suffix(suffix));
     let parts = stem.and_then(|stem| {
         let (number, rest) = stem.split_once('-')?;
         let (algorithm, repetition) = rest.rsplit_once('-')?;
@@ -316,7 +324,7 @@ fn is_run(name: &str) -> bool {
     })
 }
 
-fn timeline(run: &Run) -> String {
+fn timeline_csv(run: &Run) -> String {
     let mut text = String::from("second,operations,p50_us,p99_us,max_us\n");
     for point in &run.timeline {
         let model::TimelinePoint {
@@ -342,10 +350,10 @@ fn timeline(run: &Run) -> String {
 /// # Errors
 /// When it cannot be written.
 pub fn write(path: &Path, text: &str) -> Result<(), ReportError> {
-    files::write(path, text.as_bytes()).map_err(file("write", path))
+    files::write(path, text.as_bytes()).map_err(file_error("write", path))
 }
 
-fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReportError {
+fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReportError {
     let path = path.to_owned();
     move |source| ReportError::File {
         action,

@@ -13,7 +13,7 @@ pub(super) fn decimals(number: f64, digits: usize) -> String {
 }
 
 /// Formats a number with thousands separators: 1 234 567.
-pub(super) fn grouped(number: f64) -> String {
+pub(super) fn format_thousands(number: f64) -> String {
     if number.is_nan() {
         return UNKNOWN.to_owned();
     }
@@ -33,10 +33,10 @@ pub(super) fn grouped(number: f64) -> String {
 }
 
 /// Operations per second. A low rate keeps a decimal, so that some progress never shows as none.
-pub(super) fn rate(per_second: f64) -> String {
+pub(super) fn format_rate(per_second: f64) -> String {
     match per_second < 10.0 && per_second.fract() > 0.0 {
         true => decimals(per_second.max(0.1), 1),
-        false => grouped(per_second),
+        false => format_thousands(per_second),
     }
 }
 
@@ -73,22 +73,22 @@ pub(super) fn percent(share: f64) -> String {
 }
 
 /// A ratio: `1.08×`, `4.1×`, `280×`.
-pub(super) fn factor(ratio: f64) -> String {
+pub(super) fn format_factor(ratio: f64) -> String {
     match ratio {
         ratio if ratio < 2.0 => format!("{ratio:.2}×"),
         ratio if ratio < 10.0 => format!("{ratio:.1}×"),
-        ratio => format!("{}×", grouped(ratio)),
+        ratio => format!("{}×", format_thousands(ratio)),
     }
 }
 
 /// `1 key`, `10 000 keys`.
 pub(super) fn count_with_noun(count: f64, noun: &str) -> String {
     let plural = if count == 1.0 { "" } else { "s" };
-    format!("{} {noun}{plural}", grouped(count))
+    format!("{} {noun}{plural}", format_thousands(count))
 }
 
 /// `a`, `a and b`, `a, b and c`.
-pub(super) fn listed(items: &[String]) -> String {
+pub(super) fn join_with_and(items: &[String]) -> String {
     match items {
         [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
         _ => items.concat(),
@@ -97,7 +97,12 @@ pub(super) fn listed(items: &[String]) -> String {
 
 /// A value with its confidence interval: `1 200 [1 100, 1 250]`.
 pub(super) fn with_range(value: f64, low: f64, high: f64) -> String {
-    format!("{} [{}, {}]", rate(value), rate(low), rate(high))
+    format!(
+        "{} [{}, {}]",
+        format_rate(value),
+        format_rate(low),
+        format_rate(high)
+    )
 }
 
 #[cfg(test)]
@@ -106,12 +111,16 @@ mod tests {
 
     #[test]
     fn numbers_are_human_readable() {
-        assert_eq!(grouped(0.0), "0");
-        assert_eq!(grouped(999.6), "1 000");
-        assert_eq!(grouped(1_234_567.0), "1 234 567");
-        assert_eq!(grouped(-1_000.0), "-1 000");
+        assert_eq!(format_thousands(0.0), "0");
+        assert_eq!(format_thousands(999.6), "1 000");
+        assert_eq!(format_thousands(1_234_567.0), "1 234 567");
+        assert_eq!(format_thousands(-1_000.0), "-1 000");
         assert_eq!(micros(574.0), "574 µs");
-        for unknown in [grouped(f64::NAN), micros(f64::NAN), decimals(f64::NAN, 2)] {
+        for unknown in [
+            format_thousands(f64::NAN),
+            micros(f64::NAN),
+            decimals(f64::NAN, 2),
+        ] {
             assert_eq!(unknown, "–");
         }
         assert_eq!(micros(2_100.0), "2.10 ms");

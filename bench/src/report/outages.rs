@@ -2,7 +2,7 @@
 
 use super::{
     conditions::printable,
-    group::{Group, sorted},
+    group::{RunGroup, sorted},
     model::{FaultReport, InDoubt, Outage},
     summary,
     table::distinct_title,
@@ -24,42 +24,45 @@ pub(super) const LEGEND: &str = "Outages of writes and reads as the clients saw 
     and the time for which undecided transactions kept their locks:";
 
 /// The median of one figure of a fault over the repetitions that measured it.
-fn median(group: &Group<'_>, fault: usize, select: impl Fn(&FaultReport) -> Option<f64>) -> f64 {
-    group.detail(|run| select(run.faults.get(fault)?))
+fn median(group: &RunGroup<'_>, fault: usize, select: impl Fn(&FaultReport) -> Option<f64>) -> f64 {
+    group.optional_median(|run| select(run.faults.get(fault)?))
 }
 
-fn duration(
-    group: &Group<'_>,
+fn median_duration_text(
+    group: &RunGroup<'_>,
     fault: usize,
     select: impl Fn(&FaultReport) -> Option<f64>,
 ) -> String {
     let run = group.first();
-    summary::outage(run, &run.faults[fault], median(group, fault, select))
+    summary::format_outage(run, &run.faults[fault], median(group, fault, select))
 }
 
-fn length(outage: Option<Outage>) -> Option<f64> {
+fn outage_ms(outage: Option<Outage>) -> Option<f64> {
     Some(outage?.ms.unwrap_or(f64::INFINITY))
 }
 
 /// `412 ms (32 locks)`. A fault that met no transaction says nothing about blocking.
-fn in_doubt(group: &Group<'_>, fault: usize) -> Option<String> {
-    fn of(report: &FaultReport) -> Option<InDoubt> {
+fn in_doubt_text(group: &RunGroup<'_>, fault: usize) -> Option<String> {
+    fn nonempty_in_doubt(report: &FaultReport) -> Option<InDoubt> {
         report.in_doubt.filter(|in_doubt| in_doubt.transactions > 0)
     }
-    let locks = median(group, fault, |report| Some(of(report)?.locks as f64)).round();
-    let time = duration(group, fault, |report| {
-        Some(of(report)?.ms.unwrap_or(f64::INFINITY))
+    let locks = median(group, fault, |report| {
+        Some(nonempty_in_doubt(report)?.locks as f64)
+    })
+    .round();
+    let time = median_duration_text(group, fault, |report| {
+        Some(nonempty_in_doubt(report)?.ms.unwrap_or(f64::INFINITY))
     });
     let plural = if locks == 1.0 { "" } else { "s" };
     (!locks.is_nan()).then(|| format!("{time} ({locks} lock{plural})"))
 }
 
 /// A sentence about the time in doubt after a fault, with a leading space; empty if there was none.
-pub(super) fn in_doubt_sentence(groups: &[&Group<'_>], fault: usize) -> String {
+pub(super) fn in_doubt_sentence(groups: &[&RunGroup<'_>], fault: usize) -> String {
     let times = groups.iter().filter_map(|group| {
         Some(format!(
             "{} with {}",
-            in_doubt(group, fault)?,
+            in_doubt_text(group, fault)?,
             group.first().title()
         ))
     });
@@ -70,7 +73,7 @@ pub(super) fn in_doubt_sentence(groups: &[&Group<'_>], fault: usize) -> String {
 }
 
 /// For each group and fault, one row for all clients and one for each site.
-pub(super) fn rows<'a>(groups: &'a [Group<'a>]) -> Vec<(&'a Group<'a>, Vec<String>)> {
+pub(super) fn rows<'a>(groups: &'a [RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, Vec<String>)> {
     let mut rows = Vec::new();
     for group in sorted(groups).into_iter().filter(|group| group.is_safe()) {
         for (index, fault) in group.first().faults.iter().enumerate() {
@@ -82,26 +85,28 @@ pub(super) fn rows<'a>(groups: &'a [Group<'a>]) -> Vec<(&'a Group<'a>, Vec<Strin
                 distinct_title(groups, group.first()),
                 printable(&format!("{} {} at {at_s:.1} s", fault.kind, fault.target)),
             ];
-            let mut add =
+            let mut add_row =
                 |cells: [String; 5]| rows.push((group, [&names[..], &cells[..]].concat()));
-            add([
+            add_row([
                 "all".to_owned(),
-                duration(group, index, |report| length(report.writes)),
-                duration(group, index, |report| length(report.reads)),
-                duration(group, index, |report| {
+                median_duration_text(group, index, |report| outage_ms(report.writes)),
+                median_duration_text(group, index, |report| outage_ms(report.reads)),
+                median_duration_text(group, index, |report| {
                     report
                         .nodes_ms
-                        .or(Some(report.away_ms()).filter(|ms| ms.is_infinite()))
+                        .or(Some(report.effective_outage_ms()).filter(|ms| ms.is_infinite()))
                 }),
-                in_doubt(group, index).unwrap_or_else(|| "–".to_owned()),
+                in_doubt_text(group, index).unwrap_or_else(|| "–".to_owned()),
             ]);
             for (site, outage) in fault.sites.iter().enumerate() {
-                add([
+                add_row([
                     printable(&outage.name),
-                    duration(group, index, |report| {
-                        length(report.sites.get(site)?.writes)
+                    median_duration_text(group, index, |report| {
+                        outage_ms(report.sites.get(site)?.writes)
                     }),
-                    duration(group, index, |report| length(report.sites.get(site)?.reads)),
+                    median_duration_text(group, index, |report| {
+                        outage_ms(report.sites.get(site)?.reads)
+                    }),
                     String::new(),
                     String::new(),
                 ]);

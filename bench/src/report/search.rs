@@ -2,14 +2,14 @@
 //! could not be measured.
 
 use super::{
-    missing::figure,
+    missing::figure_or_nan,
     model::{Latency, Report, Search, SearchStep},
-    number::{grouped, with_range},
+    number::{format_thousands, with_range},
 };
 use crate::statistics::median;
 
 /// Prefixes of the reasons why a run says nothing about the system at its rate.
-const UNMEASURED: [&str; 9] = [
+const UNMEASURED_REASON_PREFIXES: [&str; 9] = [
     "clients: ",
     "parted: ",
     "starved: ",
@@ -26,13 +26,13 @@ impl SearchStep {
     /// too slow or too few, or the run was aborted; the rate may then hold on another machine.
     #[must_use]
     pub fn is_measured(&self) -> bool {
-        let mut unmeasured = UNMEASURED.iter();
+        let mut unmeasured = UNMEASURED_REASON_PREFIXES.iter();
         self.held || !unmeasured.any(|reason| self.why.starts_with(reason))
     }
 }
 
 /// Latency at one share of the searched rate.
-pub(super) struct Share {
+pub(super) struct ShareLatency {
     pub(super) percent: u32,
     pub(super) p50: f64,
     pub(super) p99: f64,
@@ -47,41 +47,46 @@ pub(super) struct SearchResult<'a> {
     /// The lowest and the highest.
     pub(super) range: (f64, f64),
     pub(super) searches: Vec<&'a Search>,
-    pub(super) shares: Vec<Share>,
+    pub(super) shares: Vec<ShareLatency>,
 }
 
 impl<'a> SearchResult<'a> {
     /// `5 000 [4 800, 5 200]`; `at least 5 000` when higher rates could not be measured.
     pub(super) fn rate_text(&self) -> String {
-        let is_open = self.is_open();
+        let is_limit_unknown = self.is_limit_unknown();
         let Some(rate) = self.rate else {
-            return if is_open { "not measured" } else { "none held" }.to_owned();
+            return if is_limit_unknown {
+                "not measured"
+            } else {
+                "none held"
+            }
+            .to_owned();
         };
         let text = match self.range {
             (low, high) if low < high => with_range(rate, low, high),
-            _ => grouped(rate),
+            _ => format_thousands(rate),
         };
-        match is_open {
+        match is_limit_unknown {
             true => format!("at least {text}"),
             false => text,
         }
     }
 
     /// Whether a higher rate may meet the bound, because no valid run measured it.
-    pub(super) fn is_open(&self) -> bool {
-        self.deciding().is_none_or(is_open)
+    pub(super) fn is_limit_unknown(&self) -> bool {
+        self.deciding_search().is_none_or(is_limit_unknown)
     }
 
     /// The highest rate that each search leaves possible.
-    pub(super) fn most_possible(&self) -> Vec<f64> {
+    pub(super) fn max_possible_rate(&self) -> Vec<f64> {
         let searches = self.searches.iter();
-        searches.map(|search| most_possible(search)).collect()
+        searches.map(|search| max_possible_rate(search)).collect()
     }
 
     /// Why the search ended: `5 300 /s did not hold: p99 is 12000 µs`. `None` if the initial closed
     /// loop failed.
     pub(super) fn stop_reason(&self) -> Option<String> {
-        let step = limit(self.deciding()?)?;
+        let step = limiting_step(self.deciding_search()?)?;
         let description = match step {
             SearchStep { held: true, .. } => return None,
             step if step.is_measured() => "did not hold",
@@ -89,26 +94,26 @@ impl<'a> SearchResult<'a> {
         };
         Some(format!(
             "{} /s {description}: {}",
-            grouped(step.rate),
+            format_thousands(step.rate),
             step.why
         ))
     }
 
     /// The repetition that determines the result.
-    fn deciding(&self) -> Option<&'a Search> {
+    fn deciding_search(&self) -> Option<&'a Search> {
         let find = |predicate: &dyn Fn(&Search) -> bool| {
             let mut searches = self.searches.iter().copied();
             searches.find(|search| predicate(search))
         };
-        find(&|search| search.rate.is_none() && !is_open(search))
+        find(&|search| search.rate.is_none() && !is_limit_unknown(search))
             .or_else(|| find(&|search| search.rate.is_none()))
-            .or_else(|| find(&is_open))
+            .or_else(|| find(&is_limit_unknown))
             .or_else(|| self.searches.first().copied())
     }
 }
 
 /// The step that ended a search. None when every rate held, or none was tried.
-fn limit(search: &Search) -> Option<&SearchStep> {
+fn limiting_step(search: &Search) -> Option<&SearchStep> {
     let Some(rate) = search.rate else {
         // A search without a result ended at its last step.
         return search.steps.last();
@@ -125,17 +130,17 @@ fn limit(search: &Search) -> Option<&SearchStep> {
 }
 
 /// Whether a search leaves the system's limit unknown.
-fn is_open(search: &Search) -> bool {
-    match limit(search) {
+fn is_limit_unknown(search: &Search) -> bool {
+    match limiting_step(search) {
         Some(step) => !step.is_measured(),
         None => search.rate.is_none() || !search.steps.is_empty(),
     }
 }
 
 /// The highest rate that a search leaves possible: its result, or the lowest rate above it that certainly did not hold.
-fn most_possible(search: &Search) -> f64 {
+fn max_possible_rate(search: &Search) -> f64 {
     let rate = search.rate.unwrap_or(0.0);
-    if !is_open(search) {
+    if !is_limit_unknown(search) {
         return rate;
     }
     let failed = search.steps.iter().filter(|step| {
@@ -149,38 +154,38 @@ fn most_possible(search: &Search) -> f64 {
 
 /// Results of the searches, the highest rate first.
 pub(super) fn search_results(report: &Report) -> Vec<SearchResult<'_>> {
-    let mut all: Vec<SearchResult<'_>> = Vec::new();
+    let mut results: Vec<SearchResult<'_>> = Vec::new();
     for search in &report.searches {
-        match all
+        match results
             .iter_mut()
-            .find(|found| found.algorithm == search.algorithm)
+            .find(|result| result.algorithm == search.algorithm)
         {
-            Some(found) => found.searches.push(search),
-            None => all.push(SearchResult {
+            Some(result) => result.searches.push(search),
+            None => results.push(SearchResult {
                 algorithm: &search.algorithm,
                 bound_us: search.bound_us,
                 rate: None,
                 range: (0.0, 0.0),
                 searches: vec![search],
-                shares: shares(report, &search.algorithm),
+                shares: share_latencies(report, &search.algorithm),
             }),
         }
     }
-    for found in &mut all {
-        let rates: Option<Vec<f64>> = found.searches.iter().map(|search| search.rate).collect();
+    for result in &mut results {
+        let rates: Option<Vec<f64>> = result.searches.iter().map(|search| search.rate).collect();
         let rates = rates.unwrap_or_default();
-        found.rate = median(&rates);
+        result.rate = median(&rates);
         let bounds = rates.iter().copied();
-        found.range = (
+        result.range = (
             bounds.clone().reduce(f64::min).unwrap_or_default(),
             bounds.reduce(f64::max).unwrap_or_default(),
         );
     }
-    all.sort_by(|a, b| b.rate.unwrap_or(0.0).total_cmp(&a.rate.unwrap_or(0.0)));
-    all
+    results.sort_by(|a, b| b.rate.unwrap_or(0.0).total_cmp(&a.rate.unwrap_or(0.0)));
+    results
 }
 
-fn shares(report: &Report, algorithm: &str) -> Vec<Share> {
+fn share_latencies(report: &Report, algorithm: &str) -> Vec<ShareLatency> {
     let runs = || {
         let runs = report.runs.iter().filter(|run| run.algorithm == algorithm);
         runs.filter(|run| run.is_safe())
@@ -192,11 +197,12 @@ fn shares(report: &Report, algorithm: &str) -> Vec<Share> {
         let median_of = |time: fn(&Latency) -> u64| {
             let valid = runs().filter(|run| run.verdict.valid);
             let times = valid.filter(|run| run.share == Some(percent));
-            let times = times.map(|run| figure(&run.latency_us, |latency| time(latency) as f64));
+            let times =
+                times.map(|run| figure_or_nan(&run.latency_us, |latency| time(latency) as f64));
             let times: Vec<f64> = times.filter(|time| !time.is_nan()).collect();
             median(&times).unwrap_or(f64::NAN)
         };
-        Share {
+        ShareLatency {
             percent,
             p50: median_of(|latency| latency.p50),
             p99: median_of(|latency| latency.p99),
@@ -242,18 +248,21 @@ mod tests {
     fn missed_bound_is_distinguished_from_failed_measurement() {
         let (slow, starved) = ("p99 is 12000 µs", "starved: free clients");
         let sustained = search(Some(500.0), &[(900.0, starved), (500.0, ""), (600.0, slow)]);
-        let open = search(Some(500.0), &[(900.0, slow), (500.0, ""), (600.0, starved)]);
+        let inconclusive = search(Some(500.0), &[(900.0, slow), (500.0, ""), (600.0, starved)]);
         let unsustained = search(None, &[(900.0, starved), (450.0, slow)]);
         let unknown = search(None, &[(900.0, slow), (450.0, starved)]);
         let expected = |rate: &str, stop_reason: &str| (rate.to_owned(), stop_reason.to_owned());
-        let by_system = expected("500", "600 /s did not hold: p99 is 12000 µs");
-        let by_clients = "600 /s could not be measured: starved: free clients";
-        let by_clients = expected("at least 500", by_clients);
-        assert_eq!(render_result(vec![sustained.clone()]), by_system);
-        assert_eq!(render_result(vec![open.clone()]), by_clients);
+        let limited_by_system = expected("500", "600 /s did not hold: p99 is 12000 µs");
+        let limited_by_clients = "600 /s could not be measured: starved: free clients";
+        let limited_by_clients = expected("at least 500", limited_by_clients);
+        assert_eq!(render_result(vec![sustained.clone()]), limited_by_system);
         assert_eq!(
-            render_result(vec![sustained, open]),
-            by_clients,
+            render_result(vec![inconclusive.clone()]),
+            limited_by_clients
+        );
+        assert_eq!(
+            render_result(vec![sustained, inconclusive]),
+            limited_by_clients,
             "one of two"
         );
         let without_rate = expected("none held", "450 /s did not hold: p99 is 12000 µs");
@@ -277,7 +286,7 @@ mod tests {
         report.runs.truncate(1);
         let run = &mut report.runs[0];
         (run.share, run.check, run.verdict.valid) = (Some(90), None, true);
-        let p50 = |report: &Report| shares(report, &report.runs[0].algorithm)[0].p50;
+        let p50 = |report: &Report| share_latencies(report, &report.runs[0].algorithm)[0].p50;
         assert!(p50(&report) > 0.0);
         report.runs[0].verdict.valid = false;
         assert!(p50(&report).is_nan());
@@ -286,11 +295,11 @@ mod tests {
     /// Other programs on the machine can invalidate an attempt.
     #[test]
     fn valid_attempt_counts_when_a_rate_is_tried_twice() {
-        let tries = [
+        let attempts = [
             (500.0, ""),
             (600.0, "p99 is 12000 µs"),
             (600.0, "starved: "),
         ];
-        assert_eq!(render_result(vec![search(Some(500.0), &tries)]).0, "500");
+        assert_eq!(render_result(vec![search(Some(500.0), &attempts)]).0, "500");
     }
 }

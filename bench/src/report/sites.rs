@@ -2,7 +2,7 @@
 
 use super::{
     conditions::printable,
-    group::Group,
+    group::RunGroup,
     model::{Latency, Site},
     number::micros,
 };
@@ -17,7 +17,7 @@ pub(super) enum Kind {
 impl Kind {
     pub(super) const ALL: [Self; 2] = [Self::Write, Self::Read];
 
-    pub(super) const fn word(self) -> &'static str {
+    pub(super) const fn label(self) -> &'static str {
         match self {
             Self::Write => "write",
             Self::Read => "read",
@@ -27,7 +27,7 @@ impl Kind {
 
 /// Microseconds; `NaN` where unknown.
 #[derive(Clone, Copy)]
-pub(super) struct Times {
+pub(super) struct SiteLatency {
     pub(super) p50: f64,
     pub(super) p99: f64,
     /// The network time that follows from the round-trip times between the regions.
@@ -37,21 +37,23 @@ pub(super) struct Times {
 /// The results of one group at one site.
 pub(super) struct SiteRow {
     pub(super) name: String,
-    writes: Times,
-    reads: Times,
+    writes: SiteLatency,
+    reads: SiteLatency,
 }
 
 impl SiteRow {
     /// In the order of the sites. Empty for a group whose figures are withheld.
-    pub(super) fn all(group: &Group<'_>) -> Vec<Self> {
+    pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Self> {
         let row = |(index, site): (usize, &Site)| {
             let times = |select: fn(&Site) -> Option<Latency>, predicted: Option<u64>| {
                 let median = |percentile: fn(Latency) -> u64| {
-                    group.detail(|run| Some(percentile(select(run.sites.get(index)?)?) as f64))
+                    group.optional_median(|run| {
+                        Some(percentile(select(run.sites.get(index)?)?) as f64)
+                    })
                 };
                 let p50 = median(|latency| latency.p50);
                 let predicted = predicted.filter(|_| !p50.is_nan());
-                Times {
+                SiteLatency {
                     p50,
                     p99: median(|latency| latency.p99),
                     predicted: predicted.map_or(f64::NAN, |microseconds| microseconds as f64),
@@ -67,7 +69,7 @@ impl SiteRow {
         sites.filter(|_| group.is_safe()).map(row).collect()
     }
 
-    pub(super) const fn of(&self, kind: Kind) -> Times {
+    pub(super) const fn latency_of(&self, kind: Kind) -> SiteLatency {
         match kind {
             Kind::Write => self.writes,
             Kind::Read => self.reads,
@@ -79,38 +81,39 @@ impl SiteRow {
 pub(super) struct Column {
     pub(super) title: String,
     kind: Kind,
-    select: fn(Times) -> f64,
+    select: fn(SiteLatency) -> f64,
 }
 
 impl Column {
     /// The columns in which at least one of the rows has a value.
-    pub(super) fn all(rows: &[(&Group<'_>, SiteRow)]) -> Vec<Self> {
-        type Figure = (&'static str, fn(Times) -> f64);
+    pub(super) fn with_values(rows: &[(&RunGroup<'_>, SiteRow)]) -> Vec<Self> {
+        type Figure = (&'static str, fn(SiteLatency) -> f64);
         const FIGURES: [Figure; 3] = [
             ("p50", |times| times.p50),
             ("predicted", |times| times.predicted),
             ("p99", |times| times.p99),
         ];
-        let all = Kind::ALL.into_iter().flat_map(|kind| {
+        let columns = Kind::ALL.into_iter().flat_map(|kind| {
             FIGURES.map(|(name, select)| Self {
-                title: format!("{} {name}", kind.word()),
+                title: format!("{} {name}", kind.label()),
                 kind,
                 select,
             })
         });
-        all.filter(|column| rows.iter().any(|(_, row)| !column.value(row).is_nan()))
+        columns
+            .filter(|column| rows.iter().any(|(_, row)| !column.value(row).is_nan()))
             .collect()
     }
 
     pub(super) fn value(&self, row: &SiteRow) -> f64 {
-        (self.select)(row.of(self.kind))
+        (self.select)(row.latency_of(self.kind))
     }
 }
 
 /// The rows of the table of sites, ordered by site and then as `groups`. In a sweep of proposers
 /// without regions all sites are alike, and are left out.
-pub(super) fn rows<'a>(groups: &[&'a Group<'a>]) -> Vec<(&'a Group<'a>, SiteRow)> {
-    let is_shown = |group: &&&Group<'_>| {
+pub(super) fn rows<'a>(groups: &[&'a RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, SiteRow)> {
+    let is_shown = |group: &&&RunGroup<'_>| {
         let run = group.first();
         !run.regions.is_empty() || !run.swept.contains(&super::model::Setting::Proposers)
     };
@@ -118,7 +121,7 @@ pub(super) fn rows<'a>(groups: &[&'a Group<'a>]) -> Vec<(&'a Group<'a>, SiteRow)
         .iter()
         .filter(is_shown)
         .flat_map(|group| {
-            SiteRow::all(group)
+            SiteRow::of_group(group)
                 .into_iter()
                 .map(move |row| (*group, row))
         })
@@ -129,7 +132,7 @@ pub(super) fn rows<'a>(groups: &[&'a Group<'a>]) -> Vec<(&'a Group<'a>, SiteRow)
 }
 
 /// Names the best region for the leader of the first group that has one.
-pub(super) fn best_leader(groups: &[&Group<'_>]) -> Option<String> {
+pub(super) fn best_leader_sentence(groups: &[&RunGroup<'_>]) -> Option<String> {
     let mut runs = groups.iter().map(|group| group.first());
     let (run, best) = runs.find_map(|run| Some((run, run.best_leader.as_ref()?)))?;
     let (title, region) = (run.title(), printable(&best.region));

@@ -106,16 +106,19 @@ impl<'a> Study<'a> {
             let title = &experiment.title;
             let figures = match experiment.answer() {
                 Some(answer) => {
-                    answers.push_str(&table::wrapped(&format!("{title}. {}", answer.text), "- "));
-                    figures(&answer)
+                    answers.push_str(&table::wrap_paragraph(
+                        &format!("{title}. {}", answer.text),
+                        "- ",
+                    ));
+                    figures_table(&answer)
                 }
                 None => experiment.report.to_text(),
             };
-            let question = table::wrapped(&experiment.question, "");
+            let question = table::wrap_paragraph(&experiment.question, "");
             parts.push(format!("== {title} ==\n{question}\n{figures}"));
         }
         if !answers.is_empty() {
-            parts.insert(0, answers + &table::wrapped(LEGEND, ""));
+            parts.insert(0, answers + &table::wrap_paragraph(LEGEND, ""));
         }
         parts.join("\n")
     }
@@ -135,7 +138,7 @@ impl<'a> Study<'a> {
             figures: BTreeMap<&'a str, Vec<Vec<String>>>,
             schema: u32,
             command: &'a str,
-            studies: Vec<Concluded<'a, Experiment>>,
+            studies: Vec<WithConclusions<'a, Experiment>>,
         }
         let mut study = Document {
             conclusions: Vec::new(),
@@ -152,11 +155,11 @@ impl<'a> Study<'a> {
                 study.answers.insert(&section.name, answer.text);
             }
             let conclusions = section.report.conclusions();
-            let titled = conclusions
+            let titled_conclusions = conclusions
                 .iter()
                 .map(|text| format!("{}: {text}", section.title));
-            study.conclusions.extend(titled);
-            study.studies.push(Concluded {
+            study.conclusions.extend(titled_conclusions);
+            study.studies.push(WithConclusions {
                 conclusions,
                 rest: section,
             });
@@ -166,7 +169,7 @@ impl<'a> Study<'a> {
 }
 
 /// The figures of an answer as a table for a terminal.
-fn figures(answer: &Answer<'_>) -> String {
+fn figures_table(answer: &Answer<'_>) -> String {
     let titles = header(answer).map(|title| title.replace(", ", ",\n").replace(" with", "\nwith"));
     table::table_of(titles.collect(), 1, rows(answer).collect())
 }
@@ -188,7 +191,7 @@ fn rows(answer: &Answer<'_>) -> impl Iterator<Item = Vec<String>> {
 
 /// A JSON object that opens with `conclusions`. They are computed, so readers ignore them.
 #[derive(Serialize)]
-pub(super) struct Concluded<'a, T> {
+pub(super) struct WithConclusions<'a, T> {
     pub(super) conclusions: Vec<String>,
     #[serde(flatten)]
     pub(super) rest: &'a T,

@@ -2,24 +2,24 @@
 //! closed loop would have hidden.
 
 use super::{
-    group::Group,
+    group::RunGroup,
     model::{FaultReport, Latency, Run},
-    number::{decimals, grouped, micros},
+    number::{decimals, format_thousands, micros},
 };
 
 /// A smaller factor between response and service time is noise.
-const WORTH_SAYING: f64 = 3.0;
+const MIN_REPORTED_GAP_FACTOR: f64 = 3.0;
 
 /// One percentile, from the intended start and from the moment of sending.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Gap {
+pub(super) struct LatencyGap {
     pub(super) name: &'static str,
     pub(super) response_us: f64,
     pub(super) service_us: f64,
 }
 
-impl Gap {
-    pub(super) fn times(&self) -> f64 {
+impl LatencyGap {
+    pub(super) fn ratio(&self) -> f64 {
         self.response_us / self.service_us.max(1.0)
     }
 
@@ -30,8 +30,8 @@ impl Gap {
             self.name,
             micros(self.response_us),
             micros(self.service_us),
-            grouped(self.times()),
-            self.times().log10()
+            format_thousands(self.ratio()),
+            self.ratio().log10()
         )
     }
 }
@@ -48,29 +48,29 @@ const PERCENTILES: [Percentile; 4] = [
 
 /// Every percentile of an open loop, as both response and service time. `None` for a closed loop,
 /// where the two are equal.
-pub(super) fn gaps(group: &Group<'_>) -> Option<[Gap; 4]> {
+pub(super) fn gaps(group: &RunGroup<'_>) -> Option<[LatencyGap; 4]> {
     group.first().rate?;
-    Some(PERCENTILES.map(|(name, select)| Gap {
+    Some(PERCENTILES.map(|(name, select)| LatencyGap {
         name,
-        response_us: group.response(select),
-        service_us: group.service(select),
+        response_us: group.response_time(select),
+        service_us: group.service_time(select),
     }))
 }
 
 /// The widest gap, if it is worth reporting: the coordinated omission of \[Tene15\].
-pub(super) fn omission(group: &Group<'_>) -> Option<Gap> {
+pub(super) fn widest_gap(group: &RunGroup<'_>) -> Option<LatencyGap> {
     // When a baseline is late, its clients are the cause, and the verdict reports that.
     if group.first().is_baseline() {
         return None;
     }
     let widest = gaps(group)?
         .into_iter()
-        .max_by(|a, b| a.times().total_cmp(&b.times()))?;
-    (widest.times() >= WORTH_SAYING).then_some(widest)
+        .max_by(|a, b| a.ratio().total_cmp(&b.ratio()))?;
+    (widest.ratio() >= MIN_REPORTED_GAP_FACTOR).then_some(widest)
 }
 
 /// The named phases of one recovery.
-pub(super) fn recovery(fault: &FaultReport) -> Option<[(&'static str, Option<f64>); 4]> {
+pub(super) fn recovery_phases(fault: &FaultReport) -> Option<[(&'static str, Option<f64>); 4]> {
     let recovery = fault.recovery?;
     Some([
         ("detect", recovery.detect_ms),
@@ -81,8 +81,8 @@ pub(super) fn recovery(fault: &FaultReport) -> Option<[(&'static str, Option<f64
 }
 
 /// The phases of a recovery as a sentence: `kill leader (node 1): detect 250 ms, elect 10 ms, …`.
-pub(super) fn recovered(fault: &FaultReport) -> Option<String> {
-    let parts = recovery(fault)?.into_iter();
+pub(super) fn recovery_sentence(fault: &FaultReport) -> Option<String> {
+    let parts = recovery_phases(fault)?.into_iter();
     let parts: Vec<_> = parts
         .filter_map(|(name, ms)| Some(format!("{name} {:.0} ms", ms?)))
         .collect();
@@ -95,7 +95,7 @@ pub(super) fn recovered(fault: &FaultReport) -> Option<String> {
 }
 
 /// `412 ms`; `> 5000 ms` if the outage lasted until the end of the run.
-pub(super) fn outage(run: &Run, fault: &FaultReport, ms: f64) -> String {
+pub(super) fn format_outage(run: &Run, fault: &FaultReport, ms: f64) -> String {
     if ms.is_infinite() {
         let observed_ms = (run.seconds - fault.at_s).max(0.0) * 1000.0;
         return format!("> {observed_ms:.0} ms");
@@ -107,25 +107,27 @@ pub(super) fn outage(run: &Run, fault: &FaultReport, ms: f64) -> String {
 }
 
 /// The outages after all faults of a group.
-pub(super) fn outages(group: &Group<'_>) -> String {
+pub(super) fn format_outages(group: &RunGroup<'_>) -> String {
     let run = group.first();
     let outages = run.faults.iter().zip(group.outages());
-    let text: Vec<_> = outages.map(|(fault, ms)| outage(run, fault, ms)).collect();
+    let text: Vec<_> = outages
+        .map(|(fault, ms)| format_outage(run, fault, ms))
+        .collect();
     text.join(", ")
 }
 
 /// Explains the marks that the percentiles of these groups have.
-pub(super) fn marks(groups: &[Group<'_>]) -> Vec<&'static str> {
+pub(super) fn percentile_footnotes(groups: &[RunGroup<'_>]) -> Vec<&'static str> {
     let any_group =
-        |predicate: fn(&Group<'_>) -> bool| groups.iter().any(|g| g.is_safe() && predicate(g));
-    let aborts = any_group(|group| group.has_many_aborts() && group.goodput() > 0.0);
+        |predicate: fn(&RunGroup<'_>) -> bool| groups.iter().any(|g| g.is_safe() && predicate(g));
+    let has_many_aborts = any_group(|group| group.has_many_aborts() && group.goodput() > 0.0);
     let has_bound = any_group(|group| {
         let text = |share| group.percentile(share, |run| Some(run.latency_us), |l| l.max);
         [0.5, 0.9, 0.99, 0.999].map(text).concat().contains('≥')
     });
     let notes = [
         (
-            aborts,
+            has_many_aborts,
             "*: only of the transactions that committed; many were aborted",
         ),
         (

@@ -3,20 +3,20 @@
 
 mod svg;
 
-pub(super) use svg::{chart, file};
+pub(super) use svg::{chart, render_file};
 
 use super::{
     chart::Style,
     conditions,
-    drawing::Key,
-    group::{Group, groups},
-    missing::figure,
+    drawing::Legend,
+    group::{RunGroup, groups},
+    missing::figure_or_nan,
     model::{Report, Run, Setting},
-    number::{grouped, short_time},
+    number::{format_thousands, short_time},
 };
 
 /// The settings that may be the axis of a report that names none, such as a joined one.
-const AXES: [Setting; 6] = [
+const FALLBACK_AXES: [Setting; 6] = [
     Setting::Clients,
     Setting::Nodes,
     Setting::Keys,
@@ -53,19 +53,19 @@ impl Figure {
     }
 
     /// `NaN` where it was not measured.
-    fn of(self, run: &Run) -> f64 {
+    fn value_of(self, run: &Run) -> f64 {
         match self {
             Self::Goodput => run.throughput_ops,
-            Self::MedianLatency => figure(&run.latency_us, |latency| latency.p50 as f64),
-            Self::TailLatency => figure(&run.latency_us, |latency| latency.p99 as f64),
+            Self::MedianLatency => figure_or_nan(&run.latency_us, |latency| latency.p50 as f64),
+            Self::TailLatency => figure_or_nan(&run.latency_us, |latency| latency.p99 as f64),
             Self::Retries => run.per_operation.retries.unwrap_or(f64::NAN),
             Self::Stall => run.longest_stall_ms.map_or(f64::NAN, |ms| ms * 1e3),
         }
     }
 
-    fn text(self, value: f64) -> String {
+    fn format_value(self, value: f64) -> String {
         match self {
-            Self::Goodput | Self::Retries if value >= 100.0 => grouped(value),
+            Self::Goodput | Self::Retries if value >= 100.0 => format_thousands(value),
             Self::Goodput | Self::Retries => ((value * 100.0).round() / 100.0).to_string(),
             Self::MedianLatency | Self::TailLatency | Self::Stall => short_time(value),
         }
@@ -76,7 +76,7 @@ impl Figure {
 pub(super) struct Sweep<'a> {
     pub(super) axis: Setting,
     pub(super) panels: Vec<Panel<'a>>,
-    pub(super) key: Key,
+    pub(super) legend: Legend,
 }
 
 /// Groups that differ only in the algorithm and the swept setting.
@@ -94,11 +94,11 @@ pub(super) struct Panel<'a> {
 pub(super) struct Series<'a> {
     pub(super) name: String,
     style: Style,
-    points: Vec<(f64, &'a Group<'a>)>,
+    points: Vec<(f64, &'a RunGroup<'a>)>,
 }
 
 impl<'a> Series<'a> {
-    pub(super) fn at(&self, value: f64) -> Option<&'a Group<'a>> {
+    pub(super) fn group_at(&self, value: f64) -> Option<&'a RunGroup<'a>> {
         let point = self.points.iter().find(|point| point.0 == value);
         point.map(|point| point.1)
     }
@@ -106,33 +106,33 @@ impl<'a> Series<'a> {
 
 impl<'a> Sweep<'a> {
     /// None unless some algorithm was measured at several values of one setting.
-    pub(super) fn of(groups: &'a [Group<'a>]) -> Option<Self> {
+    pub(super) fn of(groups: &'a [RunGroup<'a>]) -> Option<Self> {
         let swept_settings = groups.iter().flat_map(|group| &group.first().swept);
         let mut axes = swept_settings.copied().collect::<Vec<_>>();
         axes.dedup();
         let mut sweeps = axes
             .into_iter()
-            .chain(AXES)
+            .chain(FALLBACK_AXES)
             .map(|axis| Self::along(groups, axis));
         sweeps.find(|sweep| !sweep.panels.is_empty())
     }
 
-    fn along(groups: &'a [Group<'a>], axis: Setting) -> Self {
-        let (mut panels, mut key) = (Vec::<Panel<'a>>::new(), Key::new());
+    fn along(groups: &'a [RunGroup<'a>], axis: Setting) -> Self {
+        let (mut panels, mut legend) = (Vec::<Panel<'a>>::new(), Legend::new());
         for group in groups {
             let run = group.first();
             if run.is_baseline() || run.share.is_some() || !group.is_safe() {
                 continue;
             }
             let (name, value) = (run.title(), run.setting(axis));
-            let existing = key.iter().find(|(_, existing)| *existing == name);
+            let existing = legend.iter().find(|(_, existing)| *existing == name);
             let style = existing.map(|(style, _)| *style).unwrap_or_else(|| {
-                let style = Style::next(&run.algorithm, key.iter().map(|(style, _)| *style));
-                key.push((style, name.clone()));
+                let style = Style::next(&run.algorithm, legend.iter().map(|(style, _)| *style));
+                legend.push((style, name.clone()));
                 style
             });
             let label = conditions::label(groups, group, Some(axis));
-            let new = || Panel {
+            let create = || Panel {
                 label: label.clone(),
                 caption: match label.is_empty() {
                     true => conditions::caption(run, axis),
@@ -141,14 +141,14 @@ impl<'a> Sweep<'a> {
                 values: Vec::new(),
                 series: Vec::new(),
             };
-            let panel = find_or_push(&mut panels, |panel| panel.label == label, new);
+            let panel = find_or_push(&mut panels, |panel| panel.label == label, create);
             find_or_push(&mut panel.values, |existing| *existing == value, || value);
-            let new = || Series {
+            let create = || Series {
                 name: name.clone(),
                 style,
                 points: Vec::new(),
             };
-            let series = find_or_push(&mut panel.series, |series| series.name == name, new);
+            let series = find_or_push(&mut panel.series, |series| series.name == name, create);
             find_or_push(
                 &mut series.points,
                 |point| point.0 == value,
@@ -159,24 +159,28 @@ impl<'a> Sweep<'a> {
         for panel in &mut panels {
             panel.values.sort_by(f64::total_cmp);
         }
-        Self { axis, panels, key }
+        Self {
+            axis,
+            panels,
+            legend,
+        }
     }
 
     /// Whether a group is at the lowest and at the highest value of its series. Both, if it is in none.
-    pub(super) fn is_at_extremes(&self, group: &Group<'_>) -> (bool, bool) {
+    pub(super) fn is_at_extremes(&self, group: &RunGroup<'_>) -> (bool, bool) {
         let value = group.first().setting(self.axis);
-        let mut all = self.panels.iter().flat_map(|panel| &panel.series);
+        let mut all_series = self.panels.iter().flat_map(|panel| &panel.series);
         let has_group = |series: &&Series<'_>| {
-            let candidate = series.at(value);
+            let candidate = series.group_at(value);
             candidate.is_some_and(|candidate| std::ptr::eq(candidate.first(), group.first()))
         };
-        all.find(has_group).map_or((true, true), |series| {
+        all_series.find(has_group).map_or((true, true), |series| {
             let values = || series.points.iter().map(|point| point.0);
             (values().all(|v| v >= value), values().all(|v| v <= value))
         })
     }
 
-    fn groups(&self) -> impl Iterator<Item = &'a Group<'a>> + use<'a, '_> {
+    fn groups(&self) -> impl Iterator<Item = &'a RunGroup<'a>> + use<'a, '_> {
         let series = self.panels.iter().flat_map(|panel| &panel.series);
         series.flat_map(|series| series.points.iter().map(|point| point.1))
     }
@@ -184,7 +188,7 @@ impl<'a> Sweep<'a> {
     /// The figures that a page charts: those of contention where there was some.
     pub(super) fn figures(&self) -> Vec<Figure> {
         let mut figures = vec![Figure::Goodput, Figure::MedianLatency];
-        if self.groups().any(Group::is_contended) {
+        if self.groups().any(RunGroup::is_contended) {
             figures.insert(1, Figure::Retries);
             figures.push(Figure::Stall);
         }
@@ -195,7 +199,7 @@ impl<'a> Sweep<'a> {
     pub(super) fn note(&self) -> String {
         let marks = [
             (
-                self.groups().any(Group::has_many_aborts),
+                self.groups().any(RunGroup::has_many_aborts),
                 "Latency leaves out aborted transactions.",
             ),
             (
@@ -217,15 +221,15 @@ impl<'a> Sweep<'a> {
 }
 
 fn find_or_push<T>(
-    all: &mut Vec<T>,
+    items: &mut Vec<T>,
     is_match: impl Fn(&T) -> bool,
-    new: impl FnOnce() -> T,
+    create: impl FnOnce() -> T,
 ) -> &mut T {
-    let index = all.iter().position(is_match).unwrap_or_else(|| {
-        all.push(new());
-        all.len() - 1
+    let index = items.iter().position(is_match).unwrap_or_else(|| {
+        items.push(create());
+        items.len() - 1
     });
-    &mut all[index]
+    &mut items[index]
 }
 
 impl Report {
@@ -234,6 +238,6 @@ impl Report {
     /// figures was measured.
     #[must_use]
     pub fn sweep_svg(&self, figures: &[Figure]) -> Option<String> {
-        file(&Sweep::of(&groups(self))?, figures)
+        render_file(&Sweep::of(&groups(self))?, figures)
     }
 }

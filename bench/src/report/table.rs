@@ -4,13 +4,13 @@
 pub use crate::compat::render::table::{first_look, preview, regions, render};
 
 use super::{
-    caveats::MANY_ABORTS,
+    caveats::ABORT_WARNING_SHARE,
     conclusions,
     conditions::{self, printable},
-    group::{Family, Group, brackets, groups, sorted},
+    group::{Family, RunGroup, groups, range_description, sorted},
     layout::Layout,
     model::{Durability, Latency, Report, Run},
-    number::{count_with_noun, decimals, grouped, micros, percent, rate},
+    number::{count_with_noun, decimals, format_rate, format_thousands, micros, percent},
     search::search_results,
     sites, summary,
 };
@@ -26,14 +26,14 @@ impl Run {
             _ if !self.has_figures() => "no figures: a safety property was broken".to_owned(),
             _ => format!(
                 "{} operations/s, p50 {}",
-                rate(self.throughput_ops),
+                format_rate(self.throughput_ops),
                 micros(self.latency_us.p50 as f64)
             ),
         };
         let suffix = match self.abort_share() {
             _ if !self.verdict.valid => " (invalid)".to_owned(),
             _ if self.livelocked => " (livelock)".to_owned(),
-            share if share >= MANY_ABORTS => format!(" ({} aborted)", percent(share)),
+            share if share >= ABORT_WARNING_SHARE => format!(" ({} aborted)", percent(share)),
             _ => String::new(),
         };
         format!("{}: {result}{suffix}", self.title())
@@ -44,41 +44,44 @@ impl Report {
     /// The table alone.
     #[must_use]
     pub fn main_table(&self) -> String {
-        compared(&groups(self))
+        comparison_table(&groups(self))
     }
 
     /// The conclusions, the tables, the reasons why runs are invalid, and warnings.
     #[must_use]
     pub fn to_text(&self) -> String {
         let groups = groups(self);
-        let conclusions = conclusions::of(self, &groups);
-        let mut text: String = conclusions.iter().map(|text| wrapped(text, "- ")).collect();
+        let conclusions = conclusions::from_groups(self, &groups);
+        let mut text: String = conclusions
+            .iter()
+            .map(|text| wrap_paragraph(text, "- "))
+            .collect();
         text.push('\n');
-        text.push_str(&compared(&groups));
-        if let Some(brackets) = brackets(&groups) {
+        text.push_str(&comparison_table(&groups));
+        if let Some(brackets) = range_description(&groups) {
             text.push_str(&format!("in brackets: {brackets}\n"));
         }
-        text.push_str(&contention(&groups));
-        text.push_str(&locations(&groups));
-        text.push_str(&outages(&groups));
+        text.push_str(&contention_table(&groups));
+        text.push_str(&location_table(&groups));
+        text.push_str(&outage_table(&groups));
         for run in groups.iter().flat_map(|group| &group.runs) {
             if let Some(floor) = &run.floor {
                 text.push_str(&format!("{}: {floor}\n", distinct_title(&groups, run)));
             }
         }
-        text.push_str(&idle(&groups));
-        text.push_str(&searches(self));
+        text.push_str(&idle_cpu_line(&groups));
+        text.push_str(&search_table(self));
         for group in groups.iter().filter(|group| group.is_safe()) {
             let title = distinct_title(&groups, group.first());
-            if let Some(gap) = summary::omission(group) {
+            if let Some(gap) = summary::widest_gap(group) {
                 text.push_str(&format!("{title}: {}\n", gap.sentence()));
             }
             let faults = group.runs.iter().flat_map(|run| &run.faults);
-            for sentence in faults.filter_map(summary::recovered) {
+            for sentence in faults.filter_map(summary::recovery_sentence) {
                 text.push_str(&format!("{title}: {sentence}\n"));
             }
         }
-        text.push_str(&notes(&groups));
+        text.push_str(&verdict_notes(&groups));
         if let Some(profile) = self.environment.profile.as_deref() {
             text.push_str(&format!("built with the Cargo profile `{profile}`\n"));
         }
@@ -92,22 +95,22 @@ impl Report {
     }
 }
 
-fn outages(groups: &[Group<'_>]) -> String {
+fn outage_table(groups: &[RunGroup<'_>]) -> String {
     use super::outages::{COLUMNS, LEGEND, rows};
     let rows: Vec<_> = rows(groups).into_iter().map(|(_, cells)| cells).collect();
     if rows.is_empty() {
         return String::new();
     }
-    wrapped(LEGEND, "") + &table_of(COLUMNS.map(str::to_owned).into(), 3, rows)
+    wrap_paragraph(LEGEND, "") + &table_of(COLUMNS.map(str::to_owned).into(), 3, rows)
 }
 
-fn region_lines(groups: &[Group<'_>]) -> String {
-    let lines = conditions::regions(groups).into_iter();
+fn region_lines(groups: &[RunGroup<'_>]) -> String {
+    let lines = conditions::region_placements(groups).into_iter();
     lines.map(|line| format!("regions: {line}\n")).collect()
 }
 
 /// A paragraph in lines of at most 100 columns, after `bullet`. A number stays on one line.
-pub(super) fn wrapped(paragraph: &str, bullet: &str) -> String {
+pub(super) fn wrap_paragraph(paragraph: &str, bullet: &str) -> String {
     let mut words: Vec<String> = Vec::new();
     for word in paragraph.split(' ') {
         match words.last_mut() {
@@ -141,10 +144,10 @@ pub(super) fn table_of(header: Vec<String>, text_columns: usize, rows: Vec<Vec<S
 type Describe = fn(&Run) -> String;
 
 /// The conditions that all rows share, and the table.
-fn compared(groups: &[Group<'_>]) -> String {
+fn comparison_table(groups: &[RunGroup<'_>]) -> String {
     let (baselines, mut algorithms): (Vec<_>, Vec<_>) = groups
         .iter()
-        .map(Group::first)
+        .map(RunGroup::first)
         .partition(|run| run.is_baseline());
     if algorithms.is_empty() {
         algorithms.clone_from(&baselines);
@@ -154,33 +157,39 @@ fn compared(groups: &[Group<'_>]) -> String {
             .windows(2)
             .all(|pair| describe(pair[0]) == describe(pair[1]))
     };
-    let (common, per_row): (Option<Describe>, Option<Describe>) =
-        match (is_shared(pace), is_shared(work)) {
-            (true, true) => (Some(load), None),
-            (true, false) => (Some(pace), Some(work)),
-            (false, true) => (Some(work), Some(pace)),
-            (false, false) => (None, Some(load)),
-        };
-    let mut shared = String::new();
-    if let Some((common, first)) = common.zip(algorithms.first()) {
-        shared = format!("{}\n", common(first));
+    let (describe_shared, describe_per_row): (Option<Describe>, Option<Describe>) = match (
+        is_shared(describe_concurrency),
+        is_shared(describe_operations),
+    ) {
+        (true, true) => (Some(describe_load), None),
+        (true, false) => (Some(describe_concurrency), Some(describe_operations)),
+        (false, true) => (Some(describe_operations), Some(describe_concurrency)),
+        (false, false) => (None, Some(describe_load)),
+    };
+    let mut shared_conditions = String::new();
+    if let Some((describe_shared, first)) = describe_shared.zip(algorithms.first()) {
+        shared_conditions = format!("{}\n", describe_shared(first));
         // Baselines run without emulated links, and their clients have no location.
-        let others: SortedSet<_> = baselines.iter().map(|run| common(run)).collect();
-        for other in others.iter().filter(|other| **other != common(first)) {
-            shared.push_str(&format!("baselines: {other}\n"));
+        let baseline_conditions: SortedSet<_> =
+            baselines.iter().map(|run| describe_shared(run)).collect();
+        for other in baseline_conditions
+            .iter()
+            .filter(|other| **other != describe_shared(first))
+        {
+            shared_conditions.push_str(&format!("baselines: {other}\n"));
         }
     }
     let is_shown = |column: &&Column| match column.name {
-        LOAD => per_row.is_some(),
-        _ => column.says_something(groups),
+        LOAD_COLUMN => describe_per_row.is_some(),
+        _ => column.is_visible(groups),
     };
     let columns: Vec<_> = COLUMNS.iter().filter(is_shown).collect();
     let are_mixed = Family::are_mixed(groups);
     let mut rows = Vec::new();
     for group in sorted(groups) {
         let cells = columns.iter().map(|column| match column.name {
-            LOAD => per_row.unwrap_or(load)(group.first()),
-            RANK if are_mixed && group.rank.is_some() => {
+            LOAD_COLUMN => describe_per_row.unwrap_or(describe_load)(group.first()),
+            RANK_COLUMN if are_mixed && group.rank.is_some() => {
                 format!(
                     "{}: {}",
                     group.family.title().to_lowercase(),
@@ -195,31 +204,34 @@ fn compared(groups: &[Group<'_>]) -> String {
         .iter()
         .map(|column| column.name.to_owned())
         .collect();
-    let keys = columns.iter().take_while(|column| !column.figure).count();
-    let mut layout = Layout::new(header, keys, rows);
-    layout.secondary = &[
+    let key_columns = columns
+        .iter()
+        .take_while(|column| !column.is_measurement)
+        .count();
+    let mut layout = Layout::new(header, key_columns, rows);
+    layout.secondary_columns = &[
         &["messages/op", "syncs/op", "CPU/op"],
         &["p99.9", "max"],
         &["read p50", "write p50", "service p99", "not done"],
     ];
     let table = layout.render();
-    let marks = summary::marks(groups).into_iter();
+    let marks = summary::percentile_footnotes(groups).into_iter();
     let marks: String = marks.map(|note| format!("{note}\n")).collect();
-    format!("{shared}{}{table}{marks}", region_lines(groups))
+    format!("{shared_conditions}{}{table}{marks}", region_lines(groups))
 }
 
 /// Retries, stalls and fairness, if operations conflicted.
-fn contention(groups: &[Group<'_>]) -> String {
-    if !groups.iter().any(Group::is_contended) {
+fn contention_table(groups: &[RunGroup<'_>]) -> String {
+    if !groups.iter().any(RunGroup::is_contended) {
         return String::new();
     }
-    let row = |group: &Group<'_>| {
+    let row = |group: &RunGroup<'_>| {
         vec![
             distinct_title(groups, group.first()),
-            rate(group.goodput()),
-            decimals(group.detail(|run| run.per_operation.retries), 2),
-            micros(group.detail(|run| run.longest_stall_ms) * 1e3),
-            decimals(group.detail(|run| run.fairness), 2),
+            format_rate(group.goodput()),
+            decimals(group.optional_median(|run| run.per_operation.retries), 2),
+            micros(group.optional_median(|run| run.longest_stall_ms) * 1e3),
+            decimals(group.optional_median(|run| run.fairness), 2),
         ]
     };
     let visible = sorted(groups).into_iter();
@@ -239,9 +251,9 @@ fn contention(groups: &[Group<'_>]) -> String {
 }
 
 /// Latency by the clients' location, if they have one.
-fn locations(groups: &[Group<'_>]) -> String {
+fn location_table(groups: &[RunGroup<'_>]) -> String {
     let rows = sites::rows(&sorted(groups));
-    let columns = sites::Column::all(&rows);
+    let columns = sites::Column::with_values(&rows);
     if columns.is_empty() {
         return String::new();
     }
@@ -257,11 +269,13 @@ fn locations(groups: &[Group<'_>]) -> String {
 
 /// The CPU usage of idle nodes, if measured:
 /// `CPU of all nodes when idle: raft 1.5 %, multipaxos 2.3 % of a core`.
-fn idle(groups: &[Group<'_>]) -> String {
+fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
     // The load before does not matter to idle nodes, so a sweep shows each cluster once.
     let mut clusters = SortedSet::new();
-    let mut used = Vec::new();
-    let measured = groups.iter().filter(|group| group.idle().is_some());
+    let mut usages = Vec::new();
+    let measured = groups
+        .iter()
+        .filter(|group| group.idle_cpu_text().is_some());
     let sizes: SortedSet<_> = measured.map(|group| placement_of(group.first())).collect();
     let has_one_size = sizes.len() == 1;
     for group in groups {
@@ -270,23 +284,23 @@ fn idle(groups: &[Group<'_>]) -> String {
             true => run.title(),
             false => format!("{} ({})", run.title(), placement_of(run)),
         };
-        if let Some(idle) = group.idle()
+        if let Some(idle) = group.idle_cpu_text()
             && clusters.insert(name.clone())
         {
-            used.push(format!("{name} {idle}"));
+            usages.push(format!("{name} {idle}"));
         }
     }
-    match used.is_empty() {
+    match usages.is_empty() {
         true => String::new(),
         false => format!(
             "CPU of all nodes when idle: {} of a core\n",
-            used.join(", ")
+            usages.join(", ")
         ),
     }
 }
 
 /// Results of the searches, if there are any.
-fn searches(report: &Report) -> String {
+fn search_table(report: &Report) -> String {
     let found = search_results(report);
     let Some(first) = found.first() else {
         return String::new();
@@ -296,13 +310,13 @@ fn searches(report: &Report) -> String {
     let percents: Vec<u32> = percents
         .map(|found| found.shares.iter().map(|share| share.percent).collect())
         .unwrap_or_default();
-    let heads = percents
+    let share_headers = percents
         .iter()
         .map(|percent| format!("p50, p99 at {percent} %"));
     let rate = format!("ops/s with p99 within {}", micros(first.bound_us as f64));
     let header = ["algorithm".to_owned(), rate]
         .into_iter()
-        .chain(heads)
+        .chain(share_headers)
         .collect();
     for found in &found {
         let cells = percents.iter().map(|percent| {
@@ -330,8 +344,8 @@ struct Column {
     name: &'static str,
     /// Whether the column is a measurement. Those are hidden for a run that violated a safety
     /// property.
-    figure: bool,
-    select: fn(&Group<'_>) -> String,
+    is_measurement: bool,
+    select: fn(&RunGroup<'_>) -> String,
     visibility: Visibility,
 }
 
@@ -342,13 +356,13 @@ enum Visibility {
     WhenAny,
 }
 
-const LOAD: &str = "load";
-const RANK: &str = "rank";
+const LOAD_COLUMN: &str = "load";
+const RANK_COLUMN: &str = "rank";
 
-const fn figure(name: &'static str, select: fn(&Group<'_>) -> String) -> Column {
+const fn measurement_column(name: &'static str, select: fn(&RunGroup<'_>) -> String) -> Column {
     Column {
         name,
-        figure: true,
+        is_measurement: true,
         select,
         visibility: Visibility::Always,
     }
@@ -357,92 +371,100 @@ const fn figure(name: &'static str, select: fn(&Group<'_>) -> String) -> Column 
 const COLUMNS: [Column; 18] = [
     Column {
         name: "algorithm",
-        figure: false,
+        is_measurement: false,
         select: |group| group.first().title(),
         visibility: Visibility::Always,
     },
     Column {
         name: "nodes",
-        figure: false,
+        is_measurement: false,
         select: |group| nodes(group.first()).to_string(),
         visibility: Visibility::Always,
     },
     Column {
         name: "disk",
-        figure: false,
-        select: |group| disk(group.first()).to_owned(),
+        is_measurement: false,
+        select: |group| durability_name(group.first()).to_owned(),
         visibility: Visibility::Always,
     },
     Column {
-        name: LOAD,
-        figure: false,
-        select: |group| load(group.first()),
+        name: LOAD_COLUMN,
+        is_measurement: false,
+        select: |group| describe_load(group.first()),
         visibility: Visibility::Always,
     },
-    figure("ops/s", |group| group.throughput()),
-    figure("p50", |group| time(group, 0.5, |latency| latency.p50)),
-    figure("p99", |group| time(group, 0.99, |latency| latency.p99)),
-    figure("p99.9", |group| time(group, 0.999, |latency| latency.p999)),
-    figure("max", |group| micros(group.response(|latency| latency.max))),
+    measurement_column("ops/s", |group| group.throughput_text()),
+    measurement_column("p50", |group| {
+        percentile_cell(group, 0.5, |latency| latency.p50)
+    }),
+    measurement_column("p99", |group| {
+        percentile_cell(group, 0.99, |latency| latency.p99)
+    }),
+    measurement_column("p99.9", |group| {
+        percentile_cell(group, 0.999, |latency| latency.p999)
+    }),
+    measurement_column("max", |group| {
+        micros(group.response_time(|latency| latency.max))
+    }),
     Column {
         name: "read p50",
-        figure: true,
+        is_measurement: true,
         select: |group| median_in_mix(group, |run| run.reads_us),
         visibility: Visibility::WhenAny,
     },
     Column {
         name: "write p50",
-        figure: true,
+        is_measurement: true,
         select: |group| median_in_mix(group, |run| run.writes_us),
         visibility: Visibility::WhenAny,
     },
     // In a closed loop, service time equals response time.
     Column {
         name: "service p99",
-        figure: true,
+        is_measurement: true,
         select: |group| match group.first().rate {
-            Some(_) => micros(group.service(|latency| latency.p99)),
+            Some(_) => micros(group.service_time(|latency| latency.p99)),
             None => String::new(),
         },
         visibility: Visibility::WhenAny,
     },
     Column {
         name: "not done",
-        figure: true,
-        select: not_done,
+        is_measurement: true,
+        select: incomplete_operations_cell,
         visibility: Visibility::WhenAny,
     },
-    figure("messages/op", |group| {
+    measurement_column("messages/op", |group| {
         decimals(group.cost(|cost| cost.messages), 2)
     }),
-    figure("syncs/op", |group| {
+    measurement_column("syncs/op", |group| {
         decimals(group.cost(|cost| cost.syncs), 3)
     }),
-    figure("CPU/op", |group| micros(group.cost(|cost| cost.cpu_us))),
+    measurement_column("CPU/op", |group| micros(group.cost(|cost| cost.cpu_us))),
     Column {
         name: "outage",
-        figure: true,
-        select: summary::outages,
+        is_measurement: true,
+        select: summary::format_outages,
         visibility: Visibility::WhenAny,
     },
     Column {
-        name: RANK,
-        figure: false,
+        name: RANK_COLUMN,
+        is_measurement: false,
         select: rank_cell,
         visibility: Visibility::Always,
     },
 ];
 
 impl Column {
-    fn text(&self, group: &Group<'_>) -> String {
-        if self.figure && !group.is_safe() {
+    fn text(&self, group: &RunGroup<'_>) -> String {
+        if self.is_measurement && !group.is_safe() {
             "–".into()
         } else {
             (self.select)(group)
         }
     }
 
-    fn says_something(&self, groups: &[Group<'_>]) -> bool {
+    fn is_visible(&self, groups: &[RunGroup<'_>]) -> bool {
         let mut texts = groups.iter().map(self.select);
         match self.visibility {
             Visibility::Always => true,
@@ -451,12 +473,12 @@ impl Column {
     }
 }
 
-fn time(group: &Group<'_>, share: f64, select: fn(&Latency) -> u64) -> String {
+fn percentile_cell(group: &RunGroup<'_>, share: f64, select: fn(&Latency) -> u64) -> String {
     group.percentile(share, |run| Some(run.latency_us), select)
 }
 
 /// The median of reads or of writes; empty if the load has no reads.
-fn median_in_mix(group: &Group<'_>, select: fn(&Run) -> Option<Latency>) -> String {
+fn median_in_mix(group: &RunGroup<'_>, select: fn(&Run) -> Option<Latency>) -> String {
     match group.has_reads() {
         true => group.percentile(0.5, select, |latency| latency.p50),
         false => String::new(),
@@ -464,7 +486,7 @@ fn median_in_mix(group: &Group<'_>, select: fn(&Run) -> Option<Latency>) -> Stri
 }
 
 /// A group's rank, or why it has none.
-pub(super) fn rank_cell(group: &Group<'_>) -> String {
+pub(super) fn rank_cell(group: &RunGroup<'_>) -> String {
     let rank = match group.rank_label() {
         // Among runs that completed nothing, none is the first.
         Some(_) if group.goodput() == 0.0 => "no progress".into(),
@@ -483,19 +505,24 @@ pub(super) fn rank_cell(group: &Group<'_>) -> String {
 
 /// The settings that belong to a result's name.
 pub(super) fn setting(run: &Run) -> String {
-    format!("{} × {}, {}", nodes(run), disk(run), load(run))
+    format!(
+        "{} × {}, {}",
+        nodes(run),
+        durability_name(run),
+        describe_load(run)
+    )
 }
 
 /// Like `setting`, but without the load, for tables that state it once for all rows.
 pub(super) fn placement_of(run: &Run) -> String {
-    format!("{} × {}", nodes(run), disk(run))
+    format!("{} × {}", nodes(run), durability_name(run))
 }
 
 fn nodes(run: &Run) -> u32 {
     if run.is_baseline() { 1 } else { run.nodes }
 }
 
-pub(super) const fn disk(run: &Run) -> &'static str {
+pub(super) const fn durability_name(run: &Run) -> &'static str {
     match run.durability {
         Durability::Fsync => "fsync",
         Durability::Memory => "memory",
@@ -503,54 +530,66 @@ pub(super) const fn disk(run: &Run) -> &'static str {
 }
 
 /// A run's title, plus the distinguishing load settings if other runs have the same title.
-pub(super) fn distinct_title(groups: &[Group<'_>], run: &Run) -> String {
+pub(super) fn distinct_title(groups: &[RunGroup<'_>], run: &Run) -> String {
     let title = run.title();
     let runs = groups.iter().map(|group| group.first());
     // The shares of a searched rate are shown together.
-    let same = runs.filter(|other| other.title() == title && other.share == run.share);
-    let same: Vec<_> = same.collect();
-    let title = match same
+    let same_title = runs.filter(|other| other.title() == title && other.share == run.share);
+    let same_title: Vec<_> = same_title.collect();
+    let title = match same_title
         .iter()
         .all(|other| placement_of(other) == placement_of(run))
     {
         true => title,
         false => format!("{title}, {}", placement_of(run)),
     };
-    let others: Vec<_> = same
+    let other_loads: Vec<_> = same_title
         .iter()
-        .filter(|other| load(other) != load(run))
+        .filter(|other| describe_load(other) != describe_load(run))
         .collect();
-    if others.is_empty() {
+    if other_loads.is_empty() {
         return title;
     }
-    match others.iter().all(|other| work(other) == work(run)) {
-        true => format!("{title}, {}", pace(run)),
-        false => format!("{title}, {}", load(run)),
+    match other_loads
+        .iter()
+        .all(|other| describe_operations(other) == describe_operations(run))
+    {
+        true => format!("{title}, {}", describe_concurrency(run)),
+        false => format!("{title}, {}", describe_load(run)),
     }
 }
 
 /// Names the valid or invalid runs with this reason. Uses the algorithm's name if all its runs have
 /// the reason, and the load's name if all its repetitions do.
-pub(super) fn runs_with_reason(groups: &[Group<'_>], is_valid: bool, reason: &str) -> Vec<String> {
+pub(super) fn runs_with_reason(
+    groups: &[RunGroup<'_>],
+    is_valid: bool,
+    reason: &str,
+) -> Vec<String> {
     let matches = |run: &Run| run.verdict.valid == is_valid && has_reason(run, reason);
     // An invalid run shows the warning on its own line.
-    let counts = |run: &Run| run.verdict.valid || !is_valid;
+    let is_relevant = |run: &Run| run.verdict.valid || !is_valid;
     let mut names = Vec::new();
     for group in groups {
         for run in group.runs.iter().filter(|run| matches(run)) {
             let title = run.title();
-            let mut same = groups.iter().flat_map(|group| &group.runs);
-            let name = if same.all(|run| matches(run) || !counts(run) || run.title() != title) {
-                title
-            } else if group.runs.iter().all(|run| matches(run) || !counts(run)) {
-                distinct_title(groups, run)
-            } else {
-                format!(
-                    "{}, repetition {}",
-                    distinct_title(groups, run),
-                    run.repetition
-                )
-            };
+            let mut all_runs = groups.iter().flat_map(|group| &group.runs);
+            let name =
+                if all_runs.all(|run| matches(run) || !is_relevant(run) || run.title() != title) {
+                    title
+                } else if group
+                    .runs
+                    .iter()
+                    .all(|run| matches(run) || !is_relevant(run))
+                {
+                    distinct_title(groups, run)
+                } else {
+                    format!(
+                        "{}, repetition {}",
+                        distinct_title(groups, run),
+                        run.repetition
+                    )
+                };
             if !names.contains(&name) {
                 names.push(name);
             }
@@ -566,24 +605,32 @@ fn has_reason(run: &Run, reason: &str) -> bool {
         .any(|candidate| candidate == reason)
 }
 
-pub(super) fn load(run: &Run) -> String {
-    format!("{}, {}", pace(run), work(run))
+pub(super) fn describe_load(run: &Run) -> String {
+    format!(
+        "{}, {}",
+        describe_concurrency(run),
+        describe_operations(run)
+    )
 }
 
 /// Describes the concurrency or rate.
-fn pace(run: &Run) -> String {
-    let pace = match run.rate {
+fn describe_concurrency(run: &Run) -> String {
+    let concurrency = match run.rate {
         None => format!("{} clients closed", run.clients),
-        Some(rate) => format!("{} /s open, {} clients", grouped(rate), run.clients),
+        Some(rate) => format!(
+            "{} /s open, {} clients",
+            format_thousands(rate),
+            run.clients
+        ),
     };
-    match conditions::sites(run) {
-        sites if sites.is_empty() => pace,
-        sites => format!("{pace}, {sites}"),
+    match conditions::sites_phrase(run) {
+        sites if sites.is_empty() => concurrency,
+        sites => format!("{concurrency}, {sites}"),
     }
 }
 
 /// Describes the operations and the links.
-pub(super) fn work(run: &Run) -> String {
+pub(super) fn describe_operations(run: &Run) -> String {
     let link = run
         .link
         .as_ref()
@@ -592,15 +639,15 @@ pub(super) fn work(run: &Run) -> String {
     let mut phrases = vec![format!(
         "{} B{}{}{link}",
         run.payload,
-        reads(run),
-        keys(run)
+        describe_read_ratio(run),
+        describe_keys(run)
     )];
     phrases.extend(run.load.phrases());
     phrases.join(", ")
 }
 
 /// Describes the keys if they differ from the default: `, 100 keys, zipf 0.99`.
-fn keys(run: &Run) -> String {
+fn describe_keys(run: &Run) -> String {
     let mut text = String::new();
     if run.keys != Workload::default().keys {
         text.push_str(&format!(", {}", count_with_noun(run.keys as f64, "key")));
@@ -612,7 +659,7 @@ fn keys(run: &Run) -> String {
 }
 
 /// Describes the read ratio if it is not zero: `, 90 % reads`.
-fn reads(run: &Run) -> String {
+fn describe_read_ratio(run: &Run) -> String {
     // Round to three decimals: 0.29 × 100 is 28.999999999999996.
     let percent = (run.read_ratio * 1e5).round() / 1e3;
     match run.read_ratio > 0.0 {
@@ -621,7 +668,7 @@ fn reads(run: &Run) -> String {
     }
 }
 
-fn not_done(group: &Group<'_>) -> String {
+fn incomplete_operations_cell(group: &RunGroup<'_>) -> String {
     let parts = [
         (group.count(|run| run.failed), "failed"),
         (group.count(|run| run.aborted), "aborted"),
@@ -634,7 +681,7 @@ fn not_done(group: &Group<'_>) -> String {
     text.join(", ")
 }
 
-fn notes(groups: &[Group<'_>]) -> String {
+fn verdict_notes(groups: &[RunGroup<'_>]) -> String {
     let mut text = String::new();
     let mut warnings = SortedSet::new();
     for run in groups.iter().flat_map(|group| &group.runs) {

@@ -87,10 +87,10 @@ fn runs_with_different_group_counts_are_distinct_measurements() {
         text.contains("\"placement\": \"same host\",\n      \"groups\": 48"),
         "{text}"
     );
-    let read: Report = serde_json::from_str(&text).unwrap();
-    assert_eq!(read.runs[0], report.runs[0]);
-    assert_eq!(read.runs[0].title(), "raft, 48 groups");
-    let comparison = compare::Diff::between(&sample(), &read);
+    let parsed: Report = serde_json::from_str(&text).unwrap();
+    assert_eq!(parsed.runs[0], report.runs[0]);
+    assert_eq!(parsed.runs[0].title(), "raft, 48 groups");
+    let comparison = compare::Diff::between(&sample(), &parsed);
     assert!(comparison.is_empty(), "{comparison:?}");
 }
 
@@ -103,8 +103,8 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
     let text = report.to_json();
     assert!(text.contains("\"idle_cores\": 0.0153"), "{text}");
     assert!(!text.contains("idle: "), "{text}");
-    let read: Report = serde_json::from_str(&text).unwrap();
-    assert_eq!(read, report);
+    let parsed: Report = serde_json::from_str(&text).unwrap();
+    assert_eq!(parsed, report);
     let table = report.to_text();
     assert!(
         table.contains("when idle: raft 1.5 % of a core\n"),
@@ -116,15 +116,15 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
     );
     assert!(!old.to_text().contains("when idle"));
     // Idle CPU usage is compared only if both reports include it.
-    let idle = |old: &Report, new: &Report| {
+    let idle_change = |old: &Report, new: &Report| {
         let comparison = compare::Diff::between(old, new);
         let mut differences = comparison.differences.into_iter();
         differences.find(|difference| difference.metric == "idle CPU")
     };
-    assert!(idle(&old, &report).is_none());
+    assert!(idle_change(&old, &report).is_none());
     let mut degraded = report.clone();
     degraded.runs[0].idle_cores = Some(0.5);
-    assert!(idle(&report, &degraded).is_some());
+    assert!(idle_change(&report, &degraded).is_some());
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn invalid_load_is_named_among_several() {
 }
 
 #[test]
-fn a_warning_names_its_runs_unless_it_is_for_all() {
+fn a_warning_names_its_runs_unless_all_runs_share_the_warning() {
     let mut report = report();
     let run = |algorithm: &str, clients, repetition, warnings: &[&str]| {
         let mut run = Run {
@@ -272,7 +272,7 @@ fn repetitions_are_one_row_with_an_interval() {
 }
 
 /// An open loop with an outage of one second.
-fn stalled() -> Report {
+fn stalled_report() -> Report {
     let mut report = report();
     let mut run = report.runs[0].clone();
     (run.mode, run.rate) = (model::Loop::Open, Some(2_000.0));
@@ -291,7 +291,7 @@ fn stalled() -> Report {
 
 #[test]
 fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
-    let report = stalled();
+    let report = stalled_report();
     let expected = "p99 counted from the intended start is 812.00 ms, from the sending 2.90 ms: 280 times, 2.4 \
                 orders of magnitude";
     let text = report.to_text();
@@ -306,15 +306,15 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
         "{page}"
     );
     // In a closed loop both times are the same, so there is no sentence.
-    let mut closed = report;
-    closed.runs[0].rate = None;
-    assert!(!closed.to_text().contains("orders of magnitude"));
-    assert!(!closed.plain_html().contains("the sending"));
+    let mut closed_loop_report = report;
+    closed_loop_report.runs[0].rate = None;
+    assert!(!closed_loop_report.to_text().contains("orders of magnitude"));
+    assert!(!closed_loop_report.plain_html().contains("the sending"));
 }
 
 #[test]
 fn outage_is_reported_by_phase() {
-    let report = stalled();
+    let report = stalled_report();
     let expected = "kill leader (node 1) at 3.00 s: detect 251 ms, elect 10 ms, first commit 151 ms (known to 6 ms)";
     assert!(report.to_text().contains(expected));
     let page = report.plain_html();
@@ -331,7 +331,7 @@ fn outage_is_reported_by_phase() {
 
 #[test]
 fn outages_and_failures_are_those_of_all_repetitions() {
-    let mut report = stalled();
+    let mut report = stalled_report();
     let run = report.runs[0].clone();
     let repeat_run = |repetition, outage_ms, timeouts| {
         let mut run = Run {
@@ -342,9 +342,9 @@ fn outages_and_failures_are_those_of_all_repetitions() {
         run.faults[0].outage_ms = outage_ms;
         run
     };
-    let slow = repeat_run(0, Some(900.0), 700);
+    let slow_run = repeat_run(0, Some(900.0), 700);
     report.runs = vec![
-        slow.clone(),
+        slow_run.clone(),
         repeat_run(1, Some(300.0), 20),
         repeat_run(2, Some(310.0), 30),
     ];
@@ -354,7 +354,7 @@ fn outages_and_failures_are_those_of_all_repetitions() {
         "{text}"
     );
     assert!(text.contains(" 30 timed out"), "{text}");
-    report.runs = vec![slow, repeat_run(1, None, 20), repeat_run(2, None, 30)];
+    report.runs = vec![slow_run, repeat_run(1, None, 20), repeat_run(2, None, 30)];
     let text = report.to_text();
     assert!(text.contains("> 5000 ms"), "{text}");
 }
@@ -362,7 +362,7 @@ fn outages_and_failures_are_those_of_all_repetitions() {
 /// The outage was observed for five seconds; its end is unknown.
 #[test]
 fn unfinished_outage_has_its_observed_length() {
-    let mut report = stalled();
+    let mut report = stalled_report();
     report.runs[0].faults[0].outage_ms = None;
     let (text, page) = (report.to_text(), report.plain_html());
     assert!(text.contains("> 5000 ms"), "{text}");
@@ -375,7 +375,7 @@ fn unfinished_outage_has_its_observed_length() {
 #[test]
 fn fault_that_was_not_injected_has_no_outage() {
     for reason in [model::FaultReport::NO_TARGET, model::FaultReport::TOO_LATE] {
-        let mut report = stalled();
+        let mut report = stalled_report();
         let fault = &mut report.runs[0].faults[0];
         (fault.outage_ms, fault.recovery) = (None, None);
         fault.detail = Some(format!("it was never injected: {reason}"));
@@ -389,7 +389,7 @@ fn fault_that_was_not_injected_has_no_outage() {
 
 #[test]
 fn aborted_run_is_marked_and_has_no_figures() {
-    let mut report = stalled();
+    let mut report = stalled_report();
     let mut run = report.runs[0].clone();
     (run.throughput_ops, run.repetition) = (f64::NAN, 1);
     (run.operations, run.timeouts, run.timeline) = (0, 0, Vec::new());
@@ -493,7 +493,7 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
 }
 
 #[test]
-fn every_kind_of_invalid_run_is_marked_and_explained_and_the_next_one_leads() {
+fn every_kind_of_invalid_run_is_marked_and_the_valid_run_leads() {
     let reasons = [
         "starved: free clients",
         "rate: 1 of 2",
@@ -502,16 +502,16 @@ fn every_kind_of_invalid_run_is_marked_and_explained_and_the_next_one_leads() {
     for reason in reasons {
         let mut report = report();
         let valid = report.runs[0].clone();
-        let mut bad = Run {
+        let mut invalid_run = Run {
             algorithm: "paxos".into(),
             throughput_ops: 99_999.0,
             ..valid.clone()
         };
-        bad.verdict = model::Verdict {
+        invalid_run.verdict = model::Verdict {
             valid: false,
             reasons: vec![reason.into()],
         };
-        report.runs = vec![bad, valid];
+        report.runs = vec![invalid_run, valid];
         let text = report.to_text();
         let row = |name: &str| {
             rows(&text)

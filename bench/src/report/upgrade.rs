@@ -4,16 +4,16 @@ use super::model::{FaultReport, Run, Verdict};
 use serde::{Deserialize, Deserializer};
 
 /// Deserializes and upgrades the runs of a report.
-pub(super) fn runs<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Run>, D::Error> {
-    let mut runs = Vec::<Run>::deserialize(from)?;
+pub(super) fn runs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Run>, D::Error> {
+    let mut runs = Vec::<Run>::deserialize(deserializer)?;
     runs.iter_mut()
         .filter(|run| run.load.version == 1)
-        .for_each(run);
+        .for_each(upgrade_run);
     Ok(runs)
 }
 
 /// Fills the fields that an old run lacks.
-pub(crate) fn run(run: &mut Run) {
+pub(crate) fn upgrade_run(run: &mut Run) {
     for reason in &run.verdict.reasons {
         run.writes_only |= reason.starts_with("writes only: ");
         if let Some(system) = reason.strip_prefix(Verdict::ANOTHER_SYSTEM) {
@@ -26,11 +26,11 @@ pub(crate) fn run(run: &mut Run) {
     if let Some((_, number)) = run.placement.rsplit_once(", report ") {
         run.origin = run.origin.or_else(|| number.parse().ok());
     }
-    run.faults.iter_mut().for_each(fault);
+    run.faults.iter_mut().for_each(upgrade_fault);
 }
 
 /// Fills the fields that an old fault lacks.
-pub(crate) fn fault(fault: &mut FaultReport) {
+pub(crate) fn upgrade_fault(fault: &mut FaultReport) {
     let detail = fault.detail.as_deref().unwrap_or_default();
     fault.skipped |=
         detail.contains(FaultReport::NO_TARGET) || detail.contains(FaultReport::TOO_LATE);

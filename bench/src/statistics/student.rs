@@ -8,7 +8,7 @@ use std::f64::consts::FRAC_PI_2;
 
 /// From this many samples on, the highest and the lowest fifth are trimmed (Yuen's method), so that
 /// one disturbed run does not hide a difference. Fewer samples cannot spare the degrees of freedom.
-const TRIM_FROM: usize = 8;
+const MIN_SAMPLES_TO_TRIM: usize = 8;
 
 /// The ratio of two independent series. The interval misses the true ratio with probability
 /// `alpha`. None unless both have two samples, and all samples are positive and finite.
@@ -54,18 +54,22 @@ impl LogMean {
             return None;
         }
         logs.sort_unstable_by(f64::total_cmp);
-        let trimmed = if count < TRIM_FROM { 0 } else { count / 5 };
-        let trimmed_logs = &logs[trimmed..count - trimmed];
+        let trim_count = if count < MIN_SAMPLES_TO_TRIM {
+            0
+        } else {
+            count / 5
+        };
+        let trimmed_logs = &logs[trim_count..count - trim_count];
         let degrees = trimmed_logs.len() - 1;
         // The variance of the kept samples alone would understate the error.
         let winsorized = logs
             .iter()
             .map(|log| log.clamp(trimmed_logs[0], trimmed_logs[degrees]));
         let centre = winsorized.clone().sum::<f64>() / count as f64;
-        let squares: f64 = winsorized.map(|log| (log - centre).powi(2)).sum();
+        let sum_of_squares: f64 = winsorized.map(|log| (log - centre).powi(2)).sum();
         Some(Self {
             value: trimmed_logs.iter().sum::<f64>() / trimmed_logs.len() as f64,
-            variance: squares / (trimmed_logs.len() * degrees) as f64,
+            variance: sum_of_squares / (trimmed_logs.len() * degrees) as f64,
             degrees: degrees as u32,
         })
     }
@@ -99,10 +103,10 @@ pub(crate) fn critical_value(degrees: u32, alpha: f64) -> f64 {
 /// The integral of cos^power from zero to `angle`, by the reduction formula.
 fn cosine_integral(power: u32, angle: f64) -> f64 {
     let (sin, cos) = angle.sin_cos();
-    let lowest = if power.is_multiple_of(2) { angle } else { sin };
+    let base_case = if power.is_multiple_of(2) { angle } else { sin };
     let powers = (2 + power % 2..=power).step_by(2).map(f64::from);
-    powers.fold(lowest, |lower, n| {
-        (cos.powf(n - 1.0) * sin + (n - 1.0) * lower) / n
+    powers.fold(base_case, |previous_integral, n| {
+        (cos.powf(n - 1.0) * sin + (n - 1.0) * previous_integral) / n
     })
 }
 

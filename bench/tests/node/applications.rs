@@ -31,13 +31,13 @@ pub(crate) trait Log:
     Algorithm<Request = replicated_log::Request, Event = replicated_log::Event>
 {
     /// Options under which a membership change is cheap enough to repeat hundreds of times.
-    fn cheap_changes() -> Self::Options {
+    fn cheap_membership_options() -> Self::Options {
         Self::Options::default()
     }
 }
 impl Log for raft::Raft {}
 impl Log for multipaxos::MultiPaxos {
-    fn cheap_changes() -> Self::Options {
+    fn cheap_membership_options() -> Self::Options {
         multipaxos::Options {
             alpha: 16,
             ..Default::default()
@@ -47,7 +47,7 @@ impl Log for multipaxos::MultiPaxos {
 
 /// The list of all committed commands.
 #[derive(Default)]
-pub(crate) struct List {
+pub(crate) struct CommandList {
     commands: Vec<u64>,
     pub(crate) proposals: BTreeSet<u64>,
     /// How many commands were committed when each read began.
@@ -59,18 +59,18 @@ pub(crate) struct ListHistory {
     commands: Vec<u64>,
     rejected: BTreeSet<u64>,
     acknowledged: usize,
-    pub(crate) unknown: usize,
+    pub(crate) unknown_outcomes: usize,
     pub(crate) reads: usize,
     pub(crate) restores: usize,
 }
 
-impl List {
+impl CommandList {
     pub(crate) fn state(&self) -> Bytes {
         encode(&self.commands)
     }
 }
 
-impl<P: Log> Application<P> for List {
+impl<P: Log> Application<P> for CommandList {
     type History = ListHistory;
 
     fn submit(&mut self, node: &mut Node<P, TestStore>, number: u64, history: &mut ListHistory) {
@@ -125,7 +125,7 @@ impl<P: Log> Application<P> for List {
             }
             LogEvent::OutcomeUnknown { token } => {
                 assert!(self.proposals.remove(&token.0));
-                history.unknown += 1;
+                history.unknown_outcomes += 1;
             }
             _ => {}
         }

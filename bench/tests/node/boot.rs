@@ -6,9 +6,9 @@ use consensus_core::{
     log::Commands,
 };
 
-struct Discard;
+struct NullOutlet;
 
-impl<M, E> Outlet<M, E> for Discard {
+impl<M, E> Outlet<M, E> for NullOutlet {
     fn message(&mut self, _: NodeId, _: M) {}
     fn event(&mut self, _: E) {}
     fn release(&mut self, _: Lsn) {}
@@ -16,7 +16,7 @@ impl<M, E> Outlet<M, E> for Discard {
 
 const NODE: NodeId = NodeId(1);
 
-fn check<P: Algorithm>(options: &P::Options, requests: &[P::Request]) {
+fn assert_used_boot_is_rejected<P: Algorithm>(options: &P::Options, requests: &[P::Request]) {
     let config = P::config(options, &Members::new([NODE]).unwrap(), NODE).unwrap();
     let mut protocol = P::recover(config.clone(), Boot(2), []).unwrap();
     let (mut stepper, mut records) = (Stepper::new(Lsn::ZERO), Vec::new());
@@ -25,7 +25,7 @@ fn check<P: Algorithm>(options: &P::Options, requests: &[P::Request]) {
         .chain(requests.iter().cloned().map(Input::Request))
     {
         let write = |lsn, record| records.push((lsn, record));
-        stepper.settle(&mut protocol, Time::ZERO, [input], &mut Discard, write);
+        stepper.settle(&mut protocol, Time::ZERO, [input], &mut NullOutlet, write);
     }
     let recovers = |boot| P::recover(config.clone(), Boot(boot), records.clone()).is_ok();
     // A host restarts a replicated log without a new boot number.
@@ -49,7 +49,7 @@ fn a_ballot_is_not_reused() {
         instance,
         value: "value".into(),
     };
-    check::<paxos::Paxos>(&Default::default(), &[propose]);
+    assert_used_boot_is_rejected::<paxos::Paxos>(&Default::default(), &[propose]);
     let requests = [
         replicated_log::Request::TransferLeadership {
             token,
@@ -60,7 +60,7 @@ fn a_ballot_is_not_reused() {
             commands: Commands::one(b"command"),
         },
     ];
-    check::<multipaxos::MultiPaxos>(&Default::default(), &requests);
+    assert_used_boot_is_rejected::<multipaxos::MultiPaxos>(&Default::default(), &requests);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_transaction_id_is_not_reused() {
         },
     ];
     for one_phase in [false, true] {
-        check::<twophase::TwoPhase>(
+        assert_used_boot_is_rejected::<twophase::TwoPhase>(
             &twophase::Options {
                 one_phase,
                 ..Default::default()
@@ -92,5 +92,5 @@ fn a_transaction_id_is_not_reused() {
             &requests,
         );
     }
-    check::<threephase::ThreePhase>(&Default::default(), &requests);
+    assert_used_boot_is_rejected::<threephase::ThreePhase>(&Default::default(), &requests);
 }

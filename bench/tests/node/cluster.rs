@@ -15,12 +15,12 @@ use std::{
 };
 
 pub(crate) const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-const TICK: Duration = Duration::from_millis(10);
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Counts the crash points of all stores: one before each call takes effect, and one after.
 #[derive(Default)]
 pub(crate) struct CrashPoints {
-    pub(crate) passed: Cell<u64>,
+    pub(crate) passed_count: Cell<u64>,
     pub(crate) fail_at: Cell<Option<u64>>,
 }
 
@@ -28,17 +28,20 @@ pub(crate) struct CrashPoints {
 #[derive(Clone, Default)]
 pub(crate) struct TestStore {
     pub(crate) blocks: Rc<RefCell<MemoryStore>>,
-    pub(crate) points: Rc<CrashPoints>,
+    pub(crate) crash_points: Rc<CrashPoints>,
 }
 
 impl TestStore {
-    fn call<T>(
+    fn with_crash_points<T>(
         &self,
         call: impl FnOnce(&mut MemoryStore) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let crash_point = || {
-            let point = self.points.passed.replace(self.points.passed.get() + 1);
-            if self.points.fail_at.get() == Some(point) {
+            let point = self
+                .crash_points
+                .passed_count
+                .replace(self.crash_points.passed_count.get() + 1);
+            if self.crash_points.fail_at.get() == Some(point) {
                 Err("power loss")
             } else {
                 Ok(())
@@ -60,13 +63,13 @@ impl Store for TestStore {
         self.blocks.borrow().id()
     }
     fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        self.call(MemoryStore::load)
+        self.with_crash_points(MemoryStore::load)
     }
     fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
-        self.call(|store| store.append(number, block))
+        self.with_crash_points(|store| store.append(number, block))
     }
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
-        self.call(|store| store.release(before))
+        self.with_crash_points(|store| store.release(before))
     }
 }
 
@@ -93,7 +96,7 @@ pub(crate) struct Cluster<P: NodeProtocol, A: Application<P>> {
     pub(crate) stores: BTreeMap<NodeId, TestStore>,
     pub(crate) history: A::History,
     pub(crate) options: NodeOptions<P::Options>,
-    pub(crate) points: Rc<CrashPoints>,
+    pub(crate) crash_points: Rc<CrashPoints>,
     /// Whether messages are lost, repeated and delayed.
     pub(crate) is_lossy: bool,
     pub(crate) isolated: Option<NodeId>,
@@ -112,7 +115,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
             stores: BTreeMap::new(),
             history: A::History::default(),
             options,
-            points: Rc::default(),
+            crash_points: Rc::default(),
             is_lossy: false,
             isolated: None,
             network: Vec::new(),
@@ -120,7 +123,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
             submitted: 0,
             rng: Pcg64::seed_from_u64(seed),
         };
-        cluster.points.fail_at.set(fail_at);
+        cluster.crash_points.fail_at.set(fail_at);
         for id in MEMBERS {
             cluster.replace_store(id);
             cluster.restart(id);
@@ -131,7 +134,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
     pub(crate) fn replace_store(&mut self, id: NodeId) -> TestStore {
         let store = TestStore {
             blocks: Rc::default(),
-            points: self.points.clone(),
+            crash_points: self.crash_points.clone(),
         };
         self.stores.insert(id, store.clone());
         store
@@ -161,9 +164,9 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
         }
     }
 
-    pub(crate) fn run(&mut self, ticks: usize) {
+    pub(crate) fn run_ticks(&mut self, ticks: usize) {
         for _ in 0..ticks {
-            self.now += TICK;
+            self.now += TICK_INTERVAL;
             self.deliver();
             self.step();
         }
@@ -171,11 +174,11 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
 
     fn deliver(&mut self) {
         for (from, to, bytes) in std::mem::take(&mut self.network) {
-            let mut is_hit = || self.is_lossy && self.rng.random_ratio(1, 16);
-            if is_hit() {
+            let mut draw_fault = || self.is_lossy && self.rng.random_ratio(1, 16);
+            if draw_fault() {
                 self.network.push((from, to, bytes.clone()));
             }
-            let is_lost = is_hit() || [Some(from), Some(to)].contains(&self.isolated);
+            let is_lost = draw_fault() || [Some(from), Some(to)].contains(&self.isolated);
             if !is_lost && let Some((node, _)) = self.running.get_mut(&to) {
                 node.receive(from, bytes);
             }
@@ -211,14 +214,14 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
             if is_reached(self) {
                 return;
             }
-            self.run(8);
+            self.run_ticks(8);
         }
         panic!("timed out waiting for {goal}");
     }
 
     /// Submits operations until `count` more have succeeded.
     #[track_caller]
-    pub(crate) fn complete(&mut self, count: usize) {
+    pub(crate) fn complete_operations(&mut self, count: usize) {
         let target = A::successes(&self.history) + count;
         self.run_until("progress", |cluster| {
             cluster.submit();
@@ -228,7 +231,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
 
     #[track_caller]
     pub(crate) fn converge(&mut self) {
-        self.run(8);
+        self.run_ticks(8);
         self.run_until("equal states", |cluster| {
             cluster
                 .running

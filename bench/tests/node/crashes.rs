@@ -2,32 +2,32 @@
 //! number of seeds.
 
 use crate::{
-    applications::{Ledger, List, Register},
+    applications::{CommandList, Ledger, Register},
     cluster::{Application, Cluster, MEMBERS},
 };
 use consensus_core::{NodeId, node::NodeProtocol};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-fn scenario<P: NodeProtocol, A: Application<P>>(
+fn run_scenario<P: NodeProtocol, A: Application<P>>(
     options: P::Options,
     seed: u64,
     fail_at: Option<u64>,
 ) -> Cluster<P, A> {
     let mut cluster = Cluster::<P, A>::new(options, seed, fail_at);
     cluster.is_lossy = true;
-    cluster.complete(3);
+    cluster.complete_operations(3);
     // In a replicated log, this node falls behind the others' snapshots.
     cluster.isolated = Some(NodeId(1 + (seed % 3) as u16));
     for _ in 0..12 {
         cluster.submit();
-        cluster.run(8);
+        cluster.run_ticks(8);
     }
     cluster.isolated = None;
-    cluster.complete(2);
+    cluster.complete_operations(2);
     cluster.is_lossy = false;
     cluster.converge();
     MEMBERS.into_iter().for_each(|id| cluster.restart(id));
-    cluster.complete(1);
+    cluster.complete_operations(1);
     cluster.converge();
     for (node, _) in cluster.running.values() {
         assert_eq!(node.dropped().next(), None);
@@ -35,11 +35,11 @@ fn scenario<P: NodeProtocol, A: Application<P>>(
     cluster
 }
 
-fn check<P: NodeProtocol, A: Application<P>>(options: P::Options) {
+fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::Options) {
     let seeds = std::env::var("NODE_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
     let mut crashes = 0;
     for seed in 0..seeds {
-        let baseline = scenario::<P, A>(options.clone(), seed, None);
+        let baseline = run_scenario::<P, A>(options.clone(), seed, None);
         assert!(
             baseline
                 .stores
@@ -47,25 +47,25 @@ fn check<P: NodeProtocol, A: Application<P>>(options: P::Options) {
                 .any(|store| store.contents()[0].0 > 1),
             "nothing was released"
         );
-        for point in 0..baseline.points.passed.get() {
-            let run = || scenario::<P, A>(options.clone(), seed, Some(point));
+        for point in 0..baseline.crash_points.passed_count.get() {
+            let run = || run_scenario::<P, A>(options.clone(), seed, Some(point));
             let Ok(cluster) = catch_unwind(AssertUnwindSafe(run)) else {
                 panic!("seed {seed}, crash point {point}");
             };
-            assert!(cluster.points.passed.get() > point);
+            assert!(cluster.crash_points.passed_count.get() > point);
             crashes += 1;
         }
     }
     println!("{}: {crashes} crash points in {seeds} seeds", P::NAME);
 
     let mut cluster = Cluster::<P, A>::new(options, 0, None);
-    cluster.complete(300);
+    cluster.complete_operations(300);
     for store in cluster.stores.values() {
         let blocks = store.contents();
-        let written = blocks.last().unwrap().0 as usize;
+        let blocks_written = blocks.last().unwrap().0 as usize;
         assert!(
-            blocks.len() < written / 3,
-            "{} of {written} blocks remain",
+            blocks.len() < blocks_written / 3,
+            "{} of {blocks_written} blocks remain",
             blocks.len()
         );
     }
@@ -73,7 +73,7 @@ fn check<P: NodeProtocol, A: Application<P>>(options: P::Options) {
 
 #[test]
 fn raft_survives_every_crash_and_compacts() {
-    check::<raft::Raft, List>(raft::Options {
+    check_crashes_and_compaction::<raft::Raft, CommandList>(raft::Options {
         keep_bytes: 0,
         ..Default::default()
     });
@@ -81,7 +81,7 @@ fn raft_survives_every_crash_and_compacts() {
 
 #[test]
 fn multipaxos_survives_every_crash_and_compacts() {
-    check::<multipaxos::MultiPaxos, List>(multipaxos::Options {
+    check_crashes_and_compaction::<multipaxos::MultiPaxos, CommandList>(multipaxos::Options {
         keep_bytes: 0,
         ..Default::default()
     });
@@ -89,12 +89,12 @@ fn multipaxos_survives_every_crash_and_compacts() {
 
 #[test]
 fn paxos_survives_every_crash_and_compacts() {
-    check::<paxos::Paxos, Register>(paxos::Options::default());
+    check_crashes_and_compaction::<paxos::Paxos, Register>(paxos::Options::default());
 }
 
 #[test]
 fn twophase_survives_every_crash_and_compacts() {
-    check::<twophase::TwoPhase, Ledger>(twophase::Options {
+    check_crashes_and_compaction::<twophase::TwoPhase, Ledger>(twophase::Options {
         reclaim_step: 2,
         ..Default::default()
     });
@@ -103,7 +103,7 @@ fn twophase_survives_every_crash_and_compacts() {
 #[test]
 fn threephase_survives_every_crash_and_compacts() {
     let mode = threephase::Mode::Quorum;
-    check::<threephase::ThreePhase, Ledger>(threephase::Options {
+    check_crashes_and_compaction::<threephase::ThreePhase, Ledger>(threephase::Options {
         mode,
         ..Default::default()
     });

@@ -2,7 +2,7 @@
 //! of its commands.
 
 use crate::{
-    applications::{List, Log},
+    applications::{CommandList, Log},
     cluster::{Cluster, MEMBERS},
 };
 use consensus_core::{
@@ -12,17 +12,20 @@ use consensus_core::{
 };
 
 /// Returns a cluster that has committed commands, its leader and a follower.
-fn started<P: Log>(options: P::Options, seed: u64) -> (Cluster<P, List>, NodeId, NodeId) {
+fn start_cluster<P: Log>(
+    options: P::Options,
+    seed: u64,
+) -> (Cluster<P, CommandList>, NodeId, NodeId) {
     let mut cluster = Cluster::new(options, seed, None);
-    cluster.complete(3);
+    cluster.complete_operations(3);
     cluster.converge();
     let leader = cluster.node(NodeId(1)).leader().unwrap();
     (cluster, leader, NodeId(leader.0 % 3 + 1))
 }
 
 #[track_caller]
-fn change<P: Log>(
-    cluster: &mut Cluster<P, List>,
+fn change_membership<P: Log>(
+    cluster: &mut Cluster<P, CommandList>,
     change: MemberChange,
     is_done: impl Fn(Membership) -> bool,
 ) {
@@ -38,7 +41,7 @@ fn change<P: Log>(
     });
 }
 
-fn has_dropped<P: Log>(cluster: &Cluster<P, List>, reason: &DropReason) -> bool {
+fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -> bool {
     let mut drops = cluster
         .running
         .values()
@@ -48,52 +51,58 @@ fn has_dropped<P: Log>(cluster: &Cluster<P, List>, reason: &DropReason) -> bool 
 
 /// Returns the number of crash points.
 fn replace_store<P: Log>(options: P::Options, crash_after: Option<u64>) -> u64 {
-    let (mut cluster, leader, lost) = started::<P>(options, 0);
-    let store = cluster.replace_store(lost);
-    let node = Node::<P, _>::join(lost, &MEMBERS, store, cluster.options.clone()).unwrap();
+    let (mut cluster, leader, replaced_node) = start_cluster::<P>(options, 0);
+    let store = cluster.replace_store(replaced_node);
+    let node = Node::<P, _>::join(replaced_node, &MEMBERS, store, cluster.options.clone()).unwrap();
     let member = node.member();
     assert_eq!(node.committed_members(), None);
-    cluster.running.insert(lost, (node, List::default()));
-    cluster.complete(2);
+    cluster
+        .running
+        .insert(replaced_node, (node, CommandList::default()));
+    cluster.complete_operations(2);
     assert!(has_dropped(&cluster, &DropReason::ReceiverReplaced));
 
-    let start = cluster.points.passed.get();
+    let first_crash_point = cluster.crash_points.passed_count.get();
     cluster
-        .points
+        .crash_points
         .fail_at
-        .set(crash_after.map(|points| start + points));
-    change(&mut cluster, MemberChange::Remove(lost), |members| {
-        members.find(lost).is_none()
+        .set(crash_after.map(|points| first_crash_point + points));
+    change_membership(
+        &mut cluster,
+        MemberChange::Remove(replaced_node),
+        |members| members.find(replaced_node).is_none(),
+    );
+    change_membership(&mut cluster, MemberChange::AddLearner(member), |members| {
+        members.find(replaced_node).is_some()
     });
-    change(&mut cluster, MemberChange::AddLearner(member), |members| {
-        members.find(lost).is_some()
-    });
-    change(&mut cluster, MemberChange::Promote(lost), |members| {
-        members.voters.len() == 3
-    });
+    change_membership(
+        &mut cluster,
+        MemberChange::Promote(replaced_node),
+        |members| members.voters.len() == 3,
+    );
     cluster.converge();
     // The new store is now needed for a majority.
     cluster.running.remove(&leader);
-    cluster.restart(lost);
-    cluster.complete(2);
+    cluster.restart(replaced_node);
+    cluster.complete_operations(2);
     cluster.converge();
-    cluster.points.passed.get() - start
+    cluster.crash_points.passed_count.get() - first_crash_point
 }
 
 fn a_lost_store_is_replaced_despite_any_crash<P: Log>() {
     replace_store::<P>(P::Options::default(), None);
-    for point in 0..replace_store::<P>(P::cheap_changes(), None) {
-        replace_store::<P>(P::cheap_changes(), Some(point));
+    for point in 0..replace_store::<P>(P::cheap_membership_options(), None) {
+        replace_store::<P>(P::cheap_membership_options(), Some(point));
     }
 }
 
 fn a_wiped_node_completes_no_quorum<P: Log>() {
-    let (mut cluster, leader, wiped) = started::<P>(P::Options::default(), 1);
+    let (mut cluster, leader, wiped_node) = start_cluster::<P>(P::Options::default(), 1);
     cluster.running.clear();
-    cluster.replace_store(wiped);
-    cluster.restart(wiped);
+    cluster.replace_store(wiped_node);
+    cluster.restart(wiped_node);
     cluster.restart(leader);
-    cluster.run(500);
+    cluster.run_ticks(500);
     assert!(has_dropped(&cluster, &DropReason::SenderReplaced));
     assert!(
         cluster
@@ -105,52 +114,52 @@ fn a_wiped_node_completes_no_quorum<P: Log>() {
 
 fn a_deposed_leader_resolves_its_proposals<P: Log>() {
     // With the small limit, the others compact the entries that replace the proposals.
-    for (compact_bytes, unknown) in [(u64::MAX, 0), (200, 2)] {
-        let (mut cluster, ..) = started::<P>(P::Options::default(), 2);
+    for (compact_bytes, expected_unknown) in [(u64::MAX, 0), (200, 2)] {
+        let (mut cluster, ..) = start_cluster::<P>(P::Options::default(), 2);
         cluster.options.compact_bytes = compact_bytes;
         MEMBERS.into_iter().for_each(|id| cluster.restart(id));
-        cluster.complete(1);
+        cluster.complete_operations(1);
         cluster.converge();
         let leader = cluster.node(NodeId(1)).leader().unwrap();
         cluster.isolated = Some(leader);
         cluster.submit();
-        cluster.run(200);
+        cluster.run_ticks(200);
         assert_eq!(cluster.running[&leader].1.proposals.len(), 2);
-        cluster.complete(100);
+        cluster.complete_operations(100);
         cluster.isolated = None;
         cluster.converge();
         assert!(cluster.running[&leader].1.proposals.is_empty());
-        assert_eq!(cluster.history.unknown, unknown);
+        assert_eq!(cluster.history.unknown_outcomes, expected_unknown);
         assert!(cluster.history.reads > 0);
     }
 }
 
 fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
-    let (mut cluster, leader, behind) = started::<P>(P::Options::default(), 3);
-    cluster.isolated = Some(behind);
-    cluster.complete(200);
-    cluster.run(20);
+    let (mut cluster, leader, lagging_node) = start_cluster::<P>(P::Options::default(), 3);
+    cluster.isolated = Some(lagging_node);
+    cluster.complete_operations(200);
+    cluster.run_ticks(20);
     // The leader takes a snapshot while it has a change that will never be committed.
-    cluster.running.remove(&behind);
+    cluster.running.remove(&lagging_node);
     cluster.isolated = Some(leader);
     let (node, list) = cluster.running.get_mut(&leader).unwrap();
     node.change_members(
         Token(0),
-        [MemberChange::Remove(NodeId(6 - leader.0 - behind.0))],
+        [MemberChange::Remove(NodeId(6 - leader.0 - lagging_node.0))],
     );
     node.snapshot(list.state()).unwrap();
-    cluster.run(2);
+    cluster.run_ticks(2);
     cluster.running.retain(|id, _| *id == leader);
     cluster.isolated = None;
-    cluster.restart(behind);
-    cluster.run(1);
+    cluster.restart(lagging_node);
+    cluster.run_ticks(1);
     let restores = cluster.history.restores;
     for _ in 0..1_000 {
-        cluster.run(1);
+        cluster.run_ticks(1);
         if cluster.history.restores > restores {
             return assert_eq!(
                 cluster
-                    .node(behind)
+                    .node(lagging_node)
                     .committed_members()
                     .unwrap()
                     .voters

@@ -6,7 +6,7 @@ use paxos::{
 };
 use std::time::Duration;
 
-fn create(id: u16, options: Options) -> Node<TestStore> {
+fn create_node(id: u16, options: Options) -> Node<TestStore> {
     Node::create(NodeId(id), &MEMBERS, TestStore::default(), options).unwrap()
 }
 
@@ -19,7 +19,7 @@ fn other_quorums() -> Options {
 }
 
 /// Returns the node's `Prepare` to node 2.
-fn prepare(node: &mut Node<TestStore>) -> Vec<u8> {
+fn prepare_message(node: &mut Node<TestStore>) -> Vec<u8> {
     let instance = Instance {
         key: "key".into(),
         version: Version(1),
@@ -35,13 +35,13 @@ fn prepare(node: &mut Node<TestStore>) -> Vec<u8> {
     sent.into_iter().find(|(to, _)| *to == NodeId(2)).unwrap().1
 }
 
-fn step_silently(node: &mut Node<TestStore>) -> Result<(), NodeError> {
+fn step_expecting_no_messages(node: &mut Node<TestStore>) -> Result<(), NodeError> {
     node.step(Duration::ZERO, |_, _| panic!("the node responded"))
 }
 
 #[test]
 fn a_store_opens_only_for_its_own_node_and_settings() {
-    let store = create(1, Options::default()).into_store();
+    let store = create_node(1, Options::default()).into_store();
     let open = |id, store| Node::open(NodeId(id), store, Options::default());
     assert!(matches!(
         open(1, TestStore::default()),
@@ -53,10 +53,13 @@ fn a_store_opens_only_for_its_own_node_and_settings() {
     ));
     let as_raft = raft::Node::open(NodeId(1), store.clone(), raft::Options::default());
     assert!(matches!(as_raft, Err(NodeError::ForeignStore { .. })));
-    let again = Node::create(NodeId(1), &MEMBERS, store.clone(), Options::default());
-    assert!(matches!(again, Err(NodeError::UsedStore)));
-    let changed = Node::open(NodeId(1), store.clone(), other_quorums());
-    assert!(matches!(changed, Err(NodeError::SettingChanged { .. })));
+    let recreate_result = Node::create(NodeId(1), &MEMBERS, store.clone(), Options::default());
+    assert!(matches!(recreate_result, Err(NodeError::UsedStore)));
+    let reopen_result = Node::open(NodeId(1), store.clone(), other_quorums());
+    assert!(matches!(
+        reopen_result,
+        Err(NodeError::SettingChanged { .. })
+    ));
     open(1, store).unwrap();
 }
 
@@ -76,9 +79,9 @@ fn invalid_members_leave_the_store_blank() {
 }
 
 #[test]
-fn a_lost_block_is_not_taken_for_a_released_one() {
-    let mut node = create(1, Options::default());
-    prepare(&mut node);
+fn a_lost_block_is_reported_as_damage() {
+    let mut node = create_node(1, Options::default());
+    prepare_message(&mut node);
     let open = |store| Node::open(NodeId(1), store, Options::default());
     let mut store = open(node.into_store()).unwrap().into_store();
     store.release(3).unwrap();
@@ -87,20 +90,31 @@ fn a_lost_block_is_not_taken_for_a_released_one() {
 
 #[test]
 fn a_node_sends_nothing_after_a_failed_write() {
-    let mut node = create(2, Options::default());
-    let points = &node.store().points;
-    points.fail_at.set(Some(points.passed.get()));
-    node.receive(NodeId(1), prepare(&mut create(1, Options::default())));
-    assert!(matches!(step_silently(&mut node), Err(NodeError::Store(_))));
-    assert!(matches!(step_silently(&mut node), Err(NodeError::Stopped)));
+    let mut node = create_node(2, Options::default());
+    let crash_points = &node.store().crash_points;
+    crash_points
+        .fail_at
+        .set(Some(crash_points.passed_count.get()));
+    node.receive(
+        NodeId(1),
+        prepare_message(&mut create_node(1, Options::default())),
+    );
+    assert!(matches!(
+        step_expecting_no_messages(&mut node),
+        Err(NodeError::Store(_))
+    ));
+    assert!(matches!(
+        step_expecting_no_messages(&mut node),
+        Err(NodeError::Stopped)
+    ));
 }
 
 #[test]
 fn time_cannot_go_back() {
-    let mut node = create(1, Options::default());
+    let mut node = create_node(1, Options::default());
     node.step(Duration::from_secs(1), |_, _| {}).unwrap();
     assert!(matches!(
-        step_silently(&mut node),
+        step_expecting_no_messages(&mut node),
         Err(NodeError::TimeWentBack)
     ));
     node.step(Duration::from_secs(1), |_, _| {}).unwrap();
@@ -109,14 +123,14 @@ fn time_cannot_go_back() {
 #[test]
 fn bad_messages_are_counted_and_dropped() {
     let drop_reason = |from, to, message: &[u8]| {
-        let mut node = create(to, Options::default());
+        let mut node = create_node(to, Options::default());
         node.receive(NodeId(from), message.to_vec());
-        step_silently(&mut node).unwrap();
+        step_expecting_no_messages(&mut node).unwrap();
         let (peer, count, reason) = node.dropped().next().unwrap();
         assert_eq!((peer, count), (NodeId(from), 1));
         reason.clone()
     };
-    let message = prepare(&mut create(1, Options::default()));
+    let message = prepare_message(&mut create_node(1, Options::default()));
     for length in 0..message.len() {
         assert!(matches!(
             drop_reason(1, 2, &message[..length]),
@@ -125,18 +139,18 @@ fn bad_messages_are_counted_and_dropped() {
     }
     assert_eq!(drop_reason(3, 2, &message), DropReason::Misrouted);
     assert_eq!(drop_reason(1, 3, &message), DropReason::Misrouted);
-    let pair = Node::create(
+    let two_member_node = Node::create(
         NodeId(1),
         &MEMBERS[..2],
         TestStore::default(),
         Options::default(),
     );
     for (mut node, setting) in [
-        (create(1, other_quorums()), "phase1"),
-        (pair.unwrap(), "members"),
+        (create_node(1, other_quorums()), "phase1"),
+        (two_member_node.unwrap(), "members"),
     ] {
         assert_eq!(
-            drop_reason(1, 2, &prepare(&mut node)),
+            drop_reason(1, 2, &prepare_message(&mut node)),
             DropReason::SettingDiffers(setting.into())
         );
     }

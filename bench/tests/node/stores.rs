@@ -11,14 +11,14 @@ use std::cell::Cell;
 fn the_built_in_stores_conform() {
     check_store(|| Ok(MemoryStore::new()), Ok).unwrap();
     let (root, count) = (tempfile::tempdir().unwrap(), Cell::new(0));
-    let newest = || root.path().join(count.get().to_string());
+    let newest_dir = || root.path().join(count.get().to_string());
     let create = || {
         count.set(count.get() + 1);
-        WalStore::create(newest())
+        WalStore::create(newest_dir())
     };
     let reopen = |store| {
         drop(store);
-        WalStore::open(newest())
+        WalStore::open(newest_dir())
     };
     check_store(create, reopen).unwrap();
 }
@@ -32,7 +32,7 @@ fn a_node_restarts_from_its_directory() {
     for round in 1..=5 {
         let mut node = Node::open(id, WalStore::open(&dir).unwrap(), options.clone()).unwrap();
         assert!(WalStore::open(&dir).is_err(), "the directory is locked");
-        let mut text = Vec::new();
+        let mut applied_bytes = Vec::new();
         for _ in 0..20 {
             node.step(node.deadline().unwrap(), |_, _| {}).unwrap();
             while let Some(event) = node.next_event() {
@@ -40,14 +40,16 @@ fn a_node_restarts_from_its_directory() {
                     LogEvent::LeaderChanged {
                         leader: Some(_), ..
                     } => node.propose(Token(1), &[round]),
-                    LogEvent::Committed { commands, .. } => text.extend(commands.iter().flatten()),
-                    LogEvent::SnapshotDue => node.snapshot(text.clone()).unwrap(),
-                    LogEvent::Restore { state, .. } => text = state.into(),
+                    LogEvent::Committed { commands, .. } => {
+                        applied_bytes.extend(commands.iter().flatten())
+                    }
+                    LogEvent::SnapshotDue => node.snapshot(applied_bytes.clone()).unwrap(),
+                    LogEvent::Restore { state, .. } => applied_bytes = state.into(),
                     _ => {}
                 }
             }
         }
-        assert_eq!(text, Vec::from_iter(1..=round));
+        assert_eq!(applied_bytes, Vec::from_iter(1..=round));
     }
     assert!(WalStore::open(&dir).unwrap().load().unwrap()[0].0 > 1);
 }
@@ -61,9 +63,9 @@ enum Bug {
     NoRelease,
 }
 
-struct Broken(MemoryStore, Bug);
+struct BrokenStore(MemoryStore, Bug);
 
-impl Store for Broken {
+impl Store for BrokenStore {
     fn id(&self) -> DiskId {
         if self.1 == Bug::ConstantId {
             DiskId(7)
@@ -79,8 +81,8 @@ impl Store for Broken {
         Ok(blocks)
     }
     fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
-        let cut = block.get(..65_535).filter(|_| self.1 == Bug::ShortColumn);
-        self.0.append(number, cut.unwrap_or(block))
+        let truncated_block = block.get(..65_535).filter(|_| self.1 == Bug::ShortColumn);
+        self.0.append(number, truncated_block.unwrap_or(block))
     }
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
         match self.1 {
@@ -94,7 +96,7 @@ impl Store for Broken {
 #[test]
 fn broken_stores_do_not_conform() {
     use StoreViolation::{Altered, Id, Lost, NeverShrinks, Order};
-    let check = |bug| check_store(|| Ok(Broken(MemoryStore::new(), bug)), Ok);
+    let check = |bug| check_store(|| Ok(BrokenStore(MemoryStore::new(), bug)), Ok);
     assert!(matches!(check(Bug::ConstantId), Err(Id)));
     assert!(matches!(check(Bug::LittleEndianKeys), Err(Order)));
     assert!(matches!(check(Bug::ShortColumn), Err(Altered(_))));

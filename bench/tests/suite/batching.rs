@@ -17,7 +17,7 @@ use std::{
 struct DiskState {
     completion: Box<dyn Completion>,
     is_paused: bool,
-    last: Lsn,
+    last_lsn: Lsn,
     forced_appends: usize,
 }
 
@@ -34,7 +34,7 @@ impl PausedDisk {
     /// Reports the records so far.
     fn sync(&self) {
         let state = self.0.lock().unwrap();
-        state.completion.durable(GroupId(0), state.last);
+        state.completion.durable(GroupId(0), state.last_lsn);
     }
 
     fn resume(&self) {
@@ -50,7 +50,7 @@ impl PausedDisk {
 impl Disk for PausedDisk {
     fn append(&mut self, append: Append) {
         let mut state = self.0.lock().unwrap();
-        state.last = append.last();
+        state.last_lsn = append.last();
         state.forced_appends += usize::from(append.forced);
         if !state.is_paused {
             state.completion.durable(append.group, append.last());
@@ -95,7 +95,7 @@ async fn one_batch_is_in_flight<A: Runnable>() {
         let disk = PausedDisk(Arc::new(Mutex::new(DiskState {
             completion: Box::new(parts.reports.completion()),
             is_paused: false,
-            last: Lsn::ZERO,
+            last_lsn: Lsn::ZERO,
             forced_appends: 0,
         })));
         parts.disk = Box::new(disk.clone());

@@ -8,18 +8,22 @@ use bench::{
 };
 use std::{env, fs};
 
-const BEGIN: &str = "<!-- cost sheet -->\n";
-const END: &str = "<!-- end of the cost sheet -->\n";
+const BEGIN_MARKER: &str = "<!-- cost sheet -->\n";
+const END_MARKER: &str = "<!-- end of the cost sheet -->\n";
 
 #[test]
-fn readme_shows_the_cost_sheet_as_it_is_counted() {
+fn readme_cost_sheet_matches_the_simulator() {
     let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");
     let text = fs::read_to_string(readme).unwrap();
-    let (before, rest) = text.split_once(BEGIN).expect("it has its place");
-    let (published, after) = rest.split_once(END).expect("its place has an end");
+    let (before, rest) = text.split_once(BEGIN_MARKER).expect("it has its place");
+    let (published, after) = rest.split_once(END_MARKER).expect("its place has an end");
     let sheet = bench::cost::markdown::<Shipped>().unwrap();
     if env::var_os("UPDATE_EXPECT").is_some() {
-        fs::write(readme, format!("{before}{BEGIN}\n{sheet}\n{END}{after}")).unwrap();
+        fs::write(
+            readme,
+            format!("{before}{BEGIN_MARKER}\n{sheet}\n{END_MARKER}{after}"),
+        )
+        .unwrap();
     } else {
         assert_eq!(
             published.trim(),
@@ -53,9 +57,9 @@ fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only()
         (8, 0, 20, 0),
     ];
     assert_eq!(costs.collect::<Vec<_>>(), expected);
-    let election = *raft::Options::default().election_timeout.end();
+    let max_election_timeout = *raft::Options::default().election_timeout.end();
     for row in &rows[..4] {
-        let is_short = matches!(row.outage, Some(Outage::Ends { median, .. }) if median < election);
+        let is_short = matches!(row.outage, Some(Outage::Ends { median, .. }) if median < max_election_timeout);
         assert!(is_short, "{row:?}");
     }
     assert_eq!(rows[4].outage, Some(Outage::Lasts { in_doubt: 1 }));

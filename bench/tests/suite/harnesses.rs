@@ -18,7 +18,7 @@ fn in_memory_every_node_decides_without_a_timer() {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             for nodes in [1, 3, 5, 7] {
                 let mut cluster = InMemory::<A, L>::new(nodes, &A::Options::default()).unwrap();
-                let before = cluster.timers_fired();
+                let timers_before = cluster.timers_fired();
                 for window in [1, 16, 256, 4096, 1] {
                     for _ in 0..10 {
                         cluster.decide(window);
@@ -26,7 +26,7 @@ fn in_memory_every_node_decides_without_a_timer() {
                 }
                 assert_eq!(
                     cluster.timers_fired(),
-                    before,
+                    timers_before,
                     "{} with {nodes} nodes",
                     A::NAME
                 );

@@ -72,7 +72,7 @@ async fn call_until_final(
     }
 }
 
-async fn run(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
+async fn run_client(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
     let mut node_index = client as usize % nodes.len();
     while call_until_final(&nodes, &mut node_index, client, 0, Bytes::new()).await
         == Answer::Unknown
@@ -92,7 +92,7 @@ async fn run(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
     }
 }
 
-async fn is_linearizable<A: Runnable>(placement: Placement) {
+async fn assert_linearizable<A: Runnable>(placement: Placement) {
     let options = Options {
         placement,
         ..Options::default()
@@ -101,7 +101,7 @@ async fn is_linearizable<A: Runnable>(placement: Placement) {
     let handles: Vec<_> = nodes.iter().map(|node| node.handle().clone()).collect();
     let recorder = Recorder::default();
     let clients: Vec<_> = (0..CLIENTS)
-        .map(|client| tokio::spawn(run(handles.clone(), client, recorder.clone())))
+        .map(|client| tokio::spawn(run_client(handles.clone(), client, recorder.clone())))
         .collect();
     for client in clients {
         client.await.unwrap();
@@ -111,31 +111,31 @@ async fn is_linearizable<A: Runnable>(placement: Placement) {
     }
     let entries = std::mem::take(&mut recorder.0.lock().unwrap().0).finish();
     let report = linearizable::check(&entries).unwrap();
-    let all = u64::from(CLIENTS) * OPERATIONS;
-    assert_eq!(report.operations as u64, all, "{report}");
-    assert!(report.unknown as u64 <= all / 10, "{report}");
+    let total_operations = u64::from(CLIENTS) * OPERATIONS;
+    assert_eq!(report.operations as u64, total_operations, "{report}");
+    assert!(report.unknown as u64 <= total_operations / 10, "{report}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn paxos_is_linearizable() {
-    is_linearizable::<paxos::Paxos>(Placement::Together).await;
-    is_linearizable::<paxos::Paxos>(Placement::Apart).await;
+    assert_linearizable::<paxos::Paxos>(Placement::Together).await;
+    assert_linearizable::<paxos::Paxos>(Placement::Apart).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn raft_is_linearizable() {
-    is_linearizable::<raft::Raft>(Placement::Together).await;
-    is_linearizable::<raft::Raft>(Placement::Apart).await;
+    assert_linearizable::<raft::Raft>(Placement::Together).await;
+    assert_linearizable::<raft::Raft>(Placement::Apart).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn multipaxos_is_linearizable() {
-    is_linearizable::<multipaxos::MultiPaxos>(Placement::Together).await;
-    is_linearizable::<multipaxos::MultiPaxos>(Placement::Apart).await;
+    assert_linearizable::<multipaxos::MultiPaxos>(Placement::Together).await;
+    assert_linearizable::<multipaxos::MultiPaxos>(Placement::Apart).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_are_linearizable_on_several_threads() {
-    is_linearizable::<paxos::Paxos>(Placement::Together).await;
-    is_linearizable::<raft::Raft>(Placement::Apart).await;
+async fn paxos_and_raft_are_linearizable_on_several_threads() {
+    assert_linearizable::<paxos::Paxos>(Placement::Together).await;
+    assert_linearizable::<raft::Raft>(Placement::Apart).await;
 }

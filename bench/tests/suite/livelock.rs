@@ -10,7 +10,7 @@ use paxos::Backoff;
 use std::time::Duration;
 
 /// Delays after which a duel counts as undecided.
-const CUTOFF: u64 = 250;
+const CUTOFF_DELAYS: u64 = 250;
 
 /// Each proposer's prepare arrives between the prepare and the accept of the one before: an endless cycle of
 /// four delays.
@@ -35,16 +35,16 @@ fn two_proposers_a_delay_and_a_half_apart_decide_after_five_and_a_half() {
 }
 
 /// How many of `seeds` duels were undecided at the cut-off, and the number of attempts per duel.
-fn undecided(policy: Policy, proposers: usize, seeds: u64) -> (u64, f64) {
+fn run_duels(policy: Policy, proposers: usize, seeds: u64) -> (u64, f64) {
     let verdicts: Vec<_> = (0..seeds)
-        .map(|seed| duel(policy, proposers, CUTOFF, seed).unwrap())
+        .map(|seed| duel(policy, proposers, CUTOFF_DELAYS, seed).unwrap())
         .collect();
     let attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();
-    let open = verdicts
+    let undecided_count = verdicts
         .iter()
         .filter(|verdict| verdict.decided.is_none())
         .count();
-    (open as u64, attempts as f64 / seeds as f64)
+    (undecided_count as u64, attempts as f64 / seeds as f64)
 }
 
 #[test]
@@ -52,30 +52,35 @@ fn more_proposers_are_worse_without_a_back_off_and_exponential_back_off_always_d
     const SEEDS: u64 = 30;
     println!(
         "{DUEL_NODES} nodes, all acceptors; delay {DELAY:?} ± 10 %; starts over 4 delays; cut-off \
-         {CUTOFF} delays; {SEEDS} seeds: undecided, attempts a duel"
+         {CUTOFF_DELAYS} delays; {SEEDS} seeds: undecided, attempts a duel"
     );
     for policy in POLICIES {
-        let mut before = 0;
+        let mut previous_undecided = 0;
         for proposers in [2, 3, 5, 7, 9] {
-            let (open, attempts) = undecided(policy, proposers, SEEDS);
+            let (undecided_count, attempts) = run_duels(policy, proposers, SEEDS);
             println!(
-                "{:12} {proposers} proposers: {open:2} {attempts:8.1}",
+                "{:12} {proposers} proposers: {undecided_count:2} {attempts:8.1}",
                 policy.name
             );
             match policy.backoff {
                 Backoff::None => {
                     assert!(
-                        open >= before,
+                        undecided_count >= previous_undecided,
                         "{proposers} proposers decide more often than fewer"
                     );
                     if proposers >= 7 {
-                        assert!(2 * open > SEEDS, "{proposers} proposers, {open} undecided");
+                        assert!(
+                            2 * undecided_count > SEEDS,
+                            "{proposers} proposers, {undecided_count} undecided"
+                        );
                     }
                 }
-                Backoff::Exponential { .. } => assert_eq!(open, 0, "{proposers} proposers"),
+                Backoff::Exponential { .. } => {
+                    assert_eq!(undecided_count, 0, "{proposers} proposers")
+                }
                 Backoff::Uniform { .. } => {}
             }
-            before = open;
+            previous_undecided = undecided_count;
         }
     }
 }

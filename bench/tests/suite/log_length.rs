@@ -22,11 +22,11 @@ use std::{
     time::Duration,
 };
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 /// Sectors of a segment.
-const SECTORS: usize = 64;
+const SECTORS_PER_SEGMENT: usize = 64;
 /// Above this number of segments, the disk requests a reclaim.
-const LIMIT: usize = 4;
+const RECLAIM_THRESHOLD_SEGMENTS: usize = 4;
 
 #[derive(Default)]
 struct Segment {
@@ -45,18 +45,22 @@ impl Log {
     }
 }
 
-struct Segments<C> {
+struct SegmentedDisk<C> {
     log: Log,
     completion: C,
 }
 
-impl<C: Completion> Disk for Segments<C> {
+impl<C: Completion> Disk for SegmentedDisk<C> {
     fn append(&mut self, append: Append) {
         if append.count() == 0 {
             return;
         }
         let mut log = self.log.lock();
-        if log.0.back().is_none_or(|newest| newest.sectors >= SECTORS) {
+        if log
+            .0
+            .back()
+            .is_none_or(|newest| newest.sectors >= SECTORS_PER_SEGMENT)
+        {
             log.0.push_back(Segment {
                 first: append.first,
                 ..Segment::default()
@@ -65,7 +69,7 @@ impl<C: Completion> Disk for Segments<C> {
         }
         if let Some(newest) = log.0.back_mut() {
             newest.last = append.last();
-            newest.sectors += append.bytes.len().div_ceil(SECTOR).max(1);
+            newest.sectors += append.bytes.len().div_ceil(SECTOR_BYTES).max(1);
         }
         drop(log);
         self.completion.durable(append.group, append.last());
@@ -84,18 +88,19 @@ impl<C: Completion> Disk for Segments<C> {
 
     fn reclaim(&self, _: GroupId) -> Option<Lsn> {
         let segments = &self.log.lock().0;
-        (segments.len() > LIMIT).then(|| segments[segments.len() - LIMIT / 2].first)
+        (segments.len() > RECLAIM_THRESHOLD_SEGMENTS)
+            .then(|| segments[segments.len() - RECLAIM_THRESHOLD_SEGMENTS / 2].first)
     }
 
     fn length(&self) -> Option<u64> {
-        Some((self.log.lock().0.len() * SECTORS * SECTOR) as u64)
+        Some((self.log.lock().0.len() * SECTORS_PER_SEGMENT * SECTOR_BYTES) as u64)
     }
 }
 
 /// Stores snapshots immediately, and counts them.
 struct CountingStore {
     reports: SnapshotReports,
-    saved: Mutex<usize>,
+    saved_count: Mutex<usize>,
     /// The size that is reported for each snapshot.
     size: u64,
 }
@@ -103,10 +108,13 @@ struct CountingStore {
 impl SnapshotKeeper for CountingStore {
     fn keep(&self, manifest: Manifest, chunks: Chunks) {
         chunks.for_each(drop);
-        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *self
+            .saved_count
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) += 1;
         let size = self.size;
-        let saved = Manifest { size, ..manifest };
-        self.reports.tell(SnapshotReport::Kept(saved));
+        let saved_count = Manifest { size, ..manifest };
+        self.reports.tell(SnapshotReport::Kept(saved_count));
     }
     fn send(&self, _: NodeId, _: Epoch, _: Manifest) {}
     fn open(&self, _: &Manifest) -> Result<Chunks, String> {
@@ -117,11 +125,11 @@ impl SnapshotKeeper for CountingStore {
 
 /// The final state of a node's log.
 #[derive(Debug)]
-struct Outcome {
+struct LogStats {
     /// The most segments at a time.
     max_segments: usize,
     /// All that were written.
-    written: usize,
+    segments_written: usize,
     snapshots: usize,
 }
 
@@ -130,9 +138,9 @@ struct Outcome {
 async fn run_for<A>(
     minutes: u64,
     writes_per_second: u32,
-    state: u64,
+    state_bytes: u64,
     snapshot_bytes: usize,
-) -> Outcome
+) -> LogStats
 where
     A: Runnable + Algorithm<Request = Request, Event = Event>,
     A::Options: Default,
@@ -140,7 +148,7 @@ where
     let parts = runtime::parts::<A>(1, &A::Options::default(), &Options::default());
     let mut parts = parts.into_iter().next().expect("one node");
     let log = Log::default();
-    parts.disk = Box::new(Segments {
+    parts.disk = Box::new(SegmentedDisk {
         log: log.clone(),
         completion: parts.reports.completion(),
     });
@@ -151,8 +159,8 @@ where
     let service = LogService::new(parts.node, KeyValue::default(), limits);
     let keeper = Arc::new(CountingStore {
         reports: SnapshotReports::default(),
-        saved: Mutex::default(),
-        size: state,
+        saved_count: Mutex::default(),
+        size: state_bytes,
     });
     let snapshots = Snapshots {
         reports: keeper.reports.clone(),
@@ -182,10 +190,13 @@ where
     }
     assert!(sequence + 100 > minutes * 60 * u64::from(writes_per_second));
     node.shutdown().await.expect("it stops in order");
-    let snapshots = *keeper.saved.lock().unwrap_or_else(PoisonError::into_inner);
-    Outcome {
+    let snapshots = *keeper
+        .saved_count
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    LogStats {
         max_segments: max_length,
-        written: log.lock().1,
+        segments_written: log.lock().1,
         snapshots,
     }
 }
@@ -193,12 +204,12 @@ where
 /// An idle leader writes a record now and then, to notice a disk that hangs.
 #[tokio::test(start_paused = true)]
 async fn an_idle_leader_does_not_fill_its_disk() {
-    let idle = run_for::<Raft>(60, 0, 1 << 10, 1 << 30).await;
+    let stats = run_for::<Raft>(60, 0, 1 << 10, 1 << 30).await;
     assert!(
-        idle.written > 40 && idle.max_segments <= LIMIT + 2,
-        "{idle:?}"
+        stats.segments_written > 40 && stats.max_segments <= RECLAIM_THRESHOLD_SEGMENTS + 2,
+        "{stats:?}"
     );
-    assert!(idle.snapshots <= 2, "nothing is new: {idle:?}");
+    assert!(stats.snapshots <= 2, "nothing is new: {stats:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,7 +218,7 @@ async fn short_commands_do_not_fill_the_disk_before_the_next_snapshot() {
     let multipaxos = run_for::<MultiPaxos>(20, 10, 1 << 10, 1 << 30).await;
     for stats in [raft, multipaxos] {
         assert!(
-            stats.written > 100 && stats.max_segments <= LIMIT + 4,
+            stats.segments_written > 100 && stats.max_segments <= RECLAIM_THRESHOLD_SEGMENTS + 4,
             "{stats:?}"
         );
     }
@@ -215,15 +226,15 @@ async fn short_commands_do_not_fill_the_disk_before_the_next_snapshot() {
 
 /// Otherwise the whole state would be rewritten every few segments.
 #[tokio::test(start_paused = true)]
-async fn a_state_larger_than_the_log_is_not_written_to_shorten_it() {
-    let large = (20 * SECTORS * SECTOR) as u64;
-    let stats = run_for::<Raft>(20, 10, large, 1 << 30).await;
+async fn a_state_larger_than_the_log_is_not_snapshotted_to_reclaim_space() {
+    let large_state_bytes = (20 * SECTORS_PER_SEGMENT * SECTOR_BYTES) as u64;
+    let stats = run_for::<Raft>(20, 10, large_state_bytes, 1 << 30).await;
     assert!((15..30).contains(&stats.max_segments), "{stats:?}");
-    assert!(stats.snapshots <= stats.written / 15, "{stats:?}");
+    assert!(stats.snapshots <= stats.segments_written / 15, "{stats:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_snapshot_is_taken_where_none_is_wanted() {
+async fn no_snapshot_is_taken_when_snapshots_are_disabled() {
     let stats = run_for::<Raft>(20, 10, 1 << 10, 0).await;
     assert_eq!(stats.snapshots, 0, "{stats:?}");
 }

@@ -42,7 +42,7 @@ async fn call_until_final(nodes: &[Handle], client: &mut Client) -> Answer {
 }
 
 /// Opens a session and executes `operations` operations sequentially. Returns their latencies.
-async fn serve<A: Runnable>(nodes: &[Running<A>], operations: usize) -> Vec<Duration> {
+async fn run_operations<A: Runnable>(nodes: &[Running<A>], operations: usize) -> Vec<Duration> {
     let mut client = Client::new(A::CONTRACT, 1, nodes.len() as u16, 64);
     let handles = handles(nodes);
     call_until_final(&handles, &mut client).await;
@@ -66,12 +66,13 @@ async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
             let protocol = A::Options::default();
             let nodes =
                 distant_cluster::<A>(count, &protocol, &Options::default(), &distances).unwrap();
-            let served = timeout(Duration::from_secs(20), serve(&nodes, 10)).await;
-            let served = served.unwrap_or_else(|_| panic!("{}: {one_way:?} one way", A::NAME));
+            let latencies = timeout(Duration::from_secs(20), run_operations(&nodes, 10)).await;
+            let latencies =
+                latencies.unwrap_or_else(|_| panic!("{}: {one_way:?} one way", A::NAME));
             let max_latency = 2 * one_way * round_trips + ms(5);
             assert!(
-                served.iter().all(|took| *took <= max_latency),
-                "{} at {one_way:?} one way: {served:?}",
+                latencies.iter().all(|took| *took <= max_latency),
+                "{} at {one_way:?} one way: {latencies:?}",
                 A::NAME
             );
         }
@@ -107,18 +108,18 @@ async fn threephase_serves_on_links_of_any_length() {
 struct SlowDisk(mpsc::UnboundedSender<(GroupId, Lsn)>);
 
 impl SlowDisk {
-    fn new(completion: impl Completion, sync: Duration) -> Self {
-        let (appended, mut waiting) = mpsc::unbounded_channel::<(GroupId, Lsn)>();
+    fn new(completion: impl Completion, sync_time: Duration) -> Self {
+        let (append_tx, mut append_rx) = mpsc::unbounded_channel::<(GroupId, Lsn)>();
         tokio::spawn(async move {
-            while let Some((group, mut last)) = waiting.recv().await {
-                while let Ok((_, newer)) = waiting.try_recv() {
+            while let Some((group, mut last)) = append_rx.recv().await {
+                while let Ok((_, newer)) = append_rx.try_recv() {
                     last = newer;
                 }
-                sleep(sync).await;
+                sleep(sync_time).await;
                 completion.durable(group, last);
             }
         });
-        Self(appended)
+        Self(append_tx)
     }
 }
 
@@ -196,13 +197,13 @@ async fn multipaxos_serves_where_every_sync_takes_long() {
         node.unwrap()
     });
     let nodes: Vec<_> = nodes.collect();
-    let served = timeout(Duration::from_secs(20), serve(&nodes, 5)).await;
-    assert!(served.is_ok(), "no node leads for long enough");
+    let latencies = timeout(Duration::from_secs(20), run_operations(&nodes, 5)).await;
+    assert!(latencies.is_ok(), "no node leads for long enough");
 }
 
 /// The leader on which all nodes agree, and its epoch.
-async fn leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
-    let agreed = async {
+async fn wait_for_leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
+    let agreement = async {
         loop {
             let statuses: Vec<_> = nodes.iter().map(|node| node.status()).collect();
             let epochs = statuses
@@ -218,23 +219,28 @@ async fn leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
             sleep(ms(20)).await;
         }
     };
-    timeout(Duration::from_secs(30), agreed)
+    timeout(Duration::from_secs(30), agreement)
         .await
         .unwrap_or_else(|_| panic!("{}: no node leads", A::NAME))
 }
 
 /// There is one leader, and no node becomes a candidate after its election.
-async fn stays_calm<A: Runnable>(distances: &Distances, count: u16) {
+async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, count: u16) {
     let protocol = A::Options::default();
     let nodes = distant_cluster::<A>(count, &protocol, &Options::default(), distances).unwrap();
-    let all: Vec<_> = nodes.iter().collect();
-    leader(&all).await;
+    let all_nodes: Vec<_> = nodes.iter().collect();
+    wait_for_leader(&all_nodes).await;
     // A better placed node may have taken over until now.
     sleep(Duration::from_secs(20)).await;
-    let first = leader(&all).await;
+    let initial_leader = wait_for_leader(&all_nodes).await;
     for _ in 0..200 {
         sleep(ms(250)).await;
-        assert_eq!(leader(&all).await, first, "{}", A::NAME);
+        assert_eq!(
+            wait_for_leader(&all_nodes).await,
+            initial_leader,
+            "{}",
+            A::NAME
+        );
     }
 }
 
@@ -248,8 +254,8 @@ async fn nodes_at_different_distances_keep_one_leader() {
     let detour = Distances::new(ms(1));
     detour.set(NodeId(1), NodeId(3), Some(ms(300)));
     for distances in [long_links, detour] {
-        stays_calm::<raft::Raft>(&distances, 3).await;
-        stays_calm::<multipaxos::MultiPaxos>(&distances, 3).await;
+        assert_leader_is_stable::<raft::Raft>(&distances, 3).await;
+        assert_leader_is_stable::<multipaxos::MultiPaxos>(&distances, 3).await;
     }
 }
 
@@ -262,8 +268,8 @@ async fn five_regions_keep_one_leader() {
             planet.set(NodeId(a as u16 + 1), NodeId(b as u16 + 1), Some(one_way));
         }
     }
-    stays_calm::<raft::Raft>(&planet, 5).await;
-    stays_calm::<multipaxos::MultiPaxos>(&planet, 5).await;
+    assert_leader_is_stable::<raft::Raft>(&planet, 5).await;
+    assert_leader_is_stable::<multipaxos::MultiPaxos>(&planet, 5).await;
 }
 
 /// Timeouts follow the links between voters, which are short here. The learner's responses take
@@ -283,11 +289,11 @@ async fn a_distant_learner_becomes_a_voter() {
         distant_cluster::<multipaxos::MultiPaxos>(4, &protocol, &options, &distances).unwrap();
     let voters: Vec<_> = nodes[..3].iter().collect();
     let handles = handles(&nodes);
-    leader(&voters).await;
+    wait_for_leader(&voters).await;
     sleep(Duration::from_secs(3)).await;
     let promoted = async {
         loop {
-            let (leader, _) = leader(&voters).await;
+            let (leader, _) = wait_for_leader(&voters).await;
             let promotion = Manage::Change(vec![MemberChange::Promote(NodeId(4))]);
             match handles[usize::from(leader.0) - 1].manage(promotion).await {
                 Answer::Done(_) => return,
@@ -301,40 +307,47 @@ async fn a_distant_learner_becomes_a_voter() {
 }
 
 /// The round-trip time between all nodes rises abruptly, and then falls again.
-async fn follows_a_change<A: Runnable>() {
+async fn assert_adapts_to_latency_changes<A: Runnable>() {
     let distances = Distances::new(ms(1));
     let protocol = A::Options::default();
     let nodes = distant_cluster::<A>(3, &protocol, &Options::default(), &distances).unwrap();
-    serve(&nodes, 3).await;
+    run_operations(&nodes, 3).await;
     let links = [(1, 2), (1, 3), (2, 3)];
     for one_way in [300, 1, 300, 1].map(ms) {
         for (a, b) in links {
             distances.set(NodeId(a), NodeId(b), Some(one_way));
         }
-        let served = timeout(Duration::from_secs(15), serve(&nodes, 3)).await;
-        served.unwrap_or_else(|_| panic!("{}: no service at {one_way:?}", A::NAME));
-        let all: Vec<_> = nodes.iter().collect();
-        let first = leader(&all).await;
+        let latencies = timeout(Duration::from_secs(15), run_operations(&nodes, 3)).await;
+        latencies.unwrap_or_else(|_| panic!("{}: no service at {one_way:?}", A::NAME));
+        let all_nodes: Vec<_> = nodes.iter().collect();
+        let initial_leader = wait_for_leader(&all_nodes).await;
         sleep(Duration::from_secs(20)).await;
-        assert!(leader(&all).await.1 <= first.1 + 1, "{}", A::NAME);
+        assert!(
+            wait_for_leader(&all_nodes).await.1 <= initial_leader.1 + 1,
+            "{}",
+            A::NAME
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_sudden_change_of_the_links_ends_in_one_election() {
-    follows_a_change::<raft::Raft>().await;
-    follows_a_change::<multipaxos::MultiPaxos>().await;
+    assert_adapts_to_latency_changes::<raft::Raft>().await;
+    assert_adapts_to_latency_changes::<multipaxos::MultiPaxos>().await;
 }
 
 /// On short links a dead leader is replaced within the timeouts that are configured.
-async fn is_replaced<A: Runnable>(timeout: Duration) {
+async fn assert_leader_is_replaced_within<A: Runnable>(timeout: Duration) {
     let distances = Distances::new(ms(1));
     let protocol = A::Options::default();
     let mut nodes = distant_cluster::<A>(3, &protocol, &Options::default(), &distances).unwrap();
-    serve(&nodes, 3).await;
-    let all: Vec<_> = nodes.iter().collect();
-    let dead = leader(&all).await.0;
-    let index = nodes.iter().position(|node| node.node() == dead).unwrap();
+    run_operations(&nodes, 3).await;
+    let all_nodes: Vec<_> = nodes.iter().collect();
+    let killed_leader = wait_for_leader(&all_nodes).await.0;
+    let index = nodes
+        .iter()
+        .position(|node| node.node() == killed_leader)
+        .unwrap();
     drop(nodes.remove(index));
     let (started_at, survivors) = (Instant::now(), [&nodes[0], &nodes[1]]);
     while survivors
@@ -348,9 +361,9 @@ async fn is_replaced<A: Runnable>(timeout: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_short_links_a_dead_leader_is_replaced_as_fast_as_ever() {
-    is_replaced::<raft::Raft>(ms(700)).await;
-    is_replaced::<multipaxos::MultiPaxos>(ms(500)).await;
+async fn on_short_links_a_dead_leader_is_replaced_within_the_configured_timeouts() {
+    assert_leader_is_replaced_within::<raft::Raft>(ms(700)).await;
+    assert_leader_is_replaced_within::<multipaxos::MultiPaxos>(ms(500)).await;
 }
 
 fn put(value: &'static str) -> bytes::Bytes {
@@ -364,13 +377,13 @@ async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
     let distances = Distances::new(ms(1));
     let nodes = distant_cluster::<A>(5, protocol, &Options::default(), &distances).unwrap();
     distances.set(NodeId(1), NodeId(5), Some(ms(300)));
-    let all: Vec<_> = nodes.iter().collect();
+    let all_nodes: Vec<_> = nodes.iter().collect();
     let handles = handles(&nodes);
-    leader(&all).await;
+    wait_for_leader(&all_nodes).await;
     sleep(Duration::from_secs(3)).await;
-    while leader(&all).await.0 != NodeId(1) {
-        let now = usize::from(leader(&all).await.0.0) - 1;
-        let transfer = handles[now].manage(Manage::Transfer(Some(NodeId(1))));
+    while wait_for_leader(&all_nodes).await.0 != NodeId(1) {
+        let leader_index = usize::from(wait_for_leader(&all_nodes).await.0.0) - 1;
+        let transfer = handles[leader_index].manage(Manage::Transfer(Some(NodeId(1))));
         let _ = timeout(Duration::from_secs(10), transfer).await;
         sleep(ms(100)).await;
     }
@@ -387,31 +400,33 @@ async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
         let key = b"x".as_slice().into();
         kv::encode(&Operation::Get { key })
     };
-    let Ok(Answer::Done(old)) = call(0, 1, 2, get()).await else {
+    let Ok(Answer::Done(old_response)) = call(0, 1, 2, get()).await else {
         panic!("{}: the leader does not respond", A::NAME);
     };
     for other in 2..=5 {
         distances.set(NodeId(1), NodeId(other), None);
     }
-    let near_nodes = [all[1], all[2], all[3]];
+    let near_nodes = [all_nodes[1], all_nodes[2], all_nodes[3]];
     while near_nodes
         .iter()
         .all(|node| node.status().leader != Some(node.node()))
     {
         sleep(ms(1)).await;
     }
-    let new = near_nodes
+    let new_leader_index = near_nodes
         .iter()
         .position(|node| node.status().leader == Some(node.node()));
-    let new = new.unwrap() + 1;
-    call(new, 2, 0, bytes::Bytes::new()).await.unwrap();
+    let new_leader_index = new_leader_index.unwrap() + 1;
+    call(new_leader_index, 2, 0, bytes::Bytes::new())
+        .await
+        .unwrap();
     assert!(matches!(
-        call(new, 2, 1, put("new")).await,
+        call(new_leader_index, 2, 1, put("new")).await,
         Ok(Answer::Done(_))
     ));
     // The old leader has received nothing since.
-    if let Ok(Answer::Done(read)) = call(0, 1, 3, get()).await {
-        assert_ne!(read, old, "{}: a stale read", A::NAME);
+    if let Ok(Answer::Done(read_response)) = call(0, 1, 3, get()).await {
+        assert_ne!(read_response, old_response, "{}: a stale read", A::NAME);
     }
 }
 

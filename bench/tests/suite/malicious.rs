@@ -25,12 +25,12 @@ use std::{
     time::Duration,
 };
 
-const STEPS: usize = 4000;
-const STATES: usize = 150;
+const RECORDING_STEPS: usize = 4000;
+const MAX_RECORDED_STATES: usize = 150;
 /// The number of messages that are recorded per kind.
-const SAMPLES: usize = 6;
+const SAMPLES_PER_KIND: usize = 6;
 /// Forged messages for each algorithm.
-const FORGED: usize = 30_000;
+const FORGED_MESSAGES: usize = 30_000;
 /// A Raft follower stops with this panic when its leader replaces a committed entry. To accept the entry
 /// would be worse, and a correct leader never does this.
 const EXPECTED_PANIC: &str = "leader completeness: ";
@@ -41,7 +41,7 @@ struct Node<A: Algorithm> {
     effects: Effects<A>,
     gate: Gate,
     durable: Option<Lsn>,
-    last: Lsn,
+    last_lsn: Lsn,
     timers: Vec<(A::Timer, Duration)>,
 }
 
@@ -61,19 +61,19 @@ impl<A: Algorithm> Outlet<A::Message, A::Event> for Outputs<A> {
 }
 
 impl<A: Algorithm> Node<A> {
-    fn new(id: NodeId, protocol: A, last: Lsn) -> Self {
+    fn new(id: NodeId, protocol: A, last_lsn: Lsn) -> Self {
         Self {
             id,
             protocol,
-            effects: Effects::new(last),
-            gate: Gate::new(last),
+            effects: Effects::new(last_lsn),
+            gate: Gate::new(last_lsn),
             durable: None,
-            last,
+            last_lsn,
             timers: Vec::new(),
         }
     }
 
-    fn batch(&mut self, now: Time, input: Option<Input<A>>) -> Outputs<A> {
+    fn run_batch(&mut self, now: Time, input: Option<Input<A>>) -> Outputs<A> {
         let mut out = Outputs {
             messages: Vec::new(),
             events: Vec::new(),
@@ -85,15 +85,15 @@ impl<A: Algorithm> Node<A> {
         self.protocol.flush(now, &mut self.effects);
         self.gate.admit(&mut self.effects, &mut out);
         if self.effects.has_records() {
-            let (last, _, records) = self.effects.take_records();
+            let (last_lsn, _, records) = self.effects.take_records();
             drop(records);
-            self.gate.open(last, &mut self.effects, &mut out);
-            (self.durable, self.last) = (Some(last), last);
+            self.gate.open(last_lsn, &mut self.effects, &mut out);
+            (self.durable, self.last_lsn) = (Some(last_lsn), last_lsn);
         }
-        for (timer, after) in self.effects.take_timers() {
+        for (timer, delay) in self.effects.take_timers() {
             self.timers.retain(|(pending, _)| *pending != timer);
             self.timers
-                .extend(after.map(|after| (timer, *after.start())));
+                .extend(delay.map(|delay| (timer, *delay.start())));
         }
         out
     }
@@ -103,18 +103,18 @@ impl<A: Algorithm> Node<A> {
 struct State<A: Algorithm> {
     id: NodeId,
     protocol: A,
-    last: Lsn,
+    last_lsn: Lsn,
     timers: Vec<A::Timer>,
 }
 
-struct Recorded<A: Algorithm> {
+struct Recording<A: Algorithm> {
     states: Vec<State<A>>,
     messages: BTreeMap<&'static str, Vec<Vec<u8>>>,
     now: Time,
 }
 
 /// Three nodes that decide some commands, lose a message now and then, and handle their timers.
-fn record<A: Algorithm, L: Load<A>>() -> Recorded<A> {
+fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
     let members = Members::new((1..=3).map(NodeId)).unwrap();
     let start = |id| {
         let config = A::config(&A::Options::default(), &members, id).unwrap();
@@ -123,30 +123,33 @@ fn record<A: Algorithm, L: Load<A>>() -> Recorded<A> {
     let mut nodes: Vec<Node<A>> = members.iter().map(start).collect();
     let mut inboxes: Vec<VecDeque<Input<A>>> = (0..3).map(|_| [Input::Start].into()).collect();
     let (mut load, mut proposed) = (L::new(3), 0);
-    let mut recorded = Recorded {
+    let mut recording = Recording {
         states: Vec::new(),
         messages: BTreeMap::new(),
         now: Time::ZERO,
     };
-    for step in 0..STEPS {
+    for step in 0..RECORDING_STEPS {
         let node_index = step % 3;
         let node = &mut nodes[node_index];
         let input = inboxes[node_index].pop_front();
         if input.is_some() || node.durable.is_some() {
-            if node.durable.is_none() && step % 7 < 3 && recorded.states.len() < STATES {
-                recorded.states.push(State {
+            if node.durable.is_none()
+                && step % 7 < 3
+                && recording.states.len() < MAX_RECORDED_STATES
+            {
+                recording.states.push(State {
                     id: node.id,
                     protocol: node.protocol.clone(),
-                    last: node.last,
+                    last_lsn: node.last_lsn,
                     timers: node.timers.iter().map(|(timer, _)| *timer).collect(),
                 });
             }
-            let (from, out) = (node.id, node.batch(recorded.now, input));
+            let (from, out) = (node.id, node.run_batch(recording.now, input));
             for (to, message) in out.messages {
                 let mut bytes = Vec::new();
                 message.encode(&mut bytes);
-                let existing = recorded.messages.entry(message.kind()).or_default();
-                if existing.len() < SAMPLES && !existing.contains(&bytes) {
+                let existing = recording.messages.entry(message.kind()).or_default();
+                if existing.len() < SAMPLES_PER_KIND && !existing.contains(&bytes) {
                     existing.push(bytes);
                 }
                 if !step.is_multiple_of(41) {
@@ -172,29 +175,29 @@ fn record<A: Algorithm, L: Load<A>>() -> Recorded<A> {
             load.propose(1, &mut |to, request| {
                 inboxes[usize::from(to.0) - 1].push_back(Input::Request(request));
             });
-        } else if let Some((timer, after)) =
+        } else if let Some((timer, delay)) =
             nodes[node_index].timers.iter().min_by_key(|a| a.1).copied()
         {
             nodes[node_index]
                 .timers
                 .retain(|(existing, _)| *existing != timer);
-            recorded.now = recorded.now + after;
+            recording.now = recording.now + delay;
             inboxes[node_index].push_back(Input::Timer(timer));
         }
     }
-    recorded
+    recording
 }
 
 /// Forged variants of a message: each byte and each number in it replaced.
-fn forged(bytes: &[u8]) -> Vec<Vec<u8>> {
-    const NUMBERS: [&[u8]; 5] = [
+fn forge_variants(bytes: &[u8]) -> Vec<Vec<u8>> {
+    const EXTREME_VARINTS: [&[u8]; 5] = [
         &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1],
         &[0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1],
         &[0xff, 0xff, 0xff, 0xff, 15],
         &[0xff, 0xff, 3],
         &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 64],
     ];
-    let mut all = vec![bytes.to_vec()];
+    let mut variants = vec![bytes.to_vec()];
     for offset in 0..bytes.len().min(80) {
         for byte in [
             0,
@@ -203,18 +206,18 @@ fn forged(bytes: &[u8]) -> Vec<Vec<u8>> {
             bytes[offset].wrapping_add(1),
             bytes[offset].wrapping_sub(1),
         ] {
-            all.push([&bytes[..offset], &[byte], &bytes[offset + 1..]].concat());
+            variants.push([&bytes[..offset], &[byte], &bytes[offset + 1..]].concat());
         }
         let rest = &bytes[offset..];
         let length = rest
             .iter()
             .position(|byte| byte & 0x80 == 0)
             .map_or(1, |n| n + 1);
-        for number in NUMBERS {
-            all.push([&bytes[..offset], number, &rest[length..]].concat());
+        for number in EXTREME_VARINTS {
+            variants.push([&bytes[..offset], number, &rest[length..]].concat());
         }
     }
-    all
+    variants
 }
 
 /// Delivers `message` to a copy of the state. Returns the panic message if the node panics.
@@ -224,16 +227,16 @@ fn deliver<A: Algorithm>(
     message: &A::Message,
     now: Time,
 ) -> Option<String> {
-    let mut node = Node::new(state.id, state.protocol.clone(), state.last);
+    let mut node = Node::new(state.id, state.protocol.clone(), state.last_lsn);
     let result = catch_unwind(AssertUnwindSafe(|| {
         for delay_s in [60, 65] {
             let now = now + Duration::from_secs(delay_s);
             let message = message.clone();
-            node.batch(now, Some(Input::Receive { from, message }));
-            node.batch(now, None);
-            let set: Vec<_> = node.timers.iter().map(|(timer, _)| *timer).collect();
-            for timer in state.timers.iter().copied().chain(set) {
-                node.batch(now, Some(Input::Timer(timer)));
+            node.run_batch(now, Some(Input::Receive { from, message }));
+            node.run_batch(now, None);
+            let armed_timers: Vec<_> = node.timers.iter().map(|(timer, _)| *timer).collect();
+            for timer in state.timers.iter().copied().chain(armed_timers) {
+                node.run_batch(now, Some(Input::Timer(timer)));
             }
         }
         let _ = node.protocol.status();
@@ -254,23 +257,25 @@ struct MaliciousMember(Vec<String>);
 
 impl Visitor for MaliciousMember {
     fn visit<A: Runnable, L: Load<A>>(&mut self) {
-        let recorded = record::<A, L>();
-        let decoded = |samples: &Vec<Vec<u8>>| {
-            let all = samples.iter().flat_map(|bytes| forged(bytes));
-            all.filter_map(|bytes| A::Message::decode(Bytes::from(bytes)).ok())
+        let recording = record::<A, L>();
+        let decode_variants = |samples: &Vec<Vec<u8>>| {
+            let variants = samples.iter().flat_map(|bytes| forge_variants(bytes));
+            variants
+                .filter_map(|bytes| A::Message::decode(Bytes::from(bytes)).ok())
                 .collect()
         };
         let messages_by_kind: Vec<Vec<A::Message>> =
-            recorded.messages.values().map(decoded).collect();
+            recording.messages.values().map(decode_variants).collect();
         let (mut expected_panics, mut rng) = (0, Pcg64::new(10, 1));
-        for turn in 0..FORGED {
+        for iteration in 0..FORGED_MESSAGES {
             // Rare kinds of messages are used as often as common ones.
-            let kind = &messages_by_kind[turn % messages_by_kind.len()];
-            let message = &kind[turn / messages_by_kind.len() % kind.len()];
-            let state = &recorded.states[rng.random_range(0..recorded.states.len())];
+            let messages_of_kind = &messages_by_kind[iteration % messages_by_kind.len()];
+            let message =
+                &messages_of_kind[iteration / messages_by_kind.len() % messages_of_kind.len()];
+            let state = &recording.states[rng.random_range(0..recording.states.len())];
             let senders = [state.id.0 % 3 + 1, (state.id.0 + 1) % 3 + 1, 9];
             let from = NodeId(senders[rng.random_range(0..3)]);
-            match deliver(state, from, message, recorded.now) {
+            match deliver(state, from, message, recording.now) {
                 Some(panic_message) if panic_message.starts_with(EXPECTED_PANIC) => {
                     expected_panics += 1
                 }
@@ -285,12 +290,12 @@ impl Visitor for MaliciousMember {
             }
         }
         println!(
-            "{}: {FORGED} forged messages out of {} messages of {} kinds, {expected_panics} stops by name",
+            "{}: {FORGED_MESSAGES} forged messages out of {} messages of {} kinds, {expected_panics} stops by name",
             A::NAME,
             messages_by_kind.iter().map(Vec::len).sum::<usize>(),
             messages_by_kind.len()
         );
-        if expected_panics > FORGED / 2 || messages_by_kind.len() < 5 {
+        if expected_panics > FORGED_MESSAGES / 2 || messages_by_kind.len() < 5 {
             self.0
                 .push(format!("{}: hardly anything was tried", A::NAME));
         }

@@ -6,9 +6,9 @@ use multipaxos::MultiPaxos;
 use raft::Raft;
 use std::time::Duration;
 
-fn show(shape: Shape, name: &str, verdict: Verdict) {
-    let progress = verdict.progress.map_or("none".to_string(), |after| {
-        format!("{} ms", after.as_millis())
+fn print_row(shape: Shape, name: &str, verdict: Verdict) {
+    let progress = verdict.progress.map_or("none".to_string(), |elapsed| {
+        format!("{} ms", elapsed.as_millis())
     });
     println!("{shape:<21} {name:<38} {progress:>9} {:>7}", verdict.epochs);
 }
@@ -25,7 +25,7 @@ fn multipaxos_continues_in_every_case_of_partial_connectivity() {
     let timeout = multipaxos_timeout(&options);
     for shape in Shape::ALL {
         let verdict = fail::<MultiPaxos>(shape, &options).expect("no invariant breaks");
-        show(shape, "multipaxos", verdict);
+        print_row(shape, "multipaxos", verdict);
         assert!(
             verdict.progress.is_some_and(|after| after <= 4 * timeout),
             "{verdict:?}"
@@ -40,7 +40,7 @@ fn multipaxos_continues_in_every_case_of_partial_connectivity() {
             };
             let verdict = fail::<Raft>(shape, &options).expect("no invariant breaks");
             let name = format!("raft pre-vote {pre_vote} check-quorum {check_quorum}");
-            show(shape, &name, verdict);
+            print_row(shape, &name, verdict);
         }
     }
 }

@@ -15,26 +15,29 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn idle(prepare: Option<fn(&mut OverRaft)>) -> Idle {
+fn measure_idle_cost(prepare: Option<fn(&mut OverRaft)>) -> Idle {
     let laboratory = Laboratory::<Options<Over<Raft>>> {
         settle: MINUTE,
         ..Laboratory::default()
     };
-    let idle = laboratory.idle::<OverRaft>(prepare, 10 * MINUTE);
-    idle.expect("no violation")
+    let idle_cost = laboratory.idle::<OverRaft>(prepare, 10 * MINUTE);
+    idle_cost.expect("no violation")
 }
 
 #[test]
 fn an_idle_coordinator_costs_next_to_nothing() {
-    let (awake, quiescent) = (idle(None), idle(Some(|machine| machine.may_rest(10))));
+    let (awake, quiescent) = (
+        measure_idle_cost(None),
+        measure_idle_cost(Some(|machine| machine.may_rest(10))),
+    );
     println!("in ten minutes awake {awake:?}, resting {quiescent:?}");
     assert!(awake.messages > 40_000 && awake.records > 400, "{awake:?}");
     assert!(
         quiescent.messages <= 100 && quiescent.timers <= 100,
         "{quiescent:?}"
     );
-    let others = (quiescent.records, quiescent.leader_changes);
-    assert_eq!(others, (0, 0), "{quiescent:?}");
+    let records_and_leader_changes = (quiescent.records, quiescent.leader_changes);
+    assert_eq!(records_and_leader_changes, (0, 0), "{quiescent:?}");
 }
 
 /// Under all faults of the simulator.

@@ -20,7 +20,7 @@ use twophase::Presumption;
 /// AC1 to AC3 and one disk under all faults, then progress once a core of nodes is healed, then a constant
 /// sum of money.
 fn check_all_properties<A: Algorithm>(seeds: u64) {
-    let sum = hold::<A>(0..seeds, &Settings::default(), &|_| {});
+    let summary = hold::<A>(0..seeds, &Settings::default(), &|_| {});
     for kind in [
         FaultKind::Kill,
         FaultKind::Cut,
@@ -28,9 +28,12 @@ fn check_all_properties<A: Algorithm>(seeds: u64) {
         FaultKind::Pause,
         FaultKind::Powerloss,
     ] {
-        assert!(sum.faults.contains_key(&kind), "{kind} was never injected");
+        assert!(
+            summary.faults.contains_key(&kind),
+            "{kind} was never injected"
+        );
     }
-    let completed = sum.operations - sum.unknown;
+    let completed = summary.operations - summary.unknown;
     assert!(
         completed > seeds * 20,
         "too few operations completed: {completed}"
@@ -43,7 +46,7 @@ fn check_all_properties<A: Algorithm>(seeds: u64) {
         "leadership_is_proven",
     ] {
         assert!(
-            sum.checks.get(name).is_some_and(|n| *n > 0),
+            summary.checks.get(name).is_some_and(|n| *n > 0),
             "{name} was never checked"
         );
     }
@@ -71,7 +74,7 @@ fn the_same_seed_takes_the_same_steps() {
 fn responding_without_proof_of_leadership_is_found() {
     use consensus_core::sim::first_violation;
     const SEEDS: u64 = 100;
-    let plant = |options: &mut <OverRaft as Algorithm>::Options| {
+    let plant_bug = |options: &mut <OverRaft as Algorithm>::Options| {
         options.unproven = true;
         // The bug shows only while a deposed host keeps running, which these options make common.
         options.replicas = None;
@@ -80,7 +83,7 @@ fn responding_without_proof_of_leadership_is_found() {
             ..Default::default()
         };
     };
-    let violation = first_violation::<OverRaft>(0..SEEDS, &Settings::default(), &plant);
+    let violation = first_violation::<OverRaft>(0..SEEDS, &Settings::default(), &plant_bug);
     println!("{violation:?}");
     assert!(violation.is_some(), "it survived {SEEDS} seeds");
 }
@@ -90,13 +93,13 @@ fn responding_without_proof_of_leadership_is_found() {
 struct DeposedCluster {
     world: World<OverRaft>,
     /// The deposed coordinator, and the participant that it still reaches.
-    old: NodeId,
+    old_coordinator: NodeId,
     participant: NodeId,
     others: Vec<NodeId>,
-    started: Vec<Transaction>,
+    started_transactions: Vec<Transaction>,
     outcomes: Vec<(NodeId, Transaction, atomic_commit::Outcome)>,
     /// The machines that have reported that they no longer coordinate.
-    moved: Vec<NodeId>,
+    stepped_down_nodes: Vec<NodeId>,
     /// When a client last received a response, and a participant the outcome.
     responded_at: Time,
     notified_at: Time,
@@ -113,29 +116,36 @@ impl DeposedCluster {
             ..Laboratory::default()
         };
         let world = laboratory.world::<OverRaft>().expect("it starts");
-        let old = world.protocol(NodeId(1)).and_then(OverRaft::leader);
-        let old = old.expect("a node leads");
-        let mut others: Vec<_> = (1..=5).map(NodeId).filter(|node| *node != old).collect();
+        let old_coordinator = world.protocol(NodeId(1)).and_then(OverRaft::leader);
+        let old_coordinator = old_coordinator.expect("a node leads");
+        let mut others: Vec<_> = (1..=5)
+            .map(NodeId)
+            .filter(|node| *node != old_coordinator)
+            .collect();
         let participant = others.remove(0);
-        let mut deposed = Self {
+        let mut cluster = Self {
             world,
-            old,
+            old_coordinator,
             participant,
             others,
-            started: Vec::new(),
+            started_transactions: Vec::new(),
             outcomes: Vec::new(),
-            moved: Vec::new(),
+            stepped_down_nodes: Vec::new(),
             responded_at: Time::ZERO,
             notified_at: Time::ZERO,
         };
         // A transaction that all nodes have forgotten.
-        deposed.begin(1);
-        deposed.pass(2_000);
-        deposed
+        cluster.begin(1);
+        cluster.run_for_ms(2_000);
+        cluster
     }
 
     fn begin(&mut self, token: u64) {
-        self.begin_at(self.old, &[self.old, self.participant], token);
+        self.begin_at(
+            self.old_coordinator,
+            &[self.old_coordinator, self.participant],
+            token,
+        );
     }
 
     fn begin_at(&mut self, host: NodeId, nodes: &[NodeId], token: u64) {
@@ -162,7 +172,7 @@ impl DeposedCluster {
             let prepared_storage = Kept::Resource;
             let request = match event {
                 Event::Started { transaction, .. } => {
-                    self.started.push(transaction);
+                    self.started_transactions.push(transaction);
                     continue;
                 }
                 Event::Prepare { transaction, work } => {
@@ -177,7 +187,7 @@ impl DeposedCluster {
                     token: COORDINATOR_MOVED,
                     ..
                 } => {
-                    self.moved.push(node);
+                    self.stepped_down_nodes.push(node);
                     continue;
                 }
                 Event::Commit { transaction, .. } => {
@@ -203,7 +213,7 @@ impl DeposedCluster {
         }
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn run_for_ms(&mut self, ms: u64) {
         let end: Time = self.world.now() + Duration::from_millis(ms);
         while self.world.next().is_some_and(|next| next <= end) {
             self.world.step().expect("every promise holds");
@@ -212,8 +222,8 @@ impl DeposedCluster {
     }
 
     /// Cuts the old coordinator and its participant off from the others, or reconnects them.
-    fn part(&mut self, is_partitioned: bool) {
-        for isolated in [self.old, self.participant] {
+    fn set_partitioned(&mut self, is_partitioned: bool) {
+        for isolated in [self.old_coordinator, self.participant] {
             for other in self.others.clone() {
                 for (from, to) in [(isolated, other), (other, isolated)] {
                     match is_partitioned {
@@ -225,22 +235,22 @@ impl DeposedCluster {
         }
     }
 
-    fn hosted_run(&self, node: NodeId) -> Option<Boot> {
+    fn hosted_boot(&self, node: NodeId) -> Option<Boot> {
         let status = self.world.protocol(node)?.status();
         status.hosted.map(|hosted| hosted.boot)
     }
 
     /// Deposes the first coordinator: the others elect a new one, and it does not notice.
     fn depose(&mut self) {
-        self.part(true);
-        self.pass(5_000);
-        let new = self.others.iter().find_map(|node| self.hosted_run(*node));
+        self.set_partitioned(true);
+        self.run_for_ms(5_000);
+        let new_boot = self.others.iter().find_map(|node| self.hosted_boot(*node));
         assert!(
-            new > self.hosted_run(self.old),
+            new_boot > self.hosted_boot(self.old_coordinator),
             "the others have a newer run"
         );
         assert!(
-            self.hosted_run(self.old).is_some(),
+            self.hosted_boot(self.old_coordinator).is_some(),
             "the old one does not know"
         );
     }
@@ -248,16 +258,16 @@ impl DeposedCluster {
     /// Sends the deposed coordinator an inquiry about a transaction of which it has no record.
     /// Returns the number of its responses within ten seconds.
     fn inquire_at_deposed(&mut self) -> u64 {
-        let before = self.world.sent_of("Decision");
+        let decisions_before = self.world.sent_of("Decision");
         let message = Message::ToHosted(twophase::Message::Inquire {
-            transaction: self.started[0],
+            transaction: self.started_transactions[0],
             presumption: Presumption::Abort,
             boot: Boot(0),
         });
         let from = self.participant;
-        self.input(self.old, Input::Receive { from, message });
-        self.pass(10_000);
-        self.world.sent_of("Decision") - before
+        self.input(self.old_coordinator, Input::Receive { from, message });
+        self.run_for_ms(10_000);
+        self.world.sent_of("Decision") - decisions_before
     }
 }
 
@@ -265,66 +275,76 @@ impl DeposedCluster {
 /// proves that it still leads.
 #[test]
 fn tp32_a_deposed_host_responds_to_no_inquiry() {
-    let mut deposed = DeposedCluster::new(Options::default());
-    deposed.depose();
-    assert_eq!(deposed.inquire_at_deposed(), 0);
+    let mut cluster = DeposedCluster::new(Options::default());
+    cluster.depose();
+    assert_eq!(cluster.inquire_at_deposed(), 0);
 }
 
 /// Without the proof of leadership, the deposed coordinator presumes an abort.
 #[cfg(feature = "faults")]
 #[test]
 fn tp32_is_caught_where_the_proof_is_left_out() {
-    let mut deposed = DeposedCluster::new(Options {
+    let mut cluster = DeposedCluster::new(Options {
         unproven: true,
         ..Options::default()
     });
-    deposed.part(true);
-    deposed.pass(100);
-    assert_ne!(deposed.inquire_at_deposed(), 0);
+    cluster.set_partitioned(true);
+    cluster.run_for_ms(100);
+    assert_ne!(cluster.inquire_at_deposed(), 0);
 }
 
 /// TP-32, decisions: a decision that a deposed coordinator made without its group never commits,
 /// and its successor reports the outcome to participants that voted for it.
 #[test]
 fn tp32_a_late_proposal_of_a_deposed_host_never_commits() {
-    let mut deposed = DeposedCluster::new(Options::default());
-    deposed.depose();
-    deposed.begin(2);
-    deposed.pass(5_000);
-    let late_transaction = deposed.started[1];
-    let outcomes_of = |deposed: &DeposedCluster| -> Vec<_> {
-        let outcomes = deposed.outcomes.iter();
+    let mut cluster = DeposedCluster::new(Options::default());
+    cluster.depose();
+    cluster.begin(2);
+    cluster.run_for_ms(5_000);
+    let late_transaction = cluster.started_transactions[1];
+    let outcomes_of = |cluster: &DeposedCluster| -> Vec<_> {
+        let outcomes = cluster.outcomes.iter();
         let late_outcomes = outcomes.filter(|(_, transaction, _)| *transaction == late_transaction);
         late_outcomes
             .map(|(node, _, outcome)| (*node, *outcome))
             .collect()
     };
     assert_eq!(
-        outcomes_of(&deposed),
+        outcomes_of(&cluster),
         [],
         "both have voted, and neither knows the outcome"
     );
-    deposed.part(false);
-    deposed.pass(30_000);
-    let mut late_results = outcomes_of(&deposed);
+    cluster.set_partitioned(false);
+    cluster.run_for_ms(30_000);
+    let mut late_results = outcomes_of(&cluster);
     late_results.sort();
-    let mut both = [deposed.old, deposed.participant];
-    both.sort();
+    let mut participants = [cluster.old_coordinator, cluster.participant];
+    participants.sort();
     assert_eq!(
         late_results,
-        both.map(|node| (node, atomic_commit::Outcome::Abort))
+        participants.map(|node| (node, atomic_commit::Outcome::Abort))
     );
 }
 
 /// Otherwise clients wait for their timeouts, and a report shows a longer outage than there was.
 #[test]
 fn a_deposed_host_reports_that_it_no_longer_coordinates() {
-    let mut deposed = DeposedCluster::new(Options::default());
-    deposed.depose();
-    assert!(!deposed.moved.contains(&deposed.old), "it does not know");
-    deposed.part(false);
-    deposed.pass(30_000);
-    assert!(deposed.moved.contains(&deposed.old), "nothing was reported");
+    let mut cluster = DeposedCluster::new(Options::default());
+    cluster.depose();
+    assert!(
+        !cluster
+            .stepped_down_nodes
+            .contains(&cluster.old_coordinator),
+        "it does not know"
+    );
+    cluster.set_partitioned(false);
+    cluster.run_for_ms(30_000);
+    assert!(
+        cluster
+            .stepped_down_nodes
+            .contains(&cluster.old_coordinator),
+        "nothing was reported"
+    );
 }
 
 /// The additional cost is one round of the group: a client gets its response after four delays
@@ -334,7 +354,7 @@ fn a_commit_takes_two_delays_more_than_one_machine_would() {
     let mut cluster = DeposedCluster::new(Options::default());
     let started_at = cluster.world.now();
     cluster.begin(2);
-    cluster.pass(2_000);
+    cluster.run_for_ms(2_000);
     let delays = |time: Time| time.since(started_at).as_micros();
     assert_eq!(
         (delays(cluster.responded_at), delays(cluster.notified_at)),
@@ -344,7 +364,7 @@ fn a_commit_takes_two_delays_more_than_one_machine_would() {
 
 /// Messages between machines about a snapshot survive encoding and decoding.
 #[test]
-fn a_part_of_a_snapshot_is_read_back() {
+fn snapshot_messages_round_trip() {
     type WireMessage = Message<<raft::Raft as Protocol>::Message, twophase::Message>;
     let id = SnapshotId(7);
     let manifest = Box::new(Manifest {
@@ -377,9 +397,9 @@ struct Machine {
     gate: Gate,
 }
 
-struct NullStore;
+struct NullOutlet;
 
-impl Outlet<<OverRaft as Protocol>::Message, Event> for NullStore {
+impl Outlet<<OverRaft as Protocol>::Message, Event> for NullOutlet {
     fn message(&mut self, _: NodeId, _: <OverRaft as Protocol>::Message) {}
     fn event(&mut self, _: Event) {}
     fn release(&mut self, _: Lsn) {}
@@ -391,11 +411,11 @@ impl Machine {
         let effects = &mut self.effects;
         self.protocol.handle(Time::ZERO, input, effects);
         self.protocol.flush(Time::ZERO, effects);
-        self.gate.admit(effects, &mut NullStore);
-        let (last, _, records) = effects.take_records();
+        self.gate.admit(effects, &mut NullOutlet);
+        let (last_lsn, _, records) = effects.take_records();
         drop(records);
         effects.take_timers().for_each(drop);
-        last
+        last_lsn
     }
 
     fn receive(&mut self, from: u16, message: <OverRaft as Protocol>::Message) -> Lsn {
@@ -403,8 +423,8 @@ impl Machine {
         self.input(Input::Receive { from, message })
     }
 
-    fn synced(&mut self, lsn: Lsn) {
-        self.gate.open(lsn, &mut self.effects, &mut NullStore);
+    fn complete_sync(&mut self, lsn: Lsn) {
+        self.gate.open(lsn, &mut self.effects, &mut NullOutlet);
         self.input(Input::Durable(lsn));
     }
 }
@@ -421,8 +441,8 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
         effects: Effects::new(Lsn::ZERO),
         gate: Gate::new(Lsn::ZERO),
     };
-    let started = machine.input(Input::Start);
-    machine.synced(started);
+    let start_lsn = machine.input(Input::Start);
+    machine.complete_sync(start_lsn);
     // The disk of a hosted node that has written nothing.
     let mut state = Vec::new();
     Boot(0).put(&mut state);
@@ -439,7 +459,7 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
         voters: voters.collect(),
         ..Membership::default()
     };
-    let written: Vec<Lsn> = [(2, 5), (3, 9)]
+    let snapshot_lsns: Vec<Lsn> = [(2, 5), (3, 9)]
         .into_iter()
         .map(|(leader, index)| {
             let (term, offset, part) = (index, 0, part.clone());
@@ -467,22 +487,22 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
             )
         })
         .collect();
-    for (restored, lsn) in (1..).zip(written) {
-        machine.synced(lsn);
+    for (restored, lsn) in (1..).zip(snapshot_lsns) {
+        machine.complete_sync(lsn);
         assert_eq!(machine.protocol.status().restored, restored);
     }
 }
 
 /// A cluster whose first host is partitioned, and the machine that takes over. No entries are kept
 /// behind a snapshot.
-fn one_is_away(
+fn cluster_with_partitioned_host(
     mut options: Options<bench::replicated::Over<raft::Raft>>,
 ) -> (DeposedCluster, NodeId) {
     options.group.keep_bytes = 0;
     let mut cluster = DeposedCluster::new(options);
     cluster.depose();
-    let hosts = |node: &NodeId| cluster.hosted_run(*node).is_some();
-    let host = cluster.others.iter().copied().find(hosts);
+    let is_host = |node: &NodeId| cluster.hosted_boot(*node).is_some();
+    let host = cluster.others.iter().copied().find(is_host);
     let host = host.expect("one hosts");
     (cluster, host)
 }
@@ -498,38 +518,41 @@ fn a_lagging_machine_catches_up_by_snapshot() {
         snapshot_part: 16,
         ..Options::default()
     };
-    let (mut cluster, host) = one_is_away(options);
+    let (mut cluster, host) = cluster_with_partitioned_host(options);
     let others = cluster.others.clone();
     for token in 1..=100 {
         cluster.begin_at(host, &others, 100 + token);
-        cluster.pass(200);
+        cluster.run_for_ms(200);
     }
     let status = |cluster: &DeposedCluster, node| {
         let protocol = cluster.world.protocol(node).expect("it runs");
         protocol.status()
     };
-    let (before, host_status) = (status(&cluster, cluster.old), status(&cluster, host));
+    let (lagging_status, host_status) = (
+        status(&cluster, cluster.old_coordinator),
+        status(&cluster, host),
+    );
     assert!(
         host_status.compacted.0 > 100 && host_status.records < 64,
         "{host_status:?}"
     );
-    assert!(before.compacted < host_status.compacted && before.restored == 0);
-    cluster.part(false);
-    cluster.pass(20_000);
-    let after = status(&cluster, cluster.old);
+    assert!(lagging_status.compacted < host_status.compacted && lagging_status.restored == 0);
+    cluster.set_partitioned(false);
+    cluster.run_for_ms(20_000);
+    let caught_up_status = status(&cluster, cluster.old_coordinator);
     assert!(
-        after.restored > 0 && after.run == host_status.run,
-        "{after:?}"
+        caught_up_status.restored > 0 && caught_up_status.run == host_status.run,
+        "{caught_up_status:?}"
     );
 
-    let node_index = usize::from(cluster.old.0) - 1;
+    let node_index = usize::from(cluster.old_coordinator.0) - 1;
     cluster.world.crash(node_index, None);
     cluster
         .world
         .start(node_index)
         .expect("every promise holds");
-    cluster.pass(5_000);
-    let after_restart = status(&cluster, cluster.old);
+    cluster.run_for_ms(5_000);
+    let after_restart = status(&cluster, cluster.old_coordinator);
     assert!(
         after_restart.restored == 1 && after_restart.run >= host_status.run,
         "{after_restart:?}"
@@ -547,7 +570,7 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
         snapshot_part: 4,
         ..Options::default()
     };
-    let (mut cluster, host) = one_is_away(options);
+    let (mut cluster, host) = cluster_with_partitioned_host(options);
     let others = cluster.others.clone();
     let compacted = |cluster: &DeposedCluster| {
         let protocol = cluster.world.protocol(host).expect("it runs");
@@ -555,36 +578,41 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
     };
     let request_reclaim =
         |cluster: &mut DeposedCluster, before| cluster.input(host, Input::Reclaim(before));
-    let last = |cluster: &DeposedCluster| cluster.world.records(host).map(|(lsn, ..)| lsn).max();
+    let last_lsn =
+        |cluster: &DeposedCluster| cluster.world.records(host).map(|(lsn, ..)| lsn).max();
     for token in 1..=20 {
         cluster.begin_at(host, &others, 100 + token);
-        cluster.pass(100);
+        cluster.run_for_ms(100);
     }
-    let before = last(&cluster).expect("records");
+    let before = last_lsn(&cluster).expect("records");
     (0..2).for_each(|_| request_reclaim(&mut cluster, before));
-    cluster.pass(100);
-    let first = compacted(&cluster);
-    assert!(first > Index::ZERO, "no snapshot");
+    cluster.run_for_ms(100);
+    let first_snapshot_index = compacted(&cluster);
+    assert!(first_snapshot_index > Index::ZERO, "no snapshot");
 
-    let sent = cluster.world.sent_of("Snapshot");
-    cluster.part(false);
+    let parts_before = cluster.world.sent_of("Snapshot");
+    cluster.set_partitioned(false);
     let end = cluster.world.now() + Duration::from_secs(10);
-    while cluster.world.sent_of("Snapshot") == sent {
+    while cluster.world.sent_of("Snapshot") == parts_before {
         assert!(cluster.world.now() < end, "no transfer starts");
         cluster.world.step().expect("every promise holds");
         cluster.deliver_events();
     }
-    let before = last(&cluster).expect("records").next();
+    let before = last_lsn(&cluster).expect("records").next();
     for token in 1..=10 {
         cluster.begin_at(host, &others, 200 + token);
-        cluster.pass(10);
+        cluster.run_for_ms(10);
         request_reclaim(&mut cluster, before);
     }
-    let parts = cluster.world.sent_of("Snapshot") - sent;
-    assert_eq!(compacted(&cluster), first, "after {parts} parts");
+    let parts = cluster.world.sent_of("Snapshot") - parts_before;
+    assert_eq!(
+        compacted(&cluster),
+        first_snapshot_index,
+        "after {parts} parts"
+    );
     // The cluster still makes progress.
-    cluster.pass(5);
-    assert!(cluster.world.sent_of("Snapshot") - sent > parts);
+    cluster.run_for_ms(5);
+    assert!(cluster.world.sent_of("Snapshot") - parts_before > parts);
 }
 
 /// Clients keep writing, so newer snapshots are taken while chunks of one are in flight.
@@ -597,18 +625,21 @@ fn a_lagging_machine_catches_up_while_clients_write() {
         snapshot_part: 8,
         ..Options::default()
     };
-    let (mut cluster, host) = one_is_away(options);
+    let (mut cluster, host) = cluster_with_partitioned_host(options);
     let others = cluster.others.clone();
     let restored = |cluster: &DeposedCluster| {
-        let protocol = cluster.world.protocol(cluster.old).expect("it runs");
+        let protocol = cluster
+            .world
+            .protocol(cluster.old_coordinator)
+            .expect("it runs");
         protocol.status().restored
     };
     for token in 1..=2_000 {
         cluster.begin_at(host, &others, 100 + token);
-        cluster.pass(20);
+        cluster.run_for_ms(20);
         if token == 100 {
             assert_eq!(restored(&cluster), 0);
-            cluster.part(false);
+            cluster.set_partitioned(false);
         }
         if restored(&cluster) > 0 {
             return;
@@ -660,6 +691,9 @@ fn a_machine_depends_on_a_majority_of_each_shard_that_it_does_not_replicate() {
         panic!("machine 1 lacks one shard");
     };
     assert_eq!(shard.check(|node| node.0 != 4), Ok(()));
-    let unready = "cannot reach a majority of shard 2: no connection to nodes 3, 4";
-    assert_eq!(shard.check(|node| node.0 < 3), Err(unready.to_owned()));
+    let expected_error = "cannot reach a majority of shard 2: no connection to nodes 3, 4";
+    assert_eq!(
+        shard.check(|node| node.0 < 3),
+        Err(expected_error.to_owned())
+    );
 }

@@ -17,7 +17,7 @@ pub struct OwnDisk {
     /// From this index on, a membership that lists the node as unnamed refers to this disk.
     unnamed_from: Option<Index>,
     /// The group has never had another disk under this node ID.
-    is_first: bool,
+    is_first_disk: bool,
 }
 
 impl OwnDisk {
@@ -27,7 +27,7 @@ impl OwnDisk {
         Self {
             id,
             unnamed_from: Some(Index::ZERO),
-            is_first: true,
+            is_first_disk: true,
         }
     }
 
@@ -47,7 +47,7 @@ impl OwnDisk {
         Self {
             id,
             unnamed_from: None,
-            is_first: false,
+            is_first_disk: false,
         }
     }
 
@@ -105,7 +105,7 @@ impl OwnDisk {
         history: impl IntoIterator<Item = (Index, &'a Membership)>,
         committed: Index,
     ) -> Standing {
-        let mut standing = match (self.is_initial(), self.is_first) {
+        let mut standing = match (self.is_initial(), self.is_first_disk) {
             (true, _) => Standing::Initial,
             (false, true) => Standing::Added(Index::ZERO),
             (false, false) => Standing::Joining,
@@ -193,11 +193,11 @@ impl Roster {
     /// own. `group` does not say how much of the log is committed, so its index stands in for that.
     #[must_use]
     pub fn of_group(group: &Group, node: NodeId, disk: OwnDisk) -> Self {
-        let settled = match group.is_settled {
+        let settled_index = match group.is_settled {
             true => group.index,
             false => Index::ZERO,
         };
-        let standing = disk.standing(node, [(group.index, &group.members)], settled);
+        let standing = disk.standing(node, [(group.index, &group.members)], settled_index);
         Self::new(group.index, group.members.clone(), group.index, standing)
     }
 
@@ -242,11 +242,11 @@ impl Claim {
         {
             return Self::new(disk.id, *standing);
         }
-        let added = rosters.iter().filter_map(|roster| match roster.standing {
+        let added_logs = rosters.iter().filter_map(|roster| match roster.standing {
             Standing::Added(index) => Some((roster.log, index)),
             Standing::Initial | Standing::Joining => None,
         });
-        let logs: Vec<_> = added.collect();
+        let logs: Vec<_> = added_logs.collect();
         // Indexes of different logs cannot be compared, so the common standing has none.
         let standing = match !logs.is_empty() && logs.len() == rosters.len() {
             true => Standing::Added(Index::ZERO),

@@ -76,7 +76,7 @@ struct Listing {
     disk: Option<DiskId>,
     /// The peer is a learner, and no membership in which it votes takes part in decisions.
     is_learner: bool,
-    committed: Index,
+    commit_index: Index,
 }
 
 impl Listing {
@@ -84,7 +84,7 @@ impl Listing {
         log: 0,
         disk: None,
         is_learner: false,
-        committed: Index::ZERO,
+        commit_index: Index::ZERO,
     };
 
     fn from_roster(roster: &Roster, peer: NodeId) -> Option<Self> {
@@ -94,7 +94,7 @@ impl Listing {
             log: roster.log,
             disk: Some(member.disk).filter(|disk| *disk != DiskId::default()),
             is_learner: roster.is_settled() && learners.any(|learner| learner.node == peer),
-            committed: roster.committed,
+            commit_index: roster.committed,
         })
     }
 }
@@ -105,19 +105,19 @@ fn admit_in_log(
     history: PeerHistory<'_>,
 ) -> Result<(), Rejection> {
     let standing = claim.standing_in(listing.log);
-    let other_disk = history
+    let other_disk_claim = history
         .previous
         .filter(|previous| previous.disk != claim.disk);
-    let other = other_disk.map(|previous| previous.standing_in(listing.log));
+    let other = other_disk_claim.map(|previous| previous.standing_in(listing.log));
     let other_listed_at = other.map_or(Index::ZERO, Standing::listed_at);
 
     // The newest committed evidence decides which disk is the member. It is the peer's claim, an
     // earlier claim of another disk, or the receiver's log. The comparison is with the committed
     // index: an uncommitted entry at a higher index may belong to a leader that was deposed.
-    if standing.listed_at() > listing.committed.max(other_listed_at) {
+    if standing.listed_at() > listing.commit_index.max(other_listed_at) {
         return Ok(());
     }
-    if other_listed_at > listing.committed {
+    if other_listed_at > listing.commit_index {
         return Err(Rejection::OtherDisk);
     }
     match listing.disk {

@@ -13,9 +13,9 @@ use alloc::{vec, vec::Vec};
 const PEER: NodeId = NodeId(3);
 const UNNAMED: DiskId = DiskId(0);
 /// The disks of the peer, in the order in which it had them.
-const FIRST: DiskId = DiskId(1);
-const SECOND: DiskId = DiskId(2);
-const THIRD: DiskId = DiskId(3);
+const FIRST_DISK: DiskId = DiskId(1);
+const SECOND_DISK: DiskId = DiskId(2);
+const THIRD_DISK: DiskId = DiskId(3);
 
 fn member(node: NodeId, disk: DiskId) -> Member {
     let context = bytes::Bytes::new();
@@ -33,13 +33,13 @@ fn without_peer() -> Membership {
     }
 }
 
-fn voter(disk: DiskId) -> Membership {
+fn with_peer_as_voter(disk: DiskId) -> Membership {
     let mut members = without_peer();
     members.voters.push(member(PEER, disk));
     members
 }
 
-fn learner(disk: DiskId) -> Membership {
+fn with_peer_as_learner(disk: DiskId) -> Membership {
     Membership {
         learners: vec![member(PEER, disk)],
         ..without_peer()
@@ -50,11 +50,11 @@ fn roster(members: Membership, index: u64, committed: u64) -> Roster {
     Roster::new(Index(index), members, Index(committed), Initial)
 }
 
-fn added(disk: DiskId, index: u64) -> Claim {
+fn added_claim(disk: DiskId, index: u64) -> Claim {
     Claim::new(disk, Added(Index(index)))
 }
 
-fn check(roster: &Roster, claim: &Claim, previous: Option<&Claim>) -> Result<(), Rejection> {
+fn admit_peer(roster: &Roster, claim: &Claim, previous: Option<&Claim>) -> Result<(), Rejection> {
     let rosters = core::slice::from_ref(roster);
     admit(Some(rosters), PEER, claim, PeerHistory::new(None, previous))
 }
@@ -62,13 +62,13 @@ fn check(roster: &Roster, claim: &Claim, previous: Option<&Claim>) -> Result<(),
 /// The committed memberships of a peer that loses two disks.
 fn two_readmissions() -> Vec<(Index, Membership)> {
     let history = [
-        (0, voter(UNNAMED)),
+        (0, with_peer_as_voter(UNNAMED)),
         (10, without_peer()),
-        (20, learner(SECOND)),
-        (30, voter(SECOND)),
+        (20, with_peer_as_learner(SECOND_DISK)),
+        (30, with_peer_as_voter(SECOND_DISK)),
         (40, without_peer()),
-        (50, learner(THIRD)),
-        (60, voter(THIRD)),
+        (50, with_peer_as_learner(THIRD_DISK)),
+        (60, with_peer_as_voter(THIRD_DISK)),
     ];
     history
         .map(|(index, members)| (Index(index), members))
@@ -80,9 +80,9 @@ fn two_readmissions() -> Vec<(Index, Membership)> {
 fn a_disk_is_counted_only_for_itself_or_once_it_has_caught_up() {
     let history = two_readmissions();
     let disks = [
-        (OwnDisk::initial(FIRST), 0, 2),
-        (OwnDisk::replacement(SECOND), 2, 5),
-        (OwnDisk::replacement(THIRD), 5, 7),
+        (OwnDisk::initial(FIRST_DISK), 0, 2),
+        (OwnDisk::replacement(SECOND_DISK), 2, 5),
+        (OwnDisk::replacement(THIRD_DISK), 5, 7),
     ];
     for (position, (index, members)) in history.iter().enumerate() {
         let receiver = Roster::new(*index, members.clone(), *index, Initial);
@@ -92,14 +92,14 @@ fn a_disk_is_counted_only_for_itself_or_once_it_has_caught_up() {
                     .iter()
                     .map(|(index, members)| (*index, members));
                 let standing = disk.standing(PEER, own_history, Index(u64::MAX));
-                let is_meant = disk.is_in(PEER, *index, members);
+                let is_listed = disk.is_in(PEER, *index, members);
                 let is_later = position < added_at && added_at < length;
-                let expected = members.find(PEER).is_none() || is_meant || is_later;
-                for bootstrap in [None, Some(FIRST)] {
+                let expected = members.find(PEER).is_none() || is_listed || is_later;
+                for bootstrap in [None, Some(FIRST_DISK)] {
                     let (claim, rosters) = (Claim::new(disk.id(), standing), [receiver.clone()]);
                     let history = PeerHistory::new(bootstrap, None);
-                    let admitted = admit(Some(&rosters), PEER, &claim, history);
-                    assert_eq!(admitted.is_ok(), expected, "{claim:?} at {receiver:?}");
+                    let result = admit(Some(&rosters), PEER, &claim, history);
+                    assert_eq!(result.is_ok(), expected, "{claim:?} at {receiver:?}");
                 }
             }
         }
@@ -108,53 +108,92 @@ fn a_disk_is_counted_only_for_itself_or_once_it_has_caught_up() {
 
 #[test]
 fn an_uncommitted_membership_at_a_higher_index_does_not_outrank_a_claim() {
-    let claim = added(THIRD, 50);
-    assert_eq!(check(&roster(voter(SECOND), 70, 49), &claim, None), Ok(()));
+    let claim = added_claim(THIRD_DISK, 50);
     assert_eq!(
-        check(&roster(voter(SECOND), 70, 50), &claim, None),
+        admit_peer(
+            &roster(with_peer_as_voter(SECOND_DISK), 70, 49),
+            &claim,
+            None
+        ),
+        Ok(())
+    );
+    assert_eq!(
+        admit_peer(
+            &roster(with_peer_as_voter(SECOND_DISK), 70, 50),
+            &claim,
+            None
+        ),
         Err(OtherDisk)
     );
 }
 
 #[test]
 fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
-    let (second, third) = (added(SECOND, 30), added(THIRD, 50));
-    for lagging in [roster(voter(UNNAMED), 0, 5), roster(voter(SECOND), 30, 35)] {
-        assert_eq!(check(&lagging, &third, Some(&second)), Ok(()));
-        assert_eq!(check(&lagging, &second, Some(&third)), Err(OtherDisk));
+    let (second, third) = (added_claim(SECOND_DISK, 30), added_claim(THIRD_DISK, 50));
+    for lagging_receiver in [
+        roster(with_peer_as_voter(UNNAMED), 0, 5),
+        roster(with_peer_as_voter(SECOND_DISK), 30, 35),
+    ] {
+        assert_eq!(admit_peer(&lagging_receiver, &third, Some(&second)), Ok(()));
         assert_eq!(
-            check(&lagging, &added(SECOND, 50), Some(&third)),
+            admit_peer(&lagging_receiver, &second, Some(&third)),
+            Err(OtherDisk)
+        );
+        assert_eq!(
+            admit_peer(
+                &lagging_receiver,
+                &added_claim(SECOND_DISK, 50),
+                Some(&third)
+            ),
             Err(OtherDisk)
         );
         // After a restart, a disk may claim a lower index than before.
-        assert_eq!(check(&lagging, &added(THIRD, 40), Some(&third)), Ok(()));
+        assert_eq!(
+            admit_peer(
+                &lagging_receiver,
+                &added_claim(THIRD_DISK, 40),
+                Some(&third)
+            ),
+            Ok(())
+        );
     }
     // The log has passed that claim, and has added the second disk again.
     assert_eq!(
-        check(&roster(learner(SECOND), 50, 50), &second, Some(&third)),
+        admit_peer(
+            &roster(with_peer_as_learner(SECOND_DISK), 50, 50),
+            &second,
+            Some(&third)
+        ),
         Ok(())
     );
 }
 
 #[test]
 fn an_unnamed_learner_may_have_any_disk_until_it_may_vote() {
-    let (blank, first) = (Claim::new(SECOND, Joining), Claim::new(FIRST, Initial));
+    let (blank_claim, initial_claim) = (
+        Claim::new(SECOND_DISK, Joining),
+        Claim::new(FIRST_DISK, Initial),
+    );
     assert_eq!(
-        check(&roster(learner(UNNAMED), 20, 20), &blank, Some(&first)),
+        admit_peer(
+            &roster(with_peer_as_learner(UNNAMED), 20, 20),
+            &blank_claim,
+            Some(&initial_claim)
+        ),
         Ok(())
     );
-    let mut joint = learner(UNNAMED);
-    joint.outgoing = voter(UNNAMED).voters;
-    let mut other_learner = voter(UNNAMED);
+    let mut joint = with_peer_as_learner(UNNAMED);
+    joint.outgoing = with_peer_as_voter(UNNAMED).voters;
+    let mut other_learner = with_peer_as_voter(UNNAMED);
     other_learner.learners.push(member(NodeId(4), UNNAMED));
     let may_vote = [
-        roster(learner(UNNAMED), 20, 19),
+        roster(with_peer_as_learner(UNNAMED), 20, 19),
         roster(joint, 20, 20),
         roster(other_learner, 20, 20),
     ];
     for roster in may_vote {
         assert_eq!(
-            check(&roster, &blank, None),
+            admit_peer(&roster, &blank_claim, None),
             Err(NotReadmitted),
             "{roster:?}"
         );
@@ -163,7 +202,7 @@ fn an_unnamed_learner_may_have_any_disk_until_it_may_vote() {
 
 #[test]
 fn an_unnamed_voter_keeps_its_disk_unless_another_one_is_shown_to_be_later() {
-    let roster = roster(voter(UNNAMED), 60, 60);
+    let roster = roster(with_peer_as_voter(UNNAMED), 60, 60);
     let (early, late) = (Added(Index(20)), Added(Index(50)));
     let expected = [
         (Initial, Initial, false),
@@ -175,25 +214,28 @@ fn an_unnamed_voter_keeps_its_disk_unless_another_one_is_shown_to_be_later() {
         (early, late, false),
         (late, early, true),
     ];
-    for (standing, before, is_admitted) in expected {
-        let (claim, previous) = (Claim::new(THIRD, standing), Claim::new(SECOND, before));
-        let checked = check(&roster, &claim, Some(&previous));
-        assert_eq!(
-            checked.is_ok(),
-            is_admitted,
-            "{standing:?} after {before:?}"
+    for (standing, previous_standing, is_admitted) in expected {
+        let (claim, previous) = (
+            Claim::new(THIRD_DISK, standing),
+            Claim::new(SECOND_DISK, previous_standing),
         );
-        assert_eq!(check(&roster, &claim, Some(&claim)), Ok(()));
+        let result = admit_peer(&roster, &claim, Some(&previous));
+        assert_eq!(
+            result.is_ok(),
+            is_admitted,
+            "{standing:?} after {previous_standing:?}"
+        );
+        assert_eq!(admit_peer(&roster, &claim, Some(&claim)), Ok(()));
     }
 }
 
 /// A node of release 0.1.1 cannot report that its disk is blank.
 #[test]
 fn without_a_membership_the_bootstrap_disk_decides() {
-    let admits = |claim| admit(None, PEER, &claim, PeerHistory::new(Some(FIRST), None));
-    assert_eq!(admits(Claim::new(FIRST, Initial)), Ok(()));
-    assert_eq!(admits(Claim::new(SECOND, Initial)), Err(NotReadmitted));
-    assert_eq!(admits(added(SECOND, 0)), Ok(()));
+    let admits = |claim| admit(None, PEER, &claim, PeerHistory::new(Some(FIRST_DISK), None));
+    assert_eq!(admits(Claim::new(FIRST_DISK, Initial)), Ok(()));
+    assert_eq!(admits(Claim::new(SECOND_DISK, Initial)), Err(NotReadmitted));
+    assert_eq!(admits(added_claim(SECOND_DISK, 0)), Ok(()));
 }
 
 #[test]
@@ -206,21 +248,26 @@ fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
         };
         (1..).zip(standings).map(roster).collect::<Vec<_>>()
     };
-    let lagging = shards([Initial; 2], &voter(SECOND));
+    let lagging_receiver = shards([Initial; 2], &with_peer_as_voter(SECOND_DISK));
     let admits = |standings| {
         let claim = Claim::of(
-            OwnDisk::replacement(THIRD),
-            &shards(standings, &voter(THIRD)),
+            OwnDisk::replacement(THIRD_DISK),
+            &shards(standings, &with_peer_as_voter(THIRD_DISK)),
         );
-        let admitted = admit(Some(&lagging), PEER, &claim, PeerHistory::default());
-        (claim.standing, admitted.is_ok())
+        let result = admit(
+            Some(&lagging_receiver),
+            PEER,
+            &claim,
+            PeerHistory::default(),
+        );
+        (claim.standing, result.is_ok())
     };
-    let (early, late, all) = (Added(Index(20)), Added(Index(50)), Added(Index::ZERO));
-    assert_eq!(admits([late, late]), (all, true));
-    assert_eq!(admits([late, early]), (all, false));
+    let (early, late, added_in_all_logs) = (Added(Index(20)), Added(Index(50)), Added(Index::ZERO));
+    assert_eq!(admits([late, late]), (added_in_all_logs, true));
+    assert_eq!(admits([late, early]), (added_in_all_logs, false));
     assert_eq!(admits([Joining, late]), (Joining, false));
     assert_eq!(
-        Claim::of(OwnDisk::replacement(THIRD), &[]).standing,
+        Claim::of(OwnDisk::replacement(THIRD_DISK), &[]).standing,
         Joining
     );
 }
@@ -228,19 +275,22 @@ fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
 #[test]
 fn an_unnamed_member_means_a_disk_from_the_entry_that_added_it() {
     let disks = [
-        (OwnDisk::initial(FIRST), [true, true, true]),
-        (OwnDisk::new_node(FIRST), [false, true, true]),
-        (OwnDisk::replacement(FIRST), [false, false, false]),
+        (OwnDisk::initial(FIRST_DISK), [true, true, true]),
+        (OwnDisk::new_node(FIRST_DISK), [false, true, true]),
+        (OwnDisk::replacement(FIRST_DISK), [false, false, false]),
         (
-            OwnDisk::replacement(FIRST).or_unnamed_from(Index(20)),
+            OwnDisk::replacement(FIRST_DISK).or_unnamed_from(Index(20)),
             [false, false, true],
         ),
     ];
     for (disk, expected) in disks {
         let is_in = |members| [0, 19, 20].map(|index| disk.is_in(PEER, Index(index), &members));
-        assert_eq!(is_in(voter(UNNAMED)), expected, "{disk:?}");
+        assert_eq!(is_in(with_peer_as_voter(UNNAMED)), expected, "{disk:?}");
         assert_eq!(
-            (is_in(voter(FIRST)), is_in(voter(SECOND))),
+            (
+                is_in(with_peer_as_voter(FIRST_DISK)),
+                is_in(with_peer_as_voter(SECOND_DISK))
+            ),
             ([true; 3], [false; 3])
         );
         assert_eq!(disk.unnamed_from().is_some(), expected[2]);
@@ -256,27 +306,33 @@ fn a_disk_claims_only_committed_indexes() {
             .map(|(index, members)| (*index, members));
         disk.standing(PEER, own_history, Index(committed))
     };
-    let second = OwnDisk::replacement(SECOND);
+    let second = OwnDisk::replacement(SECOND_DISK);
     assert_eq!(standing(second, 3, 19), Added(Index::ZERO));
     assert_eq!(standing(second, 4, 29), Added(Index(20)));
     assert_eq!(standing(second, 4, 30), Added(Index(30)));
     // An initial member that was added again under its disk ID.
-    assert_eq!(standing(OwnDisk::initial(SECOND), 3, 20), Added(Index(20)));
-    assert_eq!(standing(OwnDisk::new_node(THIRD), 0, 0), Added(Index::ZERO));
+    assert_eq!(
+        standing(OwnDisk::initial(SECOND_DISK), 3, 20),
+        Added(Index(20))
+    );
+    assert_eq!(
+        standing(OwnDisk::new_node(THIRD_DISK), 0, 0),
+        Added(Index::ZERO)
+    );
 }
 
 #[test]
 fn the_membership_of_a_service_stands_in_for_a_roster() {
-    for (is_settled, claimed) in [(true, 20), (false, 0)] {
+    for (is_settled, claimed_index) in [(true, 20), (false, 0)] {
         let group = Group {
             index: Index(20),
-            members: learner(SECOND),
+            members: with_peer_as_learner(SECOND_DISK),
             is_settled,
         };
-        let roster = Roster::of_group(&group, PEER, OwnDisk::replacement(SECOND));
+        let roster = Roster::of_group(&group, PEER, OwnDisk::replacement(SECOND_DISK));
         assert_eq!(
-            Claim::of(OwnDisk::replacement(SECOND), &[roster]),
-            added(SECOND, claimed)
+            Claim::of(OwnDisk::replacement(SECOND_DISK), &[roster]),
+            added_claim(SECOND_DISK, claimed_index)
         );
     }
 }
@@ -285,16 +341,22 @@ fn the_membership_of_a_service_stands_in_for_a_roster() {
 fn an_initial_disk_stays_initial_until_an_entry_names_it() {
     let standing =
         |disk: OwnDisk, members: Membership| disk.standing(PEER, [(Index(5), &members)], Index(5));
-    let initial = OwnDisk::initial(FIRST);
-    assert_eq!(standing(initial, voter(UNNAMED)), Initial);
-    assert_eq!(standing(initial, voter(FIRST)), Added(Index(5)));
-    let new_node = OwnDisk::new_node(FIRST);
-    assert_eq!(standing(new_node, voter(UNNAMED)), Added(Index(5)));
+    let initial = OwnDisk::initial(FIRST_DISK);
+    assert_eq!(standing(initial, with_peer_as_voter(UNNAMED)), Initial);
+    assert_eq!(
+        standing(initial, with_peer_as_voter(FIRST_DISK)),
+        Added(Index(5))
+    );
+    let new_node = OwnDisk::new_node(FIRST_DISK);
+    assert_eq!(
+        standing(new_node, with_peer_as_voter(UNNAMED)),
+        Added(Index(5))
+    );
 }
 
 #[test]
 fn a_claim_gives_each_log_its_own_index() {
-    let mut claim = Claim::new(FIRST, Joining);
+    let mut claim = Claim::new(FIRST_DISK, Joining);
     claim.logs = vec![(1, Index(7)), (2, Index(9))];
     let expected = [Added(Index(7)), Added(Index(9)), Joining];
     assert_eq!([1, 2, 3].map(|log| claim.standing_in(log)), expected);

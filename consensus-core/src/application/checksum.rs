@@ -6,7 +6,7 @@ use alloc::{
 };
 use core::{fmt, hash::Hasher as _};
 
-type Compute = dyn FnOnce(&mut Digest<'_>) -> Result<(), ChecksumError> + Send;
+type ComputeFn = dyn FnOnce(&mut Digest<'_>) -> Result<(), ChecksumError> + Send;
 
 /// The pending computation of a checksum; see
 /// [`StateMachine::checksum`](crate::StateMachine::checksum).
@@ -23,7 +23,7 @@ type Compute = dyn FnOnce(&mut Digest<'_>) -> Result<(), ChecksumError> + Send;
 /// assert_eq!(checksum(["Ada", "Alan"]), checksum(["Ada", "Alan"]));
 /// assert_ne!(checksum(["Ada", "Alan"]), checksum(["Alan", "Ada"]));
 /// ```
-pub struct Checksum(Box<Compute>);
+pub struct Checksum(Box<ComputeFn>);
 
 impl Checksum {
     /// `compute` runs on another thread while further commands are applied. It must own a
@@ -40,14 +40,16 @@ impl Checksum {
     /// If the state cannot be read, or once `is_cancelled` returns `true`.
     pub fn compute(self, is_cancelled: &dyn Fn() -> bool) -> Result<u64, ChecksumError> {
         let mut digest = Digest {
-            ordered: Sip::default(),
-            unordered: 0,
+            ordered_hasher: StableHasher::default(),
+            unordered_sum: 0,
             is_cancelled,
         };
         (self.0)(&mut digest)?;
         digest.check_cancelled()?;
-        digest.ordered.write(&digest.unordered.to_le_bytes());
-        Ok(digest.ordered.finish())
+        digest
+            .ordered_hasher
+            .write(&digest.unordered_sum.to_le_bytes());
+        Ok(digest.ordered_hasher.finish())
     }
 }
 
@@ -60,13 +62,13 @@ impl fmt::Debug for Checksum {
 /// SipHash-2-4 with a zero key. The suggested replacement, `DefaultHasher`, may change between
 /// Rust releases, but replicas of different builds must agree.
 #[expect(deprecated)]
-pub(crate) type Sip = core::hash::SipHasher;
+pub(crate) type StableHasher = core::hash::SipHasher;
 
 /// Accumulates a checksum that is the same on every platform and in every release.
 pub struct Digest<'a> {
-    ordered: Sip,
+    ordered_hasher: StableHasher,
     /// The sum of the hashes of all unordered items.
-    unordered: u64,
+    unordered_sum: u64,
     is_cancelled: &'a dyn Fn() -> bool,
 }
 
@@ -76,7 +78,7 @@ impl Digest<'_> {
     /// # Errors
     /// If the node no longer needs the checksum. Return the error.
     pub fn write(&mut self, field: &[u8]) -> Result<(), ChecksumError> {
-        write_field(&mut self.ordered, field);
+        write_field(&mut self.ordered_hasher, field);
         self.check_cancelled()
     }
 
@@ -86,11 +88,11 @@ impl Digest<'_> {
     /// # Errors
     /// If the node no longer needs the checksum. Return the error.
     pub fn write_unordered(&mut self, fields: &[&[u8]]) -> Result<(), ChecksumError> {
-        let mut item = Sip::default();
+        let mut item_hasher = StableHasher::default();
         for field in fields {
-            write_field(&mut item, field);
+            write_field(&mut item_hasher, field);
         }
-        self.unordered = self.unordered.wrapping_add(item.finish());
+        self.unordered_sum = self.unordered_sum.wrapping_add(item_hasher.finish());
         self.check_cancelled()
     }
 
@@ -102,7 +104,7 @@ impl Digest<'_> {
     }
 }
 
-fn write_field(hasher: &mut Sip, field: &[u8]) {
+fn write_field(hasher: &mut StableHasher, field: &[u8]) {
     hasher.write(&(field.len() as u64).to_le_bytes());
     hasher.write(field);
 }

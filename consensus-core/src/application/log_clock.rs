@@ -114,7 +114,7 @@ mod tests {
     #[cfg(feature = "typed")]
     #[test]
     fn a_clock_and_its_ticks_can_be_parts_of_types_with_serde() {
-        fn written<T: serde::Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
+        fn round_trip<T: serde::Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
             let mut bytes = Vec::new();
             ciborium::into_writer(value, &mut bytes).expect("memory takes it");
             ciborium::from_reader(bytes.as_slice()).expect("it was written just now")
@@ -125,9 +125,9 @@ mod tests {
         };
         let mut clock = LogClock::default();
         clock.advance(tick(5));
-        clock.advance(written(&tick(9)));
+        clock.advance(round_trip(&tick(9)));
         assert_eq!(clock.now(), Duration::from_millis(4));
-        assert_eq!(written(&clock), clock);
+        assert_eq!(round_trip(&clock), clock);
     }
 
     fn time_after(ticks: &[(u64, u64)]) -> Duration {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn no_tick_moves_the_clock_beyond_its_end() {
+    fn the_clock_saturates_instead_of_overflowing() {
         let ticks = [(1, 0), (1, u64::MAX), (2, 0), (2, u64::MAX)];
         assert_eq!(time_after(&ticks), Duration::from_millis(u64::MAX));
     }

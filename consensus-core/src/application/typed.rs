@@ -232,17 +232,17 @@ pub enum TypedError {
 }
 
 /// First byte of a request body.
-const COMMAND: u8 = 0;
-const QUERY: u8 = 1;
+const COMMAND_TAG: u8 = 0;
+const QUERY_TAG: u8 = 1;
 /// First byte of a response.
-const REPLY: u8 = 0;
-const REFUSED: u8 = 1;
-const REPLY_LOST: u8 = 2;
+const REPLY_TAG: u8 = 0;
+const REJECTED_TAG: u8 = 1;
+const REPLY_LOST_TAG: u8 = 2;
 
-fn write(first: u8, value: &impl Serialize) -> Result<Vec<u8>, TypedError> {
-    let mut bytes = alloc::vec![first];
-    let written = ciborium::into_writer(value, &mut bytes);
-    written.map_err(|error| TypedError::Write(error.to_string()))?;
+fn encode_tagged(tag: u8, value: &impl Serialize) -> Result<Vec<u8>, TypedError> {
+    let mut bytes = alloc::vec![tag];
+    let result = ciborium::into_writer(value, &mut bytes);
+    result.map_err(|error| TypedError::Write(error.to_string()))?;
     Ok(bytes)
 }
 
@@ -255,7 +255,7 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
 /// # Errors
 /// [`TypedError::Write`].
 pub fn command<T: IndexedApplication>(command: &T::Command) -> Result<Bytes, TypedError> {
-    write(COMMAND, command).map(Bytes::from)
+    encode_tagged(COMMAND_TAG, command).map(Bytes::from)
 }
 
 /// Encodes a query as the body of a client request.
@@ -263,7 +263,7 @@ pub fn command<T: IndexedApplication>(command: &T::Command) -> Result<Bytes, Typ
 /// # Errors
 /// [`TypedError::Write`].
 pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedError> {
-    write(QUERY, query).map(Bytes::from)
+    encode_tagged(QUERY_TAG, query).map(Bytes::from)
 }
 
 /// Decodes the response to a command or query.
@@ -273,23 +273,24 @@ pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedErro
 pub fn reply<T: IndexedApplication>(response: &[u8]) -> Result<T::Reply, TypedError> {
     let text = |reason| String::from_utf8_lossy(reason).into_owned();
     match response.split_first() {
-        Some((&REPLY, reply)) => match read(reply) {
+        Some((&REPLY_TAG, reply)) => match read(reply) {
             Err(TypedError::Read(reason)) => Err(TypedError::Read(format!(
                 "{reason}; if this is the reply to a command, the command was applied: do not resend it"
             ))),
             reply => reply,
         },
-        Some((&REFUSED, reason)) => Err(TypedError::Refused(text(reason))),
-        Some((&REPLY_LOST, reason)) => Err(TypedError::ReplyLost(text(reason))),
+        Some((&REJECTED_TAG, reason)) => Err(TypedError::Refused(text(reason))),
+        Some((&REPLY_LOST_TAG, reason)) => Err(TypedError::ReplyLost(text(reason))),
         _ => Err(TypedError::Read("not a response of a typed service".into())),
     }
 }
 
 fn encode_reply(reply: Result<impl Serialize, TypedError>) -> Vec<u8> {
-    let failure = |first, error: &TypedError| [&[first], error.to_string().as_bytes()].concat();
+    let encode_failure = |tag, error: &TypedError| [&[tag], error.to_string().as_bytes()].concat();
     match reply {
-        Ok(reply) => write(REPLY, &reply).unwrap_or_else(|error| failure(REPLY_LOST, &error)),
-        Err(error) => failure(REFUSED, &error),
+        Ok(reply) => encode_tagged(REPLY_TAG, &reply)
+            .unwrap_or_else(|error| encode_failure(REPLY_LOST_TAG, &error)),
+        Err(error) => encode_failure(REJECTED_TAG, &error),
     }
 }
 
@@ -298,16 +299,16 @@ where
     T: IndexedApplication + Serialize + DeserializeOwned + Clone + Send + 'static,
 {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        let command = command.strip_prefix(&[COMMAND]).unwrap_or_default();
+        let command = command.strip_prefix(&[COMMAND_TAG]).unwrap_or_default();
         encode_reply(read(command).map(|command| self.0.apply_at(index, command))).into()
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
-        body.first() == Some(&QUERY)
+        body.first() == Some(&QUERY_TAG)
     }
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        let query = query.strip_prefix(&[QUERY]).unwrap_or_default();
+        let query = query.strip_prefix(&[QUERY_TAG]).unwrap_or_default();
         encode_reply(read(query).map(|query| self.0.read_at(applied, query))).into()
     }
 
@@ -324,13 +325,13 @@ where
     fn snapshot(&self) -> Frozen<T> {
         Frozen {
             state: Some(self.0.clone()),
-            read_back: |bytes| read::<T>(bytes).map(drop),
+            check_decodes: |bytes| read::<T>(bytes).map(drop),
             bytes: Bytes::new(),
         }
     }
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
-        let reader = Chunks {
+        let reader = ChunkReader {
             chunk: Bytes::new(),
             chunks,
         };
@@ -343,7 +344,7 @@ where
 /// A snapshot of the state, which is encoded when its first chunk is read.
 pub struct Frozen<T> {
     state: Option<T>,
-    read_back: fn(&[u8]) -> Result<(), TypedError>,
+    check_decodes: fn(&[u8]) -> Result<(), TypedError>,
     bytes: Bytes,
 }
 
@@ -369,25 +370,25 @@ impl<T: Serialize> Iterator for Frozen<T> {
             drop(state);
             // The log is compacted once a snapshot exists, so an undecodable snapshot would leave
             // no node able to start.
-            if let Err(error) = (self.read_back)(&bytes) {
+            if let Err(error) = (self.check_decodes)(&bytes) {
                 panic!("the state could not be restored from a snapshot: {error}");
             }
             self.bytes = bytes.into();
         }
-        let piece = self.bytes.split_to(self.bytes.len().min(CHUNK_BYTES));
-        Some(piece).filter(|piece| !piece.is_empty())
+        let chunk = self.bytes.split_to(self.bytes.len().min(CHUNK_BYTES));
+        Some(chunk).filter(|chunk| !chunk.is_empty())
     }
 }
 
 impl<T: Serialize> iter::FusedIterator for Frozen<T> {}
 
 /// Reads a sequence of chunks as one byte stream.
-struct Chunks<I> {
+struct ChunkReader<I> {
     chunk: Bytes,
     chunks: I,
 }
 
-impl<I: Iterator<Item = Bytes>> Read for Chunks<I> {
+impl<I: Iterator<Item = Bytes>> Read for ChunkReader<I> {
     fn read(&mut self, query: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
             match self.chunks.next() {
@@ -476,8 +477,8 @@ mod tests {
         }
         assert_eq!(replica.0, Store::default());
         assert!(matches!(reply::<Store>(b""), Err(TypedError::Read(_))));
-        let cut = replica.snapshot().map(|piece| piece.slice(1..));
-        assert!(replica.restore(cut).is_err());
+        let truncated_chunks = replica.snapshot().map(|chunk| chunk.slice(1..));
+        assert!(replica.restore(truncated_chunks).is_err());
     }
 
     #[test]
@@ -568,24 +569,25 @@ mod tests {
             type Reply = ();
 
             fn apply(&mut self, (): ()) {
-                let below = core::mem::take(self);
-                self.children.push(below);
+                let subtree = core::mem::take(self);
+                self.children.push(subtree);
             }
 
             fn read(&self, (): ()) {}
         }
 
         let mut replica = Typed(Node::default());
-        let deeper = command::<Node>(&()).unwrap();
-        let mut to = |levels| {
-            (0..levels).for_each(|_| drop(replica.apply(Index(1), &deeper)));
+        let add_level = command::<Node>(&()).unwrap();
+        let mut deepen_and_snapshot = |levels| {
+            (0..levels).for_each(|_| drop(replica.apply(Index(1), &add_level)));
             replica.snapshot()
         };
         let mut restored = Typed(Node::default());
-        assert_eq!(restored.restore(to(120)), Ok(()));
-        let mut deep = to(80);
-        let written = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| deep.next()));
-        let panic_message = *written.unwrap_err().downcast::<String>().unwrap();
+        assert_eq!(restored.restore(deepen_and_snapshot(120)), Ok(()));
+        let mut too_deep_snapshot = deepen_and_snapshot(80);
+        let result =
+            std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| too_deep_snapshot.next()));
+        let panic_message = *result.unwrap_err().downcast::<String>().unwrap();
         assert!(
             panic_message.contains("could not be restored"),
             "{panic_message}"
@@ -594,19 +596,19 @@ mod tests {
 
     /// The module documentation warns of this and names the remedy.
     #[test]
-    fn an_option_of_nothing_is_lost_and_an_enum_keeps_it() {
+    fn a_nested_none_does_not_round_trip_but_an_enum_does() {
         #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
         enum Found {
             Nothing,
             Empty,
         }
-        fn sent<T: Serialize + DeserializeOwned>(value: &T) -> T {
-            read(&write(REPLY, value).unwrap()[1..]).unwrap()
+        fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
+            read(&encode_tagged(REPLY_TAG, value).unwrap()[1..]).unwrap()
         }
-        assert_eq!(sent(&Some(None::<u8>)), None);
-        assert_eq!(sent(&Some(())), None);
+        assert_eq!(round_trip(&Some(None::<u8>)), None);
+        assert_eq!(round_trip(&Some(())), None);
         assert_eq!(
-            sent(&[Found::Nothing, Found::Empty]),
+            round_trip(&[Found::Nothing, Found::Empty]),
             [Found::Nothing, Found::Empty]
         );
     }

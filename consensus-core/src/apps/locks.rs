@@ -40,7 +40,7 @@ pub enum Verdict {
 }
 
 #[derive(Clone, Debug)]
-struct Claim {
+struct LockRequest {
     age: Age,
     accounts: Vec<u64>,
     /// The length of the prefix of `accounts` that the transaction holds.
@@ -52,12 +52,12 @@ struct Claim {
 pub struct Locks {
     policy: LockPolicy,
     holders: HashedMap<u64, Transaction>,
-    claims: SequenceMap<Transaction, Claim>,
+    requests: SequenceMap<Transaction, LockRequest>,
     /// The transactions that still lack a lock, oldest first. Freed locks are offered in this
     /// order.
     waiting: BTreeSet<Age>,
     /// Whether a rejected transaction has freed locks, which must now be offered to the waiters.
-    freed: bool,
+    has_freed_locks: bool,
 }
 
 impl Locks {
@@ -78,40 +78,40 @@ impl Locks {
         mut accounts: Vec<u64>,
         verdicts: &mut Vec<Verdict>,
     ) {
-        if self.claims.contains_key(&transaction) {
+        if self.requests.contains_key(&transaction) {
             return;
         }
         accounts.sort_unstable();
         accounts.dedup();
         let age = (age, transaction);
         // Most transactions find all their locks free, and never enter the queue.
-        let mut take = |account: u64| {
+        let mut try_lock = |account: u64| {
             *self
                 .holders
                 .get_or_insert_with(&account, || (account, transaction))
                 == transaction
         };
-        let held = accounts
+        let held_count = accounts
             .iter()
-            .take_while(|account| take(**account))
+            .take_while(|account| try_lock(**account))
             .count();
-        let is_granted = held == accounts.len();
-        self.claims.insert(
+        let is_granted = held_count == accounts.len();
+        self.requests.insert(
             transaction,
-            Claim {
+            LockRequest {
                 age,
                 accounts,
-                held_count: held,
+                held_count,
             },
         );
         if is_granted {
             return verdicts.push(Verdict::Granted(transaction));
         }
         self.waiting.insert(age);
-        self.freed = false;
-        self.advance(transaction, verdicts);
-        if self.freed {
-            self.offer(verdicts);
+        self.has_freed_locks = false;
+        self.acquire_remaining(transaction, verdicts);
+        if self.has_freed_locks {
+            self.offer_locks_to_waiters(verdicts);
         }
     }
 
@@ -121,9 +121,9 @@ impl Locks {
             self.holders.insert(*account, transaction);
         }
         let held_count = accounts.len();
-        self.claims.insert(
+        self.requests.insert(
             transaction,
-            Claim {
+            LockRequest {
                 age: (age, transaction),
                 accounts,
                 held_count,
@@ -133,9 +133,9 @@ impl Locks {
 
     /// Releases all locks of a transaction and offers them to the waiters.
     pub fn release(&mut self, transaction: Transaction, verdicts: &mut Vec<Verdict>) {
-        self.drop_claim(transaction);
+        self.remove_request(transaction);
         if !self.waiting.is_empty() {
-            self.offer(verdicts);
+            self.offer_locks_to_waiters(verdicts);
         }
     }
 
@@ -157,12 +157,12 @@ impl Locks {
         self.waiting.len()
     }
 
-    fn drop_claim(&mut self, transaction: Transaction) {
-        let Some(claim) = self.claims.remove(&transaction) else {
+    fn remove_request(&mut self, transaction: Transaction) {
+        let Some(lock_request) = self.requests.remove(&transaction) else {
             return;
         };
-        self.waiting.remove(&claim.age);
-        for account in &claim.accounts[..claim.held_count] {
+        self.waiting.remove(&lock_request.age);
+        for account in &lock_request.accounts[..lock_request.held_count] {
             self.holders.remove(account);
         }
     }
@@ -170,17 +170,17 @@ impl Locks {
     /// Offers free locks to the waiters, oldest first, and restarts from the oldest whenever that
     /// frees more locks. A loop rather than recursion, because thousands of transactions may be
     /// rejected in a row.
-    fn offer(&mut self, verdicts: &mut Vec<Verdict>) {
-        let mut after = Bound::Unbounded;
+    fn offer_locks_to_waiters(&mut self, verdicts: &mut Vec<Verdict>) {
+        let mut cursor = Bound::Unbounded;
         while let Some(age) = self
             .waiting
-            .range((after, Bound::Unbounded))
+            .range((cursor, Bound::Unbounded))
             .next()
             .copied()
         {
-            self.freed = false;
-            self.advance(age.1, verdicts);
-            after = match self.freed {
+            self.has_freed_locks = false;
+            self.acquire_remaining(age.1, verdicts);
+            cursor = match self.has_freed_locks {
                 true => Bound::Unbounded,
                 false => Bound::Excluded(age),
             };
@@ -189,25 +189,25 @@ impl Locks {
 
     /// Acquires the transaction's remaining locks in order, until it has all, must wait or is
     /// rejected.
-    fn advance(&mut self, transaction: Transaction, verdicts: &mut Vec<Verdict>) {
+    fn acquire_remaining(&mut self, transaction: Transaction, verdicts: &mut Vec<Verdict>) {
         loop {
-            let Some(claim) = self.claims.get_mut(&transaction) else {
+            let Some(lock_request) = self.requests.get_mut(&transaction) else {
                 return;
             };
-            let Some(account) = claim.accounts.get(claim.held_count).copied() else {
-                let age = claim.age;
+            let Some(account) = lock_request.accounts.get(lock_request.held_count).copied() else {
+                let age = lock_request.age;
                 if self.waiting.remove(&age) {
                     verdicts.push(Verdict::Granted(transaction));
                 }
                 return;
             };
             let Some(holder) = self.holders.get(&account).copied() else {
-                claim.held_count += 1;
+                lock_request.held_count += 1;
                 self.holders.insert(account, transaction);
                 continue;
             };
-            let age = claim.age;
-            if !self.contend(transaction, age, holder, verdicts) {
+            let age = lock_request.age;
+            if !self.resolve_conflict(transaction, age, holder, verdicts) {
                 return;
             }
         }
@@ -215,33 +215,37 @@ impl Locks {
 
     /// Applies the policy to a lock that `holder` has. Returns whether `transaction` can retry the
     /// lock immediately.
-    fn contend(
+    fn resolve_conflict(
         &mut self,
         transaction: Transaction,
         age: Age,
         holder: Transaction,
         verdicts: &mut Vec<Verdict>,
     ) -> bool {
-        let Some(other) = self.claims.get(&holder).map(|claim| claim.age) else {
+        let Some(holder_age) = self
+            .requests
+            .get(&holder)
+            .map(|lock_request| lock_request.age)
+        else {
             return false;
         };
         match self.policy {
-            LockPolicy::WoundWait if age < other && self.waiting.contains(&other) => {
+            LockPolicy::WoundWait if age < holder_age && self.waiting.contains(&holder_age) => {
                 // The holder's other locks are free now.
-                self.freed = true;
-                self.drop_claim(holder);
+                self.has_freed_locks = true;
+                self.remove_request(holder);
                 verdicts.push(Verdict::Wounded(holder));
                 true
             }
             // Only older transactions wait for younger ones, so no cycle can form on any nodes.
-            LockPolicy::WaitDie | LockPolicy::WoundWait if age < other => false,
+            LockPolicy::WaitDie | LockPolicy::WoundWait if age < holder_age => false,
             LockPolicy::NoWait | LockPolicy::WaitDie | LockPolicy::WoundWait => {
                 let held_count = self
-                    .claims
+                    .requests
                     .get(&transaction)
-                    .map_or(0, |claim| claim.held_count);
-                self.freed |= held_count > 0;
-                self.drop_claim(transaction);
+                    .map_or(0, |lock_request| lock_request.held_count);
+                self.has_freed_locks |= held_count > 0;
+                self.remove_request(transaction);
                 verdicts.push(Verdict::Refused(transaction));
                 false
             }
@@ -255,7 +259,7 @@ mod tests {
     use crate::{Boot, NodeId};
     use alloc::vec;
 
-    fn t(sequence: u64) -> Transaction {
+    fn transaction_id(sequence: u64) -> Transaction {
         Transaction {
             coordinator: NodeId(1),
             boot: Boot(1),
@@ -270,56 +274,73 @@ mod tests {
     #[test]
     fn no_wait_rejects_the_second_transaction() {
         let (mut locks, mut verdicts) = table(LockPolicy::NoWait);
-        locks.acquire(t(1), 1, vec![5], &mut verdicts);
-        locks.acquire(t(2), 2, vec![4, 5], &mut verdicts);
-        assert_eq!(verdicts, [Verdict::Granted(t(1)), Verdict::Refused(t(2))]);
+        locks.acquire(transaction_id(1), 1, vec![5], &mut verdicts);
+        locks.acquire(transaction_id(2), 2, vec![4, 5], &mut verdicts);
+        assert_eq!(
+            verdicts,
+            [
+                Verdict::Granted(transaction_id(1)),
+                Verdict::Refused(transaction_id(2))
+            ]
+        );
         assert_eq!(locks.held(), 1, "the rejected transaction holds no lock");
     }
 
     #[test]
     fn wait_die_lets_only_the_older_wait() {
         let (mut locks, mut verdicts) = table(LockPolicy::WaitDie);
-        locks.acquire(t(2), 2, vec![5], &mut verdicts);
-        locks.acquire(t(3), 3, vec![5], &mut verdicts);
-        locks.acquire(t(1), 1, vec![5], &mut verdicts);
-        assert_eq!(verdicts, [Verdict::Granted(t(2)), Verdict::Refused(t(3))]);
+        locks.acquire(transaction_id(2), 2, vec![5], &mut verdicts);
+        locks.acquire(transaction_id(3), 3, vec![5], &mut verdicts);
+        locks.acquire(transaction_id(1), 1, vec![5], &mut verdicts);
+        assert_eq!(
+            verdicts,
+            [
+                Verdict::Granted(transaction_id(2)),
+                Verdict::Refused(transaction_id(3))
+            ]
+        );
         verdicts.clear();
-        locks.release(t(2), &mut verdicts);
-        assert_eq!(verdicts, [Verdict::Granted(t(1))]);
+        locks.release(transaction_id(2), &mut verdicts);
+        assert_eq!(verdicts, [Verdict::Granted(transaction_id(1))]);
     }
 
     #[test]
     fn wound_wait_takes_from_the_younger_unless_it_is_prepared() {
         let (mut locks, mut verdicts) = table(LockPolicy::WoundWait);
-        locks.acquire(t(9), 9, vec![2], &mut verdicts); // prepared
-        locks.acquire(t(5), 5, vec![1, 2], &mut verdicts); // holds 1, waits for 2
-        locks.acquire(t(1), 1, vec![1], &mut verdicts); // takes 1
+        locks.acquire(transaction_id(9), 9, vec![2], &mut verdicts); // prepared
+        locks.acquire(transaction_id(5), 5, vec![1, 2], &mut verdicts); // holds 1, waits for 2
+        locks.acquire(transaction_id(1), 1, vec![1], &mut verdicts); // takes 1
         assert_eq!(
             verdicts,
             [
-                Verdict::Granted(t(9)),
-                Verdict::Wounded(t(5)),
-                Verdict::Granted(t(1))
+                Verdict::Granted(transaction_id(9)),
+                Verdict::Wounded(transaction_id(5)),
+                Verdict::Granted(transaction_id(1))
             ]
         );
         verdicts.clear();
-        locks.acquire(t(2), 2, vec![2], &mut verdicts);
+        locks.acquire(transaction_id(2), 2, vec![2], &mut verdicts);
         assert_eq!(verdicts, [], "a prepared holder cannot be wounded");
-        locks.release(t(9), &mut verdicts);
-        assert_eq!(verdicts, [Verdict::Granted(t(2))]);
+        locks.release(transaction_id(9), &mut verdicts);
+        assert_eq!(verdicts, [Verdict::Granted(transaction_id(2))]);
     }
 
     #[test]
     fn thousands_may_be_rejected_in_a_row() {
         let (mut locks, mut verdicts) = table(LockPolicy::WaitDie);
-        let (hot_account, waiting) = (u64::MAX, 10_000);
-        locks.acquire(t(waiting), waiting, vec![hot_account], &mut verdicts);
-        for n in (0..waiting).rev() {
+        let (hot_account, waiter_count) = (u64::MAX, 10_000);
+        locks.acquire(
+            transaction_id(waiter_count),
+            waiter_count,
+            vec![hot_account],
+            &mut verdicts,
+        );
+        for n in (0..waiter_count).rev() {
             // Each waiter holds a lock of its own, so that every rejection frees one.
-            locks.acquire(t(n), n, vec![n, hot_account], &mut verdicts);
+            locks.acquire(transaction_id(n), n, vec![n, hot_account], &mut verdicts);
         }
-        locks.release(t(waiting), &mut verdicts);
-        assert_eq!(verdicts.len() as u64, 1 + waiting);
+        locks.release(transaction_id(waiter_count), &mut verdicts);
+        assert_eq!(verdicts.len() as u64, 1 + waiter_count);
         assert_eq!(locks.waiting(), 0);
     }
 
@@ -336,7 +357,7 @@ mod tests {
                 let (mut verdicts, mut granted_once) = (vec![], BTreeSet::new());
                 for &request in &arrivals {
                     let age = request as u64 / 2;
-                    nodes[request % 2].acquire(t(age), age, accounts[request].clone(), &mut verdicts);
+                    nodes[request % 2].acquire(transaction_id(age), age, accounts[request].clone(), &mut verdicts);
                 }
                 while let Some(verdict) = verdicts.pop() {
                     let ended = match verdict {
@@ -362,17 +383,22 @@ mod tests {
         ] {
             let (mut locks, mut verdicts) = table(policy);
             for n in 0..50u64 {
-                locks.acquire(t(n), n * 7 % 50, vec![n % 5, n % 3, n % 7], &mut verdicts);
+                locks.acquire(
+                    transaction_id(n),
+                    n * 7 % 50,
+                    vec![n % 5, n % 3, n % 7],
+                    &mut verdicts,
+                );
                 while let Some(verdict) = verdicts.pop() {
-                    if let Verdict::Granted(done) = verdict
-                        && done.sequence % 2 == 0
+                    if let Verdict::Granted(granted_transaction) = verdict
+                        && granted_transaction.sequence % 2 == 0
                     {
-                        locks.release(done, &mut verdicts);
+                        locks.release(granted_transaction, &mut verdicts);
                     }
                 }
             }
             for n in 0..50 {
-                locks.release(t(n), &mut verdicts);
+                locks.release(transaction_id(n), &mut verdicts);
             }
             assert_eq!((locks.held(), locks.waiting()), (0, 0), "{policy:?}");
         }

@@ -13,7 +13,7 @@ use alloc::{collections::BTreeMap, string::String};
 /// match the first.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Outcomes {
-    first: BTreeMap<Transaction, (NodeId, Outcome)>,
+    first_reports: BTreeMap<Transaction, (NodeId, Outcome)>,
     by_node: BTreeMap<(Transaction, NodeId), Outcome>,
 }
 
@@ -82,11 +82,14 @@ impl Outcomes {
                 then: outcome,
             });
         }
-        let (first_node, first) = *self.first.entry(transaction).or_insert((node, outcome));
-        if first != outcome {
+        let (first_node, first_reports) = *self
+            .first_reports
+            .entry(transaction)
+            .or_insert((node, outcome));
+        if first_reports != outcome {
             return Err(Broken::Agreement {
                 transaction,
-                first,
+                first: first_reports,
                 at: first_node,
                 then: outcome,
                 and: node,
@@ -98,13 +101,15 @@ impl Outcomes {
     /// The outcome of a transaction, if any node has reported it.
     #[must_use]
     pub fn of(&self, transaction: Transaction) -> Option<Outcome> {
-        self.first.get(&transaction).map(|(_, outcome)| *outcome)
+        self.first_reports
+            .get(&transaction)
+            .map(|(_, outcome)| *outcome)
     }
 
     /// The number of transactions that ended with `outcome`.
     #[must_use]
     pub fn count(&self, outcome: Outcome) -> usize {
-        let outcomes = self.first.values();
+        let outcomes = self.first_reports.values();
         outcomes.filter(|(_, actual)| *actual == outcome).count()
     }
 }
@@ -145,7 +150,7 @@ mod tests {
     use super::*;
     use crate::Boot;
 
-    const T: Transaction = Transaction {
+    const TRANSACTION: Transaction = Transaction {
         coordinator: NodeId(1),
         boot: Boot(1),
         sequence: 1,
@@ -154,10 +159,16 @@ mod tests {
     #[test]
     fn two_outcomes_of_one_transaction_break_agreement() {
         let mut outcomes = Outcomes::default();
-        assert_eq!(outcomes.record(NodeId(1), T, Outcome::Commit), Ok(()));
-        assert_eq!(outcomes.record(NodeId(2), T, Outcome::Commit), Ok(()));
+        assert_eq!(
+            outcomes.record(NodeId(1), TRANSACTION, Outcome::Commit),
+            Ok(())
+        );
+        assert_eq!(
+            outcomes.record(NodeId(2), TRANSACTION, Outcome::Commit),
+            Ok(())
+        );
         assert!(matches!(
-            outcomes.record(NodeId(3), T, Outcome::Abort),
+            outcomes.record(NodeId(3), TRANSACTION, Outcome::Abort),
             Err(Broken::Agreement { .. })
         ));
     }
@@ -165,13 +176,19 @@ mod tests {
     #[test]
     fn a_reversed_outcome_breaks_stability() {
         let mut outcomes = Outcomes::default();
-        assert_eq!(outcomes.record(NodeId(1), T, Outcome::Abort), Ok(()));
-        assert_eq!(outcomes.record(NodeId(1), T, Outcome::Abort), Ok(()));
+        assert_eq!(
+            outcomes.record(NodeId(1), TRANSACTION, Outcome::Abort),
+            Ok(())
+        );
+        assert_eq!(
+            outcomes.record(NodeId(1), TRANSACTION, Outcome::Abort),
+            Ok(())
+        );
         assert!(matches!(
-            outcomes.record(NodeId(1), T, Outcome::Commit),
+            outcomes.record(NodeId(1), TRANSACTION, Outcome::Commit),
             Err(Broken::Stability { .. })
         ));
-        assert_eq!(outcomes.of(T), Some(Outcome::Abort));
+        assert_eq!(outcomes.of(TRANSACTION), Some(Outcome::Abort));
         assert_eq!(
             (
                 outcomes.count(Outcome::Commit),
@@ -185,8 +202,8 @@ mod tests {
     fn money_is_conserved_including_amounts_in_doubt() {
         assert_eq!(conserved(300, [100, 100, 100], []), Ok(()));
         assert_eq!(conserved(300, [70, 100, 100], [30]), Ok(()));
-        let lost = conserved(300, [70, 100, 100], []).expect_err("30 are missing");
-        assert!(alloc::string::ToString::to_string(&lost).ends_with("30 is lost"));
+        let error = conserved(300, [70, 100, 100], []).expect_err("30 are missing");
+        assert!(alloc::string::ToString::to_string(&error).ends_with("30 is lost"));
         assert!(conserved(300, [100, 130, 100], []).is_err());
     }
 }

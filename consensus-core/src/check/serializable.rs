@@ -50,7 +50,7 @@ pub struct Unserializable {
     pub detail: String,
 }
 
-fn broken(detail: String) -> Unserializable {
+fn violation(detail: String) -> Unserializable {
     Unserializable { detail }
 }
 
@@ -58,7 +58,7 @@ fn broken(detail: String) -> Unserializable {
 /// points. `before[a]` lists the points that `a` must precede.
 struct Graph<'a> {
     entries: &'a [Entry],
-    before: Vec<Vec<(usize, Edge)>>,
+    successors: Vec<Vec<(usize, Edge)>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,78 +70,79 @@ enum Edge {
 
 impl Graph<'_> {
     /// Adds an auxiliary point.
-    fn point(&mut self) -> usize {
-        self.before.push(Vec::new());
-        self.before.len() - 1
+    fn add_point(&mut self) -> usize {
+        self.successors.push(Vec::new());
+        self.successors.len() - 1
     }
 
     /// Ignores an edge from a transaction to itself: a transaction may read a list and then append
     /// the next element.
-    fn edge(&mut self, first: usize, to: usize, kind: Edge) {
-        if first != to {
-            self.before[first].push((to, kind));
+    fn add_edge(&mut self, from: usize, to: usize, kind: Edge) {
+        if from != to {
+            self.successors[from].push((to, kind));
         }
     }
 
-    fn order_by_time(&mut self) {
-        let returned = self.entries.iter().enumerate();
-        let returned =
-            returned.filter_map(|(entry_index, entry)| Some((entry.returned?, entry_index)));
-        let mut returned: Vec<(Time, usize)> = returned.collect();
-        returned.sort_unstable();
+    fn add_real_time_edges(&mut self) {
+        let responses = self.entries.iter().enumerate();
+        let responses =
+            responses.filter_map(|(entry_index, entry)| Some((entry.returned?, entry_index)));
+        let mut responses: Vec<(Time, usize)> = responses.collect();
+        responses.sort_unstable();
         // Chain one point per response, in time order. Every transaction that had returned by then
         // precedes it.
-        let mut points: Vec<(Time, usize)> = Vec::with_capacity(returned.len());
-        for (returned_at, entry_index) in returned {
-            let point = self.point();
+        let mut points: Vec<(Time, usize)> = Vec::with_capacity(responses.len());
+        for (returned_at, entry_index) in responses {
+            let point = self.add_point();
             if let Some((_, last)) = points.last() {
-                self.edge(*last, point, Edge::Time);
+                self.add_edge(*last, point, Edge::Time);
             }
-            self.edge(entry_index, point, Edge::Time);
+            self.add_edge(entry_index, point, Edge::Time);
             points.push((returned_at, point));
         }
         for entry_index in 0..self.entries.len() {
             let invoked = self.entries[entry_index].invoked;
             let returned_count = points.partition_point(|(returned_at, _)| *returned_at < invoked);
             if let Some((_, point)) = returned_count.checked_sub(1).map(|last| points[last]) {
-                self.edge(point, entry_index, Edge::Time);
+                self.add_edge(point, entry_index, Edge::Time);
             }
         }
     }
 
     /// A cycle, if there is one: its points, each with the edge to the next.
-    fn cycle(&self) -> Option<Vec<(usize, Edge)>> {
+    fn find_cycle(&self) -> Option<Vec<(usize, Edge)>> {
         #[derive(Clone, Copy, PartialEq)]
         enum VisitState {
-            No,
+            Unvisited,
             OnPath,
             Done,
         }
-        let mut seen = vec![VisitState::No; self.before.len()];
-        for start in 0..self.before.len() {
-            if seen[start] != VisitState::No {
+        let mut visit_states = vec![VisitState::Unvisited; self.successors.len()];
+        for start in 0..self.successors.len() {
+            if visit_states[start] != VisitState::Unvisited {
                 continue;
             }
-            seen[start] = VisitState::OnPath;
+            visit_states[start] = VisitState::OnPath;
             // Points on the path, each with the number of the edge that is followed next.
             let mut path = vec![(start, 0)];
-            while let Some((point, next)) = path.last_mut() {
-                let Some((neighbor, _)) = self.before[*point].get(*next).copied() else {
-                    seen[*point] = VisitState::Done;
+            while let Some((point, next_edge)) = path.last_mut() {
+                let Some((neighbor, _)) = self.successors[*point].get(*next_edge).copied() else {
+                    visit_states[*point] = VisitState::Done;
                     path.pop();
                     continue;
                 };
-                *next += 1;
-                match seen[neighbor] {
+                *next_edge += 1;
+                match visit_states[neighbor] {
                     VisitState::Done => {}
-                    VisitState::No => {
-                        seen[neighbor] = VisitState::OnPath;
+                    VisitState::Unvisited => {
+                        visit_states[neighbor] = VisitState::OnPath;
                         path.push((neighbor, 0));
                     }
                     VisitState::OnPath => {
                         let cycle = path.iter().skip_while(|(point, _)| *point != neighbor);
-                        let edges =
-                            cycle.map(|(point, next)| (*point, self.before[*point][next - 1].1));
+                        let edges = cycle.map(|(point, next_edge)| {
+                            (*point, self.successors[*point][next_edge - 1].1)
+                        });
                         return Some(edges.collect());
                     }
                 }
@@ -173,14 +174,14 @@ impl Graph<'_> {
 /// Graph points at the end of the longest prefix of a list that any transaction has read.
 struct PrefixPoints {
     /// After the transactions that read the whole prefix and appended nothing.
-    end: usize,
+    after_readers: usize,
     /// After the transaction that read the whole prefix and then appended to the list.
-    rest: usize,
+    before_unread_appends: usize,
     /// The transactions that appended its elements, in order, and as a set.
     writers: Vec<usize>,
     seen_writers: BTreeSet<usize>,
     /// The last transaction found that read the whole prefix and then appended to the list.
-    last: Option<usize>,
+    reading_appender: Option<usize>,
 }
 
 /// Checks a history, whose entries may be in any order. Returns the number of entries.
@@ -194,18 +195,21 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
             .insert(entry.element, entry_index)
             .is_some()
         {
-            return Err(broken(format!("element {} is not unique", entry.element)));
+            return Err(violation(format!(
+                "element {} is not unique",
+                entry.element
+            )));
         }
     }
-    let mut longest: BTreeMap<u64, &[u64]> = BTreeMap::new();
+    let mut longest_lists: BTreeMap<u64, &[u64]> = BTreeMap::new();
     for (key, list) in entries.iter().flat_map(|entry| &entry.read) {
-        let longest_list = longest.entry(*key).or_default();
+        let longest_list = longest_lists.entry(*key).or_default();
         let (short, long) = match list.len() > longest_list.len() {
             true => (*longest_list, &list[..]),
             false => (&list[..], *longest_list),
         };
         if !long.starts_with(short) {
-            return Err(broken(format!(
+            return Err(violation(format!(
                 "key {key} held {short:?}, and {long:?} at another time"
             )));
         }
@@ -213,102 +217,109 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
     }
     let mut graph = Graph {
         entries,
-        before: vec![Vec::new(); entries.len()],
+        successors: vec![Vec::new(); entries.len()],
     };
     // For each key, the points after the last element that was read.
-    let mut ends = BTreeMap::new();
+    let mut prefix_points = BTreeMap::new();
     // A transaction with unknown outcome has taken effect if an element of it was read.
     let mut took_effect: Vec<bool> = entries
         .iter()
         .map(|entry| entry.returned.is_some())
         .collect();
-    for (key, list) in &longest {
+    for (key, list) in &longest_lists {
         let (mut writers, mut seen_writers) = (Vec::with_capacity(list.len()), BTreeSet::new());
         for element in *list {
             let writer = index_by_element.get(element).copied();
             let writer = writer.filter(|writer| entries[*writer].appended.contains(key));
             let Some(writer) = writer.filter(|writer| seen_writers.insert(*writer)) else {
-                return Err(broken(format!(
+                return Err(violation(format!(
                     "key {key} holds {element}, which was not appended to it, or twice: {list:?}"
                 )));
             };
             took_effect[writer] = true;
             writers.push(writer);
         }
-        let end = graph.point();
+        let after_readers = graph.add_point();
         for pair in writers.windows(2) {
-            graph.edge(pair[0], pair[1], Edge::Key(*key));
+            graph.add_edge(pair[0], pair[1], Edge::Key(*key));
         }
         if let Some(last) = writers.last() {
-            graph.edge(*last, end, Edge::Key(*key));
+            graph.add_edge(*last, after_readers, Edge::Key(*key));
         }
-        let rest = graph.point();
-        graph.edge(end, rest, Edge::Key(*key));
-        ends.insert(
+        let before_unread_appends = graph.add_point();
+        graph.add_edge(after_readers, before_unread_appends, Edge::Key(*key));
+        prefix_points.insert(
             *key,
             PrefixPoints {
-                end,
-                rest,
+                after_readers,
+                before_unread_appends,
                 writers,
                 seen_writers,
-                last: None,
+                reading_appender: None,
             },
         );
     }
-    let places_and_entries = entries.iter().enumerate();
-    for (entry_index, entry) in
-        places_and_entries.filter(|(entry_index, _)| took_effect[*entry_index])
+    let indexed_entries = entries.iter().enumerate();
+    for (entry_index, entry) in indexed_entries.filter(|(entry_index, _)| took_effect[*entry_index])
     {
         let mut fully_read_keys = BTreeSet::new();
         for (key, list) in &entry.read {
-            let Some(ends) = ends.get(key) else {
+            let Some(prefix_points) = prefix_points.get(key) else {
                 continue;
             };
             // The graph has no edge from a transaction to itself, so it cannot show this cycle.
             if list.contains(&entry.element) {
-                return Err(broken(format!(
+                return Err(violation(format!(
                     "transaction {} read its own append to key {key} before making it: {list:?}",
                     entry.element
                 )));
             }
             if let Some(last) = list.len().checked_sub(1) {
-                graph.edge(ends.writers[last], entry_index, Edge::Key(*key));
+                graph.add_edge(prefix_points.writers[last], entry_index, Edge::Key(*key));
             }
-            match ends.writers.get(list.len()) {
-                Some(next) => graph.edge(entry_index, *next, Edge::Key(*key)),
+            match prefix_points.writers.get(list.len()) {
+                Some(next) => graph.add_edge(entry_index, *next, Edge::Key(*key)),
                 None if entry.appended.contains(key)
-                    && !ends.seen_writers.contains(&entry_index) =>
+                    && !prefix_points.seen_writers.contains(&entry_index) =>
                 {
                     fully_read_keys.insert(*key);
                 }
-                None => graph.edge(entry_index, ends.end, Edge::Key(*key)),
+                None => graph.add_edge(entry_index, prefix_points.after_readers, Edge::Key(*key)),
             }
         }
         for key in &entry.appended {
             // An append that no client read comes after all elements that were read.
-            let Some(ends) = ends
+            let Some(prefix_points) = prefix_points
                 .get_mut(key)
-                .filter(|ends| !ends.seen_writers.contains(&entry_index))
+                .filter(|prefix_points| !prefix_points.seen_writers.contains(&entry_index))
             else {
                 continue;
             };
             if !fully_read_keys.contains(key) {
-                graph.edge(ends.rest, entry_index, Edge::Key(*key));
+                graph.add_edge(
+                    prefix_points.before_unread_appends,
+                    entry_index,
+                    Edge::Key(*key),
+                );
                 continue;
             }
-            graph.edge(ends.end, entry_index, Edge::Key(*key));
-            graph.edge(entry_index, ends.rest, Edge::Key(*key));
+            graph.add_edge(prefix_points.after_readers, entry_index, Edge::Key(*key));
+            graph.add_edge(
+                entry_index,
+                prefix_points.before_unread_appends,
+                Edge::Key(*key),
+            );
             // Each of two such transactions would have to be the first to append.
-            if let Some(other) = ends.last.replace(entry_index) {
-                graph.edge(entry_index, other, Edge::Key(*key));
-                graph.edge(other, entry_index, Edge::Key(*key));
+            if let Some(other) = prefix_points.reading_appender.replace(entry_index) {
+                graph.add_edge(entry_index, other, Edge::Key(*key));
+                graph.add_edge(other, entry_index, Edge::Key(*key));
             }
         }
     }
-    graph.order_by_time();
-    match graph.cycle() {
+    graph.add_real_time_edges();
+    match graph.find_cycle() {
         None => Ok(entries.len()),
-        Some(cycle) => Err(broken(graph.describe(&cycle))),
+        Some(cycle) => Err(violation(graph.describe(&cycle))),
     }
 }
 
@@ -348,15 +359,15 @@ mod tests {
 
     #[test]
     fn a_list_may_be_read_and_appended_to_in_one_transaction() {
-        let single = entry(1, (1, 9), &[1], &[(1, &[])]);
+        let read_then_append = entry(1, (1, 9), &[1], &[(1, &[])]);
         let reader = entry(2, (1, 9), &[], &[(1, &[])]);
         let writer = entry(3, (1, 9), &[1], &[]);
-        assert_eq!(check(&[single.clone(), reader, writer]), Ok(3));
+        assert_eq!(check(&[read_then_append.clone(), reader, writer]), Ok(3));
         // Only one of them can have found the list empty.
         let other = entry(4, (1, 9), &[1], &[(1, &[])]);
-        assert!(check(&[single.clone(), other]).is_err());
+        assert!(check(&[read_then_append.clone(), other]).is_err());
         // No later transaction can find it empty.
-        assert!(check(&[single, entry(5, (10, 11), &[], &[(1, &[])])]).is_err());
+        assert!(check(&[read_then_append, entry(5, (10, 11), &[], &[(1, &[])])]).is_err());
     }
 
     #[test]
@@ -374,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_transaction_is_found() {
+    fn a_partially_visible_transaction_is_found() {
         let entries = [
             entry(1, (1, 9), &[1, 2], &[]),
             entry(2, (1, 9), &[], &[(1, &[1]), (2, &[])]),
@@ -407,28 +418,28 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_commit_is_found_and_an_unknown_one_may_be_lost() {
-        let lost = |returned| {
+    fn a_lost_commit_is_found_unless_its_outcome_is_unknown() {
+        let history_returned_at = |returned| {
             [
                 entry(1, (1, returned), &[1], &[]),
                 entry(2, (5, 9), &[], &[(1, &[])]),
             ]
         };
-        assert!(check(&lost(2)).is_err());
-        assert_eq!(check(&lost(0)), Ok(2));
+        assert!(check(&history_returned_at(2)).is_err());
+        assert_eq!(check(&history_returned_at(0)), Ok(2));
     }
 
     #[test]
     fn transaction_that_never_executed_has_read_nothing() {
-        let unknown = |list: &[u64]| {
+        let history_reading = |list: &[u64]| {
             [
                 entry(1, (1, 2), &[1], &[]),
                 entry(2, (5, 0), &[2], &[(1, &[])]),
                 entry(3, (10, 11), &[], &[(1, &[1]), (2, list)]),
             ]
         };
-        assert_eq!(check(&unknown(&[])), Ok(3));
-        assert!(check(&unknown(&[2])).is_err());
+        assert_eq!(check(&history_reading(&[])), Ok(3));
+        assert!(check(&history_reading(&[2])).is_err());
     }
 
     #[test]
@@ -442,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn an_element_from_nowhere_or_twice_is_found() {
+    fn an_unwritten_or_duplicate_element_is_found() {
         for list in [&[7][..], &[1, 1]] {
             let entries = [
                 entry(1, (1, 2), &[1], &[]),

@@ -44,19 +44,19 @@ impl History {
     /// Appends the entries of `run` that come after the last entry. Returns `false`, and appends
     /// nothing, if that would leave a gap.
     pub fn follow_with(&mut self, run: &Run) -> bool {
-        let next = self.last().next();
-        if run.first() > next {
+        let next_index = self.last().next();
+        if run.first() > next_index {
             return false;
         }
-        self.runs.extend(run.cut(next..run.last().next()));
+        self.runs.extend(run.cut(next_index..run.last().next()));
         true
     }
 
     /// The index of the last entry, or zero if there is none.
     #[must_use]
     pub fn last(&self) -> Index {
-        let covered = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
-        self.runs.last().map_or(covered, Run::last)
+        let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
+        self.runs.last().map_or(snapshot_index, Run::last)
     }
 
     /// Converts the history for a new group whose initial membership is `members`. The old group's
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_follow_without_a_gap_and_none_comes_twice() {
+    fn appended_entries_have_no_gaps_or_duplicates() {
         let mut history = History::of_snapshot(manifest(5));
         assert!(history.follow_with(&run(4, &[b"4", b"5", b"6"], EntryKind::Command)));
         assert_eq!(history.runs[0].first(), Index(6));
@@ -125,10 +125,10 @@ mod tests {
 
     /// An old membership entry would hand control of the new group back to the old nodes.
     #[test]
-    fn old_members_are_forgotten_and_every_entry_keeps_its_place() {
+    fn old_members_are_dropped_and_every_entry_keeps_its_index() {
         let mut history = History::of_snapshot(manifest(5));
-        let old = Membership::default().to_entry();
-        history.follow_with(&run(6, &[&old], EntryKind::Membership));
+        let old_membership_entry = Membership::default().to_entry();
+        history.follow_with(&run(6, &[&old_membership_entry], EntryKind::Membership));
         history.follow_with(&run(7, &[b"7"], EntryKind::Command));
         let member = crate::contract::replicated_log::Member {
             node: NodeId(1),
@@ -139,11 +139,14 @@ mod tests {
             voters: alloc::vec![member],
             ..Membership::default()
         };
-        let new = history.founded_by(&members);
-        assert_eq!(new.runs[0].kind(), EntryKind::Noop);
-        assert_eq!((new.runs[0].first(), new.runs[0].count()), (Index(6), 1));
-        assert_eq!(new.runs[1].kind(), EntryKind::Command);
-        let manifest = new.snapshot.expect("it had one");
+        let new_history = history.founded_by(&members);
+        assert_eq!(new_history.runs[0].kind(), EntryKind::Noop);
+        assert_eq!(
+            (new_history.runs[0].first(), new_history.runs[0].count()),
+            (Index(6), 1)
+        );
+        assert_eq!(new_history.runs[1].kind(), EntryKind::Command);
+        let manifest = new_history.snapshot.expect("it had one");
         assert_eq!((manifest.members, manifest.coming.len()), (members, 0));
     }
 }

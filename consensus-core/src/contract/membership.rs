@@ -8,7 +8,7 @@ use crate::{
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 
-fn take(list: &mut Vec<Member>, node: NodeId) -> Option<Member> {
+fn remove_member(list: &mut Vec<Member>, node: NodeId) -> Option<Member> {
     let position = list.iter().position(|member| member.node == node)?;
     Some(list.remove(position))
 }
@@ -25,7 +25,7 @@ impl Membership {
         changes: &[MemberChange],
         caught_up: impl Fn(NodeId) -> bool,
     ) -> Result<Self, Reason> {
-        let mut next = self.clone();
+        let mut new_membership = self.clone();
         let members = self.nodes();
         for change in changes {
             // If a node were removed and added in one step, its new disk would be mistaken for the
@@ -34,17 +34,17 @@ impl Membership {
             {
                 return Err(Reason::Impossible);
             }
-            next.change(change, &caught_up)?;
+            new_membership.apply_change(change, &caught_up)?;
         }
-        next.voters.sort_by_key(|member| member.node);
-        next.learners.sort_by_key(|member| member.node);
-        if next.voters.is_empty() || next.voters.len() > Members::MAX {
+        new_membership.voters.sort_by_key(|member| member.node);
+        new_membership.learners.sort_by_key(|member| member.node);
+        if new_membership.voters.is_empty() || new_membership.voters.len() > Members::MAX {
             return Err(Reason::Impossible);
         }
-        Ok(next)
+        Ok(new_membership)
     }
 
-    fn change(
+    fn apply_change(
         &mut self,
         change: &MemberChange,
         caught_up: &impl Fn(NodeId) -> bool,
@@ -64,19 +64,19 @@ impl Membership {
                 self.learners.push(member.clone());
             }
             MemberChange::Promote(node) => {
-                let member = take(&mut self.learners, *node).ok_or(Reason::Impossible)?;
+                let member = remove_member(&mut self.learners, *node).ok_or(Reason::Impossible)?;
                 if !caught_up(*node) {
                     return Err(Reason::TooFarBehind { node: *node });
                 }
                 self.voters.push(member);
             }
             MemberChange::Demote(node) => {
-                let member = take(&mut self.voters, *node).ok_or(Reason::Impossible)?;
+                let member = remove_member(&mut self.voters, *node).ok_or(Reason::Impossible)?;
                 self.learners.push(member);
             }
             MemberChange::Remove(node) => {
-                take(&mut self.voters, *node)
-                    .or_else(|| take(&mut self.learners, *node))
+                remove_member(&mut self.voters, *node)
+                    .or_else(|| remove_member(&mut self.learners, *node))
                     .ok_or(Reason::Impossible)?;
             }
             MemberChange::SetContext(node, context) => {
@@ -103,8 +103,8 @@ impl Membership {
     /// All members, voting or not.
     #[must_use]
     pub fn nodes(&self) -> BTreeSet<NodeId> {
-        let all = self.voters.iter().chain(&self.outgoing);
-        all.chain(&self.learners).map(|m| m.node).collect()
+        let voters = self.voters.iter().chain(&self.outgoing);
+        voters.chain(&self.learners).map(|m| m.node).collect()
     }
 
     /// Decodes the payload of a membership entry. Returns `None` if it is invalid.
@@ -119,9 +119,9 @@ impl Membership {
     #[must_use]
     #[doc(alias = "is_valid")]
     pub fn is_sound(&self) -> bool {
-        let are_sound =
+        let are_valid =
             |members: &[Member]| Members::new(members.iter().map(|member| member.node)).is_ok();
-        are_sound(&self.voters) && (self.outgoing.is_empty() || are_sound(&self.outgoing))
+        are_valid(&self.voters) && (self.outgoing.is_empty() || are_valid(&self.outgoing))
     }
 
     /// Encodes the payload of a membership entry.
@@ -136,8 +136,10 @@ impl Membership {
 impl Run {
     /// The memberships in these entries, each with its index.
     pub fn memberships(&self) -> impl Iterator<Item = (Index, Membership)> + '_ {
-        let has_any = self.kind() == EntryKind::Membership;
-        let entries = self.iter().take(if has_any { usize::MAX } else { 0 });
+        let is_membership_run = self.kind() == EntryKind::Membership;
+        let entries = self
+            .iter()
+            .take(if is_membership_run { usize::MAX } else { 0 });
         let indexed = entries.zip(self.first().0..);
         indexed.filter_map(|(entry, index)| Some((Index(index), Membership::from_entry(entry)?)))
     }
@@ -149,8 +151,8 @@ impl Manifest {
     #[must_use]
     pub fn newest(&self) -> (Index, &Membership) {
         let newest_pending = self.coming.last();
-        newest_pending.map_or((self.index, &self.members), |(entry, members)| {
-            (*entry, members)
+        newest_pending.map_or((self.index, &self.members), |(entry_index, members)| {
+            (*entry_index, members)
         })
     }
 }

@@ -3,18 +3,18 @@
 
 use bytes::Bytes;
 
-const READ_ONLY: &[u8] = b"\0voted read-only: nothing to redo\0";
+const READ_ONLY_MARKER: &[u8] = b"\0voted read-only: nothing to redo\0";
 
 /// The `redo` that is logged for a read-only vote.
 #[must_use]
 pub const fn read_only_redo() -> Bytes {
-    Bytes::from_static(READ_ONLY)
+    Bytes::from_static(READ_ONLY_MARKER)
 }
 
 /// Whether a logged `redo` marks a read-only vote.
 #[must_use]
 pub fn is_read_only_redo(redo: &Bytes) -> bool {
-    *redo == READ_ONLY
+    *redo == READ_ONLY_MARKER
 }
 
 /// The `redo` that is logged for a resource's yes vote. A resource may take `redo` from a client,
@@ -23,7 +23,7 @@ pub fn is_read_only_redo(redo: &Bytes) -> bool {
 #[must_use]
 pub fn resource_redo(redo: Bytes) -> Bytes {
     match is_read_only_redo(&redo) {
-        true => [READ_ONLY, b"\0"].concat().into(),
+        true => [READ_ONLY_MARKER, b"\0"].concat().into(),
         false => redo,
     }
 }

@@ -272,14 +272,14 @@ pub struct SnapshotId(pub u128);
 
 impl SnapshotId {
     /// The upper 48 bits of a checkpoint's ID. A single bit would misread random IDs.
-    const CHECKPOINT: u128 = 0xc4ec_4b01_2700;
+    const CHECKPOINT_PREFIX: u128 = 0xc4ec_4b01_2700;
     /// The same for a snapshot whose state is ahead of its index.
-    const AHEAD: u128 = 0xc4ec_4b01_2701;
+    const STATE_AHEAD_PREFIX: u128 = 0xc4ec_4b01_2701;
 
     /// The ID of the checkpoint of `node` at `index`.
     #[must_use]
     pub const fn of_checkpoint(node: NodeId, index: Index) -> Self {
-        Self(Self::CHECKPOINT << 80 | (node.0 as u128) << 64 | index.0 as u128)
+        Self(Self::CHECKPOINT_PREFIX << 80 | (node.0 as u128) << 64 | index.0 as u128)
     }
 
     /// Whether this is a checkpoint: a snapshot without the state, which the state machine keeps
@@ -287,12 +287,12 @@ impl SnapshotId {
     /// any snapshot, but is of no use to another node or as a backup.
     #[must_use]
     pub const fn is_checkpoint(self) -> bool {
-        self.0 >> 80 == Self::CHECKPOINT
+        self.0 >> 80 == Self::CHECKPOINT_PREFIX
     }
 
     /// The ID of a snapshot whose state also has committed commands after `index`.
     pub(crate) const fn of_state_ahead(node: NodeId, index: Index) -> Self {
-        Self(Self::AHEAD << 80 | (node.0 as u128) << 64 | index.0 as u128)
+        Self(Self::STATE_AHEAD_PREFIX << 80 | (node.0 as u128) << 64 | index.0 as u128)
     }
 
     /// Whether the snapshot holds exactly the state at its index, so that a new log can start from
@@ -300,7 +300,7 @@ impl SnapshotId {
     /// while its state on disk was ahead of the replayed log.
     #[must_use]
     pub const fn is_self_contained(self) -> bool {
-        !self.is_checkpoint() && self.0 >> 80 != Self::AHEAD
+        !self.is_checkpoint() && self.0 >> 80 != Self::STATE_AHEAD_PREFIX
     }
 }
 

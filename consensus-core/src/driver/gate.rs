@@ -11,7 +11,7 @@
 //!   the disk, and may overtake held messages. It must state one of the reasons in [`Early`]. An
 //!   early event does not wait for the disk either, but events are never reordered: it waits for
 //!   any held event that was emitted before it.
-//! * A release ([`Effects::release`]) allows the log to delete old records. It waits for all
+//! * A release ([`Effects::release_before`]) allows the log to delete old records. It waits for all
 //!   records written up to the end of its batch, including lazy ones, because the rewritten copies
 //!   must be durable before the originals are deleted.
 
@@ -37,12 +37,12 @@ pub trait Outlet<M, E> {
 }
 
 /// The held output of one batch. It is delivered once record `after` is durable. `messages` and
-/// `events` are the offsets at which the batch ends in `Effects::held` and `Effects::events`.
+/// `events` are the offsets at which the batch ends in `Effects::held_messages` and `Effects::events`.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
-    after: Lsn,
-    messages: usize,
-    events: usize,
+struct HeldBatch {
+    required_lsn: Lsn,
+    messages_end: usize,
+    events_end: usize,
 }
 
 /// Enforces the persistence rule: holds the messages and events of a batch until every record
@@ -55,10 +55,10 @@ struct Mark {
 #[derive(Clone, Debug)]
 pub struct Gate {
     durable: Lsn,
-    marks: VecDeque<Mark>,
+    held_batches: VecDeque<HeldBatch>,
     /// Pending releases as `(after, before)`: once record `after` is durable, the records before
     /// `before` may be deleted.
-    releases: VecDeque<(Lsn, Lsn)>,
+    pending_releases: VecDeque<(Lsn, Lsn)>,
 }
 
 impl Gate {
@@ -67,8 +67,8 @@ impl Gate {
     pub const fn new(durable: Lsn) -> Self {
         Self {
             durable,
-            marks: VecDeque::new(),
-            releases: VecDeque::new(),
+            held_batches: VecDeque::new(),
+            pending_releases: VecDeque::new(),
         }
     }
 
@@ -83,7 +83,7 @@ impl Gate {
     #[inline]
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        !self.marks.is_empty() || !self.releases.is_empty()
+        !self.held_batches.is_empty() || !self.pending_releases.is_empty()
     }
 
     /// Ends a batch. Passes to `outlet` the output that need not wait for the disk, and holds the
@@ -95,33 +95,34 @@ impl Gate {
         outlet: &mut impl Outlet<P::Message, P::Event>,
     ) {
         debug_assert_eq!(
-            self.durable, effects.durable,
+            self.durable, effects.durable_lsn,
             "gate and effects belong together"
         );
-        hot_vec::drain_each(&mut effects.early, |(to, message, justification)| {
-            outlet.early_message(to, message, justification)
-        });
-        if effects.forced <= self.durable {
+        hot_vec::drain_each(
+            &mut effects.early_messages,
+            |(to, message, justification)| outlet.early_message(to, message, justification),
+        );
+        if effects.forced_lsn <= self.durable {
             // Every forced record is durable, so `open` has already delivered all earlier batches
             // and this batch overtakes nothing.
             debug_assert!(
-                self.marks.is_empty(),
+                self.held_batches.is_empty(),
                 "held output remains although all forced records are durable"
             );
-            hot_vec::drain_each(&mut effects.held, |(to, message)| {
+            hot_vec::drain_each(&mut effects.held_messages, |(to, message)| {
                 outlet.message(to, message)
             });
             hot_vec::drain_each(&mut effects.events, |event| outlet.event(event));
-            effects.events_early = 0;
+            effects.early_event_count = 0;
         } else {
             self.hold(effects, outlet);
         }
         // Compare with `last`, not `forced`: a release also waits for lazy records.
-        if let Some(before) = effects.release.take() {
-            if effects.last <= self.durable {
+        if let Some(before) = effects.release_before.take() {
+            if effects.last_lsn <= self.durable {
                 outlet.release(before);
             } else {
-                self.releases.push_back((effects.last, before));
+                self.pending_releases.push_back((effects.last_lsn, before));
             }
         }
     }
@@ -132,42 +133,45 @@ impl Gate {
         effects: &mut Effects<P>,
         outlet: &mut impl Outlet<P::Message, P::Event>,
     ) {
-        let early = core::mem::take(&mut effects.events_early);
-        if early > 0 {
-            if effects.waiting > 0 {
+        let early_events = core::mem::take(&mut effects.early_event_count);
+        if early_events > 0 {
+            if effects.held_event_count > 0 {
                 // Events stay in order, so these early events wait for the held events of earlier
                 // batches, but not for the records of this batch.
-                self.extend_last_events(early);
-                effects.waiting += early;
+                self.extend_last_events(early_events);
+                effects.held_event_count += early_events;
             } else {
                 effects
                     .events
-                    .drain(..early)
+                    .drain(..early_events)
                     .for_each(|event| outlet.event(event));
             }
         }
         // A batch that holds nothing needs no mark.
-        let (messages, events) = self.marks.back().map_or((0, 0), |m| (m.messages, m.events));
-        if (messages, events) != (effects.held.len(), effects.events.len()) {
-            self.marks.push_back(Mark {
-                after: effects.forced,
-                messages: effects.held.len(),
-                events: effects.events.len(),
+        let (messages_end, events_end) = self
+            .held_batches
+            .back()
+            .map_or((0, 0), |m| (m.messages_end, m.events_end));
+        if (messages_end, events_end) != (effects.held_messages.len(), effects.events.len()) {
+            self.held_batches.push_back(HeldBatch {
+                required_lsn: effects.forced_lsn,
+                messages_end: effects.held_messages.len(),
+                events_end: effects.events.len(),
             });
         }
-        effects.waiting = effects.events.len();
+        effects.held_event_count = effects.events.len();
     }
 
-    /// Adds `early` events to the newest mark that holds an event. Later marks hold no events and
+    /// Adds `early_events` events to the newest mark that holds an event. Later marks hold no events and
     /// so have the same end offset, which must move as well.
     #[cold]
-    fn extend_last_events(&mut self, early: usize) {
-        let end = self.marks.back().map_or(0, |mark| mark.events);
-        for mark in self.marks.iter_mut().rev() {
-            if mark.events != end {
+    fn extend_last_events(&mut self, early_events: usize) {
+        let events_end = self.held_batches.back().map_or(0, |batch| batch.events_end);
+        for batch in self.held_batches.iter_mut().rev() {
+            if batch.events_end != events_end {
                 break;
             }
-            mark.events += early;
+            batch.events_end += early_events;
         }
     }
 
@@ -190,12 +194,12 @@ impl Gate {
             self.durable
         );
         self.durable = durable;
-        effects.durable = durable;
+        effects.durable_lsn = durable;
         self.deliver_durable_batches(effects, outlet);
-        while let Some((after, before)) = self.releases.front().copied()
-            && after <= durable
+        while let Some((required_lsn, before)) = self.pending_releases.front().copied()
+            && required_lsn <= durable
         {
-            self.releases.pop_front();
+            self.pending_releases.pop_front();
             outlet.release(before);
         }
     }
@@ -206,58 +210,63 @@ impl Gate {
         effects: &mut Effects<P>,
         outlet: &mut impl Outlet<P::Message, P::Event>,
     ) {
-        let mut end = None;
-        while let Some(mark) = self.marks.front()
-            && mark.after <= self.durable
+        let mut last_durable_batch = None;
+        while let Some(batch) = self.held_batches.front()
+            && batch.required_lsn <= self.durable
         {
-            end = self.marks.pop_front();
+            last_durable_batch = self.held_batches.pop_front();
         }
-        let Some(end) = end else { return };
-        if self.marks.is_empty() {
-            hot_vec::drain_each(&mut effects.held, |(to, message)| {
+        let Some(last_durable_batch) = last_durable_batch else {
+            return;
+        };
+        if self.held_batches.is_empty() {
+            hot_vec::drain_each(&mut effects.held_messages, |(to, message)| {
                 outlet.message(to, message)
             });
             hot_vec::drain_each(&mut effects.events, |event| outlet.event(event));
         } else {
             effects
-                .held
-                .drain(..end.messages)
+                .held_messages
+                .drain(..last_durable_batch.messages_end)
                 .for_each(|(to, m)| outlet.message(to, m));
             effects
                 .events
-                .drain(..end.events)
+                .drain(..last_durable_batch.events_end)
                 .for_each(|event| outlet.event(event));
-            for mark in &mut self.marks {
-                mark.messages -= end.messages;
-                mark.events -= end.events;
+            for batch in &mut self.held_batches {
+                batch.messages_end -= last_durable_batch.messages_end;
+                batch.events_end -= last_durable_batch.events_end;
             }
         }
-        effects.waiting = effects.events.len();
+        effects.held_event_count = effects.events.len();
     }
 }
 
 // Equality and hashing use LSNs relative to `durable`, so two gates that wait for the same number
 // of records are equal.
 impl Gate {
-    fn parts(&self) -> impl Iterator<Item = (u64, usize, usize)> + '_ {
-        let marks = self
-            .marks
-            .iter()
-            .map(|mark| (mark.after.beyond(self.durable), mark.messages, mark.events));
-        let releases = self.releases.iter().map(|(after, before)| {
+    fn comparison_key(&self) -> impl Iterator<Item = (u64, usize, usize)> + '_ {
+        let held_batches = self.held_batches.iter().map(|batch| {
             (
-                after.beyond(self.durable),
+                batch.required_lsn.beyond(self.durable),
+                batch.messages_end,
+                batch.events_end,
+            )
+        });
+        let pending_releases = self.pending_releases.iter().map(|(required_lsn, before)| {
+            (
+                required_lsn.beyond(self.durable),
                 usize::MAX,
                 before.beyond(self.durable) as usize,
             )
         });
-        marks.chain(releases)
+        held_batches.chain(pending_releases)
     }
 }
 
 impl PartialEq for Gate {
     fn eq(&self, other: &Self) -> bool {
-        self.parts().eq(other.parts())
+        self.comparison_key().eq(other.comparison_key())
     }
 }
 
@@ -265,7 +274,7 @@ impl Eq for Gate {}
 
 impl Hash for Gate {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.marks.len().hash(state);
-        self.parts().for_each(|part| part.hash(state));
+        self.held_batches.len().hash(state);
+        self.comparison_key().for_each(|part| part.hash(state));
     }
 }

@@ -91,15 +91,15 @@ impl<P: Protocol> Stepper<P> {
     ) {
         self.step(protocol, now, inputs, outlet);
         loop {
-            let (last, _, records) = self.take_records();
+            let (last_lsn, _, records) = self.take_records();
             if records.len() == 0 {
                 return;
             }
-            let first = last.0 + 1 - records.len() as u64;
-            for (lsn, record) in (first..).zip(records) {
+            let first_lsn = last_lsn.0 + 1 - records.len() as u64;
+            for (lsn, record) in (first_lsn..).zip(records) {
                 write(Lsn(lsn), record);
             }
-            self.step(protocol, now, [Input::Durable(last)], outlet);
+            self.step(protocol, now, [Input::Durable(last_lsn)], outlet);
         }
     }
 

@@ -40,7 +40,7 @@ macro_rules! impl_deadlines {
 }
 
 impl_deadlines!(BTreeMap, iter, Copy + Ord);
-impl_deadlines!(HashedMap, unordered, Copy + Ord + Hash);
+impl_deadlines!(HashedMap, iter_unordered, Copy + Ord + Hash);
 
 /// The implementation of [`Timers`]. A busy node sets and cancels timers for every request, so it
 /// keeps the deadlines in a hash map. `Timers` cannot, because its names need not be hashable.
@@ -49,14 +49,14 @@ pub(crate) struct TimerQueue<T, D = HashedMap<T, Time>> {
     deadlines: D,
     /// Has an entry at or before the deadline of every timer. May contain stale entries, but never
     /// at the top.
-    order: BinaryHeap<Reverse<(Time, T)>>,
+    heap: BinaryHeap<Reverse<(Time, T)>>,
 }
 
 impl<T, D: Default> Default for TimerQueue<T, D> {
     fn default() -> Self {
         Self {
             deadlines: D::default(),
-            order: BinaryHeap::new(),
+            heap: BinaryHeap::new(),
         }
     }
 }
@@ -66,7 +66,7 @@ impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
         let previous = self.deadlines.insert(timer, deadline);
         // A postponed timer keeps its entry, because it is usually cancelled before it is due.
         if previous.is_none_or(|previous| deadline < previous) {
-            self.order.push(Reverse((deadline, timer)));
+            self.heap.push(Reverse((deadline, timer)));
         }
         if previous.is_some() {
             self.drop_stale(timer);
@@ -79,45 +79,45 @@ impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
         }
     }
 
-    /// Restores the invariant of `order` after the deadline of `changed` was replaced or removed.
-    fn drop_stale(&mut self, changed: T) {
+    /// Restores the invariant of `order` after the deadline of `changed_timer` was replaced or removed.
+    fn drop_stale(&mut self, changed_timer: T) {
         // Without this, stale entries would accumulate below a timer that stays on top.
-        if self.order.len() > 2 * self.deadlines.len() + 2 {
+        if self.heap.len() > 2 * self.deadlines.len() + 2 {
             return self.rebuild();
         }
         if self
-            .order
+            .heap
             .peek()
-            .is_none_or(|Reverse((_, top))| *top != changed)
+            .is_none_or(|Reverse((_, top))| *top != changed_timer)
         {
             return;
         }
-        while let Some(&Reverse((queued, timer))) = self.order.peek() {
+        while let Some(&Reverse((queued_deadline, timer))) = self.heap.peek() {
             let deadline = self.deadlines.get(&timer).copied();
-            if deadline == Some(queued) {
+            if deadline == Some(queued_deadline) {
                 break;
             }
-            self.order.pop();
+            self.heap.pop();
             if let Some(deadline) = deadline {
-                self.order.push(Reverse((deadline, timer)));
+                self.heap.push(Reverse((deadline, timer)));
             }
         }
     }
 
     fn rebuild(&mut self) {
-        let mut entries = core::mem::take(&mut self.order).into_vec();
+        let mut entries = core::mem::take(&mut self.heap).into_vec();
         entries.clear();
         let pending = self.deadlines.entries();
         entries.extend(pending.map(|(timer, deadline)| Reverse((deadline, timer))));
-        self.order = entries.into();
+        self.heap = entries.into();
     }
 
     pub(crate) fn next(&self) -> Option<Time> {
-        self.order.peek().map(|Reverse((deadline, _))| *deadline)
+        self.heap.peek().map(|Reverse((deadline, _))| *deadline)
     }
 
     pub(crate) fn pop(&mut self, now: Time) -> Option<T> {
-        let Reverse((deadline, timer)) = *self.order.peek()?;
+        let Reverse((deadline, timer)) = *self.heap.peek()?;
         if deadline > now {
             return None;
         }
@@ -208,7 +208,7 @@ mod tests {
                 }
                 prop_assert_eq!(timers.next(), expected.first().map(|(moment, _)| *moment));
                 prop_assert_eq!(&timers.iter().collect::<Vec<_>>(), &expected);
-                prop_assert!(timers.queue.order.len() <= 2 * expected.len() + 2);
+                prop_assert!(timers.queue.heap.len() <= 2 * expected.len() + 2);
             }
         }
     }

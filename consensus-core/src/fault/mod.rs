@@ -465,20 +465,20 @@ mod tests {
 
     #[test]
     fn ascii_letter_can_replace_a_special_symbol() {
-        let same = |a: &str, b: &str| assert_eq!(a.parse::<FaultSpec>(), b.parse());
-        same("slow:2x10", "slow:2×10");
-        same("delay:30ms+-10ms", "delay:30ms±10ms");
-        same("drop:0.05", "drop:5%");
-        same(" Kill:Leader@3S", "kill:leader@3s");
-        same("pause:2@1000ms+500ms", "pause:2@1s+0.5s");
-        same("pause:2@1min+1.5m", "pause:2@60s+90s");
+        let assert_same_spec = |a: &str, b: &str| assert_eq!(a.parse::<FaultSpec>(), b.parse());
+        assert_same_spec("slow:2x10", "slow:2×10");
+        assert_same_spec("delay:30ms+-10ms", "delay:30ms±10ms");
+        assert_same_spec("drop:0.05", "drop:5%");
+        assert_same_spec(" Kill:Leader@3S", "kill:leader@3s");
+        assert_same_spec("pause:2@1000ms+500ms", "pause:2@1s+0.5s");
+        assert_same_spec("pause:2@1min+1.5m", "pause:2@60s+90s");
     }
 
     #[test]
     fn unknown_word_is_rejected_with_the_valid_ones() {
-        let assert_error = |text: &str, part: &str| {
+        let assert_error = |text: &str, expected_text: &str| {
             let error = text.parse::<FaultSpec>().expect_err(text).to_string();
-            assert!(error.contains(part), "{text}: {error}");
+            assert!(error.contains(expected_text), "{text}: {error}");
         };
         assert_error("explode:2", "choose from drop, dup");
         assert_error("kill:0@3s", "`0` is not a target");

@@ -16,19 +16,19 @@ impl FromStr for FaultSpec {
             Some((fault_text, schedule)) => (fault_text, Some(schedule)),
             None => (text, None),
         };
-        let (word, arguments) = match fault_text.split_once(':') {
-            Some((word, arguments)) => (word, arguments),
+        let (keyword, arguments) = match fault_text.split_once(':') {
+            Some((keyword, arguments)) => (keyword, arguments),
             None => (fault_text, ""),
         };
-        let kind: FaultKind = word.trim().parse()?;
-        let fault = fault(kind, arguments.trim())?;
+        let kind: FaultKind = keyword.trim().parse()?;
+        let fault = parse_fault(kind, arguments.trim())?;
         let (when, length) =
             match schedule.map(|schedule| schedule.split_once('+').unwrap_or((schedule, ""))) {
                 None => (When::Start, None),
                 Some((start, length)) => {
-                    let counted = matches!(kind, FaultKind::Eio | FaultKind::Enospc);
+                    let accepts_ordinal = matches!(kind, FaultKind::Eio | FaultKind::Enospc);
                     let when = match start.trim().parse() {
-                        Ok(n) if counted && n > 0 => When::Nth(n),
+                        Ok(n) if accepts_ordinal && n > 0 => When::Nth(n),
                         _ => When::At(duration(start)?),
                     };
                     let length = (!length.is_empty()).then(|| duration(length));
@@ -43,7 +43,7 @@ impl FromStr for FaultSpec {
     }
 }
 
-fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
+fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
     let bad_arguments = |shape| FaultError::Arguments {
         given: text.to_string(),
         kind,
@@ -61,7 +61,7 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         }
     };
     // Accept the letter `x` for `×`, which most keyboards lack.
-    let times = || text.split_once('×').or_else(|| text.rsplit_once('x'));
+    let split_at_times_sign = || text.split_once('×').or_else(|| text.rsplit_once('x'));
     Ok(match kind {
         FaultKind::Drop => Fault::Drop(rate(text)?),
         FaultKind::Dup => Fault::Dup(rate(text)?),
@@ -95,7 +95,7 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         FaultKind::Restart => Fault::Restart(target("restart:2@5s")?),
         FaultKind::Powerloss => without_arguments(Fault::Powerloss, "powerloss@3s")?,
         FaultKind::Pause => Fault::Pause(target("pause:leader@3s+1s")?),
-        FaultKind::Slow => match times() {
+        FaultKind::Slow => match split_at_times_sign() {
             None => Fault::Slow(target("slow:2×10")?, 10),
             Some((target, factor)) => match factor.parse() {
                 Ok(factor) if factor > 0 => Fault::Slow(target.parse()?, factor),
@@ -103,7 +103,7 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
             },
         },
         FaultKind::Skew => {
-            skew(text).ok_or_else(|| bad_arguments("skew:2+50ms (gained per second)"))??
+            parse_skew(text).ok_or_else(|| bad_arguments("skew:2+50ms (gained per second)"))??
         }
         FaultKind::Torn => Fault::Torn(target("torn:2")?),
         FaultKind::Lost => Fault::Lost(target("lost:2")?),
@@ -121,7 +121,7 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         FaultKind::Misdirect => Fault::Misdirect(target("misdirect:2")?),
         FaultKind::Eio => Fault::Eio(target("eio:2@7")?),
         FaultKind::Enospc => Fault::Enospc(target("enospc:2@7")?),
-        FaultKind::Slowdisk => match times() {
+        FaultKind::Slowdisk => match split_at_times_sign() {
             None => Fault::Slowdisk(target("slowdisk:2×50ms")?, Duration::from_millis(100)),
             Some((target, delay)) => Fault::Slowdisk(target.parse()?, duration(delay)?),
         },
@@ -150,7 +150,7 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
     })
 }
 
-fn skew(text: &str) -> Option<Result<Fault, FaultError>> {
+fn parse_skew(text: &str) -> Option<Result<Fault, FaultError>> {
     let sign_offset = text.find(['+', '±', '-'])?;
     let (target, offset) = text.split_at(sign_offset);
     let is_behind = offset.starts_with('-');
@@ -184,8 +184,8 @@ pub fn duration(text: &str) -> Result<Duration, FaultError> {
 /// If the text has neither form, or exceeds 100%.
 pub fn rate(text: &str) -> Result<Rate, FaultError> {
     let value = match text.strip_suffix('%') {
-        Some(percent) => decimal(percent, 10_000),
-        None => decimal(text, 1_000_000),
+        Some(percent) => parse_decimal(percent, 10_000),
+        None => parse_decimal(text, 1_000_000),
     };
     match value {
         Some(millionths) if millionths <= 1_000_000 => Ok(Rate(millionths as u32)),
@@ -195,19 +195,19 @@ pub fn rate(text: &str) -> Result<Rate, FaultError> {
 
 /// Parses a decimal number and multiplies it by `unit`. Avoids floating point, so that the result
 /// is the same on every machine.
-fn decimal(text: &str, unit: u64) -> Option<u64> {
-    let (integer, part) = text.split_once('.').unwrap_or((text, ""));
-    if integer.is_empty() && part.is_empty() {
+fn parse_decimal(text: &str, unit: u64) -> Option<u64> {
+    let (integer, fraction) = text.split_once('.').unwrap_or((text, ""));
+    if integer.is_empty() && fraction.is_empty() {
         return None;
     }
-    let number = |digits: &str| match digits {
+    let parse_digits = |digits: &str| match digits {
         "" => Some(0),
         digits if digits.bytes().all(|b| b.is_ascii_digit()) => digits.parse::<u64>().ok(),
         _ => None,
     };
-    let scale = 10u64.checked_pow(u32::try_from(part.len()).ok()?)?;
-    let part = u128::from(number(part)?) * u128::from(unit) / u128::from(scale);
-    number(integer)?
+    let scale = 10u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let fraction = u128::from(parse_digits(fraction)?) * u128::from(unit) / u128::from(scale);
+    parse_digits(integer)?
         .checked_mul(unit)?
-        .checked_add(u64::try_from(part).ok()?)
+        .checked_add(u64::try_from(fraction).ok()?)
 }

@@ -26,9 +26,9 @@ impl fmt::Display for Decimal {
     }
 }
 
-struct Span(Duration);
+struct DisplayDuration(Duration);
 
-impl fmt::Display for Span {
+impl fmt::Display for DisplayDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = u64::try_from(self.0.as_nanos()).unwrap_or(u64::MAX);
         match nanos {
@@ -45,7 +45,12 @@ impl fmt::Display for Fault {
         self.kind().fmt(f)?;
         match self {
             Self::Drop(rate) | Self::Dup(rate) | Self::Reorder(rate) => write!(f, ":{rate}"),
-            Self::Delay { mean, jitter } => write!(f, ":{}±{}", Span(*mean), Span(*jitter)),
+            Self::Delay { mean, jitter } => write!(
+                f,
+                ":{}±{}",
+                DisplayDuration(*mean),
+                DisplayDuration(*jitter)
+            ),
             Self::Cut(a, b) => write!(f, ":{a}-{b}"),
             Self::Chain | Self::Powerloss => Ok(()),
             Self::Slow(target, factor) => write!(f, ":{target}×{factor}"),
@@ -54,7 +59,7 @@ impl fmt::Display for Fault {
                     f,
                     ":{target}{}{}",
                     if *behind { '-' } else { '+' },
-                    Span(*by)
+                    DisplayDuration(*by)
                 )
             }
             Self::Rot(target, part) => write!(
@@ -67,7 +72,7 @@ impl fmt::Display for Fault {
                     Part::HardState => "hardstate",
                 }
             ),
-            Self::Slowdisk(target, delay) => write!(f, ":{target}×{}", Span(*delay)),
+            Self::Slowdisk(target, delay) => write!(f, ":{target}×{}", DisplayDuration(*delay)),
             Self::Badcert(target, defect) => write!(
                 f,
                 ":{target}/{}",
@@ -91,11 +96,11 @@ impl fmt::Display for FaultSpec {
         self.fault.fmt(f)?;
         match self.when {
             When::Start => {}
-            When::At(start) => write!(f, "@{}", Span(start))?,
+            When::At(start) => write!(f, "@{}", DisplayDuration(start))?,
             When::Nth(n) => write!(f, "@{n}")?,
         }
         match self.lasting {
-            Some(duration) => write!(f, "+{}", Span(duration)),
+            Some(duration) => write!(f, "+{}", DisplayDuration(duration)),
             None => Ok(()),
         }
     }

@@ -18,10 +18,10 @@ use alloc::{collections::VecDeque, vec::Vec};
 use core::ops::RangeInclusive;
 
 /// The memory that a run takes in addition to its payloads.
-const RUN_OVERHEAD: usize = 128;
+const RUN_OVERHEAD_BYTES: usize = 128;
 /// The maximum size of a placeholder's entries, unless a single run is larger. This is the unit in
 /// which entries are read back.
-const PLACEHOLDER_BYTES: usize = 1 << 20;
+const PLACEHOLDER_BYTES_MAX: usize = 1 << 20;
 /// The records of one placeholder are at most this many LSNs apart, so that reading it back does
 /// not scan a long stretch of unrelated records.
 const RECORD_GAP_MAX: u64 = 64;
@@ -50,7 +50,7 @@ enum Consumer {
 
 /// A run that was read back.
 #[derive(Clone, Debug)]
-struct Cached {
+struct CachedRun {
     run: Run,
     /// Whether its last entry was used in this batch.
     is_consumed: bool,
@@ -61,15 +61,15 @@ struct Cached {
 pub struct Eviction {
     bytes_max: usize,
     /// Every run of commands that ends before this index is a placeholder.
-    next: Index,
+    next_to_evict: Index,
     /// No later entry is evicted.
-    newest: Index,
-    placeholders: usize,
+    last_evicted: Index,
+    placeholder_count: usize,
     /// The payload bytes that the placeholders stand for.
     evicted_bytes: usize,
     /// The placeholders that the last flush needed, in that order.
-    requested: Vec<(Run, Consumer)>,
-    cache: VecDeque<Cached>,
+    read_requests: Vec<(Run, Consumer)>,
+    cache: VecDeque<CachedRun>,
     is_delivery_paused: bool,
 }
 
@@ -84,7 +84,7 @@ impl Default for Eviction {
 pub struct ReadBack {
     records: RangeInclusive<Lsn>,
     entries: RangeInclusive<Index>,
-    loaded: Vec<Run>,
+    loaded_runs: Vec<Run>,
 }
 
 impl ReadBack {
@@ -97,27 +97,27 @@ impl ReadBack {
     /// Adds the [entries](crate::Algorithm::entries) of one of the records.
     pub fn add(&mut self, run: &Run) {
         let entries = *self.entries.start()..self.entries.end().next();
-        self.loaded.extend(run.cut(entries));
+        self.loaded_runs.extend(run.cut(entries));
     }
 
     /// The entries of `placeholder` as one run, or the first index that was not found.
     fn assemble(&self, placeholder: &Run) -> Result<Run, Index> {
         let mut commands = Commands::with_room(placeholder.payload_bytes());
-        let (mut next, end) = (placeholder.first(), placeholder.last().next());
+        let (mut next_index, end) = (placeholder.first(), placeholder.last().next());
         // The records of a placeholder are in the order of their entries, so one pass finds all.
-        for run in &self.loaded {
-            if run.first() <= next
+        for run in &self.loaded_runs {
+            if run.first() <= next_index
                 && (run.epoch(), run.kind()) == (placeholder.epoch(), placeholder.kind())
-                && let Some(part) = run.cut(next..end)
+                && let Some(part) = run.cut(next_index..end)
             {
                 part.iter().for_each(|payload| commands.push(payload));
-                next = part.last().next();
+                next_index = part.last().next();
             }
         }
-        if next < end {
-            return Err(next);
+        if next_index < end {
+            return Err(next_index);
         }
-        Ok(commands.place(place_of(placeholder)))
+        Ok(commands.place(log_position_of(placeholder)))
     }
 }
 
@@ -130,7 +130,7 @@ pub struct MissingEntry {
     last: Lsn,
 }
 
-fn place_of(run: &Run) -> Place {
+fn log_position_of(run: &Run) -> Place {
     Place {
         first: run.first(),
         epoch: run.epoch(),
@@ -159,13 +159,13 @@ impl Eviction {
     #[inline]
     #[must_use]
     pub fn wanted(&self) -> Option<ReadBack> {
-        let mut requests = self.requested.iter();
+        let mut requests = self.read_requests.iter();
         let (placeholder, _) = requests.find(|(_, requester)| self.may_serve(*requester))?;
-        let (records, entries) = placeholder.evicted_from()?;
+        let (records, entries) = placeholder.evicted_ranges()?;
         Some(ReadBack {
             records,
             entries,
-            loaded: Vec::new(),
+            loaded_runs: Vec::new(),
         })
     }
 
@@ -177,8 +177,11 @@ impl Eviction {
     pub fn load(&mut self, read: &ReadBack) -> Result<(), MissingEntry> {
         let source = Some((read.records.clone(), read.entries.clone()));
         // Several followers may wait for the same placeholder. All slices end at the same entry.
-        let requests = self.requested.iter().map(|(placeholder, _)| placeholder);
-        let requests = requests.filter(|placeholder| placeholder.evicted_from() == source);
+        let requests = self
+            .read_requests
+            .iter()
+            .map(|(placeholder, _)| placeholder);
+        let requests = requests.filter(|placeholder| placeholder.evicted_ranges() == source);
         let Some(placeholder) = requests.min_by_key(|placeholder| placeholder.first()) else {
             return Ok(());
         };
@@ -187,11 +190,11 @@ impl Eviction {
             first: *read.records.start(),
             last: *read.records.end(),
         })?;
-        self.requested.clear();
+        self.read_requests.clear();
         if self.cache.len() == CACHED_RUNS_MAX {
             self.cache.pop_front();
         }
-        self.cache.push_back(Cached {
+        self.cache.push_back(CachedRun {
             run,
             is_consumed: false,
         });
@@ -207,11 +210,11 @@ impl Eviction {
     pub const fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
-            next: Index::ZERO,
-            newest: Index::ZERO,
-            placeholders: 0,
+            next_to_evict: Index::ZERO,
+            last_evicted: Index::ZERO,
+            placeholder_count: 0,
             evicted_bytes: 0,
-            requested: Vec::new(),
+            read_requests: Vec::new(),
             cache: VecDeque::new(),
             is_delivery_paused: false,
         }
@@ -234,18 +237,18 @@ impl Eviction {
     #[inline]
     #[must_use]
     pub const fn reaches(&self, index: Index) -> bool {
-        self.placeholders > 0 && index.0 <= self.newest.0
+        self.placeholder_count > 0 && index.0 <= self.last_evicted.0
     }
 
     /// Notes that `run` has entered the log.
     #[inline]
     pub fn added(&mut self, run: &Run) {
         if run.is_evicted() {
-            self.placeholders += 1;
+            self.placeholder_count += 1;
             self.evicted_bytes += run.payload_bytes();
-            self.newest = self.newest.max(run.last());
+            self.last_evicted = self.last_evicted.max(run.last());
         } else {
-            self.next = self.next.min(run.first());
+            self.next_to_evict = self.next_to_evict.min(run.first());
         }
     }
 
@@ -253,7 +256,7 @@ impl Eviction {
     #[inline]
     pub fn removed(&mut self, run: &Run) {
         if run.is_evicted() {
-            self.placeholders -= 1;
+            self.placeholder_count -= 1;
             self.evicted_bytes -= run.payload_bytes();
         }
     }
@@ -271,11 +274,11 @@ impl Eviction {
     /// Call at the start of a flush, which asks again for the entries that it still needs.
     #[inline]
     pub fn begin_flush(&mut self) {
-        self.requested.clear();
+        self.read_requests.clear();
     }
 
     /// Call at the end of a flush. Evicts the oldest commands while the log exceeds its limit, but
-    /// only entries up to `through` whose records are `durable`. `bytes` is the total payload size
+    /// only entries up to `through` whose records are `durable_lsn`. `bytes` is the total payload size
     /// of `runs`, placeholders included.
     #[inline]
     pub fn enforce<T: Evictable>(
@@ -283,16 +286,17 @@ impl Eviction {
         runs: &mut VecDeque<T>,
         bytes: usize,
         through: Index,
-        durable: Lsn,
+        durable_lsn: Lsn,
     ) {
         if !self.cache.is_empty() {
-            let has_placeholders = self.placeholders > 0;
+            let has_placeholders = self.placeholder_count > 0;
             self.cache
                 .retain(|cached| has_placeholders && !cached.is_consumed);
         }
-        while bytes - self.evicted_bytes + RUN_OVERHEAD * (runs.len() - self.placeholders)
+        while bytes - self.evicted_bytes
+            + RUN_OVERHEAD_BYTES * (runs.len() - self.placeholder_count)
             > self.bytes_max
-            && self.evict_oldest(runs, through, durable)
+            && self.evict_oldest(runs, through, durable_lsn)
         {}
     }
 
@@ -302,43 +306,47 @@ impl Eviction {
         &mut self,
         runs: &mut VecDeque<T>,
         through: Index,
-        durable: Lsn,
+        durable_lsn: Lsn,
     ) -> bool {
         // Other kinds of entry are few and small, and recovery and elections read memberships.
         let has_commands = |run: &Run| run.kind() == EntryKind::Command && !run.is_evicted();
-        let may_evict = |stored: &T| stored.run().last() <= through && stored.lsn() <= durable;
-        let mut start = runs.partition_point(|stored| stored.run().last() < self.next);
+        let may_evict = |stored: &T| stored.run().last() <= through && stored.lsn() <= durable_lsn;
+        let mut start = runs.partition_point(|stored| stored.run().last() < self.next_to_evict);
         while let Some(stored) = runs.get(start).filter(|stored| !has_commands(stored.run())) {
-            self.next = stored.run().last().next();
+            self.next_to_evict = stored.run().last().next();
             start += 1;
         }
         if !runs.get(start).is_some_and(may_evict) {
             return false;
         }
-        let size = |run: &Run| run.payload_bytes() + run.count() + RUN_OVERHEAD;
-        let size_max = PLACEHOLDER_BYTES.min(self.bytes_max / 2);
-        let (mut end, mut total) = (start + 1, size(runs[start].run()));
-        while let Some(next) = runs.get(end) {
+        let run_bytes = |run: &Run| run.payload_bytes() + run.count() + RUN_OVERHEAD_BYTES;
+        let size_max = PLACEHOLDER_BYTES_MAX.min(self.bytes_max / 2);
+        let (mut end, mut total_bytes) = (start + 1, run_bytes(runs[start].run()));
+        while let Some(next_to_evict) = runs.get(end) {
             let last = &runs[end - 1];
-            total += size(next.run());
-            let follows = next.run().first() == last.run().last().next()
-                && next.run().epoch() == last.run().epoch()
-                && (last.lsn().0..=last.lsn().0 + RECORD_GAP_MAX).contains(&next.lsn().0)
-                && last.can_merge(next);
-            if total > size_max || !follows || !has_commands(next.run()) || !may_evict(next) {
+            total_bytes += run_bytes(next_to_evict.run());
+            let is_mergeable = next_to_evict.run().first() == last.run().last().next()
+                && next_to_evict.run().epoch() == last.run().epoch()
+                && (last.lsn().0..=last.lsn().0 + RECORD_GAP_MAX).contains(&next_to_evict.lsn().0)
+                && last.can_merge(next_to_evict);
+            if total_bytes > size_max
+                || !is_mergeable
+                || !has_commands(next_to_evict.run())
+                || !may_evict(next_to_evict)
+            {
                 break;
             }
             end += 1;
         }
-        let evicted = || runs.range(start..end).map(T::run);
+        let evicted_runs = || runs.range(start..end).map(T::run);
         let placeholder = Run::placeholder(
-            place_of(runs[start].run()),
-            evicted().map(Run::count).sum(),
-            evicted().map(Run::payload_bytes).sum(),
+            log_position_of(runs[start].run()),
+            evicted_runs().map(Run::count).sum(),
+            evicted_runs().map(Run::payload_bytes).sum(),
             runs[start].lsn()..=runs[end - 1].lsn(),
         );
         self.added(&placeholder);
-        self.next = placeholder.last().next();
+        self.next_to_evict = placeholder.last().next();
         runs[start].set_run(placeholder);
         runs.drain(start + 1..end);
         true
@@ -351,7 +359,12 @@ impl Eviction {
         if run.kind() != EntryKind::Command || run.is_evicted() {
             return run;
         }
-        Run::placeholder(place_of(&run), run.count(), run.payload_bytes(), lsn..=lsn)
+        Run::placeholder(
+            log_position_of(&run),
+            run.count(),
+            run.payload_bytes(),
+            lsn..=lsn,
+        )
     }
 
     /// The entries of `run` from `from` to `to`: at most `bytes_max` of payload, but at least one
@@ -376,7 +389,7 @@ impl Eviction {
         if !run.is_evicted() {
             return Some(run.cut(entries)?.beginning(bytes_max));
         }
-        let has_entry = |cached: &&mut Cached| {
+        let has_entry = |cached: &&mut CachedRun| {
             cached.run.epoch() == run.epoch()
                 && (cached.run.first()..=cached.run.last()).contains(&from)
         };
@@ -384,7 +397,7 @@ impl Eviction {
         let may_serve = self.may_serve(consumer);
         let Some(cached) = self.cache.iter_mut().find(has_entry).filter(|_| may_serve) else {
             let rest = run.cut(from..run.last().next())?;
-            self.requested.push((rest, consumer));
+            self.read_requests.push((rest, consumer));
             return None;
         };
         let part = cached.run.cut(entries)?.beginning(bytes_max);
@@ -401,22 +414,23 @@ impl Eviction {
         (from, to): (Index, Index),
         mut deliver: impl FnMut(Run),
     ) -> Index {
-        let mut next = from;
+        let mut next_to_evict = from;
         let start = runs.partition_point(|stored| stored.run().last() < from);
         for run in runs.range(start..).map(T::run) {
-            while next <= to.min(run.last()) {
-                let Some(part) = self.read_for(Consumer::Application, run, (next, to), usize::MAX)
+            while next_to_evict <= to.min(run.last()) {
+                let Some(part) =
+                    self.read_for(Consumer::Application, run, (next_to_evict, to), usize::MAX)
                 else {
-                    return next.previous();
+                    return next_to_evict.previous();
                 };
-                next = part.last().next();
+                next_to_evict = part.last().next();
                 deliver(part);
             }
-            if next > to {
+            if next_to_evict > to {
                 break;
             }
         }
-        next.previous()
+        next_to_evict.previous()
     }
 }
 

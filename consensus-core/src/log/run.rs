@@ -65,15 +65,15 @@ enum EndOffsets {
     #[default]
     None,
     /// There is one more payload than there are offsets.
-    Before(Vec<u32>),
+    AllButLast(Vec<u32>),
 }
 
 impl EndOffsets {
     #[inline]
-    fn inner(&self) -> &[u32] {
+    fn as_slice(&self) -> &[u32] {
         match self {
             Self::None => &[],
-            Self::Before(ends) => ends,
+            Self::AllButLast(ends) => ends,
         }
     }
 
@@ -81,7 +81,7 @@ impl EndOffsets {
     const fn count(&self) -> usize {
         match self {
             Self::None => 0,
-            Self::Before(ends) => ends.len() + 1,
+            Self::AllButLast(ends) => ends.len() + 1,
         }
     }
 }
@@ -126,32 +126,32 @@ impl Commands {
     pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let end = self.payloads.len() as u32;
         match &mut self.ends {
-            EndOffsets::None => self.ends = EndOffsets::Before(Vec::new()),
-            EndOffsets::Before(ends) => ends.push(end),
+            EndOffsets::None => self.ends = EndOffsets::AllButLast(Vec::new()),
+            EndOffsets::AllButLast(ends) => ends.push(end),
         }
         write(&mut self.payloads);
-        self.check_bound();
+        self.assert_size_limit();
     }
 
     /// Appends all commands of `other`.
     #[inline]
     pub fn append(&mut self, other: Self) {
-        let EndOffsets::Before(ends) = &mut self.ends else {
+        let EndOffsets::AllButLast(ends) = &mut self.ends else {
             *self = other;
             return;
         };
-        let EndOffsets::Before(other_ends) = other.ends else {
+        let EndOffsets::AllButLast(other_ends) = other.ends else {
             return;
         };
         let shift = self.payloads.len() as u32;
         ends.push(shift);
         ends.extend(other_ends.into_iter().map(|end| end + shift));
         self.payloads.extend_from_slice(&other.payloads);
-        self.check_bound();
+        self.assert_size_limit();
     }
 
     #[inline]
-    fn check_bound(&self) {
+    fn assert_size_limit(&self) {
         let bytes = self.payload_bytes();
         assert!(
             bytes <= Self::BYTES_MAX,
@@ -183,7 +183,7 @@ impl Commands {
     /// The commands in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + '_ {
-        part(&self.payloads, self.ends.inner(), 0, self.count())
+        iter_payloads(&self.payloads, self.ends.as_slice(), 0, self.count())
     }
 
     /// Assigns the commands their log position. Does not copy them unless the buffer's capacity is
@@ -205,7 +205,7 @@ impl Commands {
 /// Iterates over `count` payloads after skipping `skip`. `ends` has the end offset of every payload
 /// except the last.
 #[inline]
-fn part<'a>(
+fn iter_payloads<'a>(
     payloads: &'a [u8],
     ends: &'a [u32],
     skip: usize,
@@ -225,7 +225,7 @@ fn part<'a>(
 
 /// Decoded payloads of at least this total size stay in their receive buffer. Smaller ones are
 /// copied, because they may share the buffer with other messages and would keep those alive.
-const ZERO_COPY_MIN: usize = 16 << 10;
+const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
 
 /// The buffer that holds a run's payloads.
 enum Payloads {
@@ -265,9 +265,9 @@ struct RunData {
 }
 
 /// The owner of a [`Bytes`] that points into a run.
-struct Buffer(Arc<RunData>);
+struct PayloadOwner(Arc<RunData>);
 
-impl AsRef<[u8]> for Buffer {
+impl AsRef<[u8]> for PayloadOwner {
     fn as_ref(&self) -> &[u8] {
         &self.0.payloads
     }
@@ -333,7 +333,7 @@ impl Run {
     }
 
     /// The records and the entries of the whole placeholder of which this run is a slice.
-    pub(super) fn evicted_from(&self) -> Option<(RangeInclusive<Lsn>, RangeInclusive<Index>)> {
+    pub(super) fn evicted_ranges(&self) -> Option<(RangeInclusive<Lsn>, RangeInclusive<Index>)> {
         let Payloads::Evicted { count, records, .. } = self.shared.payloads else {
             return None;
         };
@@ -394,20 +394,22 @@ impl Run {
         self.shared.place.kind
     }
 
-    /// The offset at which payload number `count`, counted from zero, starts in the shared buffer.
+    /// The offset at which payload number `position`, counted from zero, starts in the shared buffer.
     #[inline]
-    fn start(&self, count: u32) -> usize {
-        if count == 0 {
+    fn payload_offset(&self, position: u32) -> usize {
+        if position == 0 {
             return 0;
         }
-        if let Some(end) = self.shared.ends.inner().get(count as usize - 1) {
+        if let Some(end) = self.shared.ends.as_slice().get(position as usize - 1) {
             return *end as usize;
         }
         match &self.shared.payloads {
             // A placeholder knows only its total size, and assumes entries of equal size.
             Payloads::Evicted {
-                count: all, bytes, ..
-            } => (u64::from(*bytes) * u64::from(count) / u64::from(*all)) as usize,
+                count: total_count,
+                bytes,
+                ..
+            } => (u64::from(*bytes) * u64::from(position) / u64::from(*total_count)) as usize,
             payloads => payloads.len(),
         }
     }
@@ -416,19 +418,24 @@ impl Run {
     #[inline]
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
-        self.start(self.skip + self.count) - self.start(self.skip)
+        self.payload_offset(self.skip + self.count) - self.payload_offset(self.skip)
     }
 
     /// The payloads in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + '_ {
         let (skip, count) = (self.skip as usize, self.count());
-        part(&self.shared.payloads, self.shared.ends.inner(), skip, count)
+        iter_payloads(
+            &self.shared.payloads,
+            self.shared.ends.as_slice(),
+            skip,
+            count,
+        )
     }
 
     /// Like [`Run::iter`], but each payload keeps this run's buffer alive instead of borrowing it.
     pub(crate) fn shared_payloads(&self) -> impl Iterator<Item = Bytes> + '_ {
-        let buffer = Bytes::from_owner(Buffer(self.shared.clone()));
+        let buffer = Bytes::from_owner(PayloadOwner(self.shared.clone()));
         self.iter().map(move |payload| buffer.slice_ref(payload))
     }
 
@@ -459,9 +466,9 @@ impl Run {
         }
         // The whole run does not fit, so the last entry can be left out of the search.
         let (skip, last) = (self.skip as usize, (self.skip + self.count) as usize - 1);
-        let bound = self.start(self.skip) + bytes_max;
-        let count = self.shared.ends.inner()[skip..last]
-            .partition_point(|end| *end as usize <= bound)
+        let end_offset_max = self.payload_offset(self.skip) + bytes_max;
+        let count = self.shared.ends.as_slice()[skip..last]
+            .partition_point(|end| *end as usize <= end_offset_max)
             .max(1);
         Self {
             shared: self.shared.clone(),
@@ -499,23 +506,26 @@ impl Hash for Run {
 }
 
 /// Formats the first few payloads, truncating long ones.
-fn show<'a>(payloads: impl Iterator<Item = &'a [u8]>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let mut omitted = 0;
+fn fmt_payloads<'a>(
+    payloads: impl Iterator<Item = &'a [u8]>,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    let mut omitted_count = 0;
     for (position, payload) in payloads.enumerate() {
         if position >= 4 {
-            omitted += 1;
+            omitted_count += 1;
             continue;
         }
-        let shown = &payload[..payload.len().min(16)];
-        let cut = if shown.len() < payload.len() {
+        let prefix = &payload[..payload.len().min(16)];
+        let ellipsis = if prefix.len() < payload.len() {
             "…"
         } else {
             ""
         };
-        write!(f, " \"{}{cut}\"", shown.escape_ascii())?;
+        write!(f, " \"{}{ellipsis}\"", prefix.escape_ascii())?;
     }
-    if omitted > 0 {
-        write!(f, " … {omitted} more")?;
+    if omitted_count > 0 {
+        write!(f, " … {omitted_count} more")?;
     }
     Ok(())
 }
@@ -524,7 +534,7 @@ impl fmt::Debug for Commands {
     /// Formats as `[ "x = 1" "y = 2" ]`, with the payloads shown as in a [`Run`].
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[")?;
-        show(self.iter(), f)?;
+        fmt_payloads(self.iter(), f)?;
         f.write_str(" ]")
     }
 }
@@ -543,7 +553,7 @@ impl fmt::Debug for Run {
         }
         match self.is_evicted() {
             true => f.write_str(" evicted")?,
-            false => show(self.iter(), f)?,
+            false => fmt_payloads(self.iter(), f)?,
         }
         f.write_str("]")
     }
@@ -561,25 +571,25 @@ impl Run {
         for payload in self.iter() {
             wire::put_varint(payload.len() as u64, out);
         }
-        self.start(self.skip)..self.start(self.skip + self.count)
+        self.payload_offset(self.skip)..self.payload_offset(self.skip + self.count)
     }
 }
 
 impl Field for Run {
     fn put(&self, out: &mut Vec<u8>) {
-        let payloads = self.put_header(out);
+        let payload_range = self.put_header(out);
         // Leave room for the fields that follow, or their few bytes would force a reallocation.
-        out.reserve(payloads.len() + 32);
-        out.extend_from_slice(&self.shared.payloads[payloads]);
+        out.reserve(payload_range.len() + 32);
+        out.extend_from_slice(&self.shared.payloads[payload_range]);
     }
 
     fn put_spliced(&self, out: &mut Vec<u8>, splices: &mut wire::Splices) {
         if self.payload_bytes() < wire::SPLICED_BYTES_MIN {
             return self.put(out);
         }
-        let payloads = self.put_header(out);
-        let buffer = Bytes::from_owner(Buffer(self.shared.clone()));
-        splices.add(out, buffer.slice(payloads));
+        let payload_range = self.put_header(out);
+        let buffer = Bytes::from_owner(PayloadOwner(self.shared.clone()));
+        splices.add(out, buffer.slice(payload_range));
     }
 
     fn take(input: &mut wire::Decoder) -> Result<Self, wire::DecodeError> {
@@ -618,12 +628,12 @@ impl Field for Run {
                 return Err(out_of_range);
             }
         }
-        let arrived = input.slice(end as usize, "payloads of a run")?;
-        let payloads = if arrived.len() >= ZERO_COPY_MIN {
-            Payloads::Received(arrived)
+        let received_bytes = input.slice(end as usize, "payloads of a run")?;
+        let payloads = if received_bytes.len() >= ZERO_COPY_BYTES_MIN {
+            Payloads::Received(received_bytes)
         } else {
-            Payloads::Owned(arrived.to_vec())
+            Payloads::Owned(received_bytes.to_vec())
         };
-        Ok(Self::new(place, payloads, EndOffsets::Before(ends)))
+        Ok(Self::new(place, payloads, EndOffsets::AllButLast(ends)))
     }
 }

@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use core::mem;
 
 /// Number of runs freed per idle batch: few enough not to delay a command noticeably.
-const FREED_PER_BATCH: usize = 4;
+const RUNS_FREED_PER_BATCH: usize = 4;
 /// Under load, up to this many consecutive batches append no run, because they only report a
 /// commit.
 const IDLE_BATCHES: u8 = 2;
@@ -17,7 +17,7 @@ const IDLE_BATCHES: u8 = 2;
 pub struct Spent<R> {
     runs: VecDeque<R>,
     /// Number of batches since the last append.
-    quiet: u8,
+    batches_since_append: u8,
 }
 
 impl<R> Default for Spent<R> {
@@ -32,7 +32,7 @@ impl<R> Spent<R> {
     pub const fn new() -> Self {
         Self {
             runs: VecDeque::new(),
-            quiet: 0,
+            batches_since_append: 0,
         }
     }
 
@@ -65,7 +65,7 @@ impl<R> Spent<R> {
     /// Frees one run. Call when a run is appended to the log.
     #[inline]
     pub fn make_way(&mut self) {
-        self.quiet = 0;
+        self.batches_since_append = 0;
         self.runs.pop_front();
     }
 
@@ -75,9 +75,9 @@ impl<R> Spent<R> {
         if self.runs.is_empty() {
             return;
         }
-        self.quiet = self.quiet.saturating_add(1);
-        if self.quiet > IDLE_BATCHES {
-            self.runs.drain(..FREED_PER_BATCH.min(self.runs.len()));
+        self.batches_since_append = self.batches_since_append.saturating_add(1);
+        if self.batches_since_append > IDLE_BATCHES {
+            self.runs.drain(..RUNS_FREED_PER_BATCH.min(self.runs.len()));
         }
     }
 }
@@ -86,7 +86,7 @@ impl<R> Spent<R> {
 mod tests {
     use super::*;
 
-    fn spent(values: core::ops::Range<u32>, count: usize) -> (Spent<u32>, VecDeque<u32>) {
+    fn drop_oldest(values: core::ops::Range<u32>, count: usize) -> (Spent<u32>, VecDeque<u32>) {
         let (mut spent, mut runs) = (Spent::new(), VecDeque::from_iter(values));
         let bytes = runs.len();
         assert_eq!(spent.take(&mut runs, count, bytes, |_| 1), bytes - count);
@@ -94,8 +94,8 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_first_and_the_log_keeps_the_rest() {
-        let (mut spent, mut runs) = spent(0..9, 5);
+    fn oldest_runs_are_freed_first_and_the_log_keeps_the_rest() {
+        let (mut spent, mut runs) = drop_oldest(0..9, 5);
         assert_eq!(runs, [5, 6, 7, 8]);
         assert_eq!(spent.take(&mut runs, 1, 4, |_| 1), 3);
         assert_eq!(spent.take(&mut runs, 2, 3, |_| 1), 1);
@@ -105,19 +105,19 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_log_frees_as_many_as_come_and_a_quiet_one_all() {
-        let (mut spent, _) = spent(0..100, 100);
+    fn a_busy_log_frees_one_run_per_append_and_an_idle_log_frees_all() {
+        let (mut spent, _) = drop_oldest(0..100, 100);
         for remaining in (50..100).rev() {
             spent.make_way();
             (0..IDLE_BATCHES).for_each(|_| spent.free_some());
             assert_eq!(spent.runs.len(), remaining);
         }
         let batches = (0..100).take_while(|_| {
-            let before = spent.runs.len();
+            let len_before = spent.runs.len();
             spent.free_some();
-            assert!(before - spent.runs.len() <= FREED_PER_BATCH);
-            before > 0
+            assert!(len_before - spent.runs.len() <= RUNS_FREED_PER_BATCH);
+            len_before > 0
         });
-        assert_eq!(batches.count(), 50_usize.div_ceil(FREED_PER_BATCH));
+        assert_eq!(batches.count(), 50_usize.div_ceil(RUNS_FREED_PER_BATCH));
     }
 }

@@ -56,7 +56,7 @@ pub struct Tail {
     last: Index,
     last_epoch: Epoch,
     bytes: usize,
-    spent: Spent<StoredRun>,
+    runs_to_free: Spent<StoredRun>,
     eviction: Eviction,
 }
 
@@ -77,7 +77,7 @@ impl Tail {
             last: base,
             last_epoch: epoch,
             bytes: 0,
-            spent: Spent::new(),
+            runs_to_free: Spent::new(),
             eviction: Eviction::new(usize::MAX),
         }
     }
@@ -135,7 +135,7 @@ impl Tail {
         if index == self.base {
             return Some(self.base_epoch);
         }
-        self.position(index)
+        self.run_position(index)
             .map(|position| self.runs[position].epoch())
     }
 
@@ -154,7 +154,7 @@ impl Tail {
     /// The position of the run that contains `index`. Readers usually want recent entries, so this
     /// searches exponentially from the back and then bisects.
     #[inline]
-    fn position(&self, index: Index) -> Option<usize> {
+    fn run_position(&self, index: Index) -> Option<usize> {
         if index > self.last || index <= self.base {
             return None;
         }
@@ -165,7 +165,7 @@ impl Tail {
                 return Some(if high - low == 1 {
                     low
                 } else {
-                    self.search(low, high, index)
+                    self.binary_search(low, high, index)
                 });
             }
             (high, step) = (low, step * 2);
@@ -173,7 +173,7 @@ impl Tail {
     }
 
     #[cold]
-    fn search(&self, mut low: usize, mut high: usize, index: Index) -> usize {
+    fn binary_search(&self, mut low: usize, mut high: usize, index: Index) -> usize {
         while high - low > 1 {
             let middle = usize::midpoint(low, high);
             if self.runs[middle].first() <= index {
@@ -210,26 +210,29 @@ impl Tail {
         self.bytes += run.payload_bytes();
         self.eviction.added(&run);
         self.runs.push_back(StoredRun { run, lsn });
-        self.spent.make_way();
+        self.runs_to_free.make_way();
     }
 
-    /// Drops all entries after `keep`.
+    /// Drops all entries after `last_kept`.
     ///
     /// # Panics
-    /// If `keep` is before the base. Entries that a snapshot covers are committed and must never be
+    /// If `last_kept` is before the base. Entries that a snapshot covers are committed and must never be
     /// truncated.
-    pub fn truncate(&mut self, keep: Index) {
+    pub fn truncate(&mut self, last_kept: Index) {
         assert!(
-            keep >= self.base,
-            "truncation to {keep} cuts into the snapshot at {}",
+            last_kept >= self.base,
+            "truncation to {last_kept} cuts into the snapshot at {}",
             self.base
         );
         while let Some(last_run) = self.runs.back()
-            && last_run.last() > keep
+            && last_run.last() > last_kept
         {
             self.bytes -= last_run.payload_bytes();
             self.eviction.removed(last_run);
-            let (prefix, lsn) = (last_run.cut(last_run.first()..keep.next()), last_run.lsn);
+            let (prefix, lsn) = (
+                last_run.cut(last_run.first()..last_kept.next()),
+                last_run.lsn,
+            );
             self.runs.pop_back();
             if let Some(run) = prefix {
                 self.bytes += run.payload_bytes();
@@ -237,7 +240,7 @@ impl Tail {
                 self.runs.push_back(StoredRun { run, lsn });
             }
         }
-        self.last = self.last.min(keep);
+        self.last = self.last.min(last_kept);
         self.last_epoch = self.runs.back().map_or(self.base_epoch, |run| run.epoch());
     }
 
@@ -256,12 +259,14 @@ impl Tail {
             "compaction to {through} goes beyond {}",
             self.last
         );
-        let covered = self.runs.partition_point(|run| run.last() <= through);
+        let covered_count = self.runs.partition_point(|run| run.last() <= through);
         self.eviction
-            .remove_all(self.runs.range(..covered).map(StoredRun::run));
-        self.bytes = self.spent.take(&mut self.runs, covered, self.bytes, |run| {
-            run.payload_bytes()
-        });
+            .remove_all(self.runs.range(..covered_count).map(StoredRun::run));
+        self.bytes = self
+            .runs_to_free
+            .take(&mut self.runs, covered_count, self.bytes, |run| {
+                run.payload_bytes()
+            });
         if let Some(front) = self.runs.front_mut()
             && let Some(rest) = front.cut(through.next()..front.last().next())
         {
@@ -277,7 +282,7 @@ impl Tail {
     /// Frees some of the compacted runs. Call once per batch.
     #[inline]
     pub fn free_some(&mut self) {
-        self.spent.free_some();
+        self.runs_to_free.free_some();
     }
 
     /// The memory limit, of which there is none at first, and the entries to read back.
@@ -309,7 +314,7 @@ impl Tail {
     #[inline]
     pub fn read(&mut self, from: Index, bytes_max: usize) -> Option<Run> {
         self.gather(from, bytes_max).or_else(|| {
-            let run = &self.runs[self.position(from)?];
+            let run = &self.runs[self.run_position(from)?];
             self.eviction.read(run, from, self.last, bytes_max)
         })
     }
@@ -324,7 +329,7 @@ impl Tail {
         {
             return f(last_run);
         }
-        let Some(start) = self.position(from) else {
+        let Some(start) = self.run_position(from) else {
             return;
         };
         for run in self.runs.range(start..) {
@@ -352,7 +357,7 @@ impl Tail {
         {
             return Some(last_run.run.clone());
         }
-        let start = self.position(from)?;
+        let start = self.run_position(from)?;
         let first = Some(&self.runs[start]).filter(|run| !run.is_evicted())?;
         let first = first.cut(from..first.last().next())?.beginning(bytes_max);
         Some(self.merge(first, start + 1, bytes_max))
@@ -360,17 +365,17 @@ impl Tail {
 
     /// Merges `first` with the command runs that follow it, as long as they have the same epoch and
     /// fit into `bytes_max`.
-    fn merge(&self, first: Run, next: usize, bytes_max: usize) -> Run {
+    fn merge(&self, first: Run, next_position: usize, bytes_max: usize) -> Run {
         let mut bytes = first.payload_bytes();
         let mut last = first.last();
         let extra_count: usize = self
             .runs
-            .range(next..)
+            .range(next_position..)
             .take_while(|run| {
                 bytes += run.payload_bytes();
-                let follows = run.first() == last.next();
+                let is_contiguous = run.first() == last.next();
                 last = run.last();
-                follows
+                is_contiguous
                     && !run.is_evicted()
                     && run.epoch() == first.epoch()
                     && run.kind() == EntryKind::Command
@@ -381,16 +386,19 @@ impl Tail {
         if extra_count == 0 {
             return first;
         }
-        let others = self
+        let extra_sizes = self
             .runs
-            .range(next..next + extra_count)
+            .range(next_position..next_position + extra_count)
             .map(|run| run.payload_bytes());
-        let mut all = Commands::with_room(first.payload_bytes() + others.sum::<usize>());
-        first.iter().for_each(|payload| all.push(payload));
-        for run in self.runs.range(next..next + extra_count) {
-            run.iter().for_each(|payload| all.push(payload));
+        let mut merged_commands =
+            Commands::with_room(first.payload_bytes() + extra_sizes.sum::<usize>());
+        first
+            .iter()
+            .for_each(|payload| merged_commands.push(payload));
+        for run in self.runs.range(next_position..next_position + extra_count) {
+            run.iter().for_each(|payload| merged_commands.push(payload));
         }
-        all.place(Place {
+        merged_commands.place(Place {
             first: first.first(),
             epoch: first.epoch(),
             previous: first.previous(),
@@ -454,12 +462,12 @@ mod tests {
     use alloc::{vec, vec::Vec};
 
     fn run(tail: &Tail, epoch: u64, commands: &[&str]) -> Run {
-        let mut all = Commands::default();
-        commands.iter().for_each(|c| all.push(c.as_bytes()));
-        all.place(tail.next_place(Epoch::of_term(epoch)))
+        let mut batch = Commands::default();
+        commands.iter().for_each(|c| batch.push(c.as_bytes()));
+        batch.place(tail.next_place(Epoch::of_term(epoch)))
     }
 
-    fn tail(runs: &[(u64, &[&str])]) -> Tail {
+    fn tail_with_runs(runs: &[(u64, &[&str])]) -> Tail {
         let mut tail = Tail::default();
         for (epoch, commands) in runs {
             let run = run(&tail, *epoch, commands);
@@ -469,38 +477,39 @@ mod tests {
     }
 
     #[test]
-    fn equal_logs_cut_differently_are_equal() {
+    fn equality_ignores_run_boundaries() {
         assert_eq!(
-            tail(&[(1, &["a", "b"]), (1, &["c"])]),
-            tail(&[(1, &["a"]), (1, &["b", "c"])])
+            tail_with_runs(&[(1, &["a", "b"]), (1, &["c"])]),
+            tail_with_runs(&[(1, &["a"]), (1, &["b", "c"])])
         );
         assert_ne!(
-            tail(&[(1, &["a"]), (1, &["b"])]),
-            tail(&[(1, &["a"]), (2, &["b"])])
+            tail_with_runs(&[(1, &["a"]), (1, &["b"])]),
+            tail_with_runs(&[(1, &["a"]), (2, &["b"])])
         );
     }
 
     #[test]
     fn truncation_and_compaction_keep_exactly_the_entries_between() {
-        for cut in 0..=6u64 {
-            for keep in cut..=6u64 {
-                let mut tail = tail(&[(1, &["1", "2", "3"]), (2, &["4"]), (3, &["5", "6"])]);
-                tail.compact(Index(cut));
-                tail.truncate(Index(keep));
-                let mut seen = vec![];
-                tail.each(Index(cut + 1), Index(keep), |run| {
-                    seen.extend(run.iter().map(|p| p.to_vec()));
+        for compact_through in 0..=6u64 {
+            for last_kept in compact_through..=6u64 {
+                let mut tail =
+                    tail_with_runs(&[(1, &["1", "2", "3"]), (2, &["4"]), (3, &["5", "6"])]);
+                tail.compact(Index(compact_through));
+                tail.truncate(Index(last_kept));
+                let mut payloads = vec![];
+                tail.each(Index(compact_through + 1), Index(last_kept), |run| {
+                    payloads.extend(run.iter().map(|p| p.to_vec()));
                 });
-                let expected: Vec<_> = (cut + 1..=keep)
+                let expected: Vec<_> = (compact_through + 1..=last_kept)
                     .map(|i| i.to_string().into_bytes())
                     .collect();
-                assert_eq!(seen, expected);
+                assert_eq!(payloads, expected);
                 let term = |i: u64| [0, 1, 1, 1, 2, 3, 3][i as usize];
-                for index in cut..=keep {
+                for index in compact_through..=last_kept {
                     assert_eq!(tail.epoch(Index(index)), Some(Epoch::of_term(term(index))));
                 }
-                assert_eq!(tail.last_epoch(), Epoch::of_term(term(keep)));
-                assert_eq!(tail.bytes() as u64, keep - cut);
+                assert_eq!(tail.last_epoch(), Epoch::of_term(term(last_kept)));
+                assert_eq!(tail.bytes() as u64, last_kept - compact_through);
             }
         }
     }

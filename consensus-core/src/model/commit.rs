@@ -53,31 +53,31 @@ fn has_reported<A: Checkable<Event = Event>>(state: &State<A>, outcome: Outcome)
     })
 }
 
-/// A model of nodes 1 to `nodes`, whose clients and resources may make each of `requests` once. It
+/// A model of nodes 1 to `node_count`, whose clients and resources may make each of `requests` once. It
 /// expects to reach both states where [`T`] is `committed` and states where it is `aborted`.
 ///
 /// # Errors
 /// If the options are invalid.
 pub fn world<A: Checkable<Request = Request, Event = Event>>(
     options: &A::Options,
-    nodes: u16,
+    node_count: u16,
     bounds: Bounds,
     requests: &[(NodeId, Request)],
 ) -> Result<World<A>, String> {
     let members =
-        Members::new((1..=nodes).map(NodeId)).map_err(|error| alloc::format!("{error}"))?;
+        Members::new((1..=node_count).map(NodeId)).map_err(|error| alloc::format!("{error}"))?;
     let mut world = World::<A>::new(options, &members, bounds)?;
     for (node, request) in requests {
         world = world.ask(*node, request.clone());
     }
-    let outcome = |event: &Event| {
+    let is_outcome = |event: &Event| {
         matches!(
             event,
             Event::Commit { .. } | Event::Abort { .. } | Event::Ended { .. }
         )
     };
     Ok(world
-        .remember(outcome)
+        .remember(is_outcome)
         .sometimes("committed", |state| has_reported(state, Outcome::Commit))
         .sometimes("aborted", |state| has_reported(state, Outcome::Abort)))
 }

@@ -3,8 +3,8 @@
 
 use super::{
     Action, Checkable, State, World,
-    memo::{Cause, Memo},
-    step::guarded,
+    memo::{Cause, StepCache},
+    step::catch_panic,
 };
 use crate::{NodeId, Violation, admission::OwnDisk};
 use alloc::{format, string::String, vec::Vec};
@@ -15,7 +15,7 @@ use stateright::{Model, Property};
 pub(super) enum Transition<A: Checkable> {
     Action(Action<A>),
     /// The host of `to` reports `lost` as [`Input::Unreachable`](crate::Input::Unreachable).
-    Report {
+    ReportUnreachable {
         to: NodeId,
         lost: NodeId,
     },
@@ -25,7 +25,7 @@ impl<A: Checkable> Clone for Transition<A> {
     fn clone(&self) -> Self {
         match self {
             Self::Action(action) => Self::Action(action.clone()),
-            Self::Report { to, lost } => Self::Report {
+            Self::ReportUnreachable { to, lost } => Self::ReportUnreachable {
                 to: *to,
                 lost: *lost,
             },
@@ -37,7 +37,10 @@ impl<A: Checkable> PartialEq for Transition<A> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Action(a), Self::Action(b)) => a == b,
-            (Self::Report { to: a, lost: x }, Self::Report { to: b, lost: y }) => a == b && x == y,
+            (
+                Self::ReportUnreachable { to: a, lost: x },
+                Self::ReportUnreachable { to: b, lost: y },
+            ) => a == b && x == y,
             _ => false,
         }
     }
@@ -47,27 +50,29 @@ impl<A: Checkable> fmt::Display for Transition<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Action(action) => fmt::Display::fmt(action, f),
-            Self::Report { to, lost } => write!(f, "{to}  is told that {lost} is unreachable"),
+            Self::ReportUnreachable { to, lost } => {
+                write!(f, "{to}  is told that {lost} is unreachable")
+            }
         }
     }
 }
 
 /// The liveness property to check after a node fails permanently.
-pub(super) struct AfterLoss<A: Checkable> {
+pub(super) struct RecoveryProperty<A: Checkable> {
     name: &'static str,
     has_recovered: fn(&State<A>, NodeId) -> bool,
 }
 
 /// Maximum timer rounds in which a fault-free run must reach its goal.
-const ROUNDS: usize = 12;
+const TIMER_ROUNDS_MAX: usize = 12;
 /// Maximum messages delivered between two timers.
-const MESSAGES: usize = 200;
+const MESSAGES_PER_TIMER_MAX: usize = 200;
 
 impl<A: Checkable> World<A> {
     /// `prepare` is called with the protocol of every node before each of its starts.
     #[must_use]
     pub fn prepare(mut self, prepare: fn(&mut A)) -> Self {
-        (self.prepare, self.memo) = (prepare, Memo::default());
+        (self.before_start, self.step_cache) = (prepare, StepCache::default());
         self
     }
 
@@ -75,15 +80,15 @@ impl<A: Checkable> World<A> {
     #[must_use]
     pub fn own_disk(mut self, node: NodeId, disk: OwnDisk) -> Self {
         self.own_disks.push((node, disk));
-        self.memo = Memo::default();
+        self.step_cache = StepCache::default();
         self
     }
 
     /// Lets any node's host report any other node as unreachable at any time, truthfully or not. At
-    /// most `times` reports that change the state are made in total.
+    /// most `reports_max` reports that change the state are made in total.
     #[must_use]
-    pub fn reports(mut self, times: u8) -> Self {
-        self.reports = times;
+    pub fn reports(mut self, reports_max: u8) -> Self {
+        self.unreachable_reports_max = reports_max;
         self
     }
 
@@ -100,40 +105,44 @@ impl<A: Checkable> World<A> {
         name: &'static str,
         has_recovered: fn(&State<A>, NodeId) -> bool,
     ) -> Self {
-        self.after_loss = Some(AfterLoss {
+        self.recovery_property = Some(RecoveryProperty {
             name,
             has_recovered,
         });
         self
     }
 
-    fn transitions(&self, state: &State<A>, transitions: &mut Vec<Transition<A>>) {
+    fn enabled_transitions(&self, state: &State<A>, transitions: &mut Vec<Transition<A>>) {
         let mut actions = Vec::new();
-        self.choices(state, &mut actions);
+        self.enabled_actions(state, &mut actions);
         transitions.extend(actions.into_iter().map(Transition::Action));
-        if state.reports < self.reports && state.violation.is_none() {
+        if state.unreachable_reports < self.unreachable_reports_max && state.violation.is_none() {
             let ids = || state.ids.iter().copied();
             let pairs = ids().flat_map(|to| ids().map(move |lost| (to, lost)));
             let pairs = pairs.filter(|(to, lost)| to != lost);
-            transitions.extend(pairs.map(|(to, lost)| Transition::Report { to, lost }));
+            transitions.extend(pairs.map(|(to, lost)| Transition::ReportUnreachable { to, lost }));
         }
     }
 
-    fn apply_transition(&self, last: &State<A>, transition: &Transition<A>) -> Option<State<A>> {
+    fn apply_transition(
+        &self,
+        previous_state: &State<A>,
+        transition: &Transition<A>,
+    ) -> Option<State<A>> {
         match transition {
-            Transition::Action(action) => self.step(last, action),
-            Transition::Report { to, lost } => {
-                let mut state = last.clone();
-                state.violation = guarded(|| {
-                    self.input_at(&mut state, *to, Cause::Unreachable(*lost));
+            Transition::Action(action) => self.step(previous_state, action),
+            Transition::ReportUnreachable { to, lost } => {
+                let mut state = previous_state.clone();
+                state.violation = catch_panic(|| {
+                    self.step_node_by_id(&mut state, *to, Cause::Unreachable(*lost));
                     self.forget_timers(&mut state);
                     Ok(())
                 })
                 .err();
                 // A report that changes nothing is not a transition, and does not count against the
                 // bound.
-                (state != *last).then(|| {
-                    state.reports += 1;
+                (state != *previous_state).then(|| {
+                    state.unreachable_reports += 1;
                     state
                 })
             }
@@ -149,14 +158,14 @@ impl<A: Checkable> World<A> {
         let mut position = transitions.len();
         while position > 0 {
             position -= 1;
-            let mut fewer = transitions.clone();
-            fewer.remove(position);
-            let same = self.replay(&fewer).filter(|shorter| {
+            let mut shorter_path = transitions.clone();
+            shorter_path.remove(position);
+            let same_violation = self.replay(&shorter_path).filter(|new_violation| {
                 let property = violation.as_ref().map(|violation| violation.property);
-                Some(shorter.property) == property
+                Some(new_violation.property) == property
             });
-            if same.is_some() {
-                (transitions, violation) = (fewer, same);
+            if same_violation.is_some() {
+                (transitions, violation) = (shorter_path, same_violation);
                 position = transitions.len();
             }
         }
@@ -166,12 +175,12 @@ impl<A: Checkable> World<A> {
     /// Replays the steps and returns the final violation. `None` if there is none, or a step is not
     /// enabled.
     fn replay(&self, transitions: &[Transition<A>]) -> Option<Violation> {
-        let mut state = self.start();
-        let mut choices = Vec::new();
+        let mut state = self.initial_state();
+        let mut enabled_transitions = Vec::new();
         for transition in transitions {
-            choices.clear();
-            self.transitions(&state, &mut choices);
-            choices.contains(transition).then_some(())?;
+            enabled_transitions.clear();
+            self.enabled_transitions(&state, &mut enabled_transitions);
+            enabled_transitions.contains(transition).then_some(())?;
             state = self.apply_transition(&state, transition)?;
         }
         self.check_properties(&state).err()
@@ -179,10 +188,10 @@ impl<A: Checkable> World<A> {
 
     /// Checks the property of [`Self::after_loss`].
     pub(super) fn check_after_loss(&self, state: &State<A>) -> Result<(), Violation> {
-        let Some(AfterLoss {
+        let Some(RecoveryProperty {
             name,
             has_recovered,
-        }) = &self.after_loss
+        }) = &self.recovery_property
         else {
             return Ok(());
         };
@@ -194,15 +203,15 @@ impl<A: Checkable> World<A> {
         lost.sort_unstable();
         lost.dedup();
         for lost in lost {
-            let mut last = None;
-            guarded(|| {
-                last = self.play_on(state, lost, *has_recovered);
+            let mut stuck_state = None;
+            catch_panic(|| {
+                stuck_state = self.run_without_node(state, lost, *has_recovered);
                 Ok(())
             })?;
-            if let Some(last) = last {
+            if let Some(stuck_state) = stuck_state {
                 return Err(Violation {
                     property: name,
-                    detail: format!("without node {lost} the others end in\n{last:?}"),
+                    detail: format!("without node {lost} the others end in\n{stuck_state:?}"),
                 });
             }
         }
@@ -211,7 +220,7 @@ impl<A: Checkable> World<A> {
 
     /// Continues without node `lost` until `has_recovered` holds. Returns the final state if it
     /// never does.
-    fn play_on(
+    fn run_without_node(
         &self,
         state: &State<A>,
         lost: NodeId,
@@ -219,32 +228,33 @@ impl<A: Checkable> World<A> {
     ) -> Option<State<A>> {
         let mut state = state.clone();
         let node_indexes = 0..state.ids.len();
-        let others: Vec<usize> = node_indexes
+        let survivors: Vec<usize> = node_indexes
             .filter(|node_index| state.ids[*node_index] != lost)
             .collect();
-        state.down = others
+        state.down_mask = survivors
             .iter()
             .fold(u32::MAX, |down, node_index| down & !(1 << node_index));
         state.network.retain(|envelope| envelope.to != lost);
         for _ in 0..2 {
-            for node_index in &others {
-                self.input(&mut state, *node_index, Cause::Unreachable(lost));
+            for node_index in &survivors {
+                self.step_node(&mut state, *node_index, Cause::Unreachable(lost));
             }
-            self.settle(&mut state, &others);
+            self.sync_and_deliver_all(&mut state, &survivors);
         }
-        let has_gone_on = self.play(&mut state, &others, &|state| has_recovered(state, lost));
-        (!has_gone_on).then_some(state)
+        let is_recovered =
+            self.fire_timers_until(&mut state, &survivors, &|state| has_recovered(state, lost));
+        (!is_recovered).then_some(state)
     }
 
     /// Runs from the initial state to the state selected by [`Self::begin_when`].
-    pub(super) fn begin(
+    pub(super) fn run_to_start_condition(
         &self,
         state: &mut State<A>,
-        ready: fn(&State<A>) -> bool,
+        start_condition: fn(&State<A>) -> bool,
     ) -> Result<(), Violation> {
-        let all: Vec<usize> = (0..state.ids.len()).collect();
-        self.settle(state, &all);
-        if self.play(state, &all, &ready) {
+        let node_indexes: Vec<usize> = (0..state.ids.len()).collect();
+        self.sync_and_deliver_all(state, &node_indexes);
+        if self.fire_timers_until(state, &node_indexes, &start_condition) {
             return Ok(());
         }
         Err(Violation {
@@ -254,13 +264,13 @@ impl<A: Checkable> World<A> {
     }
 
     /// Fires these nodes' timers in turn until `is_reached` holds. Returns whether it ever does.
-    fn play(
+    fn fire_timers_until(
         &self,
         state: &mut State<A>,
         node_indexes: &[usize],
         is_reached: &dyn Fn(&State<A>) -> bool,
     ) -> bool {
-        for round in 0..ROUNDS {
+        for round in 0..TIMER_ROUNDS_MAX {
             for offset in 0..node_indexes.len() {
                 // Rotate the first node every second round, so that two candidates cannot duel
                 // forever.
@@ -269,8 +279,8 @@ impl<A: Checkable> World<A> {
                     if is_reached(state) {
                         return true;
                     }
-                    self.input(state, node_index, Cause::Fire(timer));
-                    self.settle(state, node_indexes);
+                    self.step_node(state, node_index, Cause::FireTimer(timer));
+                    self.sync_and_deliver_all(state, node_indexes);
                 }
             }
         }
@@ -278,11 +288,11 @@ impl<A: Checkable> World<A> {
     }
 
     /// Syncs disks and delivers messages until none are left.
-    fn settle(&self, state: &mut State<A>, node_indexes: &[usize]) {
-        for _ in 0..MESSAGES {
+    fn sync_and_deliver_all(&self, state: &mut State<A>, node_indexes: &[usize]) {
+        for _ in 0..MESSAGES_PER_TIMER_MAX {
             for node_index in node_indexes {
-                if !state.nodes[*node_index].pending.is_empty() {
-                    self.input(state, *node_index, Cause::Sync);
+                if !state.nodes[*node_index].unsynced_records.is_empty() {
+                    self.step_node(state, *node_index, Cause::Sync);
                 }
             }
             let Some(envelope) = state.network.distinct().next().cloned() else {
@@ -295,9 +305,9 @@ impl<A: Checkable> World<A> {
 }
 
 /// The model that [`World::explore`] explores: the world plus its hosts' reports.
-pub(super) struct Hosted<A: Checkable>(pub(super) World<A>);
+pub(super) struct WorldWithReports<A: Checkable>(pub(super) World<A>);
 
-impl<A: Checkable> Model for Hosted<A> {
+impl<A: Checkable> Model for WorldWithReports<A> {
     type State = State<A>;
     type Action = Transition<A>;
 
@@ -306,11 +316,11 @@ impl<A: Checkable> Model for Hosted<A> {
     }
 
     fn actions(&self, state: &State<A>, actions: &mut Vec<Transition<A>>) {
-        self.0.transitions(state, actions);
+        self.0.enabled_transitions(state, actions);
     }
 
-    fn next_state(&self, last: &State<A>, transition: Transition<A>) -> Option<State<A>> {
-        self.0.apply_transition(last, &transition)
+    fn next_state(&self, previous_state: &State<A>, transition: Transition<A>) -> Option<State<A>> {
+        self.0.apply_transition(previous_state, &transition)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -323,7 +333,7 @@ impl<A: Checkable> Model for Hosted<A> {
 }
 
 /// The steps of a counterexample as text.
-pub(super) fn steps<A: Checkable>(transitions: &[Transition<A>]) -> Vec<String> {
+pub(super) fn describe_steps<A: Checkable>(transitions: &[Transition<A>]) -> Vec<String> {
     transitions
         .iter()
         .map(|transition| format!("{transition}"))

@@ -6,7 +6,7 @@
 
 use super::{
     Checkable, Envelope, World,
-    state::{Entry, Node, entry},
+    state::{Entry, Node, with_fingerprint},
 };
 use crate::{Boot, Input, Lsn, NodeId, Outlet, Protocol, Stepper, Time, Violation};
 use alloc::{boxed::Box, collections::BTreeSet, format, sync::Arc, vec::Vec};
@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum cached steps, since each may keep a node in memory. Entries are never evicted: the
 /// checker reconstructs paths by repeating their steps, which must yield identical nodes.
-const STEPS_MAX: usize = 1 << 19;
+const CACHED_STEPS_MAX: usize = 1 << 19;
 
 /// The cause of one node's step. Generic over the protocol's associated types, so that traits can
 /// be derived.
@@ -26,7 +26,7 @@ pub(super) enum Cause<M, R, T> {
     Receive(Arc<Envelope<M>>),
     Request(R),
     /// A timer expires, if it is set.
-    Fire(T),
+    FireTimer(T),
     Sync,
     Unreachable(NodeId),
     Reclaim,
@@ -48,29 +48,29 @@ pub(super) struct Step<A: Checkable> {
 }
 
 /// The step cache. Boxed, so that a world is `Unpin` for any timer type.
-pub(super) struct Memo<A: Checkable>(Box<Mutex<Tables<A>>>);
+pub(super) struct StepCache<A: Checkable>(Box<Mutex<Tables<A>>>);
 
 /// A node with its index in the world, because nodes with different configurations may compare
 /// equal.
 type IndexedNode<A> = (usize, Arc<Node<A>>);
 
-type Key<A> = (IndexedNode<A>, CauseOf<A>);
+type StepKey<A> = (IndexedNode<A>, CauseOf<A>);
 
 struct Tables<A: Checkable> {
-    steps: HashMap<Key<A>, Arc<Step<A>>, FixedState>,
+    steps: HashMap<StepKey<A>, Arc<Step<A>>, FixedState>,
     /// Interned nodes. Many steps lead to the same node, which is then stored once and compared by
     /// address.
     nodes: HashSet<IndexedNode<A>, FixedState>,
 }
 
-impl<A: Checkable> Default for Memo<A> {
+impl<A: Checkable> Default for StepCache<A> {
     fn default() -> Self {
         let (steps, nodes) = Default::default();
         Self(Box::new(Mutex::new(Tables { steps, nodes })))
     }
 }
 
-impl<A: Checkable> Memo<A> {
+impl<A: Checkable> StepCache<A> {
     fn tables(&self) -> MutexGuard<'_, Tables<A>> {
         // Protocol code, which may panic, never runs under this lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -78,28 +78,29 @@ impl<A: Checkable> Memo<A> {
 }
 
 /// Collects the messages, events and releases of a node.
-struct Out<A: Checkable> {
+struct StepOutlet<A: Checkable> {
     from: NodeId,
     is_recorded: fn(&A::Event) -> bool,
     messages: Vec<Entry<Envelope<A::Message>>>,
     events: Vec<Entry<(NodeId, A::Event)>>,
-    released: Lsn,
+    released_before: Lsn,
 }
 
-impl<A: Checkable> Outlet<A::Message, A::Event> for Out<A> {
+impl<A: Checkable> Outlet<A::Message, A::Event> for StepOutlet<A> {
     fn message(&mut self, to: NodeId, message: A::Message) {
         let from = self.from;
-        self.messages.push(entry(Envelope { from, to, message }));
+        self.messages
+            .push(with_fingerprint(Envelope { from, to, message }));
     }
 
     fn event(&mut self, event: A::Event) {
         if (self.is_recorded)(&event) {
-            self.events.push(entry((self.from, event)));
+            self.events.push(with_fingerprint((self.from, event)));
         }
     }
 
     fn release(&mut self, before: Lsn) {
-        self.released = before.max(self.released);
+        self.released_before = before.max(self.released_before);
     }
 }
 
@@ -108,19 +109,19 @@ impl<A: Checkable> World<A> {
     ///
     /// # Errors
     /// If the node crashes and cannot recover from its disk.
-    pub(super) fn step_of(
+    pub(super) fn cached_step(
         &self,
         node_index: usize,
         node: &Arc<Node<A>>,
         cause: CauseOf<A>,
     ) -> Result<Arc<Step<A>>, Violation> {
         let key = ((node_index, Arc::clone(node)), cause);
-        if let Some(cached) = self.memo.tables().steps.get(&key) {
+        if let Some(cached) = self.step_cache.tables().steps.get(&key) {
             return Ok(Arc::clone(cached));
         }
-        let mut step = self.run(node_index, node, &key.1)?;
-        let mut tables = self.memo.tables();
-        if tables.steps.len() >= STEPS_MAX {
+        let mut step = self.execute_step(node_index, node, &key.1)?;
+        let mut tables = self.step_cache.tables();
+        if tables.steps.len() >= CACHED_STEPS_MAX {
             return Ok(Arc::new(step));
         }
         step.node = Arc::clone(&tables.nodes.get_or_insert((node_index, step.node)).1);
@@ -130,14 +131,14 @@ impl<A: Checkable> World<A> {
     }
 
     /// Handles one input as its own batch.
-    fn run(
+    fn execute_step(
         &self,
         node_index: usize,
-        before: &Node<A>,
+        node_before: &Node<A>,
         cause: &CauseOf<A>,
     ) -> Result<Step<A>, Violation> {
-        let mut node = before.clone();
-        let last = |node: &Node<A>| Lsn(node.durable.len() as u64);
+        let mut node = node_before.clone();
+        let last_lsn = |node: &Node<A>| Lsn(node.durable_records.len() as u64);
         let input = match *cause {
             Cause::Start => Some(Input::Start),
             Cause::Receive(ref envelope) => Some(Input::Receive {
@@ -145,21 +146,21 @@ impl<A: Checkable> World<A> {
                 message: envelope.message.clone(),
             }),
             Cause::Request(ref request) => Some(Input::Request(request.clone())),
-            Cause::Fire(timer) => node.timers.remove(&timer).then_some(Input::Timer(timer)),
+            Cause::FireTimer(timer) => node.timers.remove(&timer).then_some(Input::Timer(timer)),
             Cause::Sync => {
-                node.durable.append(&mut node.pending);
-                Some(Input::Durable(last(&node)))
+                node.durable_records.append(&mut node.unsynced_records);
+                Some(Input::Durable(last_lsn(&node)))
             }
-            Cause::Unreachable(lost) => Some(Input::Unreachable(lost)),
-            Cause::Reclaim => Some(Input::Reclaim(last(&node).next())),
+            Cause::Unreachable(peer) => Some(Input::Unreachable(peer)),
+            Cause::Reclaim => Some(Input::Reclaim(last_lsn(&node).next())),
             Cause::Crash(kept_records) => {
-                node.durable
-                    .extend_from_slice(&node.pending[..kept_records]);
+                node.durable_records
+                    .extend_from_slice(&node.unsynced_records[..kept_records]);
                 node = self.recover(
                     node_index,
                     Boot(node.boot.0 + 1),
-                    node.durable,
-                    node.released,
+                    node.durable_records,
+                    node.released_before,
                 )?;
                 None
             }
@@ -168,31 +169,31 @@ impl<A: Checkable> World<A> {
                 None
             }
         };
-        let mut out = Out::<A> {
+        let mut outlet = StepOutlet::<A> {
             from: self.nodes[node_index].0,
             is_recorded: self.is_recorded,
             messages: Vec::new(),
             events: Vec::new(),
-            released: node.released,
+            released_before: node.released_before,
         };
         if let Some(input) = input {
             let (protocol, stepper) = (&mut node.protocol, &mut node.stepper);
-            stepper.step(protocol, Time::ZERO, [input], &mut out);
-            node.released = out.released;
-            node.pending.extend(stepper.take_records().2);
-            for (timer, after) in stepper.take_timers() {
-                if after.is_some() {
+            stepper.step(protocol, Time::ZERO, [input], &mut outlet);
+            node.released_before = outlet.released_before;
+            node.unsynced_records.extend(stepper.take_records().2);
+            for (timer, delay) in stepper.take_timers() {
+                if delay.is_some() {
                     node.timers.insert(timer);
                 } else {
                     node.timers.remove(&timer);
                 }
             }
         }
-        node.seal();
+        node.update_fingerprint();
         Ok(Step {
             node: Arc::new(node),
-            messages: out.messages,
-            events: out.events,
+            messages: outlet.messages,
+            events: outlet.events,
         })
     }
 
@@ -201,36 +202,36 @@ impl<A: Checkable> World<A> {
         &self,
         node_index: usize,
         boot: Boot,
-        durable: Vec<A::Record>,
-        released: Lsn,
+        durable_records: Vec<A::Record>,
+        released_before: Lsn,
     ) -> Result<Node<A>, Violation> {
         let (id, config) = &self.nodes[node_index];
-        let last = Lsn(durable.len() as u64);
-        let numbered = durable.iter().enumerate();
-        let records: Vec<_> = numbered
+        let last_lsn = Lsn(durable_records.len() as u64);
+        let indexed_records = durable_records.iter().enumerate();
+        let records: Vec<_> = indexed_records
             .map(|(i, record)| (Lsn(i as u64 + 1), record.clone()))
-            .skip_while(|(lsn, _)| *lsn < released)
+            .skip_while(|(lsn, _)| *lsn < released_before)
             .collect();
-        let recovered = A::recover(config.clone(), boot, records);
-        let mut protocol = recovered.map_err(|error| Violation {
+        let recovery_result = A::recover(config.clone(), boot, records);
+        let mut protocol = recovery_result.map_err(|error| Violation {
             property: "every prefix of the records is a legal state",
             detail: format!("node {id}: {error}"),
         })?;
         if let Some((_, disk)) = self.own_disks.iter().rfind(|(node, _)| node == id) {
             protocol.set_own_disk(*disk);
         }
-        (self.prepare)(&mut protocol);
+        (self.before_start)(&mut protocol);
         let mut node = Node {
             boot,
             protocol,
-            stepper: Stepper::new(last),
+            stepper: Stepper::new(last_lsn),
             timers: BTreeSet::new(),
-            durable,
-            pending: Vec::new(),
-            released,
-            print: 0,
+            durable_records,
+            unsynced_records: Vec::new(),
+            released_before,
+            fingerprint: 0,
         };
-        node.seal();
+        node.update_fingerprint();
         Ok(node)
     }
 }

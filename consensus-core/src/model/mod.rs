@@ -17,7 +17,7 @@
 //! | [`Action::Fire`] | a timer expires, regardless of its duration |
 //! | [`Action::Reclaim`] | a node is asked to rewrite all its records; the records it then releases are gone after a crash |
 //!
-//! With [`World::reports`], hosts may also report nodes as unreachable at any time, which a
+//! With [`World::unreachable_reports_max`], hosts may also report nodes as unreachable at any time, which a
 //! protocol that [quiesces](crate::Protocol::may_rest) relies on.
 //!
 //! Some faults need no action. A lost message is simply never delivered. A node that is down simply
@@ -109,8 +109,8 @@ impl Default for Bounds {
     }
 }
 
-type Reached<A> = fn(&State<A>) -> bool;
-type Within<A> = Box<dyn Fn(&State<A>) -> bool + Send + Sync>;
+type StatePredicate<A> = fn(&State<A>) -> bool;
+type StateFilter<A> = Box<dyn Fn(&State<A>) -> bool + Send + Sync>;
 
 /// A cluster, the requests made to it, and the bounds of the exploration.
 pub struct World<A: Checkable> {
@@ -119,15 +119,15 @@ pub struct World<A: Checkable> {
     bounds: Bounds,
     synchronous: bool,
     is_recorded: fn(&A::Event) -> bool,
-    state_filter: Within<A>,
-    always: Vec<(&'static str, Reached<A>)>,
-    sometimes: Vec<(&'static str, Reached<A>)>,
-    prepare: fn(&mut A),
+    state_filter: StateFilter<A>,
+    safety_properties: Vec<(&'static str, StatePredicate<A>)>,
+    reachability_properties: Vec<(&'static str, StatePredicate<A>)>,
+    before_start: fn(&mut A),
     own_disks: Vec<(NodeId, OwnDisk)>,
-    start_condition: Option<Reached<A>>,
-    reports: u8,
-    after_loss: Option<host::AfterLoss<A>>,
-    memo: memo::Memo<A>,
+    start_condition: Option<StatePredicate<A>>,
+    unreachable_reports_max: u8,
+    recovery_property: Option<host::RecoveryProperty<A>>,
+    step_cache: memo::StepCache<A>,
 }
 
 impl<A: Checkable> World<A> {
@@ -147,14 +147,14 @@ impl<A: Checkable> World<A> {
             synchronous: false,
             is_recorded: |_| true,
             state_filter: Box::new(|_| true),
-            always: Vec::new(),
-            sometimes: Vec::new(),
-            prepare: |_| {},
+            safety_properties: Vec::new(),
+            reachability_properties: Vec::new(),
+            before_start: |_| {},
             own_disks: Vec::new(),
             start_condition: None,
-            reports: 0,
-            after_loss: None,
-            memo: memo::Memo::default(),
+            unreachable_reports_max: 0,
+            recovery_property: None,
+            step_cache: memo::StepCache::default(),
         })
     }
 
@@ -183,21 +183,21 @@ impl<A: Checkable> World<A> {
         self
     }
 
-    /// Starts the exploration at the first state of a fault-free run that satisfies `ready`. In
+    /// Starts the exploration at the first state of a fault-free run that satisfies `start_condition`. In
     /// that run, timers expire in turn, and after each one all messages are delivered and all disks
     /// sync. Use this if the first election alone has too many interleavings. Bounds and
     /// counterexample steps count from that state.
     #[must_use]
-    pub fn begin_when(mut self, ready: fn(&State<A>) -> bool) -> Self {
-        self.start_condition = Some(ready);
+    pub fn begin_when(mut self, start_condition: fn(&State<A>) -> bool) -> Self {
+        self.start_condition = Some(start_condition);
         self
     }
 
-    /// Keeps only the events that satisfy `remembers`, and shows only those to the invariants.
+    /// Keeps only the events that satisfy `is_recorded`, and shows only those to the invariants.
     /// Keeping fewer events yields fewer states.
     #[must_use]
-    pub fn remember(mut self, remembers: fn(&A::Event) -> bool) -> Self {
-        (self.is_recorded, self.memo) = (remembers, memo::Memo::default());
+    pub fn remember(mut self, is_recorded: fn(&A::Event) -> bool) -> Self {
+        (self.is_recorded, self.step_cache) = (is_recorded, memo::StepCache::default());
         self
     }
 
@@ -211,18 +211,21 @@ impl<A: Checkable> World<A> {
     /// Requires every state to satisfy `predicate`, in addition to the invariants.
     #[must_use]
     pub fn always(mut self, name: &'static str, predicate: fn(&State<A>) -> bool) -> Self {
-        self.always.push((name, predicate));
+        self.safety_properties.push((name, predicate));
         self
     }
 
-    /// Expects some state to satisfy `reached`, to show that the bounds are not too tight.
+    /// Expects some state to satisfy `predicate`, to show that the bounds are not too tight.
     ///
     /// # Panics
     /// With more than 8 such properties.
     #[must_use]
-    pub fn sometimes(mut self, name: &'static str, reached: fn(&State<A>) -> bool) -> Self {
-        self.sometimes.push((name, reached));
-        assert!(self.sometimes.len() <= 8, "at most 8 are tracked");
+    pub fn sometimes(mut self, name: &'static str, predicate: fn(&State<A>) -> bool) -> Self {
+        self.reachability_properties.push((name, predicate));
+        assert!(
+            self.reachability_properties.len() <= 8,
+            "at most 8 are tracked"
+        );
         self
     }
 
@@ -232,27 +235,31 @@ impl<A: Checkable> World<A> {
     /// Only if the checker's own thread fails. A panic in the protocol is reported as a violation.
     #[must_use]
     pub fn explore(self) -> Exploration {
-        let names: Vec<_> = self.sometimes.iter().map(|(name, _)| *name).collect();
-        let limit = self.bounds.transitions;
-        let checker = host::Hosted(self)
+        let names: Vec<_> = self
+            .reachability_properties
+            .iter()
+            .map(|(name, _)| *name)
+            .collect();
+        let transitions_max = self.bounds.transitions;
+        let checker = host::WorldWithReports(self)
             .checker()
             .finish_when(HasDiscoveries::AnyFailures)
-            .target_state_count(limit)
+            .target_state_count(transitions_max)
             .spawn_bfs()
             .join();
-        let mut reached = checker.discoveries();
+        let mut discoveries = checker.discoveries();
         let world = &checker.model().0;
-        let counterexample = reached
-            .remove(SAFETY)
+        let counterexample = discoveries
+            .remove(SAFETY_PROPERTY)
             .map(|path| Counterexample::new(world, path.into_actions()));
         Exploration {
             states: checker.unique_state_count(),
             transitions: checker.state_count(),
             depth: checker.max_depth(),
-            exhausted: counterexample.is_none() && checker.state_count() < limit,
+            exhausted: counterexample.is_none() && checker.state_count() < transitions_max,
             unreached: names
                 .into_iter()
-                .filter(|name| !reached.contains_key(name))
+                .filter(|name| !discoveries.contains_key(name))
                 .collect(),
             counterexample,
         }
@@ -279,7 +286,11 @@ impl<A: Checkable> World<A> {
         for (node, node_state) in state.nodes() {
             invariants.stepped(node, node_state.protocol())?;
         }
-        match self.always.iter().find(|(_, predicate)| !predicate(state)) {
+        match self
+            .safety_properties
+            .iter()
+            .find(|(_, predicate)| !predicate(state))
+        {
             None => self.check_after_loss(state),
             Some((property, _)) => Err(Violation {
                 property,
@@ -289,22 +300,22 @@ impl<A: Checkable> World<A> {
     }
 }
 
-const SAFETY: &str = "safety";
+const SAFETY_PROPERTY: &str = "safety";
 
 impl<A: Checkable> Model for World<A> {
     type State = State<A>;
     type Action = Action<A>;
 
     fn init_states(&self) -> Vec<State<A>> {
-        alloc::vec![self.start()]
+        alloc::vec![self.initial_state()]
     }
 
     fn actions(&self, state: &State<A>, actions: &mut Vec<Action<A>>) {
-        self.choices(state, actions);
+        self.enabled_actions(state, actions);
     }
 
-    fn next_state(&self, last: &State<A>, action: Action<A>) -> Option<State<A>> {
-        self.step(last, &action)
+    fn next_state(&self, previous_state: &State<A>, action: Action<A>) -> Option<State<A>> {
+        self.step(previous_state, &action)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -320,31 +331,31 @@ impl<A: Checkable> Model for World<A> {
 }
 
 /// A model of a [`World`], with or without its hosts.
-trait Explored<A: Checkable>: Model<State = State<A>> {
+trait WorldModel<A: Checkable>: Model<State = State<A>> {
     fn world(&self) -> &World<A>;
 }
 
-impl<A: Checkable> Explored<A> for World<A> {
+impl<A: Checkable> WorldModel<A> for World<A> {
     fn world(&self) -> &Self {
         self
     }
 }
 
-impl<A: Checkable> Explored<A> for host::Hosted<A> {
+impl<A: Checkable> WorldModel<A> for host::WorldWithReports<A> {
     fn world(&self) -> &World<A> {
         &self.0
     }
 }
 
-fn properties<A: Checkable, M: Explored<A>>(model: &M) -> Vec<Property<M>> {
-    fn sometimes<A: Checkable, M: Explored<A>, const I: usize>(
+fn properties<A: Checkable, M: WorldModel<A>>(model: &M) -> Vec<Property<M>> {
+    fn sometimes<A: Checkable, M: WorldModel<A>, const I: usize>(
         model: &M,
         state: &State<A>,
     ) -> bool {
-        (model.world().sometimes[I].1)(state)
+        (model.world().reachability_properties[I].1)(state)
     }
     // Properties are plain functions and cannot capture an index.
-    let nth: [fn(&M, &State<A>) -> bool; 8] = [
+    let predicates: [fn(&M, &State<A>) -> bool; 8] = [
         sometimes::<A, M, 0>,
         sometimes::<A, M, 1>,
         sometimes::<A, M, 2>,
@@ -354,12 +365,12 @@ fn properties<A: Checkable, M: Explored<A>>(model: &M) -> Vec<Property<M>> {
         sometimes::<A, M, 6>,
         sometimes::<A, M, 7>,
     ];
-    let safety = Property::always(SAFETY, |model: &M, state: &State<A>| {
+    let safety = Property::always(SAFETY_PROPERTY, |model: &M, state: &State<A>| {
         model.world().check_properties(state).is_ok()
     });
-    let reachability = model.world().sometimes.iter().zip(nth);
+    let reachability = model.world().reachability_properties.iter().zip(predicates);
     core::iter::once(safety)
-        .chain(reachability.map(|((name, _), reached)| Property::sometimes(name, reached)))
+        .chain(reachability.map(|((name, _), predicate)| Property::sometimes(name, predicate)))
         .collect()
 }
 
@@ -374,7 +385,7 @@ pub struct Exploration {
     pub depth: usize,
     /// Whether every state within the bounds was visited without a violation.
     pub exhausted: bool,
-    /// Names given to [`World::sometimes`] that no state satisfied.
+    /// Names given to [`World::reachability_properties`] that no state satisfied.
     pub unreached: Vec<&'static str>,
     /// A path to a violation, from which no step can be removed.
     pub counterexample: Option<Counterexample>,
@@ -382,7 +393,7 @@ pub struct Exploration {
 
 impl Exploration {
     /// Prints the exploration under `name`. Asserts that it was exhaustive and found no violation,
-    /// that it visited more than `states` states, and that it reached every [`World::sometimes`]
+    /// that it visited more than `states` states, and that it reached every [`World::reachability_properties`]
     /// property except those in `unreached`.
     ///
     /// # Panics
@@ -430,10 +441,10 @@ impl Counterexample {
         let (actions, violation) = world.shrink(actions);
         Self {
             violation: violation.unwrap_or(Violation {
-                property: SAFETY,
+                property: SAFETY_PROPERTY,
                 detail: String::new(),
             }),
-            steps: host::steps(&actions),
+            steps: host::describe_steps(&actions),
         }
     }
 }

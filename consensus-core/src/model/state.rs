@@ -29,30 +29,32 @@ fn fingerprint(value: &impl Hash) -> u64 {
 /// A value with its fingerprint.
 pub(super) type Entry<T> = (u64, Arc<T>);
 
-pub(super) fn entry<T: Hash>(value: T) -> Entry<T> {
+pub(super) fn with_fingerprint<T: Hash>(value: T) -> Entry<T> {
     (fingerprint(&value), Arc::new(value))
 }
 
 /// A multiset of values that need not be `Ord`. Sorted by fingerprint, so that equal bags have the
 /// same order.
-pub(super) struct Bag<T>(Vec<Entry<T>>);
+pub(super) struct Multiset<T>(Vec<Entry<T>>);
 
-impl<T> Clone for Bag<T> {
+impl<T> Clone for Multiset<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<T: Hash + Eq> Bag<T> {
+impl<T: Hash + Eq> Multiset<T> {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
     /// Adds a value. With `unique`, does nothing if it is already present.
     pub(super) fn add(&mut self, entry: &Entry<T>, unique: bool) {
-        let start = self.0.partition_point(|(print, _)| *print < entry.0);
-        let mut same = self.0[start..]
+        let start = self
+            .0
+            .partition_point(|(fingerprint, _)| *fingerprint < entry.0);
+        let mut same_fingerprint = self.0[start..]
             .iter()
             .take_while(|other| other.0 == entry.0);
-        match same.position(|other| other.1 == entry.1) {
+        match same_fingerprint.position(|other| other.1 == entry.1) {
             Some(_) if unique => {}
             Some(position) => self
                 .0
@@ -63,8 +65,10 @@ impl<T: Hash + Eq> Bag<T> {
 
     pub(super) fn remove(&mut self, value: &Arc<T>) {
         // The value almost always comes from this bag, so try pointer equality first.
-        let same = self.iter().position(|other| Arc::ptr_eq(other, value));
-        if let Some(position) = same.or_else(|| self.iter().position(|other| other == value)) {
+        let position_by_pointer = self.iter().position(|other| Arc::ptr_eq(other, value));
+        if let Some(position) =
+            position_by_pointer.or_else(|| self.iter().position(|other| other == value))
+        {
             self.0.remove(position);
         }
     }
@@ -81,20 +85,24 @@ impl<T: Hash + Eq> Bag<T> {
 
     /// All distinct values.
     pub(super) fn distinct(&self) -> impl Iterator<Item = &Arc<T>> + '_ {
-        self.0.chunk_by(|a, b| a == b).map(|equal| &equal[0].1)
+        self.0
+            .chunk_by(|a, b| a == b)
+            .map(|duplicates| &duplicates[0].1)
     }
 }
 
-impl<T: Eq> PartialEq for Bag<T> {
+impl<T: Eq> PartialEq for Multiset<T> {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
     }
 }
 
-impl<T> Hash for Bag<T> {
+impl<T> Hash for Multiset<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.len().hash(state);
-        self.0.iter().for_each(|(print, _)| print.hash(state));
+        self.0
+            .iter()
+            .for_each(|(fingerprint, _)| fingerprint.hash(state));
     }
 }
 
@@ -105,12 +113,12 @@ pub struct Node<A: Checkable> {
     pub(super) stepper: Stepper<A>,
     pub(super) timers: BTreeSet<A::Timer>,
     /// Every record that was ever durable. A record's LSN is its 1-based position.
-    pub(super) durable: Vec<A::Record>,
+    pub(super) durable_records: Vec<A::Record>,
     /// Records written but not yet known to be durable.
-    pub(super) pending: Vec<A::Record>,
+    pub(super) unsynced_records: Vec<A::Record>,
     /// Records before this LSN are dropped at the next start.
-    pub(super) released: Lsn,
-    pub(super) print: u64,
+    pub(super) released_before: Lsn,
+    pub(super) fingerprint: u64,
 }
 
 impl<A: Checkable> Node<A> {
@@ -126,21 +134,25 @@ impl<A: Checkable> Node<A> {
 
     /// Every record that was ever durable on the node, in order.
     pub fn records(&self) -> impl Iterator<Item = &A::Record> + '_ {
-        self.durable.iter()
+        self.durable_records.iter()
     }
 
     /// Recomputes the fingerprint. Must be called after every change.
-    pub(super) fn seal(&mut self) {
-        let print = fingerprint(&self.parts());
-        self.print = print;
+    pub(super) fn update_fingerprint(&mut self) {
+        let print = fingerprint(&self.comparison_key());
+        self.fingerprint = print;
     }
 
-    fn parts(&self) -> impl Hash + Eq + '_ {
+    fn comparison_key(&self) -> impl Hash + Eq + '_ {
         (
             self.boot,
             &self.protocol,
             (&self.stepper, &self.timers),
-            (&self.durable, &self.pending, self.released),
+            (
+                &self.durable_records,
+                &self.unsynced_records,
+                self.released_before,
+            ),
         )
     }
 }
@@ -152,17 +164,17 @@ impl<A: Checkable> Clone for Node<A> {
             protocol: self.protocol.clone(),
             stepper: self.stepper.clone(),
             timers: self.timers.clone(),
-            durable: self.durable.clone(),
-            pending: self.pending.clone(),
-            released: self.released,
-            print: self.print,
+            durable_records: self.durable_records.clone(),
+            unsynced_records: self.unsynced_records.clone(),
+            released_before: self.released_before,
+            fingerprint: self.fingerprint,
         }
     }
 }
 
 impl<A: Checkable> PartialEq for Node<A> {
     fn eq(&self, other: &Self) -> bool {
-        self.print == other.print && self.parts() == other.parts()
+        self.fingerprint == other.fingerprint && self.comparison_key() == other.comparison_key()
     }
 }
 
@@ -171,7 +183,7 @@ impl<A: Checkable> Eq for Node<A> {}
 
 impl<A: Checkable> Hash for Node<A> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.print.hash(state);
+        self.fingerprint.hash(state);
     }
 }
 
@@ -179,19 +191,19 @@ impl<A: Checkable> Hash for Node<A> {
 pub struct State<A: Checkable> {
     pub(super) ids: Arc<[NodeId]>,
     pub(super) nodes: Vec<Arc<Node<A>>>,
-    pub(super) network: Bag<Envelope<A::Message>>,
-    pub(super) events: Bag<(NodeId, A::Event)>,
+    pub(super) network: Multiset<Envelope<A::Message>>,
+    pub(super) events: Multiset<(NodeId, A::Event)>,
     /// Bit set of the requests already made.
     pub(super) requests_made: u32,
     /// Bit set of the nodes that are down. Only under
     /// [`World::synchronous`](super::World::synchronous).
-    pub(super) down: u32,
+    pub(super) down_mask: u32,
     pub(super) crashes: u8,
-    pub(super) alarms: u8,
-    pub(super) repeats: u8,
+    pub(super) timers_fired: u8,
+    pub(super) duplicate_deliveries: u8,
     pub(super) reclaims: u8,
     /// The number of unreachability reports that changed the state.
-    pub(super) reports: u8,
+    pub(super) unreachable_reports: u8,
     /// A panic or an unrecoverable disk, in the step that led here.
     pub(super) violation: Option<Violation>,
 }
@@ -228,12 +240,12 @@ impl<A: Checkable> Clone for State<A> {
             network: self.network.clone(),
             events: self.events.clone(),
             requests_made: self.requests_made,
-            down: self.down,
+            down_mask: self.down_mask,
             crashes: self.crashes,
-            alarms: self.alarms,
-            repeats: self.repeats,
+            timers_fired: self.timers_fired,
+            duplicate_deliveries: self.duplicate_deliveries,
             reclaims: self.reclaims,
-            reports: self.reports,
+            unreachable_reports: self.unreachable_reports,
             violation: self.violation.clone(),
         }
     }
@@ -245,12 +257,12 @@ impl<A: Checkable> PartialEq for State<A> {
             && self.network == other.network
             && self.events == other.events
             && self.requests_made == other.requests_made
-            && self.down == other.down
+            && self.down_mask == other.down_mask
             && self.crashes == other.crashes
-            && self.alarms == other.alarms
-            && self.repeats == other.repeats
+            && self.timers_fired == other.timers_fired
+            && self.duplicate_deliveries == other.duplicate_deliveries
             && self.reclaims == other.reclaims
-            && self.reports == other.reports
+            && self.unreachable_reports == other.unreachable_reports
             && self.violation == other.violation
     }
 }
@@ -260,8 +272,19 @@ impl<A: Checkable> Hash for State<A> {
         self.nodes.iter().for_each(|node| node.hash(state));
         self.network.hash(state);
         self.events.hash(state);
-        (self.requests_made, self.down, self.crashes, self.alarms).hash(state);
-        (self.repeats, self.reclaims, self.reports).hash(state);
+        (
+            self.requests_made,
+            self.down_mask,
+            self.crashes,
+            self.timers_fired,
+        )
+            .hash(state);
+        (
+            self.duplicate_deliveries,
+            self.reclaims,
+            self.unreachable_reports,
+        )
+            .hash(state);
         self.violation.is_some().hash(state);
     }
 }
@@ -273,7 +296,7 @@ impl<A: Checkable> fmt::Debug for State<A> {
             writeln!(
                 f,
                 "  on disk {:?}, pending {:?}",
-                node.durable, node.pending
+                node.durable_records, node.unsynced_records
             )?;
         }
         for envelope in self.network() {

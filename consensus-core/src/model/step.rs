@@ -3,7 +3,7 @@
 use super::{
     Checkable, Envelope, State, World,
     memo::{Cause, CauseOf},
-    state::Bag,
+    state::Multiset,
 };
 use crate::{Boot, Lsn, NodeId, Violation};
 use alloc::{
@@ -122,40 +122,41 @@ impl<A: Checkable> World<A> {
     }
 
     /// The initial state, in which every node has handled its first start.
-    pub(super) fn start(&self) -> State<A> {
+    pub(super) fn initial_state(&self) -> State<A> {
         let mut state = State {
             ids: self.nodes.iter().map(|(id, _)| *id).collect(),
             nodes: Vec::new(),
-            network: Bag::EMPTY,
-            events: Bag::EMPTY,
+            network: Multiset::EMPTY,
+            events: Multiset::EMPTY,
             requests_made: 0,
-            down: 0,
+            down_mask: 0,
             crashes: 0,
-            alarms: 0,
-            repeats: 0,
+            timers_fired: 0,
+            duplicate_deliveries: 0,
             reclaims: 0,
-            reports: 0,
+            unreachable_reports: 0,
             violation: None,
         };
-        state.violation = guarded(|| {
+        state.violation = catch_panic(|| {
             for node_index in 0..self.nodes.len() {
                 let node = self.recover(node_index, Boot(1), Vec::new(), Lsn(1))?;
                 state.nodes.push(Arc::new(node));
-                self.input(&mut state, node_index, Cause::Start);
+                self.step_node(&mut state, node_index, Cause::Start);
             }
-            self.start_condition
-                .map_or(Ok(()), |ready| self.begin(&mut state, ready))
+            self.start_condition.map_or(Ok(()), |condition| {
+                self.run_to_start_condition(&mut state, condition)
+            })
         })
         .err();
         state
     }
 
-    pub(super) fn choices(&self, state: &State<A>, actions: &mut Vec<Action<A>>) {
+    pub(super) fn enabled_actions(&self, state: &State<A>, actions: &mut Vec<Action<A>>) {
         if state.violation.is_some() {
             return;
         }
         actions.extend(state.network.distinct().cloned().map(Action::Deliver));
-        if state.repeats < self.bounds.repeats {
+        if state.duplicate_deliveries < self.bounds.repeats {
             actions.extend(state.network.distinct().cloned().map(Action::Repeat));
         }
         for (i, (node, request)) in self.requests.iter().enumerate() {
@@ -164,17 +165,17 @@ impl<A: Checkable> World<A> {
             }
         }
         // Under [`World::synchronous`], a timer expires only when nothing is in flight.
-        let quiet = !self.synchronous || actions.is_empty() && self.is_quiet(state);
+        let may_fire_timers = !self.synchronous || actions.is_empty() && self.are_all_synced(state);
         for (id, node) in state.nodes() {
             if self.is_down(state, id) {
                 actions.push(Action::Start(id));
                 continue;
             }
-            if !node.pending.is_empty() {
+            if !node.unsynced_records.is_empty() {
                 actions.push(Action::Sync(id));
             }
             if state.crashes < self.bounds.crashes {
-                let pending_count = node.pending.len();
+                let pending_count = node.unsynced_records.len();
                 let crash = |kept_records| Action::Crash {
                     node: id,
                     kept: kept_records,
@@ -182,10 +183,10 @@ impl<A: Checkable> World<A> {
                 };
                 actions.extend((0..=pending_count).map(crash));
             }
-            if state.reclaims < self.bounds.reclaims && !node.durable.is_empty() {
+            if state.reclaims < self.bounds.reclaims && !node.durable_records.is_empty() {
                 actions.push(Action::Reclaim(id));
             }
-            if state.alarms < self.bounds.alarms && quiet {
+            if state.timers_fired < self.bounds.alarms && may_fire_timers {
                 actions.extend(node.timers.iter().map(|timer| Action::Fire(id, *timer)));
             }
         }
@@ -193,43 +194,43 @@ impl<A: Checkable> World<A> {
 
     fn is_down(&self, state: &State<A>, node: NodeId) -> bool {
         self.node_index(node)
-            .is_some_and(|node_index| state.down & 1 << node_index > 0)
+            .is_some_and(|node_index| state.down_mask & 1 << node_index > 0)
     }
 
     /// Whether every running node has synced its records.
-    fn is_quiet(&self, state: &State<A>) -> bool {
-        let mut up = state.nodes().filter(|(id, _)| !self.is_down(state, *id));
-        up.all(|(_, node)| node.pending.is_empty())
+    fn are_all_synced(&self, state: &State<A>) -> bool {
+        let mut running_nodes = state.nodes().filter(|(id, _)| !self.is_down(state, *id));
+        running_nodes.all(|(_, node)| node.unsynced_records.is_empty())
     }
 
     /// The state after `action`, or `None` if nothing changed.
-    pub(super) fn step(&self, last: &State<A>, action: &Action<A>) -> Option<State<A>> {
-        let mut state = last.clone();
-        state.violation = guarded(|| self.act(&mut state, action)).err();
-        (state != *last).then_some(state)
+    pub(super) fn step(&self, previous_state: &State<A>, action: &Action<A>) -> Option<State<A>> {
+        let mut state = previous_state.clone();
+        state.violation = catch_panic(|| self.apply_action(&mut state, action)).err();
+        (state != *previous_state).then_some(state)
     }
 
-    fn act(&self, state: &mut State<A>, action: &Action<A>) -> Result<(), Violation> {
+    fn apply_action(&self, state: &mut State<A>, action: &Action<A>) -> Result<(), Violation> {
         match action {
             Action::Deliver(envelope) => {
                 state.network.remove(envelope);
                 self.deliver(state, envelope);
             }
             Action::Repeat(envelope) => {
-                state.repeats += 1;
+                state.duplicate_deliveries += 1;
                 self.deliver(state, envelope);
             }
             Action::Ask(node, request) => {
                 let is_same_request =
                     |(target, r): &(NodeId, A::Request)| target == node && r == request;
                 // Equal requests are interchangeable, so mark the first unused one.
-                let fresh = (0..self.requests.len()).find(|i| {
+                let unused_index = (0..self.requests.len()).find(|i| {
                     state.requests_made & 1 << i == 0 && is_same_request(&self.requests[*i])
                 });
-                state.requests_made |= fresh.map_or(0, |i| 1 << i);
-                self.input_at(state, *node, Cause::Request(request.clone()));
+                state.requests_made |= unused_index.map_or(0, |i| 1 << i);
+                self.step_node_by_id(state, *node, Cause::Request(request.clone()));
             }
-            Action::Sync(node) => self.input_at(state, *node, Cause::Sync),
+            Action::Sync(node) => self.step_node_by_id(state, *node, Cause::Sync),
             Action::Crash { node, kept, .. } => {
                 state.crashes += 1;
                 if let Some(node_index) = self.node_index(*node) {
@@ -238,17 +239,17 @@ impl<A: Checkable> World<A> {
             }
             Action::Start(node) => {
                 if let Some(node_index) = self.node_index(*node) {
-                    state.down &= !(1 << node_index);
-                    self.input(state, node_index, Cause::Start);
+                    state.down_mask &= !(1 << node_index);
+                    self.step_node(state, node_index, Cause::Start);
                 }
             }
             Action::Fire(node, timer) => {
-                state.alarms += 1;
-                self.input_at(state, *node, Cause::Fire(*timer));
+                state.timers_fired += 1;
+                self.step_node_by_id(state, *node, Cause::FireTimer(*timer));
             }
             Action::Reclaim(node) => {
                 state.reclaims += 1;
-                self.input_at(state, *node, Cause::Reclaim);
+                self.step_node_by_id(state, *node, Cause::Reclaim);
             }
         }
         self.forget_timers(state);
@@ -258,35 +259,35 @@ impl<A: Checkable> World<A> {
     /// Clears timers that can no longer expire, so that states differing only in them compare
     /// equal. Timers are kept if `after_loss` is set, because its continuations fire them.
     pub(super) fn forget_timers(&self, state: &mut State<A>) {
-        if state.alarms < self.bounds.alarms || self.after_loss.is_some() {
+        if state.timers_fired < self.bounds.alarms || self.recovery_property.is_some() {
             return;
         }
         for node_index in 0..state.nodes.len() {
             if !state.nodes[node_index].timers.is_empty() {
-                self.input(state, node_index, Cause::ForgetTimers);
+                self.step_node(state, node_index, Cause::ForgetTimers);
             }
         }
     }
 
     pub(super) fn deliver(&self, state: &mut State<A>, envelope: &Arc<Envelope<A::Message>>) {
-        self.input_at(state, envelope.to, Cause::Receive(Arc::clone(envelope)));
+        self.step_node_by_id(state, envelope.to, Cause::Receive(Arc::clone(envelope)));
     }
 
-    pub(super) fn input_at(&self, state: &mut State<A>, node: NodeId, cause: CauseOf<A>) {
+    pub(super) fn step_node_by_id(&self, state: &mut State<A>, node: NodeId, cause: CauseOf<A>) {
         if let Some(node_index) = self.node_index(node) {
-            self.input(state, node_index, cause);
+            self.step_node(state, node_index, cause);
         }
     }
 
     /// Runs one step of a node, for any cause except a crash.
-    pub(super) fn input(&self, state: &mut State<A>, node_index: usize, cause: CauseOf<A>) {
-        let step = self.step_of(node_index, &state.nodes[node_index], cause);
+    pub(super) fn step_node(&self, state: &mut State<A>, node_index: usize, cause: CauseOf<A>) {
+        let step = self.cached_step(node_index, &state.nodes[node_index], cause);
         let step = step.expect("only a recovery fails");
         state.nodes[node_index] = Arc::clone(&step.node);
         for message in &step.messages {
             // A message to a node that is down is lost.
             let to = self.node_index(message.1.to);
-            if to.is_some_and(|node_index| state.down & 1 << node_index == 0) {
+            if to.is_some_and(|node_index| state.down_mask & 1 << node_index == 0) {
                 state.network.add(message, false);
             }
         }
@@ -301,25 +302,25 @@ impl<A: Checkable> World<A> {
         node_index: usize,
         kept_records: usize,
     ) -> Result<(), Violation> {
-        let crashed = self.step_of(
+        let crash_step = self.cached_step(
             node_index,
             &state.nodes[node_index],
             Cause::Crash(kept_records),
         )?;
-        state.nodes[node_index] = Arc::clone(&crashed.node);
+        state.nodes[node_index] = Arc::clone(&crash_step.node);
         if self.synchronous {
-            state.down |= 1 << node_index;
+            state.down_mask |= 1 << node_index;
             let id = self.nodes[node_index].0;
             state.network.retain(|envelope| envelope.to != id);
         } else {
-            self.input(state, node_index, Cause::Start);
+            self.step_node(state, node_index, Cause::Start);
         }
         Ok(())
     }
 }
 
 /// Runs `f`, reporting a panic as a violation.
-pub(super) fn guarded(f: impl FnOnce() -> Result<(), Violation>) -> Result<(), Violation> {
+pub(super) fn catch_panic(f: impl FnOnce() -> Result<(), Violation>) -> Result<(), Violation> {
     // A state left inconsistent by a panic is never used, because exploration stops at a violation.
     catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(|panic| {
         let text = panic

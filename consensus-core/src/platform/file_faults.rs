@@ -67,11 +67,11 @@ impl<F: FileFaults> FileSystem for F {
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         self.before(FileOperation::Create, file)?;
-        Ok(wrap(self, file, RealFileSystem.create(file)?))
+        Ok(with_faults(self, file, RealFileSystem.create(file)?))
     }
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        Ok(wrap(self, file, RealFileSystem.open(file)?))
+        Ok(with_faults(self, file, RealFileSystem.open(file)?))
     }
 
     fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
@@ -101,7 +101,7 @@ impl<F: FileFaults> FileSystem for F {
     }
 }
 
-fn wrap(faults: &impl FileFaults, path: &Path, file: Box<dyn LogFile>) -> Box<dyn LogFile> {
+fn with_faults(faults: &impl FileFaults, path: &Path, file: Box<dyn LogFile>) -> Box<dyn LogFile> {
     if !faults.affects(path) {
         return file;
     }

@@ -183,7 +183,7 @@ fn read_written(file: &File, limit: u64) -> io::Result<(Vec<u8>, usize)> {
     let length = usize::try_from(length).map_err(io::Error::other)?;
     // Skip the preallocated, unwritten space, which is most of a log's newest file.
     #[cfg(target_os = "linux")]
-    if let Some(read) = read_data(file, length, |to| rustix::fs::seek(file, to))? {
+    if let Some(read) = read_sparse(file, length, |to| rustix::fs::seek(file, to))? {
         return Ok(read);
     }
     let mut bytes = Vec::with_capacity(length);
@@ -247,12 +247,14 @@ impl FileSystem for RealFileSystem {
         use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
         let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
         let file = open(file, flags, Mode::empty()).ok()?;
-        let needs = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-        let is_told = needs.stx_mask & StatxFlags::DIOALIGN.bits() != 0;
+        let stat = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
+        let reports_alignment = stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0;
         // An alignment of zero means that direct I/O is unsupported.
-        let is_met = |alignment: u32| BLOCK.is_multiple_of(alignment.into());
-        (is_told && is_met(needs.stx_dio_mem_align) && is_met(needs.stx_dio_offset_align))
-            .then(|| Box::new(RealFile(file.into())) as _)
+        let divides_block = |alignment: u32| BLOCK.is_multiple_of(alignment.into());
+        (reports_alignment
+            && divides_block(stat.stx_dio_mem_align)
+            && divides_block(stat.stx_dio_offset_align))
+        .then(|| Box::new(RealFile(file.into())) as _)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -264,19 +266,19 @@ impl FileSystem for RealFileSystem {
     }
 
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
-        let has_names = |file: &File, count| {
+        let has_link_count = |file: &File, count| {
             file.metadata()
                 .is_ok_and(|metadata| metadata.nlink() == count)
         };
-        let opened = OpenOptions::new().write(true).open(path).ok();
+        let open_file = OpenOptions::new().write(true).open(path).ok();
         // Checked before and after, because not every file system counts links.
-        let opened = opened.filter(|file| has_names(file, 1));
+        let open_file = open_file.filter(|file| has_link_count(file, 1));
         if let Err(error) = fs::remove_file(path) {
             // A network share may refuse to delete an open file.
-            opened.map(drop).ok_or(error)?;
+            open_file.map(drop).ok_or(error)?;
             return fs::remove_file(path).map(|()| None);
         }
-        let unlinked = opened.filter(|file| has_names(file, 0));
+        let unlinked = open_file.filter(|file| has_link_count(file, 0));
         Ok(unlinked.map(|file| Box::new(RealFile(file)) as _))
     }
 
@@ -299,15 +301,15 @@ impl FileSystem for RealFileSystem {
     }
 
     fn capacity(&self, dir: &Path) -> io::Result<Option<u64>> {
-        let found = rustix::fs::statvfs(dir)?;
+        let stats = rustix::fs::statvfs(dir)?;
         // Some network file systems report zero.
-        Ok(Some(found.f_blocks.saturating_mul(found.f_frsize)).filter(|bytes| *bytes > 0))
+        Ok(Some(stats.f_blocks.saturating_mul(stats.f_frsize)).filter(|bytes| *bytes > 0))
     }
 
     fn free(&self, dir: &Path) -> io::Result<Option<u64>> {
-        let found = rustix::fs::statvfs(dir)?;
-        let is_known = found.f_blocks > 0;
-        Ok(is_known.then(|| found.f_bavail.saturating_mul(found.f_frsize)))
+        let stats = rustix::fs::statvfs(dir)?;
+        let is_known = stats.f_blocks > 0;
+        Ok(is_known.then(|| stats.f_bavail.saturating_mul(stats.f_frsize)))
     }
 }
 
@@ -321,7 +323,7 @@ fn try_lock(file: File) -> io::Result<Option<Box<dyn Send>>> {
 
 /// Bytes read at the start of each reported hole, to verify that it is one.
 #[cfg(target_os = "linux")]
-const PROBE: u64 = 64 << 10;
+const HOLE_PROBE_BYTES: u64 = 64 << 10;
 
 /// Reads the first `length` bytes of a sparse file, skipping its holes, and also returns where the
 /// data ends. Returns `None`, with the file rewound, if the file system cannot report holes. `seek`
@@ -330,54 +332,54 @@ const PROBE: u64 = 64 << 10;
 /// Some ZFS versions report data that is not yet written back as a hole (openzfs/zfs#15526).
 /// Trusting that would truncate acknowledged records.
 #[cfg(target_os = "linux")]
-fn read_data(
+fn read_sparse(
     file: &File,
     length: usize,
     seek: impl Fn(SeekFrom) -> rustix::io::Result<u64>,
 ) -> io::Result<Option<(Vec<u8>, usize)>> {
     // Any other error is a disk error. Reading on from that position would make the file look
     // corrupt.
-    let cannot = |error| matches!(error, Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS);
+    let is_unsupported = |error| matches!(error, Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS);
     // The kernel maps these zero pages lazily.
     let mut bytes = std::vec![0; length];
     let end = length as u64;
-    let (mut at, mut written) = (0, 0);
-    while at < end {
-        let part = match seek(SeekFrom::Data(at)) {
+    let (mut offset, mut data_end) = (0, 0);
+    while offset < end {
+        let extent = match seek(SeekFrom::Data(offset)) {
             // Nothing but holes up to the end.
             Err(Errno::NXIO) => Ok((end, end)),
             data => data.and_then(|data| Ok((data, seek(SeekFrom::Hole(data))?))),
         };
-        let (data, hole) = match part {
-            Ok((data, hole)) => (data.min(end), hole.min(end)),
-            Err(error) if cannot(error) => {
+        let (data, hole_start) = match extent {
+            Ok((data, hole_start)) => (data.min(end), hole_start.min(end)),
+            Err(error) if is_unsupported(error) => {
                 seek(SeekFrom::Start(0))?;
                 return Ok(None);
             }
             Err(error) => return Err(error.into()),
         };
-        if data > at || hole < end {
+        if data > offset || hole_start < end {
             // Disable readahead. Cached pages count as data, and reading them triggers more
             // readahead, so the whole preallocated space would be read.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
         }
-        let probe = &mut bytes[at as usize..data.min(at + PROBE) as usize];
-        file.read_exact_at(probe, at)?;
-        if used(probe) > 0 {
+        let probe = &mut bytes[offset as usize..data.min(offset + HOLE_PROBE_BYTES) as usize];
+        file.read_exact_at(probe, offset)?;
+        if len_without_trailing_zeros(probe) > 0 {
             seek(SeekFrom::Start(0))?;
             return Ok(None);
         }
-        file.read_exact_at(&mut bytes[data as usize..hole as usize], data)?;
-        if hole > data {
-            written = hole as usize;
+        file.read_exact_at(&mut bytes[data as usize..hole_start as usize], data)?;
+        if hole_start > data {
+            data_end = hole_start as usize;
         }
-        at = hole;
+        offset = hole_start;
     }
-    Ok(Some((bytes, written)))
+    Ok(Some((bytes, data_end)))
 }
 
 #[cfg(target_os = "linux")]
-const ALLOCATIONS_TRIED: usize = 100;
+const ALLOCATE_ATTEMPTS_MAX: usize = 100;
 
 pub(crate) struct RealFile(pub(crate) File);
 
@@ -415,7 +417,7 @@ impl LogFile for RealFile {
         // tmpfs undoes the whole allocation when a signal interrupts it. If signals keep arriving
         // faster than it can allocate, skip preallocation.
         #[cfg(target_os = "linux")]
-        for _ in 0..ALLOCATIONS_TRIED {
+        for _ in 0..ALLOCATE_ATTEMPTS_MAX {
             match rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), 0, length) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
@@ -459,14 +461,14 @@ pub(crate) fn write_all(file: &dyn LogFile, mut bytes: &[u8], mut offset: u64) -
 
 /// The length of `bytes` without trailing zeros. Compares whole chunks, because a bytewise scan of
 /// the preallocated space takes seconds in a debug build.
-pub(crate) fn used(bytes: &[u8]) -> usize {
+pub(crate) fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();
     while end > 0 {
         let start = end.saturating_sub(ZEROS.len());
-        let piece = &bytes[start..end];
-        if piece != &ZEROS[..piece.len()] {
-            let zeros = piece.iter().rev().take_while(|byte| **byte == 0);
+        let chunk = &bytes[start..end];
+        if chunk != &ZEROS[..chunk.len()] {
+            let zeros = chunk.iter().rev().take_while(|byte| **byte == 0);
             return end - zeros.count();
         }
         end = start;
@@ -475,7 +477,7 @@ pub(crate) fn used(bytes: &[u8]) -> usize {
 }
 
 /// Whether `error` means that the disk is currently full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
@@ -489,7 +491,7 @@ mod tests {
     use std::io::Write as _;
 
     /// A small file without holes.
-    fn file() -> File {
+    fn small_file() -> File {
         let mut file = tempfile::tempfile().expect("the temporary directory is writable");
         file.write_all(b"a log").expect("there is room");
         file
@@ -497,18 +499,21 @@ mod tests {
 
     /// Regression: a restart read 64 MiB of zeros, which took a quarter of a second.
     #[test]
-    fn the_room_behind_a_log_that_is_not_in_memory_is_not_read() -> io::Result<()> {
-        const ROOM: usize = 64 << 20;
-        let mut file = file();
-        RealFile(file.try_clone()?).allocate(ROOM as u64)?;
+    fn preallocated_space_after_an_uncached_log_is_not_read() -> io::Result<()> {
+        const PREALLOCATED_BYTES: usize = 64 << 20;
+        let mut file = small_file();
+        RealFile(file.try_clone()?).allocate(PREALLOCATED_BYTES as u64)?;
         file.write_all(&std::vec![1; 1 << 20])?;
         file.sync_all()?;
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
         let hole = rustix::fs::seek(&file, SeekFrom::Hole(0))?;
-        let read = read_data(&file, ROOM, |to| rustix::fs::seek(&file, to))?;
+        let read = read_sparse(&file, PREALLOCATED_BYTES, |to| rustix::fs::seek(&file, to))?;
         let (bytes, written) = read.expect("the system knows its holes");
         assert_eq!(
-            (written as u64, used(&bytes[..written])),
+            (
+                written as u64,
+                len_without_trailing_zeros(&bytes[..written])
+            ),
             (hole, 5 + (1 << 20))
         );
         Ok(())
@@ -517,22 +522,22 @@ mod tests {
     /// Regression: probing the hole triggered readahead, and after some starts the whole file
     /// counted as data.
     #[test]
-    fn nothing_is_read_ahead_in_a_reserve() -> io::Result<()> {
-        const ROOM: usize = 64 << 20;
-        let file = file();
+    fn probing_preallocated_space_triggers_no_readahead() -> io::Result<()> {
+        const PREALLOCATED_BYTES: usize = 64 << 20;
+        let file = small_file();
         file.set_len(0)?;
-        RealFile(file.try_clone()?).allocate(ROOM as u64)?;
+        RealFile(file.try_clone()?).allocate(PREALLOCATED_BYTES as u64)?;
         let hole = || rustix::fs::seek(&file, SeekFrom::Hole(0));
-        let before = hole()?;
-        read_data(&file, ROOM, |to| rustix::fs::seek(&file, to))?;
-        assert!(hole()? <= before + PROBE, "{}", hole()?);
+        let hole_before = hole()?;
+        read_sparse(&file, PREALLOCATED_BYTES, |to| rustix::fs::seek(&file, to))?;
+        assert!(hole()? <= hole_before + HOLE_PROBE_BYTES, "{}", hole()?);
         Ok(())
     }
 
     /// Fails with `error` after the file position has moved.
-    fn failing(file: &File, error: Errno) -> io::Result<Option<(Vec<u8>, usize)>> {
+    fn read_with_failing_seek(file: &File, error: Errno) -> io::Result<Option<(Vec<u8>, usize)>> {
         let calls = Cell::new(0);
-        read_data(file, 5, |to| {
+        read_sparse(file, 5, |to| {
             calls.set(calls.get() + 1);
             match calls.get() {
                 2 => Err(error),
@@ -544,22 +549,22 @@ mod tests {
     /// Reading on from where the seek stopped would make an intact log look truncated.
     #[test]
     fn a_failing_search_for_data_is_an_error() {
-        let error = failing(&file(), Errno::IO).expect_err("the disk fails");
+        let error = read_with_failing_seek(&small_file(), Errno::IO).expect_err("the disk fails");
         assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
     }
 
     /// Both at the start of the file and after known data.
     #[test]
-    fn a_hole_that_holds_data_is_not_believed() {
-        for known in [0, 2] {
-            let mut file = file();
-            let found = read_data(&file, 5, |to| match to {
-                SeekFrom::Data(at) if at < known => Ok(at),
+    fn a_reported_hole_that_contains_data_is_not_trusted() {
+        for reported_data_end in [0, 2] {
+            let mut file = small_file();
+            let contents = read_sparse(&file, 5, |to| match to {
+                SeekFrom::Data(offset) if offset < reported_data_end => Ok(offset),
                 SeekFrom::Data(_) => Err(Errno::NXIO),
-                SeekFrom::Hole(_) => Ok(known),
+                SeekFrom::Hole(_) => Ok(reported_data_end),
                 to => rustix::fs::seek(&file, to),
             });
-            assert_eq!(found.expect("this is no failure"), None);
+            assert_eq!(contents.expect("this is no failure"), None);
             let mut bytes = Vec::new();
             file.read_to_end(&mut bytes).expect("it can be read");
             assert_eq!(bytes, b"a log");
@@ -567,10 +572,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_that_does_not_know_its_holes_is_read_from_the_start() {
-        let mut file = file();
-        let found = failing(&file, Errno::INVAL).expect("this is no failure");
-        assert_eq!(found, None);
+    fn a_file_is_read_from_the_start_if_seek_hole_is_unsupported() {
+        let mut file = small_file();
+        let contents = read_with_failing_seek(&file, Errno::INVAL).expect("this is no failure");
+        assert_eq!(contents, None);
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).expect("it can be read");
         assert_eq!(bytes, b"a log");

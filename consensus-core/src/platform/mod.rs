@@ -62,13 +62,13 @@ std::thread_local! {
 /// Runs `work` as part of `process`.
 #[cfg(feature = "simulated-platform")]
 pub fn enter<T>(process: Arc<dyn Simulated>, work: impl FnOnce() -> T) -> T {
-    struct Restore(Option<Arc<dyn Simulated>>);
-    impl Drop for Restore {
+    struct RestoreGuard(Option<Arc<dyn Simulated>>);
+    impl Drop for RestoreGuard {
         fn drop(&mut self) {
             CURRENT.set(self.0.take());
         }
     }
-    let _restore = Restore(CURRENT.replace(Some(process)));
+    let _restore = RestoreGuard(CURRENT.replace(Some(process)));
     work()
 }
 

@@ -97,15 +97,15 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// quorums, needless back-off). `rng` draws uniformly from a range.
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Self::Options;
 
-    /// The options of one node in a simulation with an operator. They differ from `cluster` in
+    /// The options of one node in a simulation with an operator. They differ from `cluster_options` in
     /// settings that need not be equal on all nodes, and leave membership changes to the operator.
     /// Default: the options of the cluster.
     fn draw_for_node(
-        cluster: &Self::Options,
+        cluster_options: &Self::Options,
         rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Self::Options {
         let _ = rng;
-        cluster.clone()
+        cluster_options.clone()
     }
 
     /// The number of members that must be up and connected for all requests to complete. Harnesses
@@ -201,8 +201,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     }
 
     /// The [`entries`](Self::entries) in a record, if they belong to the log with this number.
-    fn entries_of(log: usize, record: &Self::Record) -> Option<&Run> {
-        let _ = log;
+    fn entries_of(log_number: usize, record: &Self::Record) -> Option<&Run> {
+        let _ = log_number;
         Self::entries(record)
     }
 
@@ -360,8 +360,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     fn dependencies(options: &Self::Options, members: &Members, node: NodeId) -> Vec<Dependency> {
         match Self::CONTRACT {
             Contract::Register => {
-                let needed = Self::needed(options, members);
-                vec![Dependency::new("a quorum", members.iter(), needed)]
+                let quorum_size = Self::needed(options, members);
+                vec![Dependency::new("a quorum", members.iter(), quorum_size)]
             }
             Contract::AtomicCommit => vec![Dependency::of_commit(None, members, node)],
             Contract::ReplicatedLog => Vec::new(),
@@ -428,8 +428,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 pub(crate) struct Description(String);
 
 impl Description {
-    pub(crate) fn new<A: Algorithm>(part: &A) -> Self {
-        Self(part.describe())
+    pub(crate) fn new<A: Algorithm>(protocol: &A) -> Self {
+        Self(protocol.describe())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Exponential back-off, counted in heartbeat rounds.
 
 /// Maximum number of rounds between two attempts.
-const WAIT_MAX: u8 = 64;
+const WAIT_ROUNDS_MAX: u8 = 64;
 
 /// Schedules the retransmission of an unanswered message, in heartbeat rounds.
 ///
@@ -18,39 +18,42 @@ const WAIT_MAX: u8 = 64;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Backoff {
-    minimum: u8,
-    wait: u8,
-    remaining: u8,
+    min_rounds: u8,
+    wait_rounds: u8,
+    remaining_rounds: u8,
 }
 
 impl Backoff {
-    /// Schedules the first attempt after `minimum` rounds without a response. Zero is treated as
+    /// Schedules the first attempt after `min_rounds` rounds without a response. Zero is treated as
     /// one.
     #[must_use]
-    pub const fn new(minimum: u8) -> Self {
-        let minimum = if minimum == 0 { 1 } else { minimum };
+    pub const fn new(min_rounds: u8) -> Self {
+        let min_rounds = if min_rounds == 0 { 1 } else { min_rounds };
         Self {
-            minimum,
-            wait: minimum,
-            remaining: minimum,
+            min_rounds,
+            wait_rounds: min_rounds,
+            remaining_rounds: min_rounds,
         }
     }
 
     /// Records a response in this round. The wait shrinks by only one round, because the next
     /// response may be just as slow.
     pub fn answered(&mut self) {
-        self.wait = self.minimum.max(self.wait - 1);
-        self.remaining = self.wait;
+        self.wait_rounds = self.min_rounds.max(self.wait_rounds - 1);
+        self.remaining_rounds = self.wait_rounds;
     }
 
     /// Records a round without a response. Returns whether another attempt is due.
     pub fn is_due(&mut self) -> bool {
-        self.remaining -= 1;
-        if self.remaining > 0 {
+        self.remaining_rounds -= 1;
+        if self.remaining_rounds > 0 {
             return false;
         }
-        self.wait = self.wait.saturating_mul(2).min(WAIT_MAX.max(self.minimum));
-        self.remaining = self.wait;
+        self.wait_rounds = self
+            .wait_rounds
+            .saturating_mul(2)
+            .min(WAIT_ROUNDS_MAX.max(self.min_rounds));
+        self.remaining_rounds = self.wait_rounds;
         true
     }
 }

@@ -13,23 +13,23 @@ use alloc::{
 pub struct Dependency {
     name: String,
     nodes: Vec<NodeId>,
-    needed: usize,
+    required_count: usize,
 }
 
 impl Dependency {
-    /// A dependency on `needed` of `nodes`. `name` completes the message "cannot reach …".
-    pub fn new(name: &str, nodes: impl IntoIterator<Item = NodeId>, needed: usize) -> Self {
+    /// A dependency on `required_count` of `nodes`. `name` completes the message "cannot reach …".
+    pub fn new(name: &str, nodes: impl IntoIterator<Item = NodeId>, required_count: usize) -> Self {
         Self {
             name: name.into(),
             nodes: nodes.into_iter().collect(),
-            needed,
+            required_count,
         }
     }
 
     /// A dependency on a majority of `nodes`.
     pub fn majority(name: &str, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let mut dependency = Self::new(name, nodes, 0);
-        dependency.needed = majority(dependency.nodes.len());
+        dependency.required_count = majority(dependency.nodes.len());
         dependency
     }
 
@@ -41,8 +41,8 @@ impl Dependency {
         match coordinator.filter(|coordinator| *coordinator != node) {
             Some(coordinator) => Self::new("the coordinator", [coordinator], 1),
             None => {
-                let needed = members.others(node).count().min(1);
-                Self::new("any participant", members.others(node), needed)
+                let required_count = members.others(node).count().min(1);
+                Self::new("any participant", members.others(node), required_count)
             }
         }
     }
@@ -52,15 +52,19 @@ impl Dependency {
     /// # Errors
     /// A sentence for the operator that names the unreachable nodes.
     pub fn check(&self, is_reachable: impl Fn(NodeId) -> bool) -> Result<(), String> {
-        let missing = self.nodes.iter().filter(|node| !is_reachable(**node));
-        let missing: Vec<_> = missing.map(|node| node.to_string()).collect();
-        if self.nodes.len() - missing.len() >= self.needed {
+        let unreachable_nodes = self.nodes.iter().filter(|node| !is_reachable(**node));
+        let unreachable_nodes: Vec<_> = unreachable_nodes.map(|node| node.to_string()).collect();
+        if self.nodes.len() - unreachable_nodes.len() >= self.required_count {
             return Ok(());
         }
-        let plural = if missing.len() == 1 { "" } else { "s" };
-        let (name, missing) = (&self.name, missing.join(", "));
+        let plural = if unreachable_nodes.len() == 1 {
+            ""
+        } else {
+            "s"
+        };
+        let (name, unreachable_nodes) = (&self.name, unreachable_nodes.join(", "));
         Err(format!(
-            "cannot reach {name}: no connection to node{plural} {missing}"
+            "cannot reach {name}: no connection to node{plural} {unreachable_nodes}"
         ))
     }
 }

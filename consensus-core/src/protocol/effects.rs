@@ -35,39 +35,39 @@ pub enum Early {
 /// stay in the vectors here, and the gate keeps offsets into them.
 pub struct Effects<P: Protocol> {
     /// LSN of the newest record, forced or lazy.
-    pub(crate) last: Lsn,
+    pub(crate) last_lsn: Lsn,
     /// LSN of the newest forced record. The held output of this batch waits until it is durable.
-    pub(crate) forced: Lsn,
+    pub(crate) forced_lsn: Lsn,
     /// Highest durable LSN as of this batch.
-    pub(crate) durable: Lsn,
+    pub(crate) durable_lsn: Lsn,
     pub(crate) records: Vec<P::Record>,
-    pub(crate) early: Vec<(NodeId, P::Message, Early)>,
-    pub(crate) held: Vec<(NodeId, P::Message)>,
+    pub(crate) early_messages: Vec<(NodeId, P::Message, Early)>,
+    pub(crate) held_messages: Vec<(NodeId, P::Message)>,
     pub(crate) events: Vec<P::Event>,
     /// Number of leading `events` that belong to earlier batches and are held by the gate.
-    pub(crate) waiting: usize,
+    pub(crate) held_event_count: usize,
     /// Number of early events in this batch that precede its first held event.
-    pub(crate) events_early: usize,
+    pub(crate) early_event_count: usize,
     pub(crate) timers: Vec<(P::Timer, Option<RangeInclusive<Duration>>)>,
-    pub(crate) release: Option<Lsn>,
+    pub(crate) release_before: Option<Lsn>,
 }
 
 impl<P: Protocol> Effects<P> {
-    /// For drivers. `durable` is the LSN of the last record passed to [`Protocol::recover`].
+    /// For drivers. `durable_lsn` is the LSN of the last record passed to [`Protocol::recover`].
     #[must_use]
-    pub const fn new(durable: Lsn) -> Self {
+    pub const fn new(durable_lsn: Lsn) -> Self {
         Self {
-            last: durable,
-            forced: durable,
-            durable,
+            last_lsn: durable_lsn,
+            forced_lsn: durable_lsn,
+            durable_lsn,
             records: Vec::new(),
-            early: Vec::new(),
-            held: Vec::new(),
+            early_messages: Vec::new(),
+            held_messages: Vec::new(),
             events: Vec::new(),
-            waiting: 0,
-            events_early: 0,
+            held_event_count: 0,
+            early_event_count: 0,
             timers: Vec::new(),
-            release: None,
+            release_before: None,
         }
     }
 
@@ -76,7 +76,7 @@ impl<P: Protocol> Effects<P> {
     #[inline]
     pub fn persist(&mut self, record: P::Record) -> Lsn {
         let lsn = self.persist_lazily(record);
-        self.forced = lsn;
+        self.forced_lsn = lsn;
         lsn
     }
 
@@ -85,9 +85,9 @@ impl<P: Protocol> Effects<P> {
     /// idle node. A crash before then loses it.
     #[inline]
     pub fn persist_lazily(&mut self, record: P::Record) -> Lsn {
-        self.last = self.last.next();
+        self.last_lsn = self.last_lsn.next();
         hot_vec::push(&mut self.records, record);
-        self.last
+        self.last_lsn
     }
 
     /// Declares that the records before `before` are no longer needed. The log may delete them once
@@ -96,13 +96,13 @@ impl<P: Protocol> Effects<P> {
     /// records until the log has deleted them.
     #[inline]
     pub fn release(&mut self, before: Lsn) {
-        self.release = self.release.max(Some(before));
+        self.release_before = self.release_before.max(Some(before));
     }
 
     /// Sends `message` once every forced record of this batch and of earlier batches is durable.
     #[inline]
     pub fn send(&mut self, to: NodeId, message: P::Message) {
-        hot_vec::push(&mut self.held, (to, message));
+        hot_vec::push(&mut self.held_messages, (to, message));
     }
 
     /// Delivers `event` to the application once every forced record of this batch and of earlier
@@ -119,8 +119,8 @@ impl<P: Protocol> Effects<P> {
     #[inline]
     #[track_caller]
     pub fn send_early(&mut self, to: NodeId, message: P::Message, justification: Early) {
-        self.justify(justification);
-        hot_vec::push(&mut self.early, (to, message, justification));
+        self.assert_justified(justification);
+        hot_vec::push(&mut self.early_messages, (to, message, justification));
     }
 
     /// Delivers `event` to the application at the end of this batch, without waiting for the disk.
@@ -131,15 +131,15 @@ impl<P: Protocol> Effects<P> {
     #[inline]
     #[track_caller]
     pub fn emit_early(&mut self, event: P::Event, justification: Early) {
-        self.justify(justification);
+        self.assert_justified(justification);
         // After a held event of the same batch, an early event is treated as held too.
-        if self.waiting + self.events_early == self.events.len() {
-            self.events_early += 1;
+        if self.held_event_count + self.early_event_count == self.events.len() {
+            self.early_event_count += 1;
         }
         hot_vec::push(&mut self.events, event);
     }
 
-    /// Sets `timer` to fire once, after a delay that the driver picks at random from `after`. Takes
+    /// Sets `timer` to fire once, after a delay that the driver picks at random from `delay`. Takes
     /// effect at the end of the batch, without waiting for the disk. The last call for a timer
     /// wins.
     ///
@@ -147,8 +147,8 @@ impl<P: Protocol> Effects<P> {
     /// delivered for its old deadline, even if that deadline has already passed. Leases depend on
     /// this: a stale timeout would let a node vote against a leader that it has just acknowledged.
     #[inline]
-    pub fn set_timer(&mut self, timer: P::Timer, after: RangeInclusive<Duration>) {
-        hot_vec::push(&mut self.timers, (timer, Some(after)));
+    pub fn set_timer(&mut self, timer: P::Timer, delay: RangeInclusive<Duration>) {
+        hot_vec::push(&mut self.timers, (timer, Some(delay)));
     }
 
     /// Cancels `timer`. It may still be delivered in the current batch, but never in a later one.
@@ -161,22 +161,22 @@ impl<P: Protocol> Effects<P> {
     #[inline]
     #[must_use]
     pub const fn durable(&self) -> Lsn {
-        self.durable
+        self.durable_lsn
     }
 
     /// The LSN of the newest record, forced or lazy.
     #[inline]
     #[must_use]
     pub const fn last(&self) -> Lsn {
-        self.last
+        self.last_lsn
     }
 
     #[inline]
     #[track_caller]
-    fn justify(&self, justification: Early) {
+    fn assert_justified(&self, justification: Early) {
         if let Early::Authority(lsn) = justification {
             assert!(
-                lsn <= self.durable,
+                lsn <= self.durable_lsn,
                 "authority claimed before its record {lsn} is on disk"
             );
         }
@@ -191,8 +191,8 @@ impl<P: Protocol> Effects<P> {
     #[inline]
     pub fn take_records(&mut self) -> (Lsn, bool, alloc::vec::Drain<'_, P::Record>) {
         (
-            self.last,
-            self.forced > self.durable,
+            self.last_lsn,
+            self.forced_lsn > self.durable_lsn,
             self.records.drain(..),
         )
     }
@@ -223,14 +223,14 @@ impl<P: Protocol> Effects<P> {
 // Equality and hashing cover the state that can still have an effect, with LSNs taken relative to
 // `durable`.
 impl<P: Protocol> Effects<P> {
-    fn parts(&self) -> impl Eq + hash::Hash + '_ {
+    fn comparison_key(&self) -> impl Eq + hash::Hash + '_ {
         (
-            self.last.beyond(self.durable),
-            self.forced.beyond(self.durable),
+            self.last_lsn.beyond(self.durable_lsn),
+            self.forced_lsn.beyond(self.durable_lsn),
             &self.records,
-            &self.held,
-            (&self.events, self.waiting, self.events_early),
-            self.release.map(|lsn| lsn.beyond(self.durable)),
+            &self.held_messages,
+            (&self.events, self.held_event_count, self.early_event_count),
+            self.release_before.map(|lsn| lsn.beyond(self.durable_lsn)),
         )
     }
 }
@@ -238,34 +238,37 @@ impl<P: Protocol> Effects<P> {
 impl<P: Protocol> Clone for Effects<P> {
     fn clone(&self) -> Self {
         Self {
-            last: self.last,
-            forced: self.forced,
-            durable: self.durable,
+            last_lsn: self.last_lsn,
+            forced_lsn: self.forced_lsn,
+            durable_lsn: self.durable_lsn,
             records: self.records.clone(),
-            early: self.early.clone(),
-            held: self.held.clone(),
+            early_messages: self.early_messages.clone(),
+            held_messages: self.held_messages.clone(),
             events: self.events.clone(),
-            waiting: self.waiting,
-            events_early: self.events_early,
+            held_event_count: self.held_event_count,
+            early_event_count: self.early_event_count,
             timers: self.timers.clone(),
-            release: self.release,
+            release_before: self.release_before,
         }
     }
 }
 
 impl<P: Protocol> PartialEq for Effects<P> {
     fn eq(&self, other: &Self) -> bool {
-        self.last.beyond(self.durable) == other.last.beyond(other.durable)
-            && self.forced.beyond(self.durable) == other.forced.beyond(other.durable)
+        self.last_lsn.beyond(self.durable_lsn) == other.last_lsn.beyond(other.durable_lsn)
+            && self.forced_lsn.beyond(self.durable_lsn)
+                == other.forced_lsn.beyond(other.durable_lsn)
             && self.records == other.records
-            && self.early == other.early
-            && self.held == other.held
+            && self.early_messages == other.early_messages
+            && self.held_messages == other.held_messages
             && self.events == other.events
-            && self.waiting == other.waiting
-            && self.events_early == other.events_early
+            && self.held_event_count == other.held_event_count
+            && self.early_event_count == other.early_event_count
             && self.timers == other.timers
-            && self.release.map(|lsn| lsn.beyond(self.durable))
-                == other.release.map(|lsn| lsn.beyond(other.durable))
+            && self.release_before.map(|lsn| lsn.beyond(self.durable_lsn))
+                == other
+                    .release_before
+                    .map(|lsn| lsn.beyond(other.durable_lsn))
     }
 }
 
@@ -273,22 +276,22 @@ impl<P: Protocol> Eq for Effects<P> {}
 
 impl<P: Protocol> hash::Hash for Effects<P> {
     fn hash<H: hash::Hasher>(&self, state: &mut H) {
-        self.parts().hash(state);
+        self.comparison_key().hash(state);
     }
 }
 
 impl<P: Protocol> fmt::Debug for Effects<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Effects")
-            .field("last", &self.last)
-            .field("forced", &self.forced)
-            .field("durable", &self.durable)
+            .field("last", &self.last_lsn)
+            .field("forced", &self.forced_lsn)
+            .field("durable", &self.durable_lsn)
             .field("records", &self.records)
-            .field("early", &self.early)
-            .field("held", &self.held)
+            .field("early", &self.early_messages)
+            .field("held", &self.held_messages)
             .field("events", &self.events)
             .field("timers", &self.timers)
-            .field("release", &self.release)
+            .field("release", &self.release_before)
             .finish()
     }
 }

@@ -61,7 +61,7 @@ pub trait Protocol: Sized {
     /// idle. An idle group then costs almost nothing, so a node can run thousands of groups. In
     /// return, the driver promises to report unreachable nodes.
     ///
-    /// `after` is the number of consecutive heartbeats that a leader sends without a request before
+    /// `idle_heartbeats` is the number of consecutive heartbeats that a leader sends without a request before
     /// it offers to quiesce; 10 is a good value. Call this between [`recover`](Self::recover) and
     /// [`Input::Start`]. Without the call, the node never quiesces. The default implementation does
     /// nothing, for protocols that do not support quiescence.
@@ -75,8 +75,8 @@ pub trait Protocol: Sized {
     ///    started the group.
     /// 3. Repeat that input once, T later. A message that the lost node sent earlier may arrive
     ///    late and make this node quiesce again.
-    fn may_rest(&mut self, after: u8) {
-        let _ = after;
+    fn may_rest(&mut self, idle_heartbeats: u8) {
+        let _ = idle_heartbeats;
     }
 
     /// The current status, for operators. Cheap, and never waits for the disk.
@@ -205,8 +205,8 @@ impl RecoverError {
     ///
     /// # Errors
     /// Unless `boot` is higher.
-    pub fn check_boot(boot: Boot, lsn: Lsn, recorded: Option<Boot>) -> Result<(), Self> {
-        if recorded < Some(boot) {
+    pub fn check_boot(boot: Boot, lsn: Lsn, recorded_boot: Option<Boot>) -> Result<(), Self> {
+        if recorded_boot < Some(boot) {
             return Ok(());
         }
         let reason = "it shows that the boot number was already used; restart the whole node, with a higher one";

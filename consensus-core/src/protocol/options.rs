@@ -133,7 +133,7 @@ impl<O> NamedOption<O> {
         Some(())
     }
 
-    fn expected(&self) -> String {
+    fn describe_expected_value(&self) -> String {
         let kind = match self.setter {
             Setter::Choice(choices, _) => choices,
             Setter::Number(_) => "a number",
@@ -194,15 +194,15 @@ pub fn apply<A: Algorithm>(
     options: &mut A::Options,
     assignments: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
 ) -> Result<(), OptionError> {
-    let (algorithm, table) = (A::NAME, A::named_options());
-    let mut parsed = Vec::new();
+    let (algorithm, named_options) = (A::NAME, A::named_options());
+    let mut indexed_values = Vec::new();
     for (name, value) in assignments {
         let name = name.as_ref();
-        match table.iter().position(|option| option.name == name) {
-            Some(position) => parsed.push((position, value)),
-            None if table.is_empty() => return Err(OptionError::NoOptions { algorithm }),
+        match named_options.iter().position(|option| option.name == name) {
+            Some(position) => indexed_values.push((position, value)),
+            None if named_options.is_empty() => return Err(OptionError::NoOptions { algorithm }),
             None => {
-                let known_options = table
+                let known_options = named_options
                     .iter()
                     .map(|option| format!("{}={}", option.name, option.values()));
                 return Err(OptionError::Unknown {
@@ -213,28 +213,28 @@ pub fn apply<A: Algorithm>(
             }
         }
     }
-    let mut changed = options.clone();
-    for (position, option) in table.iter().enumerate() {
-        for (_, value) in parsed
+    let mut new_options = options.clone();
+    for (position, option) in named_options.iter().enumerate() {
+        for (_, value) in indexed_values
             .iter()
             .filter(|(option_index, _)| *option_index == position)
         {
             let invalid = || OptionError::Invalid {
                 algorithm,
                 name: option.name,
-                expected: option.expected(),
+                expected: option.describe_expected_value(),
                 value: value.as_ref().to_string(),
             };
             option
-                .set(&mut changed, value.as_ref())
+                .set(&mut new_options, value.as_ref())
                 .ok_or_else(invalid)?;
         }
     }
-    *options = changed;
+    *options = new_options;
     Ok(())
 }
 
-/// Sets one option for a scenario. `others` lists the spellings that only scenarios accept.
+/// Sets one option for a scenario. `scenario_only_options` lists the spellings that only scenarios accept.
 ///
 /// # Errors
 /// A message for the scenario's author.
@@ -242,10 +242,12 @@ pub fn apply<A: Algorithm>(
 pub fn apply_in_scenario<A: Algorithm>(
     options: &mut A::Options,
     option: (&str, &str),
-    others: &str,
+    scenario_only_options: &str,
 ) -> Result<(), String> {
     apply::<A>(options, [option]).map_err(|error| match error {
-        OptionError::Unknown { .. } if !others.is_empty() => format!("{error}, {others}"),
+        OptionError::Unknown { .. } if !scenario_only_options.is_empty() => {
+            format!("{error}, {scenario_only_options}")
+        }
         _ => error.to_string(),
     })
 }

@@ -15,37 +15,37 @@
 use crate::contract::replicated_log::Request;
 use core::{ops::RangeInclusive, time::Duration};
 
-const OFFER: u64 = 1 << 63;
-const ACCEPTANCE: u64 = 1 << 62;
+const OFFER_FLAG: u64 = 1 << 63;
+const ACCEPTANCE_FLAG: u64 = 1 << 62;
 
 /// Sets the flag with which a heartbeat offers to quiesce.
 #[must_use]
 pub const fn offer(round: u64) -> u64 {
-    round | OFFER
+    round | OFFER_FLAG
 }
 
 /// Sets the flag with which a response accepts the offer.
 #[must_use]
 pub const fn acceptance(round: u64) -> u64 {
-    round | ACCEPTANCE
+    round | ACCEPTANCE_FLAG
 }
 
 /// Whether a heartbeat with this round offers to quiesce.
 #[must_use]
 pub const fn is_offer(round: u64) -> bool {
-    round & OFFER != 0
+    round & OFFER_FLAG != 0
 }
 
 /// Whether a response with this round accepts the offer.
 #[must_use]
 pub const fn is_acceptance(round: u64) -> bool {
-    round & ACCEPTANCE != 0
+    round & ACCEPTANCE_FLAG != 0
 }
 
 /// The round number without the flags.
 #[must_use]
 pub const fn number(round: u64) -> u64 {
-    round & !(OFFER | ACCEPTANCE)
+    round & !(OFFER_FLAG | ACCEPTANCE_FLAG)
 }
 
 /// Whether `request` wakes a quiesced group, which it does if it needs other nodes. The remaining
@@ -87,13 +87,13 @@ pub const CHECK: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::
 #[doc(alias = "LeaderQuiescence")]
 pub struct LeaderRest {
     /// Number of consecutive heartbeats without a request.
-    idle: u8,
+    idle_heartbeats: u8,
     /// First round of the current unbroken series of offers, during which nothing else was sent.
     /// Zero if there is no such series.
-    since: u64,
+    first_offer_round: u64,
     /// Whether the last heartbeat was an offer. If so, followers may be quiesced even if the leader
     /// is not.
-    offered: bool,
+    last_was_offer: bool,
     is_quiescent: bool,
 }
 
@@ -106,26 +106,26 @@ impl LeaderRest {
     }
 
     /// Call when a heartbeat is due. Returns whether the heartbeat should offer to quiesce: the
-    /// group `is_idle` now and was idle at the previous `after` heartbeats.
-    pub const fn offers(&mut self, is_idle: bool, after: u8) -> bool {
+    /// group `is_idle` now and was idle at the previous `idle_heartbeats_min` heartbeats.
+    pub const fn offers(&mut self, is_idle: bool, idle_heartbeats_min: u8) -> bool {
         if !is_idle {
             self.busy();
             return false;
         }
-        if self.idle < after {
-            self.idle += 1;
+        if self.idle_heartbeats < idle_heartbeats_min {
+            self.idle_heartbeats += 1;
             return false;
         }
         true
     }
 
     /// Records that the heartbeat of `round` is sent, and whether it is an offer.
-    pub const fn heartbeat(&mut self, round: u64, offers: bool) {
-        self.offered = offers;
-        if !offers {
-            self.since = 0;
-        } else if self.since == 0 {
-            self.since = round;
+    pub const fn heartbeat(&mut self, round: u64, has_offer: bool) {
+        self.last_was_offer = has_offer;
+        if !has_offer {
+            self.first_offer_round = 0;
+        } else if self.first_offer_round == 0 {
+            self.first_offer_round = round;
         }
     }
 
@@ -133,25 +133,25 @@ impl LeaderRest {
     /// sent since, the follower may have woken up.
     #[must_use]
     pub const fn counts(&self, round: u64) -> bool {
-        self.since > 0 && round >= self.since
+        self.first_offer_round > 0 && round >= self.first_offer_round
     }
 
     /// Whether followers may be quiesced. Only a heartbeat without an offer, or the messages for a
     /// new entry, wake them.
     #[must_use]
     pub const fn may_followers_rest(&self) -> bool {
-        self.offered
+        self.last_was_offer
     }
 
     /// Records that the leader has a request, which restarts the idle count.
     pub const fn busy(&mut self) {
-        self.idle = 0;
-        self.since = 0;
+        self.idle_heartbeats = 0;
+        self.first_offer_round = 0;
     }
 
     /// Records that a follower has woken up, which invalidates earlier acceptances.
     pub const fn interrupt(&mut self) {
-        self.since = 0;
+        self.first_offer_round = 0;
     }
 
     /// Quiesces the leader. Call once every member that is not away has accepted.
@@ -162,7 +162,7 @@ impl LeaderRest {
     /// Wakes the leader. Returns whether it was quiesced.
     pub const fn end(&mut self) -> bool {
         if self.is_quiescent {
-            self.since = 0;
+            self.first_offer_round = 0;
         }
         core::mem::replace(&mut self.is_quiescent, false)
     }

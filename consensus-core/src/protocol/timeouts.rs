@@ -17,7 +17,7 @@ pub struct Timeouts {
     option: &'static str,
     value: Duration,
     round_trip_max: Duration,
-    are_stretched: bool,
+    are_scalable: bool,
     wait_for_disks: bool,
 }
 
@@ -30,7 +30,7 @@ impl Timeouts {
             option,
             value,
             round_trip_max,
-            are_stretched: false,
+            are_scalable: false,
             wait_for_disks: false,
         }
     }
@@ -50,7 +50,7 @@ impl Timeouts {
     #[must_use]
     pub const fn stretched_when(self, are_defaults: bool) -> Self {
         Self {
-            are_stretched: are_defaults,
+            are_scalable: are_defaults,
             ..self
         }
     }
@@ -83,7 +83,7 @@ impl Timeouts {
     /// Whether the driver stretches the timeouts on slower links.
     #[must_use]
     pub const fn are_stretched(&self) -> bool {
-        self.are_stretched
+        self.are_scalable
     }
 
     /// Whether every heartbeat waits for a disk at both ends.
@@ -96,7 +96,7 @@ impl Timeouts {
     #[must_use]
     #[doc(alias = "scale_factor")]
     pub fn stretch(&self, round_trip: Duration) -> f64 {
-        if !self.are_stretched || self.round_trip_max.is_zero() {
+        if !self.are_scalable || self.round_trip_max.is_zero() {
             return 1.0;
         }
         (round_trip.as_secs_f64() / self.round_trip_max.as_secs_f64()).max(1.0)
@@ -105,15 +105,15 @@ impl Timeouts {
     /// The value that the option would need for the given round trip.
     #[must_use]
     pub fn needed(&self, round_trip: Duration) -> Duration {
-        let free = self.stretched_when(true);
-        self.value.mul_f64(free.stretch(round_trip))
+        let scalable_timeouts = self.stretched_when(true);
+        self.value.mul_f64(scalable_timeouts.stretch(round_trip))
     }
 
     /// Combines two sets of timeouts that share a driver. The one that tolerates the shorter round
     /// trip determines the limit.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        let are_stretched = self.are_stretched && other.are_stretched;
+        let are_scalable = self.are_scalable && other.are_scalable;
         let wait_for_disks = self.wait_for_disks || other.wait_for_disks;
         let tighter = if other.round_trip_max < self.round_trip_max {
             other
@@ -121,7 +121,7 @@ impl Timeouts {
             self
         };
         Self {
-            are_stretched,
+            are_scalable,
             wait_for_disks,
             ..tighter
         }
@@ -136,24 +136,29 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    const ELECTION: Timeouts = Timeouts::fixed("election_timeout", ms(150), ms(50));
+    const ELECTION_TIMEOUTS: Timeouts = Timeouts::fixed("election_timeout", ms(150), ms(50));
 
     #[test]
-    fn only_defaults_are_stretched_and_never_below_themselves() {
-        let wait = |timeouts: Timeouts, round_trip| ms(150).mul_f64(timeouts.stretch(round_trip));
-        let defaults = ELECTION.stretched_when(true);
-        assert_eq!(wait(defaults, ms(600)), ms(1_800));
-        assert_eq!(wait(defaults, ms(1)), ms(150));
-        assert_eq!(wait(ELECTION, ms(600)), ms(150));
-        assert_eq!(ELECTION.needed(ms(600)), ms(1_800));
-        assert_eq!(ELECTION.needed(ms(1)), ms(150));
+    fn only_default_timeouts_are_scaled_and_never_shortened() {
+        let scaled_timeout =
+            |timeouts: Timeouts, round_trip| ms(150).mul_f64(timeouts.stretch(round_trip));
+        let defaults = ELECTION_TIMEOUTS.stretched_when(true);
+        assert_eq!(scaled_timeout(defaults, ms(600)), ms(1_800));
+        assert_eq!(scaled_timeout(defaults, ms(1)), ms(150));
+        assert_eq!(scaled_timeout(ELECTION_TIMEOUTS, ms(600)), ms(150));
+        assert_eq!(ELECTION_TIMEOUTS.needed(ms(600)), ms(1_800));
+        assert_eq!(ELECTION_TIMEOUTS.needed(ms(1)), ms(150));
     }
 
     #[test]
-    fn of_two_the_shorter_counts_and_both_have_to_be_defaults() {
+    fn combined_timeouts_take_the_tighter_limit_and_scale_only_if_both_do() {
         let resend = Timeouts::fixed("resend", ms(100), ms(20)).stretched_when(true);
-        assert_eq!(ELECTION.and(resend), resend.stretched_when(false));
-        assert_eq!(resend.and(ELECTION.stretched_when(true)), resend);
-        assert!(resend.and(ELECTION.behind_disks()).wait_for_disks());
+        assert_eq!(ELECTION_TIMEOUTS.and(resend), resend.stretched_when(false));
+        assert_eq!(resend.and(ELECTION_TIMEOUTS.stretched_when(true)), resend);
+        assert!(
+            resend
+                .and(ELECTION_TIMEOUTS.behind_disks())
+                .wait_for_disks()
+        );
     }
 }

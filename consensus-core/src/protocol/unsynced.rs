@@ -10,67 +10,67 @@ use core::hash::{Hash, Hasher};
 /// equal.
 #[derive(Clone, Debug)]
 pub struct Unsynced<T> {
-    durable: Lsn,
-    waiting: VecDeque<(Lsn, T)>,
+    durable_lsn: Lsn,
+    pending_facts: VecDeque<(Lsn, T)>,
 }
 
 impl<T> Unsynced<T> {
-    /// Creates an empty queue. `durable` is the highest durable LSN.
+    /// Creates an empty queue. `durable_lsn` is the highest durable LSN.
     #[must_use]
-    pub const fn new(durable: Lsn) -> Self {
+    pub const fn new(durable_lsn: Lsn) -> Self {
         Self {
-            durable,
-            waiting: VecDeque::new(),
+            durable_lsn,
+            pending_facts: VecDeque::new(),
         }
     }
 
     /// Queues `fact`, which becomes true once record `lsn` is durable.
     #[inline]
     pub fn push(&mut self, lsn: Lsn, fact: T) {
-        self.waiting.push_back((lsn, fact));
+        self.pending_facts.push_back((lsn, fact));
     }
 
-    /// Advances the durable LSN to `durable` and yields, in order, the facts that have become true.
+    /// Advances the durable LSN to `durable_lsn` and yields, in order, the facts that have become true.
     #[inline]
-    pub fn settle(&mut self, durable: Lsn) -> impl Iterator<Item = T> + '_ {
-        self.durable = durable;
+    pub fn settle(&mut self, durable_lsn: Lsn) -> impl Iterator<Item = T> + '_ {
+        self.durable_lsn = durable_lsn;
         core::iter::from_fn(move || {
-            self.waiting
+            self.pending_facts
                 .front()
-                .is_some_and(|(lsn, _)| *lsn <= durable)
+                .is_some_and(|(lsn, _)| *lsn <= durable_lsn)
                 .then_some(())?;
-            self.waiting.pop_front().map(|(_, fact)| fact)
+            self.pending_facts.pop_front().map(|(_, fact)| fact)
         })
     }
 
     /// Like [`settle`](Self::settle), but returns only the newest fact that has become true. For
     /// facts that supersede each other.
     #[inline]
-    pub fn settle_newest(&mut self, durable: Lsn) -> Option<T> {
-        self.settle(durable).last()
+    pub fn settle_newest(&mut self, durable_lsn: Lsn) -> Option<T> {
+        self.settle(durable_lsn).last()
     }
 
     /// Drops the facts for which `keep` returns `false`.
     pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
-        self.waiting.retain(|(_, fact)| keep(fact));
+        self.pending_facts.retain(|(_, fact)| keep(fact));
     }
 
     /// Whether no fact is waiting.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending_facts.is_empty()
     }
 
-    fn parts(&self) -> impl Iterator<Item = (u64, &T)> + '_ {
-        self.waiting
+    fn comparison_keys(&self) -> impl Iterator<Item = (u64, &T)> + '_ {
+        self.pending_facts
             .iter()
-            .map(|(lsn, fact)| (lsn.beyond(self.durable), fact))
+            .map(|(lsn, fact)| (lsn.beyond(self.durable_lsn), fact))
     }
 }
 
 impl<T: PartialEq> PartialEq for Unsynced<T> {
     fn eq(&self, other: &Self) -> bool {
-        self.parts().eq(other.parts())
+        self.comparison_keys().eq(other.comparison_keys())
     }
 }
 
@@ -78,8 +78,8 @@ impl<T: Eq> Eq for Unsynced<T> {}
 
 impl<T: Hash> Hash for Unsynced<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.waiting.len().hash(state);
-        self.parts().for_each(|part| part.hash(state));
+        self.pending_facts.len().hash(state);
+        self.comparison_keys().for_each(|key| key.hash(state));
     }
 }
 
@@ -88,30 +88,30 @@ impl<T: Hash> Hash for Unsynced<T> {
 #[derive(Clone, Copy, Debug)]
 pub struct Since {
     lsn: Lsn,
-    behind: u64,
+    records_until_durable: u64,
 }
 
 impl Since {
-    /// Tracks an authority stored in record `lsn`. `durable` is the highest durable LSN.
+    /// Tracks an authority stored in record `lsn`. `durable_lsn` is the highest durable LSN.
     #[must_use]
-    pub const fn new(lsn: Lsn, durable: Lsn) -> Self {
+    pub const fn new(lsn: Lsn, durable_lsn: Lsn) -> Self {
         Self {
             lsn,
-            behind: lsn.beyond(durable),
+            records_until_durable: lsn.beyond(durable_lsn),
         }
     }
 
-    /// Reports that all records up to `durable` are durable.
+    /// Reports that all records up to `durable_lsn` are durable.
     #[inline]
-    pub const fn settle(&mut self, durable: Lsn) {
-        self.behind = self.lsn.beyond(durable);
+    pub const fn settle(&mut self, durable_lsn: Lsn) {
+        self.records_until_durable = self.lsn.beyond(durable_lsn);
     }
 
     /// Whether the authority's record is durable.
     #[inline]
     #[must_use]
     pub const fn is_durable(&self) -> bool {
-        self.behind == 0
+        self.records_until_durable == 0
     }
 
     /// The LSN of the authority's record, for [`Early::Authority`](crate::Early::Authority).
@@ -124,7 +124,7 @@ impl Since {
 
 impl PartialEq for Since {
     fn eq(&self, other: &Self) -> bool {
-        self.behind == other.behind
+        self.records_until_durable == other.records_until_durable
     }
 }
 
@@ -132,6 +132,6 @@ impl Eq for Since {}
 
 impl Hash for Since {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.behind.hash(state);
+        self.records_until_durable.hash(state);
     }
 }

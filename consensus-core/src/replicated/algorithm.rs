@@ -1,7 +1,7 @@
 //! [`Algorithm`] for a replicated protocol, as simulations, benchmarks and models use it.
 
 use super::{
-    Config, Hosting, Options, Replicated, ReplicatedInvariants, Timer, config::part_within,
+    Config, Hosting, Options, Replicated, ReplicatedInvariants, Timer, config::cap_snapshot_part,
     host::Host,
 };
 use crate::{
@@ -45,9 +45,9 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options<H> {
         let count = members.count() as u64;
         let replicas = (rng(0..=1) == 0).then(|| rng(1..=count));
-        let first = count - replicas.unwrap_or(count);
+        let first_replica_index = count - replicas.unwrap_or(count);
         Options {
-            group: match Members::new(members.iter().skip(first as usize)) {
+            group: match Members::new(members.iter().skip(first_replica_index as usize)) {
                 Ok(group) => H::Group::draw(&group, rng),
                 Err(_) => Default::default(),
             },
@@ -98,14 +98,14 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     fn within(options: Options<H>, message_bytes: usize) -> Options<H> {
         Options {
             group: H::Group::within(options.group, message_bytes),
-            snapshot_part: part_within(options.snapshot_part, message_bytes),
+            snapshot_part: cap_snapshot_part(options.snapshot_part, message_bytes),
             ..options
         }
     }
 
     fn needed(options: &Options<H>, members: &Members) -> usize {
-        let outer = H::Outer::needed(&H::outer(&options.outer), members);
-        H::Group::needed(&options.group, members).max(outer)
+        let outer_needed = H::Outer::needed(&H::outer(&options.outer), members);
+        H::Group::needed(&options.group, members).max(outer_needed)
     }
 
     fn outside(options: &Options<H>) -> &'static [FaultKind] {
@@ -113,9 +113,9 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn timeouts(options: &Options<H>) -> Option<Timeouts> {
-        let group = H::Group::timeouts(&options.group)?;
-        let outer = H::Outer::timeouts(&H::outer(&options.outer))?;
-        Some(group.and(outer))
+        let group_timeouts = H::Group::timeouts(&options.group)?;
+        let outer_timeouts = H::Outer::timeouts(&H::outer(&options.outer))?;
+        Some(group_timeouts.and(outer_timeouts))
     }
 
     fn is_stretched(timer: Self::Timer) -> bool {
@@ -136,11 +136,11 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn unresolved(&self) -> Option<Unresolved> {
-        let hosted_unresolved = self.local.protocol.unresolved()?;
+        let local_unresolved = self.local.protocol.unresolved()?;
         // The hosted node may be a coordinator whose decisions await acknowledgements.
         let hosted = self.replica().and_then(|host| host.hosted_node());
         let hosted = hosted.and_then(Algorithm::unresolved);
-        Some(hosted.map_or(hosted_unresolved, |hosted| hosted_unresolved.and(hosted)))
+        Some(hosted.map_or(local_unresolved, |hosted| local_unresolved.and(hosted)))
     }
 
     /// Only for readiness. The membership is fixed, so admission uses no rosters.
@@ -168,18 +168,18 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn resign(&mut self) -> bool {
-        let has_others = self.config.replicas.len() > 1;
-        let host = self.host.as_mut().filter(|_| has_others);
+        let has_other_replicas = self.config.replicas.len() > 1;
+        let host = self.host.as_mut().filter(|_| has_other_replicas);
         host.is_some_and(|host| {
-            host.protocol.hand_over(None);
-            host.protocol.hands_over
+            host.protocol.transfer_leadership(None);
+            host.protocol.is_transfer_pending
         })
     }
 
     fn leader(&self) -> Option<NodeId> {
         match self.replica() {
             Some(host) => host.replica().leader(),
-            None => self.hosted_by().1,
+            None => self.latest_incarnation().1,
         }
     }
 }

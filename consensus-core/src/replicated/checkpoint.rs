@@ -17,45 +17,46 @@ use bytes::Bytes;
 const PART_BYTES_MAX: usize = 128 << 10;
 /// Under load, a checkpoint gets this many bytes per byte of other records. Until it is complete,
 /// every replica holds those records in addition to the previous checkpoint and its commits.
-const WEIGHT: usize = 3;
+const CHECKPOINT_BANDWIDTH_RATIO: usize = 3;
 
 /// A checkpoint whose state is being proposed.
 #[derive(Clone, Debug)]
 pub(super) struct PendingCheckpoint {
-    run: Boot,
+    incarnation: Boot,
     /// The start of the record's encoding, as [`Algorithm::begin_checkpoint`] returned it.
     ///
     /// [`Algorithm::begin_checkpoint`]: crate::Algorithm::begin_checkpoint
     slices: [Bytes; 2],
     part_bytes: usize,
     /// The bytes of `slices` that are proposed.
-    pub(super) proposed: usize,
+    pub(super) proposed_bytes: usize,
     /// The bytes by which the checkpoint is behind its share of the proposals.
-    lag: usize,
+    lag_bytes: usize,
     pub(super) is_interrupted: bool,
 }
 
 impl PendingCheckpoint {
-    pub(super) fn new(run: Boot, slices: [Bytes; 2], part_bytes: usize) -> Self {
+    pub(super) fn new(incarnation: Boot, slices: [Bytes; 2], part_bytes: usize) -> Self {
         Self {
-            run,
+            incarnation,
             slices,
             part_bytes: part_bytes.min(PART_BYTES_MAX),
-            proposed: 0,
-            lag: 0,
+            proposed_bytes: 0,
+            lag_bytes: 0,
             is_interrupted: false,
         }
     }
 
     /// Whether no further part will be proposed, so that the hosted node must log the checkpoint.
     pub(super) fn is_finished(&self) -> bool {
-        self.is_interrupted || self.proposed == self.slices.iter().map(Bytes::len).sum::<usize>()
+        self.is_interrupted
+            || self.proposed_bytes == self.slices.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Whether to propose a part now. One part is always in flight, and under load the checkpoint
     /// gets its [share](WEIGHT), so that it ends before the next one is due.
-    pub(super) fn is_due(&self, has_part_in_flight: bool) -> bool {
-        !self.is_finished() && (!has_part_in_flight || self.lag >= self.part_bytes)
+    pub(super) fn is_part_due(&self, has_part_in_flight: bool) -> bool {
+        !self.is_finished() && (!has_part_in_flight || self.lag_bytes >= self.part_bytes)
     }
 
     /// The start of the record's encoding.
@@ -64,27 +65,27 @@ impl PendingCheckpoint {
     }
 
     /// Counts a proposal of other records.
-    pub(super) const fn overtaken_by(&mut self, bytes: usize) {
-        self.lag += WEIGHT * bytes;
+    pub(super) const fn count_other_bytes(&mut self, bytes: usize) {
+        self.lag_bytes += CHECKPOINT_BANDWIDTH_RATIO * bytes;
     }
 
-    /// Encodes the next part. `previous` is the last record that was proposed.
-    pub(super) fn next_part(&mut self, previous: Lsn) -> Commands {
+    /// Encodes the next part. `previous_lsn` is the last record that was proposed.
+    pub(super) fn next_part(&mut self, previous_lsn: Lsn) -> Commands {
         let [head, state] = &self.slices;
-        let mut bytes = match self.proposed.checked_sub(head.len()) {
+        let mut bytes = match self.proposed_bytes.checked_sub(head.len()) {
             Some(offset) => state.slice(offset..),
-            None => head.slice(self.proposed..),
+            None => head.slice(self.proposed_bytes..),
         };
         bytes.truncate(self.part_bytes);
-        let offset = self.proposed as u64;
-        self.proposed += bytes.len();
-        self.lag = self.lag.saturating_sub(self.part_bytes);
+        let offset = self.proposed_bytes as u64;
+        self.proposed_bytes += bytes.len();
+        self.lag_bytes = self.lag_bytes.saturating_sub(self.part_bytes);
         let mut commands = Commands::with_room(bytes.len() + super::proposals::ENVELOPE_BYTES);
         let part = PartCommand::Part {
-            run: self.run,
-            previous,
+            run: self.incarnation,
+            previous: previous_lsn,
             // Only the last part's LSN counts.
-            lsn: previous.next(),
+            lsn: previous_lsn.next(),
             at: offset,
             is_last: false,
             bytes,

@@ -14,78 +14,89 @@
 //! for long.
 
 use super::{
-    COMPACT_EVERY, NEGLIGIBLE_BYTES,
+    COMPACT_EVERY_DEFAULT, NEGLIGIBLE_BYTES,
     host::{Host, LogAlgorithm},
-    log::{Log, Position},
+    log::{Log, RecordBoundary},
 };
 use crate::{Algorithm, Effects, Epoch, Index, Input, Lsn, Time, log::growth};
 
 /// An entry at which a trailing snapshot can be taken, once the records up to `position` are
 /// released.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mark {
+pub(super) struct SnapshotPoint {
     index: Index,
     epoch: Epoch,
-    position: Position,
+    position: RecordBoundary,
     /// Bytes of commands between the newest snapshot and this entry.
-    uncompacted: usize,
+    bytes_since_snapshot: usize,
 }
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// Marks the last applied entry.
-    pub(super) fn mark(&mut self) {
-        if let Some(position) = self.log.position() {
-            self.marks.push_back(Mark {
-                index: self.applied,
+    pub(super) fn record_snapshot_point(&mut self) {
+        if let Some(position) = self.log.record_boundary() {
+            self.snapshot_points.push_back(SnapshotPoint {
+                index: self.applied_index,
                 epoch: self.applied_epoch,
                 position,
-                uncompacted: self.uncompacted,
+                bytes_since_snapshot: self.bytes_since_snapshot,
             });
         }
     }
 
-    /// Takes a trailing snapshot at the last mark that no record after `released` precedes.
-    pub(super) fn compact_released(&mut self, released: Lsn, effects: &mut Effects<Self>) {
-        let is_free = |mark: &Mark| mark.position.last <= released;
-        let free = self.marks.partition_point(is_free);
-        let Some(mark) = free.checked_sub(1).map(|last| self.marks[last]) else {
+    /// Takes a trailing snapshot at the last mark that no record after `released_through` precedes.
+    pub(super) fn compact_released(&mut self, released_through: Lsn, effects: &mut Effects<Self>) {
+        let is_released = |point: &SnapshotPoint| point.position.last_lsn <= released_through;
+        let released_count = self.snapshot_points.partition_point(is_released);
+        let Some(point) = released_count
+            .checked_sub(1)
+            .map(|last| self.snapshot_points[last])
+        else {
             return;
         };
-        if !self.can_snapshot(mark.index) {
+        if !self.can_snapshot(point.index) {
             return;
         }
-        self.marks.drain(..free);
-        for later_mark in &mut self.marks {
-            later_mark.uncompacted -= mark.uncompacted;
+        self.snapshot_points.drain(..released_count);
+        for later_point in &mut self.snapshot_points {
+            later_point.bytes_since_snapshot -= point.bytes_since_snapshot;
         }
-        self.uncompacted -= mark.uncompacted;
-        let state = Log::<P::Record>::from(mark.position).encode();
-        self.take_snapshot(mark.index, mark.epoch, state, effects);
+        self.bytes_since_snapshot -= point.bytes_since_snapshot;
+        let state = Log::<P::Record>::from(point.position).encode();
+        self.take_snapshot(point.index, point.epoch, state, effects);
     }
 
     /// Takes a full snapshot if enough entries have accumulated, most of which it makes obsolete.
     pub(super) fn compact_if_due(&mut self, effects: &mut Effects<Self>) {
-        let entries = self.applied.0.saturating_sub(self.compacted().0);
-        if entries >= self.config.compact_every as u64
-            && (!self.is_costly() || self.uncompacted >= growth::by_default(self.log.bytes()))
+        let entries_since_snapshot = self.applied_index.0.saturating_sub(self.snapshot_index().0);
+        if entries_since_snapshot >= self.config.compact_every as u64
+            && (!self.is_full_snapshot_costly()
+                || self.bytes_since_snapshot
+                    >= growth::default_log_bytes_before_rewrite(self.log.bytes()))
         {
-            self.compact(effects);
+            self.take_full_snapshot(effects);
         }
     }
 
     /// Takes a full snapshot, unless the newest snapshot covers all applied entries.
-    fn compact(&mut self, effects: &mut Effects<Self>) {
-        if self.can_snapshot(self.applied) {
-            self.uncompacted = 0;
-            self.marks.clear();
-            self.take_snapshot(self.applied, self.applied_epoch, self.log.encode(), effects);
+    fn take_full_snapshot(&mut self, effects: &mut Effects<Self>) {
+        if self.can_snapshot(self.applied_index) {
+            self.bytes_since_snapshot = 0;
+            self.snapshot_points.clear();
+            self.take_snapshot(
+                self.applied_index,
+                self.applied_epoch,
+                self.log.encode(),
+                effects,
+            );
         }
     }
 
     /// Whether a full snapshot is so large that it must be justified by the bytes written. An
     /// interval below the default was chosen to keep the log short, whatever that costs.
-    fn is_costly(&self) -> bool {
-        growth::by_default(self.log.bytes()) > 0 && self.config.compact_every >= COMPACT_EVERY
+    fn is_full_snapshot_costly(&self) -> bool {
+        growth::default_log_bytes_before_rewrite(self.log.bytes()) > 0
+            && self.config.compact_every >= COMPACT_EVERY_DEFAULT
     }
 
     /// The approximate size of a full snapshot.
@@ -97,28 +108,28 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// the group's entries, and a quiet group would not take one by itself while other groups grow
     /// the machine's log.
     pub(super) fn on_reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
-        let is_again = core::mem::replace(&mut self.reclaimed, before) == before;
+        let is_repeated = core::mem::replace(&mut self.last_reclaim_lsn, before) == before;
         // The request is repeated until it is fulfilled, and a copy for each could fill the disk.
-        let is_costly = self.is_costly()
-            || (!self.may_rewrite
+        let is_costly = self.is_full_snapshot_costly()
+            || (!self.may_rewrite_snapshot
                 && self.log.bytes() > NEGLIGIBLE_BYTES
-                && self.config.compact_every >= COMPACT_EVERY);
+                && self.config.compact_every >= COMPACT_EVERY_DEFAULT);
         if !is_costly {
             self.reclaim_snapshots(before, effects);
         }
-        self.group(now, Input::Reclaim(before), effects);
+        self.step_group(now, Input::Reclaim(before), effects);
         // During a transfer, the receiver needs the following entries, so a newer snapshot would
         // free none.
-        let can_free = self.group.released < before && self.sent.is_empty();
+        let can_free = self.group.released_before < before && self.outgoing_transfers.is_empty();
         if !is_costly {
             // A repeated request means that nothing was released.
-            if is_again && can_free {
-                self.compact(effects);
+            if is_repeated && can_free {
+                self.take_full_snapshot(effects);
             }
-        } else if self.may_rewrite {
+        } else if self.may_rewrite_snapshot {
             // Never both: a new snapshot makes the old one obsolete.
-            match can_free && self.applied > self.compacted() {
-                true => self.compact(effects),
+            match can_free && self.applied_index > self.snapshot_index() {
+                true => self.take_full_snapshot(effects),
                 false => self.reclaim_snapshots(before, effects),
             }
         }

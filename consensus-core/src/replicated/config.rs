@@ -47,7 +47,7 @@ impl<H: Hosting> Default for Options<H> {
             outer: Default::default(),
             replicas: None,
             reclaim_every: 16_384,
-            compact_every: super::COMPACT_EVERY,
+            compact_every: super::COMPACT_EVERY_DEFAULT,
             snapshot_part: 1 << 20,
             #[cfg(feature = "faults")]
             unproven: false,
@@ -85,7 +85,7 @@ impl<H: Hosting> fmt::Debug for Options<H> {
 
 /// Caps `snapshot_part` for a transport whose message size limit is `message_bytes`. Zero is
 /// preserved, so that validation rejects it.
-pub(crate) fn part_within(snapshot_part: usize, message_bytes: usize) -> usize {
+pub(crate) fn cap_snapshot_part(snapshot_part: usize, message_bytes: usize) -> usize {
     snapshot_part.min((message_bytes / 8).max(1))
 }
 
@@ -102,8 +102,8 @@ pub struct Config<H: Hosting> {
     pub(super) hosted: <H::Outer as Protocol>::Config,
     pub(super) reclaim_every: usize,
     pub(super) compact_every: usize,
-    pub(super) snapshot_part: usize,
-    pub(super) unproven: bool,
+    pub(super) snapshot_part_bytes: usize,
+    pub(super) skips_leadership_proof: bool,
 }
 
 impl<H: Hosting> Config<H> {
@@ -113,24 +113,29 @@ impl<H: Hosting> Config<H> {
     /// A message for the operator, if the options are invalid for these members or a member's ID is
     /// [`HOSTED`].
     pub fn new(options: &Options<H>, members: &Members, node: NodeId) -> Result<Self, String> {
-        let outer = H::outer(&options.outer);
+        let outer_options = H::outer(&options.outer);
         let all_members =
             Members::new(members.iter().chain([HOSTED])).map_err(|e| e.to_string())?;
-        let positive = [
+        let nonzero_options = [
             ("reclaim_every", options.reclaim_every),
             ("compact_every", options.compact_every),
             ("snapshot_part", options.snapshot_part),
         ];
-        if let Some((name, _)) = positive.iter().find(|(_, number)| *number == 0) {
+        if let Some((name, _)) = nonzero_options.iter().find(|(_, number)| *number == 0) {
             return Err(format!("{name} must be more than zero"));
         }
-        let count = options.replicas.unwrap_or(members.count());
-        let first = members.count().checked_sub(count).filter(|_| count > 0);
-        let Some(first) = first else {
+        let replica_count = options.replicas.unwrap_or(members.count());
+        let first_replica_index = members
+            .count()
+            .checked_sub(replica_count)
+            .filter(|_| replica_count > 0);
+        let Some(first_replica_index) = first_replica_index else {
             let machines = members.count();
-            return Err(format!("replicas = {count}: there are {machines} machines"));
+            return Err(format!(
+                "replicas = {replica_count}: there are {machines} machines"
+            ));
         };
-        let replicas: Vec<NodeId> = members.iter().skip(first).collect();
+        let replicas: Vec<NodeId> = members.iter().skip(first_replica_index).collect();
         let group = Members::new(replicas.iter().copied()).map_err(|e| e.to_string())?;
         let replica = if replicas.contains(&node) {
             node
@@ -142,15 +147,15 @@ impl<H: Hosting> Config<H> {
             machines: members.iter().collect(),
             replicas,
             group: H::Group::never_busy(H::Group::config(&options.group, &group, replica)?),
-            local: H::Outer::config(&outer, &all_members, node)?,
-            hosted: H::Outer::config(&outer, &all_members, HOSTED)?,
+            local: H::Outer::config(&outer_options, &all_members, node)?,
+            hosted: H::Outer::config(&outer_options, &all_members, HOSTED)?,
             reclaim_every: options.reclaim_every,
             compact_every: options.compact_every,
-            snapshot_part: options.snapshot_part,
+            snapshot_part_bytes: options.snapshot_part,
             #[cfg(feature = "faults")]
-            unproven: options.unproven,
+            skips_leadership_proof: options.unproven,
             #[cfg(not(feature = "faults"))]
-            unproven: false,
+            skips_leadership_proof: false,
         })
     }
 }
@@ -161,15 +166,15 @@ impl<H: Hosting> Config<H> {
     }
 
     /// The configuration of this machine's replica.
-    pub(super) fn host(&self) -> HostConfig<H::Group, H::Outer> {
+    pub(super) fn host_config(&self) -> HostConfig<H::Group, H::Outer> {
         HostConfig {
             node: self.node,
             group: self.group.clone(),
             hosted: self.hosted.clone(),
             reclaim_every: self.reclaim_every,
             compact_every: self.compact_every,
-            snapshot_part: self.snapshot_part,
-            unproven: self.unproven,
+            snapshot_part_bytes: self.snapshot_part_bytes,
+            skips_leadership_proof: self.skips_leadership_proof,
         }
     }
 }
@@ -185,8 +190,8 @@ impl<H: Hosting> Clone for Config<H> {
             hosted: self.hosted.clone(),
             reclaim_every: self.reclaim_every,
             compact_every: self.compact_every,
-            snapshot_part: self.snapshot_part,
-            unproven: self.unproven,
+            snapshot_part_bytes: self.snapshot_part_bytes,
+            skips_leadership_proof: self.skips_leadership_proof,
         }
     }
 }
@@ -196,8 +201,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_nothing_stays_for_the_check_to_reject() {
-        let parts = [0, 1, 1 << 20].map(|part| part_within(part, 1 << 20));
+    fn a_zero_part_size_is_preserved_for_validation_to_reject() {
+        let parts = [0, 1, 1 << 20].map(|part| cap_snapshot_part(part, 1 << 20));
         assert_eq!(parts, [0, 1, 1 << 17]);
     }
 }

@@ -5,12 +5,12 @@
 
 use super::{
     Message, Record, Timer,
-    compaction::Mark,
-    inner::{Inner, Names},
+    compaction::SnapshotPoint,
+    inner::{FnMapping, NestedProtocol},
     log::Log,
     pieces::{PendingSnapshot, SnapshotAssembler},
     run::Role,
-    snapshot::{Incoming, OutgoingTransfer, Snapshot},
+    snapshot::{IncomingTransfer, OutgoingTransfer, Snapshot},
 };
 use crate::{
     Algorithm, Boot, Effects, Epoch, Gate, Index, Input, Lsn, NodeId, Outlet, Protocol,
@@ -40,8 +40,8 @@ pub(crate) struct HostConfig<G: Protocol, P: Protocol> {
     pub(crate) hosted: P::Config,
     pub(crate) reclaim_every: usize,
     pub(crate) compact_every: usize,
-    pub(crate) snapshot_part: usize,
-    pub(crate) unproven: bool,
+    pub(crate) snapshot_part_bytes: usize,
+    pub(crate) skips_leadership_proof: bool,
 }
 
 impl<G: Algorithm, P: Algorithm> Clone for HostConfig<G, P> {
@@ -59,44 +59,44 @@ impl<G: Algorithm, P: Algorithm> Clone for HostConfig<G, P> {
 pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) config: HostConfig<G, P>,
     pub(super) boot: Boot,
-    pub(super) group: Inner<G>,
+    pub(super) group: NestedProtocol<G>,
     /// Holds the group's events until the records that they depend on are durable.
     gate: Gate,
     /// This replica's copy of the hosted node's records.
     pub(super) log: Log<P::Record>,
     /// The last entry of the group's log that was applied to `log`.
-    pub(super) applied: Index,
+    pub(super) applied_index: Index,
     pub(super) applied_epoch: Epoch,
     /// Bytes of commands since the hosted node was last asked to reclaim.
-    pub(super) fresh: usize,
+    pub(super) bytes_since_reclaim: usize,
     /// Bytes that the hosted node rewrote at that time.
-    pub(super) rewritten: usize,
+    pub(super) rewritten_bytes: usize,
     /// Bytes of commands since this replica's newest snapshot.
-    pub(super) uncompacted: usize,
+    pub(super) bytes_since_snapshot: usize,
     /// The applied entries since then at which a trailing snapshot can be taken, oldest first.
-    pub(super) marks: VecDeque<Mark>,
+    pub(super) snapshot_points: VecDeque<SnapshotPoint>,
     /// The LSN of the disk's last reclaim request.
-    pub(super) reclaimed: Lsn,
+    pub(super) last_reclaim_lsn: Lsn,
     /// Whether a reclaim request justifies writing a large snapshot.
-    pub(crate) may_rewrite: bool,
+    pub(crate) may_rewrite_snapshot: bool,
     pub(super) role: Role<P>,
     /// The group's leader, as far as this replica knows.
     pub(crate) leader: Option<NodeId>,
     /// This replica has requested a leadership transfer, which is still pending.
-    pub(crate) hands_over: bool,
+    pub(crate) is_transfer_pending: bool,
     /// The requested transfer target, until the group rejects it.
-    pub(super) successor: Option<NodeId>,
+    pub(super) transfer_target: Option<NodeId>,
     pub(super) epoch: Epoch,
     /// The newest run in the log, and the machine that hosts it.
-    pub(crate) host: (Boot, Option<NodeId>),
-    pub(super) token: u64,
+    pub(crate) latest_incarnation: (Boot, Option<NodeId>),
+    pub(super) last_token: u64,
     /// Tokens after this one belong to the current run, or to the attempt to start one.
-    pub(super) since: u64,
+    pub(super) last_stale_token: u64,
     pub(super) attempt: u64,
     /// Events of the group that are not handled yet. Empty between batches.
     group_events: VecDeque<replicated_log::Event>,
     /// The group's events of the last batch, for invariants.
-    pub(super) recent: Vec<replicated_log::Event>,
+    pub(super) last_batch_events: Vec<replicated_log::Event>,
     /// Requests to the group in this batch. Empty between batches.
     pub(super) group_requests: Vec<replicated_log::Request>,
     /// The membership and its index, as the group last reported them.
@@ -105,12 +105,12 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     /// restored.
     pub(super) snapshots: Vec<Snapshot>,
     /// Snapshots that are not completely written. The first is in progress.
-    pub(super) unwritten: VecDeque<PendingSnapshot>,
+    pub(super) pending_snapshots: VecDeque<PendingSnapshot>,
     /// Snapshots being sent, by receiver.
-    pub(super) sent: SortedMap<NodeId, OutgoingTransfer>,
+    pub(super) outgoing_transfers: SortedMap<NodeId, OutgoingTransfer>,
     /// The part of another machine's snapshot that has arrived.
-    pub(super) incoming: Option<Incoming>,
-    pub(super) restored: u64,
+    pub(super) incoming_transfer: Option<IncomingTransfer>,
+    pub(super) restore_count: u64,
     /// A planted bug: a snapshot is sent with the membership that was appended last.
     pub(crate) sends_appended_membership: bool,
 }
@@ -144,157 +144,160 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
     ) -> Result<Self, RecoverError> {
         let records: Vec<_> = records.into_iter().collect();
-        let last = records.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn);
-        Self::recover_until(config, boot, records, last)
+        let last_lsn = records.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn);
+        Self::recover_until(config, boot, records, last_lsn)
     }
 
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
-            Input::Start => self.group(now, Input::Start, effects),
+            Input::Start => self.step_group(now, Input::Start, effects),
             Input::Receive { from, message } => self.receive(now, from, message, effects),
-            Input::Request(request) => self.hosted(now, Input::Request(request)),
-            Input::Timer(Timer::Group(timer)) => self.group(now, Input::Timer(timer), effects),
-            Input::Timer(Timer::Hosted(run, timer)) => {
-                if self.hosted_run() == Some(run) {
-                    self.hosted(now, Input::Timer(timer));
+            Input::Request(request) => self.step_hosted(now, Input::Request(request)),
+            Input::Timer(Timer::Group(timer)) => self.step_group(now, Input::Timer(timer), effects),
+            Input::Timer(Timer::Hosted(incarnation, timer)) => {
+                if self.hosted_incarnation() == Some(incarnation) {
+                    self.step_hosted(now, Input::Timer(timer));
                 }
             }
-            Input::Timer(Timer::Lazy(run)) => self.on_lazy(run),
-            Input::Timer(Timer::Again) => self.on_again(),
-            Input::Timer(Timer::Snapshot(node)) => self.on_snapshot_late(node, effects),
+            Input::Timer(Timer::Lazy(incarnation)) => self.on_lazy_timer(incarnation),
+            Input::Timer(Timer::Again) => self.on_retry_timer(),
+            Input::Timer(Timer::Snapshot(node)) => self.on_part_timeout(node, effects),
             // The machine's own node is not part of this protocol.
             Input::Timer(Timer::Own(_)) => {}
             Input::Durable(lsn) => {
                 let mut outlet = EventCollector(&mut self.group_events);
                 self.gate.open(lsn, &mut self.group.effects, &mut outlet);
-                self.group(now, Input::Durable(lsn), effects);
+                self.step_group(now, Input::Durable(lsn), effects);
             }
             // The ID is a machine's. The hosted node may use other IDs for its peers, so it is not
             // told.
-            Input::Unreachable(node) => self.group(now, Input::Unreachable(node), effects),
+            Input::Unreachable(node) => self.step_group(now, Input::Unreachable(node), effects),
             Input::Reclaim(before) => self.on_reclaim(now, before, effects),
         }
     }
 
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
-        self.recent.clear();
+        self.last_batch_events.clear();
         self.write_snapshots(effects);
         loop {
-            self.group.flush(now, &Self::GROUP, effects);
-            self.spread_group(effects);
+            self.group.flush(now, &Self::GROUP_MAPPING, effects);
+            self.forward_group_messages(effects);
             let mut outlet = EventCollector(&mut self.group_events);
             self.gate.admit(&mut self.group.effects, &mut outlet);
             while let Some(event) = self.group_events.pop_front() {
                 self.on_group_event(now, &event, effects);
-                self.recent.push(event);
+                self.last_batch_events.push(event);
             }
             self.end_hosted_batch(now, effects);
             if self.group_requests.is_empty() {
                 break;
             }
             for request in core::mem::take(&mut self.group_requests) {
-                self.group(now, Input::Request(request), effects);
+                self.step_group(now, Input::Request(request), effects);
             }
         }
-        let released = self.group.released;
-        let needed = self.needed_by_snapshots().unwrap_or(released);
-        effects.release(released.min(needed));
+        let released = self.group.released_before;
+        let oldest_snapshot_lsn = self.oldest_needed_snapshot_lsn().unwrap_or(released);
+        effects.release(released.min(oldest_snapshot_lsn));
         if let Role::Hosting(hosted) = &mut self.role {
-            hosted.proposals.written(effects.last());
+            hosted.proposals.mark_written(effects.last());
         }
     }
 
-    fn may_rest(&mut self, after: u8) {
+    fn may_rest(&mut self, idle_heartbeats: u8) {
         // Only the group quiesces. An idle hosted node has no timers, and does not track machines.
-        self.group.protocol.may_rest(after);
+        self.group.protocol.may_rest(idle_heartbeats);
     }
 
     fn status(&self) {}
 }
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
-    const GROUP: Names<G, Self> = Names {
+    const GROUP_MAPPING: FnMapping<G, Self> = FnMapping {
         record: Record::Group,
         timer: Timer::Group,
     };
 
-    /// Like [`Protocol::recover`]. `last` is the last LSN on the machine's disk, of any protocol.
+    /// Like [`Protocol::recover`]. `last_lsn` is the last LSN on the machine's disk, of any protocol.
     pub(crate) fn recover_until(
         config: HostConfig<G, P>,
         boot: Boot,
         records: Vec<(Lsn, <Self as Protocol>::Record)>,
-        last: Lsn,
+        last_lsn: Lsn,
     ) -> Result<Self, RecoverError> {
-        let (mut group, mut snapshots) = (Vec::new(), SnapshotAssembler::default());
+        let (mut group_records, mut assembler) = (Vec::new(), SnapshotAssembler::default());
         for (lsn, record) in records {
             match record {
-                Record::Group(record) => group.push((lsn, record)),
+                Record::Group(record) => group_records.push((lsn, record)),
                 Record::Own(_) => {
                     let reason = "it belongs to another node of this machine";
                     return Err(RecoverError { lsn, reason });
                 }
-                Record::Snapshot { manifest, state } => snapshots.take(lsn, manifest, state),
+                Record::Snapshot { manifest, state } => assembler.add_piece(lsn, manifest, state),
             }
         }
         Ok(Self {
-            group: Inner::new(G::recover(config.group.clone(), boot, group)?, last),
-            gate: Gate::new(last),
+            group: NestedProtocol::new(
+                G::recover(config.group.clone(), boot, group_records)?,
+                last_lsn,
+            ),
+            gate: Gate::new(last_lsn),
             config,
             boot,
             log: Log::default(),
-            applied: Index::ZERO,
+            applied_index: Index::ZERO,
             applied_epoch: Epoch::ZERO,
-            fresh: 0,
-            rewritten: 0,
-            uncompacted: 0,
-            marks: VecDeque::new(),
-            reclaimed: Lsn::ZERO,
-            may_rewrite: true,
+            bytes_since_reclaim: 0,
+            rewritten_bytes: 0,
+            bytes_since_snapshot: 0,
+            snapshot_points: VecDeque::new(),
+            last_reclaim_lsn: Lsn::ZERO,
+            may_rewrite_snapshot: true,
             role: Role::Idle,
             leader: None,
-            hands_over: false,
-            successor: None,
+            is_transfer_pending: false,
+            transfer_target: None,
             epoch: Epoch::ZERO,
-            host: (Boot(0), None),
-            token: 0,
-            since: 0,
+            latest_incarnation: (Boot(0), None),
+            last_token: 0,
+            last_stale_token: 0,
             attempt: 0,
             group_events: VecDeque::new(),
-            recent: Vec::new(),
+            last_batch_events: Vec::new(),
             group_requests: Vec::new(),
             members: None,
-            snapshots: snapshots.snapshots,
-            unwritten: VecDeque::new(),
-            sent: SortedMap::new(),
-            incoming: None,
-            restored: 0,
+            snapshots: assembler.snapshots,
+            pending_snapshots: VecDeque::new(),
+            outgoing_transfers: SortedMap::new(),
+            incoming_transfer: None,
+            restore_count: 0,
             sends_appended_membership: false,
         })
     }
 
-    pub(super) fn group(&mut self, now: Time, input: Input<G>, effects: &mut Effects<Self>) {
-        self.group.handle(now, input, &Self::GROUP, effects);
-        self.spread_group(effects);
+    pub(super) fn step_group(&mut self, now: Time, input: Input<G>, effects: &mut Effects<Self>) {
+        self.group.handle(now, input, &Self::GROUP_MAPPING, effects);
+        self.forward_group_messages(effects);
     }
 
-    fn spread_group(&mut self, effects: &mut Effects<Self>) {
-        self.group.post(effects, |to, message, send| {
+    fn forward_group_messages(&mut self, effects: &mut Effects<Self>) {
+        self.group.forward_messages(effects, |to, message, send| {
             send(to, Message::Group(message));
         });
     }
 
     /// Passes an input to the hosted node, or drops it if the node does not run here.
-    pub(crate) fn hosted(&mut self, now: Time, input: Input<P>) {
+    pub(crate) fn step_hosted(&mut self, now: Time, input: Input<P>) {
         if let Role::Hosting(hosted) = &mut self.role {
             hosted.handle(now, input);
         }
     }
 
     /// The run that is hosted here, if any.
-    pub(crate) fn hosted_run(&self) -> Option<Boot> {
+    pub(crate) fn hosted_incarnation(&self) -> Option<Boot> {
         match &self.role {
-            Role::Hosting(hosted) => Some(hosted.run),
-            Role::Idle | Role::Asked { .. } => None,
+            Role::Hosting(hosted) => Some(hosted.incarnation),
+            Role::Idle | Role::Claiming { .. } => None,
         }
     }
 
@@ -302,7 +305,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     pub(crate) fn hosted_node(&self) -> Option<&P> {
         match &self.role {
             Role::Hosting(hosted) => Some(&hosted.protocol),
-            Role::Idle | Role::Asked { .. } => None,
+            Role::Idle | Role::Claiming { .. } => None,
         }
     }
 
@@ -332,12 +335,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// The group's membership, its index, and whether it is committed and not joint.
     pub(crate) fn members(&self) -> Option<(&Membership, Index, bool)> {
         let (index, members) = self.members.as_ref()?;
-        let is_settled = *index <= self.applied && members.outgoing.is_empty();
+        let is_settled = *index <= self.applied_index && members.outgoing.is_empty();
         Some((members, *index, is_settled))
     }
 
     /// The number of records of the hosted node that are kept here.
-    pub(crate) fn records(&self) -> usize {
+    pub(crate) fn record_count(&self) -> usize {
         self.log.count()
     }
 
@@ -350,13 +353,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     ) {
         match message {
             Message::Group(message) => {
-                self.group(now, Input::Receive { from, message }, effects);
+                self.step_group(now, Input::Receive { from, message }, effects);
             }
-            Message::ToHosted(message) => self.hosted(now, Input::Receive { from, message }),
+            Message::ToHosted(message) => self.step_hosted(now, Input::Receive { from, message }),
             Message::Snapshot { manifest, at, part } => {
-                self.on_snapshot(from, manifest, at, &part, effects);
+                self.on_snapshot_part(from, manifest, at, &part, effects);
             }
-            Message::SnapshotWanted { id, at } => self.on_snapshot_wanted(from, id, at, effects),
+            Message::SnapshotWanted { id, at } => self.on_part_request(from, id, at, effects),
             // For the machine's own node.
             Message::Own(_) | Message::FromHosted { .. } => {}
         }

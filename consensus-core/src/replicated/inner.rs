@@ -7,23 +7,23 @@ use core::{ops::RangeInclusive, time::Duration};
 
 /// A protocol and the effects that the outer protocol has not yet taken over.
 #[derive(Clone)]
-pub(crate) struct Inner<P: Protocol> {
+pub(crate) struct NestedProtocol<P: Protocol> {
     pub(crate) protocol: P,
     pub(crate) effects: Effects<P>,
     /// Records before this LSN are no longer needed.
-    pub(crate) released: Lsn,
+    pub(crate) released_before: Lsn,
 }
 
 /// Sends a message of the outer protocol to a node.
 pub(crate) type Sink<'a, O> = dyn FnMut(NodeId, <O as Protocol>::Message) + 'a;
 
 /// The messages of an inner protocol.
-pub(crate) struct Outgoing<P: Protocol> {
+pub(crate) struct OutgoingMessages<P: Protocol> {
     early: Vec<(NodeId, P::Message, Early)>,
     held: Vec<(NodeId, P::Message)>,
 }
 
-impl<P: Protocol> Default for Outgoing<P> {
+impl<P: Protocol> Default for OutgoingMessages<P> {
     fn default() -> Self {
         Self {
             early: Vec::new(),
@@ -32,21 +32,21 @@ impl<P: Protocol> Default for Outgoing<P> {
     }
 }
 
-impl<P: Protocol> Outgoing<P> {
+impl<P: Protocol> OutgoingMessages<P> {
     /// Forwards the messages, preserving whether they are early or held.
-    pub(crate) fn post<O: Protocol>(
+    pub(crate) fn forward_messages<O: Protocol>(
         &mut self,
         outer: &mut Effects<O>,
-        mut address: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
+        mut route: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
         for (to, message, justification) in self.early.drain(..) {
-            address(to, message, &mut |to, message| {
-                outer.early.push((to, message, justification))
+            route(to, message, &mut |to, message| {
+                outer.early_messages.push((to, message, justification))
             });
         }
         for (to, message) in self.held.drain(..) {
-            address(to, message, &mut |to, message| {
-                outer.held.push((to, message))
+            route(to, message, &mut |to, message| {
+                outer.held_messages.push((to, message))
             });
         }
     }
@@ -64,12 +64,12 @@ pub(crate) trait OuterMapping<P: Protocol, O: Protocol> {
 }
 
 /// A `OuterMapping` made of two functions.
-pub(crate) struct Names<P: Protocol, O: Protocol> {
+pub(crate) struct FnMapping<P: Protocol, O: Protocol> {
     pub(crate) record: fn(P::Record) -> O::Record,
     pub(crate) timer: fn(P::Timer) -> O::Timer,
 }
 
-impl<P: Protocol, O: Protocol> OuterMapping<P, O> for Names<P, O> {
+impl<P: Protocol, O: Protocol> OuterMapping<P, O> for FnMapping<P, O> {
     fn record(&self, record: P::Record) -> O::Record {
         (self.record)(record)
     }
@@ -78,12 +78,12 @@ impl<P: Protocol, O: Protocol> OuterMapping<P, O> for Names<P, O> {
     }
 }
 
-impl<P: Protocol> Inner<P> {
+impl<P: Protocol> NestedProtocol<P> {
     pub(crate) const fn new(protocol: P, durable: Lsn) -> Self {
         Self {
             protocol,
             effects: Effects::new(durable),
-            released: Lsn::ZERO,
+            released_before: Lsn::ZERO,
         }
     }
 
@@ -92,30 +92,30 @@ impl<P: Protocol> Inner<P> {
         &mut self,
         now: Time,
         input: Input<P>,
-        names: &impl OuterMapping<P, O>,
+        mapping: &impl OuterMapping<P, O>,
         outer: &mut Effects<O>,
     ) {
-        self.effects.last = outer.last;
+        self.effects.last_lsn = outer.last_lsn;
         self.protocol.handle(now, input, &mut self.effects);
-        self.forward_effects(names, outer);
+        self.forward_effects(mapping, outer);
     }
 
     pub(crate) fn flush<O: Protocol>(
         &mut self,
         now: Time,
-        names: &impl OuterMapping<P, O>,
+        mapping: &impl OuterMapping<P, O>,
         outer: &mut Effects<O>,
     ) {
-        self.effects.last = outer.last;
+        self.effects.last_lsn = outer.last_lsn;
         self.protocol.flush(now, &mut self.effects);
-        self.forward_effects(names, outer);
+        self.forward_effects(mapping, outer);
     }
 
     /// Moves records and timers to the outer effects. Messages and events are left to the caller,
     /// which knows their receivers.
     fn forward_effects<O: Protocol>(
         &mut self,
-        names: &impl OuterMapping<P, O>,
+        mapping: &impl OuterMapping<P, O>,
         outer: &mut Effects<O>,
     ) {
         let effects = &mut self.effects;
@@ -125,63 +125,65 @@ impl<P: Protocol> Inner<P> {
             let records = effects.records.drain(..);
             outer
                 .records
-                .extend(records.map(|record| names.record(record)));
+                .extend(records.map(|record| mapping.record(record)));
         }
-        outer.last = effects.last;
-        outer.forced = outer.forced.max(effects.forced);
+        outer.last_lsn = effects.last_lsn;
+        outer.forced_lsn = outer.forced_lsn.max(effects.forced_lsn);
         if effects.has_timers() {
             let timers = effects.timers.drain(..);
             let timers = timers.map(|(timer, range)| {
-                let range = range.map(|range| names.delay(timer, range));
-                (names.timer(timer), range)
+                let range = range.map(|range| mapping.delay(timer, range));
+                (mapping.timer(timer), range)
             });
             outer.timers.extend(timers);
         }
-        if let Some(before) = effects.release.take() {
-            self.released = self.released.max(before);
+        if let Some(before) = effects.release_before.take() {
+            self.released_before = self.released_before.max(before);
         }
     }
 
-    /// Forwards messages: see [`Outgoing::post`].
-    pub(crate) fn post<O: Protocol>(
+    /// Forwards messages: see [`OutgoingMessages::forward_messages`].
+    pub(crate) fn forward_messages<O: Protocol>(
         &mut self,
         outer: &mut Effects<O>,
-        address: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
+        route: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
         if !self.has_messages() {
             return;
         }
-        let mut outgoing = Outgoing::default();
+        let mut outgoing = OutgoingMessages::default();
         self.swap_messages(&mut outgoing);
-        outgoing.post(outer, address);
+        outgoing.forward_messages(outer, route);
         self.swap_messages(&mut outgoing);
     }
 
     /// Whether there are messages to forward.
     pub(crate) const fn has_messages(&self) -> bool {
-        !self.effects.early.is_empty() || !self.effects.held.is_empty()
+        !self.effects.early_messages.is_empty() || !self.effects.held_messages.is_empty()
     }
 
     /// Lends the messages to a caller that needs this protocol's owner to address them. A second
     /// call takes the emptied vectors back.
-    pub(crate) const fn swap_messages(&mut self, outgoing: &mut Outgoing<P>) {
-        core::mem::swap(&mut self.effects.early, &mut outgoing.early);
-        core::mem::swap(&mut self.effects.held, &mut outgoing.held);
+    pub(crate) const fn swap_messages(&mut self, outgoing: &mut OutgoingMessages<P>) {
+        core::mem::swap(&mut self.effects.early_messages, &mut outgoing.early);
+        core::mem::swap(&mut self.effects.held_messages, &mut outgoing.held);
     }
 
-    /// Forwards events, preserving whether they are early or held. `name` maps each to an outer
+    /// Forwards events, preserving whether they are early or held. `map_event` maps each to an outer
     /// event.
     pub(crate) fn forward_events<O: Protocol>(
         &mut self,
         outer: &mut Effects<O>,
-        name: impl Fn(P::Event) -> O::Event,
+        map_event: impl Fn(P::Event) -> O::Event,
     ) {
-        let early = core::mem::take(&mut self.effects.events_early);
+        let early_count = core::mem::take(&mut self.effects.early_event_count);
         for (position, event) in self.effects.events.drain(..).enumerate() {
-            if position < early && outer.waiting + outer.events_early == outer.events.len() {
-                outer.events_early += 1;
+            if position < early_count
+                && outer.held_event_count + outer.early_event_count == outer.events.len()
+            {
+                outer.early_event_count += 1;
             }
-            outer.events.push(name(event));
+            outer.events.push(map_event(event));
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! | property | says |
 //! |---|---|
-//! | `one_disk` | all replicas agree on each record of the hosted node |
+//! | `check_one_disk` | all replicas agree on each record of the hosted node |
 //! | `leadership_is_proven` | a host never releases non-early output that it produced after a newer incarnation recovered elsewhere |
 //!
 //! A record of the hosted node is durable as soon as the first replica knows that it is committed.
@@ -19,22 +19,29 @@ use alloc::{format, vec::Vec};
 use core::marker::PhantomData;
 
 /// The names of all properties: the two above, then the hosted protocol's, then the group's.
-pub(crate) struct Names<G, P>(PhantomData<(G, P)>);
+pub(crate) struct PropertyNames<G, P>(PhantomData<(G, P)>);
 
-impl<G: Algorithm, P: Algorithm> Names<G, P> {
-    const MAX: usize = 64;
-    const OUTER: &'static [&'static str] = <P::Invariants as Invariants<P>>::PROPERTIES;
-    const GROUP: &'static [&'static str] = <G::Invariants as Invariants<G>>::PROPERTIES;
+impl<G: Algorithm, P: Algorithm> PropertyNames<G, P> {
+    const PROPERTIES_MAX: usize = 64;
+    const OUTER_PROPERTIES: &'static [&'static str] = <P::Invariants as Invariants<P>>::PROPERTIES;
+    const GROUP_PROPERTIES: &'static [&'static str] = <G::Invariants as Invariants<G>>::PROPERTIES;
     const OWN_PROPERTIES: &'static [&'static str] = &["one_disk", "leadership_is_proven"];
-    const ARRAY: [&'static str; 64] = {
+    const PADDED_NAMES: [&'static str; 64] = {
         let mut all = [""; 64];
         let mut position = 0;
-        let lists = [Self::OWN_PROPERTIES, Self::OUTER, Self::GROUP];
+        let lists = [
+            Self::OWN_PROPERTIES,
+            Self::OUTER_PROPERTIES,
+            Self::GROUP_PROPERTIES,
+        ];
         let mut list = 0;
         while list < lists.len() {
             let mut i = 0;
             while i < lists[list].len() {
-                assert!(position < Self::MAX, "more properties than a list holds");
+                assert!(
+                    position < Self::PROPERTIES_MAX,
+                    "more properties than a list holds"
+                );
                 all[position] = lists[list][i];
                 (position, i) = (position + 1, i + 1);
             }
@@ -43,8 +50,10 @@ impl<G: Algorithm, P: Algorithm> Names<G, P> {
         all
     };
     pub(crate) const ALL: &'static [&'static str] = {
-        let all: &'static [&'static str; 64] = &Self::ARRAY;
-        let count = Self::OWN_PROPERTIES.len() + Self::OUTER.len() + Self::GROUP.len();
+        let all: &'static [&'static str; 64] = &Self::PADDED_NAMES;
+        let count = Self::OWN_PROPERTIES.len()
+            + Self::OUTER_PROPERTIES.len()
+            + Self::GROUP_PROPERTIES.len();
         all.split_at(count).0
     };
 }
@@ -54,15 +63,15 @@ impl<G: Algorithm, P: Algorithm> Names<G, P> {
 pub(crate) struct HostInvariants<G: Algorithm, P: Algorithm> {
     pub(crate) group: G::Invariants,
     /// The hosted node's ID in its protocol.
-    hosted: NodeId,
-    disk: SortedMap<Lsn, P::Record>,
+    hosted_id: NodeId,
+    committed_records: SortedMap<Lsn, P::Record>,
     /// For each replica, the last record of the hosted node that has been compared.
-    seen: SortedMap<NodeId, Lsn>,
-    /// The latest incarnation that has recovered. `allowed` holds the output that older hosts had
+    last_compared: SortedMap<NodeId, Lsn>,
+    /// The latest incarnation that has recovered. `allowed_batches` holds the output that older hosts had
     /// produced by then.
-    newest: Boot,
+    latest_incarnation: Boot,
     held_batches: SortedMap<NodeId, (Boot, u64)>,
-    allowed: SortedMap<NodeId, (Boot, u64)>,
+    allowed_batches: SortedMap<NodeId, (Boot, u64)>,
     pub(crate) check_counts: [u64; 2],
 }
 
@@ -70,27 +79,27 @@ impl<G: Algorithm, P: Algorithm> Clone for HostInvariants<G, P> {
     fn clone(&self) -> Self {
         Self {
             group: self.group.clone(),
-            hosted: self.hosted,
-            disk: self.disk.clone(),
-            seen: self.seen.clone(),
-            newest: self.newest,
+            hosted_id: self.hosted_id,
+            committed_records: self.committed_records.clone(),
+            last_compared: self.last_compared.clone(),
+            latest_incarnation: self.latest_incarnation,
             held_batches: self.held_batches.clone(),
-            allowed: self.allowed.clone(),
+            allowed_batches: self.allowed_batches.clone(),
             check_counts: self.check_counts,
         }
     }
 }
 
 impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
-    pub(crate) fn new(group: &G::Config, hosted: NodeId) -> Self {
+    pub(crate) fn new(group: &G::Config, hosted_id: NodeId) -> Self {
         Self {
             group: G::Invariants::new(group),
-            hosted,
-            disk: SortedMap::new(),
-            seen: SortedMap::new(),
-            newest: Boot(0),
+            hosted_id,
+            committed_records: SortedMap::new(),
+            last_compared: SortedMap::new(),
+            latest_incarnation: Boot(0),
             held_batches: SortedMap::new(),
-            allowed: SortedMap::new(),
+            allowed_batches: SortedMap::new(),
             check_counts: [0; 2],
         }
     }
@@ -103,32 +112,32 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         outer: &mut P::Invariants,
     ) -> Result<(), Violation> {
         self.group.stepped(node, host.replica())?;
-        for event in &host.recent {
+        for event in &host.last_batch_events {
             self.group.told(node, event)?;
         }
-        self.one_disk(node, host, outer)?;
-        self.leadership(node, host)?;
-        if let Some(hosted) = host.hosted_node() {
-            outer.stepped(self.hosted, hosted)?;
+        self.check_one_disk(node, host, outer)?;
+        self.check_leadership_is_proven(node, host)?;
+        if let Some(hosted_id) = host.hosted_node() {
+            outer.stepped(self.hosted_id, hosted_id)?;
         }
         Ok(())
     }
 
-    fn one_disk(
+    fn check_one_disk(
         &mut self,
         node: NodeId,
         host: &Host<G, P>,
         outer: &mut P::Invariants,
     ) -> Result<(), Violation> {
-        let seen = self.seen.entry(node).or_default();
-        if *seen > host.log.last {
+        let last_compared = self.last_compared.entry(node).or_default();
+        if *last_compared > host.log.last_lsn {
             // The replica has restarted or restored a snapshot.
-            *seen = Lsn::ZERO;
+            *last_compared = Lsn::ZERO;
         }
-        let compared = core::mem::replace(seen, host.log.last);
-        for (lsn, record) in host.log.records_after(compared) {
+        let previously_compared = core::mem::replace(last_compared, host.log.last_lsn);
+        for (lsn, record) in host.log.records_after(previously_compared) {
             self.check_counts[0] += 1;
-            match self.disk.get(&lsn) {
+            match self.committed_records.get(&lsn) {
                 Some(existing) if *existing == record => {}
                 Some(existing) => {
                     return Err(Violation {
@@ -139,8 +148,8 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
                     });
                 }
                 None => {
-                    outer.durable(self.hosted, &record)?;
-                    self.disk.insert(lsn, record);
+                    outer.durable(self.hosted_id, &record)?;
+                    self.committed_records.insert(lsn, record);
                 }
             }
         }
@@ -149,32 +158,39 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
 
     /// Checks that a host of an older incarnation releases only output produced before the latest
     /// incarnation recovered.
-    fn leadership(&mut self, node: NodeId, host: &Host<G, P>) -> Result<(), Violation> {
-        let Role::Hosting(hosted) = &host.role else {
+    fn check_leadership_is_proven(
+        &mut self,
+        node: NodeId,
+        host: &Host<G, P>,
+    ) -> Result<(), Violation> {
+        let Role::Hosting(hosted_id) = &host.role else {
             return Ok(());
         };
-        if hosted.run > self.newest {
-            self.newest = hosted.run;
-            self.allowed = core::mem::take(&mut self.held_batches);
+        if hosted_id.incarnation > self.latest_incarnation {
+            self.latest_incarnation = hosted_id.incarnation;
+            self.allowed_batches = core::mem::take(&mut self.held_batches);
         }
-        let (said, left) = hosted.held_batches;
-        if hosted.run == self.newest {
-            self.held_batches.insert(node, (hosted.run, said));
+        let (produced_batches, released_batches) = hosted_id.held_batches;
+        if hosted_id.incarnation == self.latest_incarnation {
+            self.held_batches
+                .insert(node, (hosted_id.incarnation, produced_batches));
             return Ok(());
         }
         self.check_counts[1] += 1;
-        let allowed = match self.allowed.get(&node) {
-            Some((run, said)) if *run == hosted.run => *said,
+        let allowed_batches = match self.allowed_batches.get(&node) {
+            Some((incarnation, produced_batches)) if *incarnation == hosted_id.incarnation => {
+                *produced_batches
+            }
             _ => return Ok(()),
         };
-        if left <= allowed {
+        if released_batches <= allowed_batches {
             return Ok(());
         }
         Err(Violation {
             property: "leadership_is_proven",
             detail: format!(
-                "node {node} hosts run {} and has let {left} parcels go, of which it had made {allowed} when run {} recovered",
-                hosted.run, self.newest
+                "node {node} hosts run {} and has let {released_batches} parcels go, of which it had made {allowed_batches} when run {} recovered",
+                hosted_id.incarnation, self.latest_incarnation
             ),
         })
     }
@@ -198,7 +214,7 @@ impl<H: Hosting> Clone for ReplicatedInvariants<H> {
 }
 
 impl<H: Hosting> ReplicatedInvariants<H> {
-    fn count(&mut self) {
+    fn update_check_counts(&mut self) {
         self.check_counts.clear();
         self.check_counts.extend(self.hosts.check_counts);
         self.check_counts.extend(self.outer.judged());
@@ -207,23 +223,23 @@ impl<H: Hosting> ReplicatedInvariants<H> {
 }
 
 impl<H: Hosting> Invariants<Replicated<H>> for ReplicatedInvariants<H> {
-    const PROPERTIES: &'static [&'static str] = Names::<Group<H>, Outer<H>>::ALL;
+    const PROPERTIES: &'static [&'static str] = PropertyNames::<Group<H>, Outer<H>>::ALL;
 
     fn new(config: &Config<H>) -> Self {
-        let mut new = Self {
+        let mut invariants = Self {
             hosts: HostInvariants::new(&config.group, HOSTED),
             outer: <Outer<H> as Algorithm>::Invariants::new(&config.local),
             check_counts: Vec::new(),
         };
-        new.count();
-        new
+        invariants.update_check_counts();
+        invariants
     }
 
     fn durable(&mut self, node: NodeId, record: &RecordOf<H>) -> Result<(), Violation> {
         match record {
             Record::Group(record) => self.hosts.group.durable(node, record),
             Record::Own(record) => self.outer.durable(node, record),
-            // Checked by `one_disk` when the snapshot is restored.
+            // Checked by `check_one_disk` when the snapshot is restored.
             Record::Snapshot { .. } => Ok(()),
         }
     }
@@ -250,7 +266,7 @@ impl<H: Hosting> Invariants<Replicated<H>> for ReplicatedInvariants<H> {
             self.hosts.stepped(node, host, &mut self.outer)?;
         }
         self.outer.stepped(node, &state.local.protocol)?;
-        self.count();
+        self.update_check_counts();
         Ok(())
     }
 

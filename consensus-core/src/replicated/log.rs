@@ -12,23 +12,23 @@ use bytes::Bytes;
 use core::marker::PhantomData;
 
 /// Roughly the bytes that a command or a snapshot adds to each record.
-const RECORD_OVERHEAD: usize = 16;
+const RECORD_OVERHEAD_BYTES: usize = 16;
 
 /// The host that began an incarnation: its machine, the machine's own incarnation, and the attempt
 /// number.
-pub(super) type Holder = (NodeId, Boot, u64);
+pub(super) type HostClaim = (NodeId, Boot, u64);
 
 /// The effect of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Applied {
+pub(super) enum ApplyOutcome {
     /// A new incarnation has begun.
-    Began(Holder),
+    IncarnationStarted(HostClaim),
     /// A record is durable.
-    Wrote(Lsn),
+    RecordWritten(Lsn),
     /// The records up to this one were released.
     Released(Lsn),
     /// No effect that a host waits for.
-    Nothing,
+    NoEffect,
 }
 
 /// The encoding of a record.
@@ -71,37 +71,43 @@ fn put_rope(rope: &Rope, out: &mut Vec<u8>, splices: &mut Splices) {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Log<R> {
     /// The latest incarnation, or zero before the first.
-    pub(super) run: Boot,
-    pub(super) holder: Option<Holder>,
+    pub(super) incarnation: Boot,
+    pub(super) host_claim: Option<HostClaim>,
     /// The last record that took effect.
-    pub(super) last: Lsn,
+    pub(super) last_lsn: Lsn,
     /// The records that have not been released. They are valid encodings of `R`, and share the
     /// buffers of the group's entries: decoded, they would take several times the memory.
     records: VecDeque<(Lsn, Encoding)>,
     /// The total size of `records`.
     bytes: usize,
-    partial: PartialRecord,
+    partial_record: PartialRecord,
     record: PhantomData<fn() -> R>,
 }
 
 /// The state of a log between two records, without the records themselves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Position {
-    run: Boot,
-    holder: Option<Holder>,
-    pub(super) last: Lsn,
+pub(super) struct RecordBoundary {
+    incarnation: Boot,
+    host_claim: Option<HostClaim>,
+    pub(super) last_lsn: Lsn,
 }
 
-impl<R> From<Position> for Log<R> {
+impl<R> From<RecordBoundary> for Log<R> {
     /// A log whose records are all released.
-    fn from(Position { run, holder, last }: Position) -> Self {
+    fn from(
+        RecordBoundary {
+            incarnation,
+            host_claim,
+            last_lsn,
+        }: RecordBoundary,
+    ) -> Self {
         Self {
-            run,
-            holder,
-            last,
+            incarnation,
+            host_claim,
+            last_lsn,
             records: VecDeque::new(),
             bytes: 0,
-            partial: PartialRecord::default(),
+            partial_record: PartialRecord::default(),
             record: PhantomData,
         }
     }
@@ -109,28 +115,28 @@ impl<R> From<Position> for Log<R> {
 
 impl<R> Default for Log<R> {
     fn default() -> Self {
-        Position::default().into()
+        RecordBoundary::default().into()
     }
 }
 
 impl<R: Wire> Log<R> {
     /// The log's current position.
-    pub(super) fn reached(&self) -> LogPosition {
-        (self.last, self.partial.0.len())
+    pub(super) fn current_position(&self) -> LogPosition {
+        (self.last_lsn, self.partial_record.0.len())
     }
 
     /// `None` between two parts of a record.
-    pub(super) fn position(&self) -> Option<Position> {
-        self.partial.0.is_empty().then_some(Position {
-            run: self.run,
-            holder: self.holder,
-            last: self.last,
+    pub(super) fn record_boundary(&self) -> Option<RecordBoundary> {
+        self.partial_record.0.is_empty().then_some(RecordBoundary {
+            incarnation: self.incarnation,
+            host_claim: self.host_claim,
+            last_lsn: self.last_lsn,
         })
     }
 
     /// The approximate size of a snapshot, and of the commands that wrote the unreleased records.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + RECORD_OVERHEAD * self.records.len() + self.partial.0.len()
+        self.bytes + RECORD_OVERHEAD_BYTES * self.records.len() + self.partial_record.0.len()
     }
 
     /// The number of unreleased records.
@@ -155,7 +161,7 @@ impl<R: Wire> Log<R> {
     }
 
     /// Makes every record contiguous, so that a node that recovers from them shares their memory.
-    pub(super) fn join_records(&mut self) {
+    pub(super) fn make_records_contiguous(&mut self) {
         for (_, record) in &mut self.records {
             *record = Encoding::Contiguous(record.to_bytes());
         }
@@ -179,20 +185,20 @@ impl<R: Wire> Log<R> {
 
     /// The same for the newest part of an incomplete record.
     pub(super) fn detach_last_part(&mut self, original: &Rope) {
-        self.partial.0.share_last(original);
+        self.partial_record.0.share_last(original);
     }
 
     /// Encodes the whole log, without copying its long records.
     pub(super) fn encode(&self) -> Rope {
         let (mut out, mut splices) = (Vec::new(), Splices::with_bytes_min(SHARED_BYTES_MIN));
-        self.run.put(&mut out);
-        self.holder.is_some().put(&mut out);
-        if let Some((node, boot, attempt)) = self.holder {
+        self.incarnation.put(&mut out);
+        self.host_claim.is_some().put(&mut out);
+        if let Some((node, boot, attempt)) = self.host_claim {
             node.put(&mut out);
             boot.put(&mut out);
             attempt.put(&mut out);
         }
-        self.last.put(&mut out);
+        self.last_lsn.put(&mut out);
         (self.records.len() as u64).put(&mut out);
         for (lsn, record) in &self.records {
             lsn.put(&mut out);
@@ -201,17 +207,17 @@ impl<R: Wire> Log<R> {
                 Encoding::Sliced(rope) => put_rope(rope, &mut out, &mut splices),
             }
         }
-        if !self.partial.0.is_empty() {
-            put_rope(&self.partial.0, &mut out, &mut splices);
+        if !self.partial_record.0.is_empty() {
+            put_rope(&self.partial_record.0, &mut out, &mut splices);
         }
-        Rope::spliced(out, splices)
+        Rope::from_splices(out, splices)
     }
 
     /// Decodes what [`Self::encode`] returned.
     pub(super) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(bytes);
-        let run = Field::take(&mut input)?;
-        let holder = match bool::take(&mut input)? {
+        let incarnation = Field::take(&mut input)?;
+        let host_claim = match bool::take(&mut input)? {
             true => Some((
                 Field::take(&mut input)?,
                 Field::take(&mut input)?,
@@ -219,25 +225,25 @@ impl<R: Wire> Log<R> {
             )),
             false => None,
         };
-        let last = Field::take(&mut input)?;
+        let last_lsn = Field::take(&mut input)?;
         let records = Vec::<(Lsn, Bytes)>::take(&mut input)?;
         for (_, record) in &records {
             R::decode(record.clone())?;
         }
-        let partial = match input.remaining() {
+        let partial_record = match input.remaining() {
             0 => PartialRecord::default(),
             _ => PartialRecord(Bytes::take(&mut input)?.into()),
         };
         let log = Self {
-            run,
-            holder,
-            last,
+            incarnation,
+            host_claim,
+            last_lsn,
             bytes: records.iter().map(|(_, record)| record.len()).sum(),
             records: records
                 .into_iter()
                 .map(|(lsn, record)| (lsn, Encoding::Contiguous(record)))
                 .collect(),
-            partial,
+            partial_record,
             record: PhantomData,
         };
         input.finish("Snapshot")?;
@@ -246,36 +252,39 @@ impl<R: Wire> Log<R> {
 
     /// Applies the next command of the group's log. An undecodable command was not written by a
     /// host, and is ignored.
-    pub(super) fn apply(&mut self, command: Bytes) -> Applied {
+    pub(super) fn apply(&mut self, command: Bytes) -> ApplyOutcome {
         match Command::decode(command.clone()) {
             Ok(Command::Begin {
                 node,
                 boot,
                 attempt,
             }) => {
-                self.run = Boot(self.run.0 + 1);
-                self.holder = Some((node, boot, attempt));
-                self.partial = PartialRecord::default();
-                Applied::Began((node, boot, attempt))
+                self.incarnation = Boot(self.incarnation.0 + 1);
+                self.host_claim = Some((node, boot, attempt));
+                self.partial_record = PartialRecord::default();
+                ApplyOutcome::IncarnationStarted((node, boot, attempt))
             }
             Ok(Command::Write {
                 run,
                 previous,
                 lsn,
                 record,
-            }) if run == self.run && previous == self.last && R::decode(record.clone()).is_ok() => {
+            }) if run == self.incarnation
+                && previous == self.last_lsn
+                && R::decode(record.clone()).is_ok() =>
+            {
                 self.write(lsn, Encoding::Contiguous(record))
             }
-            Ok(Command::Release { run, before }) if run == self.run => {
-                let old = self.records.partition_point(|(lsn, _)| *lsn < before);
-                let mut applied = Applied::Nothing;
-                for (lsn, record) in self.records.drain(..old) {
+            Ok(Command::Release { run, before }) if run == self.incarnation => {
+                let released_count = self.records.partition_point(|(lsn, _)| *lsn < before);
+                let mut outcome = ApplyOutcome::NoEffect;
+                for (lsn, record) in self.records.drain(..released_count) {
                     self.bytes -= record.len();
-                    applied = Applied::Released(lsn);
+                    outcome = ApplyOutcome::Released(lsn);
                 }
-                applied
+                outcome
             }
-            Ok(Command::Write { .. } | Command::Release { .. }) => Applied::Nothing,
+            Ok(Command::Write { .. } | Command::Release { .. }) => ApplyOutcome::NoEffect,
             Err(_) => match PartCommand::decode(command) {
                 Ok(PartCommand::Part {
                     run,
@@ -284,23 +293,23 @@ impl<R: Wire> Log<R> {
                     at,
                     is_last,
                     bytes,
-                }) if run == self.run && previous == self.last => {
-                    match self.partial.take(at, is_last, bytes) {
+                }) if run == self.incarnation && previous == self.last_lsn => {
+                    match self.partial_record.add_part(at, is_last, bytes) {
                         // Not validated, which would take a copy: only a host writes parts.
                         Some(record) => self.write(lsn, Encoding::Sliced(record)),
-                        None => Applied::Nothing,
+                        None => ApplyOutcome::NoEffect,
                     }
                 }
-                Ok(PartCommand::Part { .. }) | Err(_) => Applied::Nothing,
+                Ok(PartCommand::Part { .. }) | Err(_) => ApplyOutcome::NoEffect,
             },
         }
     }
 
-    fn write(&mut self, lsn: Lsn, record: Encoding) -> Applied {
-        self.last = lsn;
+    fn write(&mut self, lsn: Lsn, record: Encoding) -> ApplyOutcome {
+        self.last_lsn = lsn;
         self.bytes += record.len();
         self.records.push_back((lsn, record));
-        Applied::Wrote(lsn)
+        ApplyOutcome::RecordWritten(lsn)
     }
 }
 
@@ -310,18 +319,18 @@ mod tests {
     use alloc::vec;
 
     #[derive(Clone, PartialEq, Eq, Debug)]
-    enum Fact {
+    enum TestRecord {
         Text { text: Bytes },
     }
 
     crate::codec! {
-        Fact version 1 {
+        TestRecord version 1 {
             1 since 1 Log => Text { text },
         }
     }
 
-    fn fact() -> Fact {
-        Fact::Text {
+    fn test_record() -> TestRecord {
+        TestRecord::Text {
             text: "a record".into(),
         }
     }
@@ -332,12 +341,12 @@ mod tests {
         bytes.into()
     }
 
-    /// A command with some bytes of the record, from incarnation `run`.
-    fn part(run: u32, bytes: core::ops::Range<usize>) -> Bytes {
-        let full_record = encoded(&fact());
+    /// A command with some bytes of the record, from incarnation `incarnation`.
+    fn part_command(incarnation: u32, bytes: core::ops::Range<usize>) -> Bytes {
+        let full_record = encoded(&test_record());
         let end = bytes.end.min(full_record.len());
         encoded(&PartCommand::Part {
-            run: Boot(run),
+            run: Boot(incarnation),
             previous: Lsn(0),
             lsn: Lsn(1),
             at: bytes.start as u64,
@@ -347,7 +356,7 @@ mod tests {
     }
 
     /// A log in which one incarnation has begun.
-    fn started_log() -> Log<Fact> {
+    fn started_log() -> Log<TestRecord> {
         let mut log = Log::default();
         log.apply(encoded(&Command::Begin {
             node: NodeId(1),
@@ -358,29 +367,33 @@ mod tests {
     }
 
     #[test]
-    fn a_record_in_parts_counts_when_all_have_come() {
+    fn a_split_record_takes_effect_with_its_last_part() {
         let mut log = started_log();
-        assert_eq!(log.apply(part(1, 0..5)), Applied::Nothing);
+        assert_eq!(log.apply(part_command(1, 0..5)), ApplyOutcome::NoEffect);
         assert_eq!(log.count(), 0);
         // A replica that receives a snapshot between two parts can complete the record.
-        let mut log = Log::<Fact>::decode(log.encode().to_bytes()).expect("it was just encoded");
-        assert_eq!(log.apply(part(1, 5..99)), Applied::Wrote(Lsn(1)));
-        assert!(log.records_after(Lsn::ZERO).eq([(Lsn(1), fact())]));
+        let mut log =
+            Log::<TestRecord>::decode(log.encode().to_bytes()).expect("it was just encoded");
+        assert_eq!(
+            log.apply(part_command(1, 5..99)),
+            ApplyOutcome::RecordWritten(Lsn(1))
+        );
+        assert!(log.records_after(Lsn::ZERO).eq([(Lsn(1), test_record())]));
         assert_eq!(Log::decode(log.encode().to_bytes()).as_ref(), Ok(&log));
     }
 
     #[test]
-    fn parts_with_a_gap_or_of_an_older_run_are_no_record() {
+    fn parts_with_a_gap_or_from_an_older_incarnation_are_ignored() {
         for parts in [
-            vec![part(1, 0..5), part(1, 6..99)],
-            vec![part(1, 5..99)],
-            vec![part(0, 0..99)],
+            vec![part_command(1, 0..5), part_command(1, 6..99)],
+            vec![part_command(1, 5..99)],
+            vec![part_command(0, 0..99)],
         ] {
             let mut log = started_log();
             for part in parts {
-                assert_eq!(log.apply(part), Applied::Nothing);
+                assert_eq!(log.apply(part), ApplyOutcome::NoEffect);
             }
-            assert_eq!((log.last, log.count()), (Lsn::ZERO, 0));
+            assert_eq!((log.last_lsn, log.count()), (Lsn::ZERO, 0));
         }
     }
 }

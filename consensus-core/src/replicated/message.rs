@@ -97,10 +97,14 @@ impl<G, O> Message<G, O> {
         }
     }
 
-    /// Whether both messages belong to the group, and `within_group` holds for them. See
+    /// Whether both messages belong to the group, and `supersedes_in_group` holds for them. See
     /// [`Algorithm::supersedes`](crate::Algorithm::supersedes).
-    pub(crate) fn supersedes(&self, delayed: &Self, within_group: fn(&G, &G) -> bool) -> bool {
-        matches!((self, delayed), (Self::Group(later), Self::Group(delayed)) if within_group(later, delayed))
+    pub(crate) fn supersedes(
+        &self,
+        delayed: &Self,
+        supersedes_in_group: fn(&G, &G) -> bool,
+    ) -> bool {
+        matches!((self, delayed), (Self::Group(later), Self::Group(delayed)) if supersedes_in_group(later, delayed))
     }
 }
 

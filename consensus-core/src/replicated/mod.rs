@@ -142,7 +142,7 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
 }
 
 /// The default of [`Options::compact_every`].
-pub(crate) const COMPACT_EVERY: usize = 16_384;
+pub(crate) const COMPACT_EVERY_DEFAULT: usize = 16_384;
 
 /// Records of this size are not worth any care for the disk space that they take.
 const NEGLIGIBLE_BYTES: usize = 32 << 10;

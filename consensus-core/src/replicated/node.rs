@@ -5,7 +5,7 @@
 use super::{
     Config, HOSTED, Hosting, Message, Record,
     host::Host,
-    inner::{Inner, Names},
+    inner::{FnMapping, NestedProtocol},
     relay::Router,
 };
 use crate::{Boot, Early, Effects, Index, Input, Lsn, NodeId, Protocol, RecoverError, Time};
@@ -21,7 +21,7 @@ pub(super) type RecordOf<H> =
 
 /// The hosted node counts as silent after this long, which exceeds the gaps between a running one's
 /// messages.
-const SILENCE: Duration = Duration::from_millis(100);
+const HOSTED_SILENCE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A machine of a cluster that hosts one node of [`Hosting::Outer`] on a [`Hosting::Group`].
 ///
@@ -30,14 +30,14 @@ const SILENCE: Duration = Duration::from_millis(100);
 pub struct Replicated<H: Hosting> {
     pub(super) config: Config<H>,
     /// `None` if this machine has no replica.
-    pub(super) host: Option<Inner<Host<Group<H>, Outer<H>>>>,
-    pub(super) local: Inner<Outer<H>>,
+    pub(super) host: Option<NestedProtocol<Host<Group<H>, Outer<H>>>>,
+    pub(super) local: NestedProtocol<Outer<H>>,
     /// The latest incarnation of the hosted node that has sent a message here, and its machine.
     last_seen_host: (Boot, Option<NodeId>),
     /// When a message of the hosted node last arrived here.
-    heard_hosted: Time,
+    last_hosted_message_at: Time,
     /// The incarnation that this machine hosted at the end of the last batch.
-    hosts: Option<Boot>,
+    hosted_incarnation: Option<Boot>,
     router: Router,
 }
 
@@ -46,9 +46,12 @@ impl<H: Hosting> fmt::Debug for Replicated<H> {
         let host = self.replica();
         f.debug_struct("Replicated")
             .field("node", &self.config.node)
-            .field("run", &host.map_or(Boot(0), |host| host.log.run))
+            .field("run", &host.map_or(Boot(0), |host| host.log.incarnation))
             .field("leader", &host.and_then(|host| host.leader))
-            .field("applied", &host.map_or(Index::ZERO, |host| host.applied))
+            .field(
+                "applied",
+                &host.map_or(Index::ZERO, |host| host.applied_index),
+            )
             .finish_non_exhaustive()
     }
 }
@@ -104,31 +107,37 @@ impl<H: Hosting> Protocol for Replicated<H> {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, RecordOf<H>)>,
     ) -> Result<Self, RecoverError> {
-        let (mut hosts, mut own_records, mut last) = (Vec::new(), Vec::new(), Lsn::ZERO);
+        let (mut hosted_incarnation, mut own_records, mut last_lsn) =
+            (Vec::new(), Vec::new(), Lsn::ZERO);
         for (lsn, record) in records {
-            last = lsn;
+            last_lsn = lsn;
             match record {
                 Record::Own(record) => own_records.push((lsn, record)),
-                record => hosts.push((lsn, record)),
+                record => hosted_incarnation.push((lsn, record)),
             }
         }
         Ok(Self {
             host: match config.is_replica() {
                 true => {
-                    let host = Host::recover_until(config.host(), boot, hosts, last)?;
-                    Some(Inner::new(host, last))
+                    let host = Host::recover_until(
+                        config.host_config(),
+                        boot,
+                        hosted_incarnation,
+                        last_lsn,
+                    )?;
+                    Some(NestedProtocol::new(host, last_lsn))
                 }
                 false => None,
             },
-            local: Inner::new(
+            local: NestedProtocol::new(
                 Outer::<H>::recover(config.local.clone(), boot, own_records)?,
-                last,
+                last_lsn,
             ),
             router: Router::new(config.node, &config.machines),
             config,
             last_seen_host: (Boot(0), None),
-            heard_hosted: Time::ZERO,
-            hosts: None,
+            last_hosted_message_at: Time::ZERO,
+            hosted_incarnation: None,
         })
     }
 
@@ -137,30 +146,30 @@ impl<H: Hosting> Protocol for Replicated<H> {
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             Input::Start => {
-                self.host(now, Input::Start, effects);
+                self.step_host(now, Input::Start, effects);
                 self.step_local(now, Input::Start, effects);
             }
             Input::Receive { from, message } => self.receive(now, from, message, effects),
-            Input::Request(request) => self.request(now, request, effects),
+            Input::Request(request) => self.handle_request(now, request, effects),
             Input::Timer(Timer::Own(timer)) => self.step_local(now, Input::Timer(timer), effects),
-            Input::Timer(timer) => self.host(now, Input::Timer(timer), effects),
+            Input::Timer(timer) => self.step_host(now, Input::Timer(timer), effects),
             Input::Durable(lsn) => {
                 if let Some(host) = &mut self.host {
-                    host.effects.durable = lsn;
+                    host.effects.durable_lsn = lsn;
                 }
-                self.local.effects.durable = lsn;
-                self.host(now, Input::Durable(lsn), effects);
+                self.local.effects.durable_lsn = lsn;
+                self.step_host(now, Input::Durable(lsn), effects);
                 self.step_local(now, Input::Durable(lsn), effects);
             }
             Input::Unreachable(node) => {
-                self.host(now, Input::Unreachable(node), effects);
+                self.step_host(now, Input::Unreachable(node), effects);
                 self.step_local(now, Input::Unreachable(node), effects);
                 if let Some(host) = &mut self.host {
-                    host.protocol.hosted(now, Input::Unreachable(node));
+                    host.protocol.step_hosted(now, Input::Unreachable(node));
                 }
             }
             Input::Reclaim(before) => {
-                self.host(now, Input::Reclaim(before), effects);
+                self.step_host(now, Input::Reclaim(before), effects);
                 self.step_local(now, Input::Reclaim(before), effects);
             }
         }
@@ -168,33 +177,34 @@ impl<H: Hosting> Protocol for Replicated<H> {
 
     #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
-        self.local.flush(now, &Self::LOCAL_NAMES, effects);
-        self.spread_own(now, effects);
-        let mut released = self.local.released;
+        self.local.flush(now, &Self::LOCAL_MAPPING, effects);
+        self.forward_local_output(now, effects);
+        let mut released_before = self.local.released_before;
         if let Some(host) = &mut self.host {
-            host.flush(now, &Self::HOST, effects);
-            Self::spread_host(now, host, &mut self.router, effects);
-            released = released.min(host.released);
+            host.flush(now, &Self::HOST_MAPPING, effects);
+            Self::forward_host_output(now, host, &mut self.router, effects);
+            released_before = released_before.min(host.released_before);
         }
-        if released > Lsn::ZERO {
-            effects.release(released);
+        if released_before > Lsn::ZERO {
+            effects.release(released_before);
         }
-        let hosts = self.replica().and_then(Host::hosted_run);
-        let hosted = core::mem::replace(&mut self.hosts, hosts);
-        if hosted.is_some()
-            && hosted != hosts
-            && let Some(event) = H::moved(self.hint())
+        let hosted_incarnation = self.replica().and_then(Host::hosted_incarnation);
+        let previous_incarnation =
+            core::mem::replace(&mut self.hosted_incarnation, hosted_incarnation);
+        if previous_incarnation.is_some()
+            && previous_incarnation != hosted_incarnation
+            && let Some(event) = H::moved(self.host_hint())
         {
             // This event depends on no record, so it need not wait for the disk.
             effects.emit_early(event, Early::Authority(Lsn::ZERO));
         }
     }
 
-    fn may_rest(&mut self, after: u8) {
+    fn may_rest(&mut self, idle_heartbeats: u8) {
         if let Some(host) = &mut self.host {
-            host.protocol.may_rest(after);
+            host.protocol.may_rest(idle_heartbeats);
         }
-        self.local.protocol.may_rest(after);
+        self.local.protocol.may_rest(idle_heartbeats);
     }
 
     fn status(&self) -> Self::Status {
@@ -203,33 +213,33 @@ impl<H: Hosting> Protocol for Replicated<H> {
 }
 
 impl<H: Hosting> Replicated<H> {
-    /// Builds a status, using `group` to describe the replica and `outer` for the nodes of the
+    /// Builds a status, using `describe_group` to describe the replica and `describe_outer` for the nodes of the
     /// outer protocol.
     pub(super) fn build_status<G, O>(
         &self,
-        group: impl Fn(&Group<H>) -> G,
-        outer: impl Fn(&Outer<H>) -> O,
+        describe_group: impl Fn(&Group<H>) -> G,
+        describe_outer: impl Fn(&Outer<H>) -> O,
     ) -> Status<G, O> {
         let host = self.replica();
         Status {
-            group: host.map(|host| group(host.replica())),
-            own: outer(&self.local.protocol),
-            run: host.map_or(Boot(0), |host| host.log.run),
-            hosted: host.and_then(Host::hosted_node).map(outer),
-            records: host.map_or(0, Host::records),
-            compacted: host.map_or(Index::ZERO, Host::compacted),
-            restored: host.map_or(0, |host| host.restored),
+            group: host.map(|host| describe_group(host.replica())),
+            own: describe_outer(&self.local.protocol),
+            run: host.map_or(Boot(0), |host| host.log.incarnation),
+            hosted: host.and_then(Host::hosted_node).map(describe_outer),
+            records: host.map_or(0, Host::record_count),
+            compacted: host.map_or(Index::ZERO, Host::snapshot_index),
+            restored: host.map_or(0, |host| host.restore_count),
         }
     }
 }
 
 // Routes inputs and outputs between a machine's components.
 impl<H: Hosting> Replicated<H> {
-    const HOST: Names<Host<Group<H>, Outer<H>>, Self> = Names {
+    const HOST_MAPPING: FnMapping<Host<Group<H>, Outer<H>>, Self> = FnMapping {
         record: |record| record,
         timer: |timer| timer,
     };
-    const LOCAL_NAMES: Names<Outer<H>, Self> = Names {
+    const LOCAL_MAPPING: FnMapping<Outer<H>, Self> = FnMapping {
         record: Record::Own,
         timer: Timer::Own,
     };
@@ -239,8 +249,10 @@ impl<H: Hosting> Replicated<H> {
     }
 
     /// The latest incarnation that this machine knows of, and its host.
-    pub(super) fn hosted_by(&self) -> (Boot, Option<NodeId>) {
-        let current_host = self.replica().map_or((Boot(0), None), |host| host.host);
+    pub(super) fn latest_incarnation(&self) -> (Boot, Option<NodeId>) {
+        let current_host = self
+            .replica()
+            .map_or((Boot(0), None), |host| host.latest_incarnation);
         if current_host.0 > self.last_seen_host.0 {
             current_host
         } else {
@@ -248,49 +260,50 @@ impl<H: Hosting> Replicated<H> {
         }
     }
 
-    fn host(
+    fn step_host(
         &mut self,
         now: Time,
         input: Input<Host<Group<H>, Outer<H>>>,
         effects: &mut Effects<Self>,
     ) {
         if let Some(host) = &mut self.host {
-            host.handle(now, input, &Self::HOST, effects);
-            Self::spread_host(now, host, &mut self.router, effects);
+            host.handle(now, input, &Self::HOST_MAPPING, effects);
+            Self::forward_host_output(now, host, &mut self.router, effects);
         }
     }
 
-    fn spread_host(
+    fn forward_host_output(
         now: Time,
-        host: &mut Inner<Host<Group<H>, Outer<H>>>,
+        host: &mut NestedProtocol<Host<Group<H>, Outer<H>>>,
         router: &mut Router,
         effects: &mut Effects<Self>,
     ) {
-        host.post(effects, |to, message, send| {
+        host.forward_messages(effects, |to, message, send| {
             router.send(now, to, message, send)
         });
         host.forward_events(effects, |(_, event)| event);
     }
 
     fn step_local(&mut self, now: Time, input: Input<Outer<H>>, effects: &mut Effects<Self>) {
-        self.local.handle(now, input, &Self::LOCAL_NAMES, effects);
-        self.spread_own(now, effects);
+        self.local.handle(now, input, &Self::LOCAL_MAPPING, effects);
+        self.forward_local_output(now, effects);
     }
 
     /// Forwards the own node's output. Messages for the hosted node go both to its last known host
     /// and to the group's leader, since either may be out of date. If the hosted node has been
     /// silent, they go to every replica.
-    fn spread_own(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let host = self.hosted_by().1;
+    fn forward_local_output(&mut self, now: Time, effects: &mut Effects<Self>) {
+        let host = self.latest_incarnation().1;
         let leader = self.replica().and_then(|host| host.leader);
-        let silent = now.since(self.heard_hosted) > SILENCE;
+        let is_hosted_silent = now.since(self.last_hosted_message_at) > HOSTED_SILENCE_TIMEOUT;
         let (replicas, router) = (&self.config.replicas, &mut self.router);
-        self.local.post(effects, |to, message, send| {
+        self.local.forward_messages(effects, |to, message, send| {
             if to != HOSTED {
                 return router.send(now, to, Message::Own(message), send);
             }
-            let hosts = |node: &NodeId| silent || Some(*node) == host || Some(*node) == leader;
-            for node in replicas.iter().copied().filter(hosts) {
+            let hosted_incarnation =
+                |node: &NodeId| is_hosted_silent || Some(*node) == host || Some(*node) == leader;
+            for node in replicas.iter().copied().filter(hosted_incarnation) {
                 router.send(now, node, Message::ToHosted(message.clone()), send);
             }
         });
@@ -314,18 +327,18 @@ impl<H: Hosting> Replicated<H> {
                 self.step_local(now, Input::Receive { from, message }, effects)
             }
             Message::FromHosted { run, message } => {
-                if run >= self.hosted_by().0 {
+                if run >= self.latest_incarnation().0 {
                     self.last_seen_host = (run, Some(from));
                 }
-                self.heard_hosted = now;
+                self.last_hosted_message_at = now;
                 let from = HOSTED;
                 self.step_local(now, Input::Receive { from, message }, effects);
             }
-            message => self.host(now, Input::Receive { from, message }, effects),
+            message => self.step_host(now, Input::Receive { from, message }, effects),
         }
     }
 
-    fn request(
+    fn handle_request(
         &mut self,
         now: Time,
         request: <Outer<H> as Protocol>::Request,
@@ -340,19 +353,19 @@ impl<H: Hosting> Replicated<H> {
             return effects.emit_early(event, justification);
         }
         if let Some(host) = &mut self.host
-            && host.protocol.hosted_run().is_some()
+            && host.protocol.hosted_incarnation().is_some()
         {
-            return host.protocol.hosted(now, Input::Request(request));
+            return host.protocol.step_hosted(now, Input::Request(request));
         }
-        if let Some(event) = H::refusal(&request, self.hint()) {
+        if let Some(event) = H::refusal(&request, self.host_hint()) {
             effects.emit_early(event, justification);
         }
     }
 
     /// Another machine that probably runs the hosted node.
-    fn hint(&self) -> Option<NodeId> {
+    fn host_hint(&self) -> Option<NodeId> {
         let is_remote = |node: &NodeId| *node != self.config.node;
         let leader = self.replica().and_then(|host| host.leader);
-        leader.or(self.hosted_by().1).filter(is_remote)
+        leader.or(self.latest_incarnation().1).filter(is_remote)
     }
 }

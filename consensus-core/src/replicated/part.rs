@@ -30,40 +30,40 @@ codec! {
 /// Encodes one record as a sequence of commands.
 #[derive(Clone, Debug)]
 pub(super) struct RecordSplitter {
-    pub(super) run: Boot,
+    pub(super) incarnation: Boot,
     /// The preceding record.
-    pub(super) previous: Lsn,
+    pub(super) previous_lsn: Lsn,
     pub(super) lsn: Lsn,
-    /// The record's encoding, less the first `skipped` bytes.
+    /// The record's encoding, less the first `skipped_bytes` bytes.
     pub(super) record: Bytes,
     /// The bytes that were [proposed in the background](super::checkpoint).
-    pub(super) skipped: usize,
+    pub(super) skipped_bytes: usize,
     /// Bytes per command if the record must be split.
-    pub(super) part: usize,
+    pub(super) part_bytes: usize,
     /// The bytes of the record that are in commands already.
     pub(super) offset: usize,
 }
 
-/// The size of the largest record that is a single command, if larger ones are split into `part`
+/// The size of the largest record that is a single command, if larger ones are split into `part_bytes`
 /// bytes.
 ///
 /// Hosts of the first release skip a [`PartCommand::Part`], and thus every later record. So any
 /// record that they could write must still be a single command. The transport's largest message is
 /// eight parts, less a sixteenth of a part for the envelope.
-pub(super) const fn unsplit_bytes_max(part: usize) -> usize {
-    part.saturating_mul(8) - part / 16
+pub(super) const fn unsplit_bytes_max(part_bytes: usize) -> usize {
+    part_bytes.saturating_mul(8) - part_bytes / 16
 }
 
 impl RecordSplitter {
     /// Whether the record takes several commands.
     pub(super) const fn is_split(&self) -> bool {
-        self.skipped + self.record.len() > unsplit_bytes_max(self.part)
+        self.skipped_bytes + self.record.len() > unsplit_bytes_max(self.part_bytes)
     }
 
     /// The bytes of the record that the next command carries.
     pub(super) fn next_bytes(&self) -> usize {
         match self.is_split() {
-            true => self.part.min(self.record.len() - self.offset),
+            true => self.part_bytes.min(self.record.len() - self.offset),
             false => self.record.len(),
         }
     }
@@ -75,31 +75,32 @@ impl RecordSplitter {
 
     /// Appends the next command to `commands`, and returns the log position after it.
     pub(super) fn push_next(&mut self, commands: &mut Commands) -> LogPosition {
-        let (run, previous, lsn, offset) = (self.run, self.previous, self.lsn, self.offset);
+        let (incarnation, previous_lsn, lsn, offset) =
+            (self.incarnation, self.previous_lsn, self.lsn, self.offset);
         self.offset += self.next_bytes();
         let (bytes, is_last) = (self.record.slice(offset..self.offset), self.is_complete());
         if !self.is_split() {
             let command = Command::Write {
-                run,
-                previous,
+                run: incarnation,
+                previous: previous_lsn,
                 lsn,
                 record: bytes,
             };
             commands.push_with(|out| command.encode(out));
         } else {
-            let part = PartCommand::Part {
-                run,
-                previous,
+            let part_bytes = PartCommand::Part {
+                run: incarnation,
+                previous: previous_lsn,
                 lsn,
-                at: (self.skipped + offset) as u64,
+                at: (self.skipped_bytes + offset) as u64,
                 is_last,
                 bytes,
             };
-            commands.push_with(|out| part.encode(out));
+            commands.push_with(|out| part_bytes.encode(out));
         }
         match is_last {
             true => (lsn, 0),
-            false => (previous, self.skipped + self.offset),
+            false => (previous_lsn, self.skipped_bytes + self.offset),
         }
     }
 }
@@ -111,7 +112,7 @@ pub(super) struct PartialRecord(pub(super) Rope);
 impl PartialRecord {
     /// Adds a part, and returns the record once it is complete. Ignores a part that is out of
     /// sequence.
-    pub(super) fn take(&mut self, offset: u64, is_last: bool, bytes: Bytes) -> Option<Rope> {
+    pub(super) fn add_part(&mut self, offset: u64, is_last: bool, bytes: Bytes) -> Option<Rope> {
         if offset == 0 {
             self.0 = Rope::default();
         }
@@ -129,29 +130,29 @@ mod tests {
     use alloc::vec::Vec;
 
     /// The commands for a record of `length` bytes, with the default `snapshot_part`.
-    fn commands(length: usize) -> Vec<Bytes> {
-        let mut writing = RecordSplitter {
-            run: Boot(1),
-            previous: Lsn(4),
+    fn commands_for_record(length: usize) -> Vec<Bytes> {
+        let mut splitter = RecordSplitter {
+            incarnation: Boot(1),
+            previous_lsn: Lsn(4),
             lsn: Lsn(5),
             record: alloc::vec![7; length].into(),
-            skipped: 0,
-            part: 1 << 20,
+            skipped_bytes: 0,
+            part_bytes: 1 << 20,
             offset: 0,
         };
         let mut commands = Commands::default();
-        while writing.push_next(&mut commands) != (Lsn(5), 0) {}
+        while splitter.push_next(&mut commands) != (Lsn(5), 0) {}
         commands.iter().map(Bytes::copy_from_slice).collect()
     }
 
     /// A replica of that release cannot read split records.
     #[test]
-    fn what_the_first_release_could_write_takes_one_command() {
+    fn records_that_the_first_release_could_write_are_not_split() {
         for length in [0, 1, 3 << 19, 7 << 20] {
-            let commands = commands(length);
-            let written = Command::decode(commands[0].clone());
+            let commands = commands_for_record(length);
+            let decoded_command = Command::decode(commands[0].clone());
             assert!(
-                matches!(&written, Ok(Command::Write { record, .. }) if record.len() == length)
+                matches!(&decoded_command, Ok(Command::Write { record, .. }) if record.len() == length)
             );
             assert_eq!(commands.len(), 1, "{length} bytes");
         }
@@ -161,8 +162,11 @@ mod tests {
     #[test]
     fn every_command_fits_into_one_message() {
         for length in [(8 << 20) - (1 << 16), (8 << 20) - (1 << 16) + 1, 32 << 20] {
-            let longest = commands(length).iter().map(Bytes::len).max();
-            assert!(longest < Some((8 << 20) - (1 << 15)), "{length} bytes");
+            let longest_command_bytes = commands_for_record(length).iter().map(Bytes::len).max();
+            assert!(
+                longest_command_bytes < Some((8 << 20) - (1 << 15)),
+                "{length} bytes"
+            );
         }
     }
 }

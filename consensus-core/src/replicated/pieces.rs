@@ -19,17 +19,17 @@ use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
 /// Bytes per piece, which bounds how long other records wait.
-const PIECE: usize = 2 << 20;
+const PIECE_BYTES: usize = 2 << 20;
 
 /// What to do once a snapshot is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum FollowUp {
     /// Tell the group that it may drop the covered entries.
-    Taken,
+    ReportTaken,
     /// Tell the group to continue from the snapshot, which came from this machine.
-    Received(NodeId),
+    ReportReceived(NodeId),
     /// The snapshot was rewritten, so its older copy can be released.
-    Renewed,
+    ReleaseOldCopy,
 }
 
 /// A snapshot that is not completely written.
@@ -38,9 +38,9 @@ pub(super) struct PendingSnapshot {
     manifest: Box<Manifest>,
     state: Rope,
     follow_up: FollowUp,
-    /// Bytes written so far. `records` holds the first and last LSN of those pieces.
-    bytes: usize,
-    records: Option<(Lsn, Lsn)>,
+    /// Bytes written so far. `written_lsns` holds the first and last LSN of those pieces.
+    written_bytes: usize,
+    written_lsns: Option<(Lsn, Lsn)>,
 }
 
 impl PendingSnapshot {
@@ -49,20 +49,20 @@ impl PendingSnapshot {
             manifest,
             state,
             follow_up,
-            bytes: 0,
-            records: None,
+            written_bytes: 0,
+            written_lsns: None,
         }
     }
 }
 
-fn piece(id: SnapshotId, before: usize) -> Box<Manifest> {
+fn piece_manifest(id: SnapshotId, offset: usize) -> Box<Manifest> {
     Box::new(Manifest {
         id,
         index: Index::ZERO,
         epoch: Epoch::ZERO,
         members: Membership::default(),
         coming: Vec::new(),
-        size: before as u64,
+        size: offset as u64,
     })
 }
 
@@ -72,62 +72,68 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         snapshot: PendingSnapshot,
         effects: &mut Effects<Self>,
     ) {
-        self.unwritten.push_back(snapshot);
+        self.pending_snapshots.push_back(snapshot);
         self.write_snapshots(effects);
     }
 
     /// Whether this snapshot is being written.
-    pub(super) fn is_writing(&self, id: SnapshotId) -> bool {
-        let mut unwritten = self.unwritten.iter();
-        unwritten.any(|snapshot| snapshot.manifest.id == id)
+    pub(super) fn is_writing_snapshot(&self, id: SnapshotId) -> bool {
+        let mut pending_snapshots = self.pending_snapshots.iter();
+        pending_snapshots.any(|snapshot| snapshot.manifest.id == id)
     }
 
     /// Writes the next pieces, as long as the previous piece is durable.
     pub(super) fn write_snapshots(&mut self, effects: &mut Effects<Self>) {
-        while let Some(next) = self.unwritten.front_mut() {
-            if next
-                .records
+        while let Some(pending_snapshot) = self.pending_snapshots.front_mut() {
+            if pending_snapshot
+                .written_lsns
                 .is_some_and(|(_, last)| last > effects.durable())
             {
                 return;
             }
-            let (start, size) = (next.bytes, next.state.len());
-            next.bytes = size.min(start + PIECE);
-            let state = next.state.slice(start..next.bytes);
-            if next.bytes < size {
-                let manifest = piece(next.manifest.id, start);
+            let (start, size) = (pending_snapshot.written_bytes, pending_snapshot.state.len());
+            pending_snapshot.written_bytes = size.min(start + PIECE_BYTES);
+            let state = pending_snapshot
+                .state
+                .slice(start..pending_snapshot.written_bytes);
+            if pending_snapshot.written_bytes < size {
+                let manifest = piece_manifest(pending_snapshot.manifest.id, start);
                 let first_lsn = effects.persist(Record::Snapshot { manifest, state });
-                next.records = Some((
-                    next.records.map_or(first_lsn, |(first, _)| first),
+                pending_snapshot.written_lsns = Some((
+                    pending_snapshot
+                        .written_lsns
+                        .map_or(first_lsn, |(first, _)| first),
                     first_lsn,
                 ));
                 return;
             }
             // A lazy write is enough: the group's record that depends on the snapshot forces it to
             // disk.
-            let manifest = next.manifest.clone();
+            let manifest = pending_snapshot.manifest.clone();
             let last = effects.persist_lazily(Record::Snapshot { manifest, state });
-            let first_lsn = next.records.map_or(last, |(first, _)| first);
-            if let Some(written) = self.unwritten.pop_front() {
-                self.on_snapshot_written(written, first_lsn);
+            let first_lsn = pending_snapshot
+                .written_lsns
+                .map_or(last, |(first, _)| first);
+            if let Some(written_snapshot) = self.pending_snapshots.pop_front() {
+                self.on_snapshot_written(written_snapshot, first_lsn);
             }
         }
     }
 
-    fn on_snapshot_written(&mut self, written: PendingSnapshot, lsn: Lsn) {
+    fn on_snapshot_written(&mut self, written_snapshot: PendingSnapshot, lsn: Lsn) {
         let PendingSnapshot {
             manifest,
             state,
             follow_up,
             ..
-        } = written;
+        } = written_snapshot;
         let request = match follow_up {
-            FollowUp::Taken => Request::SnapshotTaken(manifest.clone()),
-            FollowUp::Received(from) => Request::SnapshotReceived {
+            FollowUp::ReportTaken => Request::SnapshotTaken(manifest.clone()),
+            FollowUp::ReportReceived(from) => Request::SnapshotReceived {
                 from,
                 manifest: manifest.clone(),
             },
-            FollowUp::Renewed => {
+            FollowUp::ReleaseOldCopy => {
                 let mut snapshots = self.snapshots.iter_mut();
                 if let Some(snapshot) =
                     snapshots.find(|snapshot| snapshot.manifest.id == manifest.id)
@@ -146,10 +152,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     /// The first LSN needed by the retained snapshots or the one being written.
-    pub(super) fn needed_by_snapshots(&mut self) -> Option<Lsn> {
-        let written_range = self.unwritten.front().and_then(|next| next.records);
+    pub(super) fn oldest_needed_snapshot_lsn(&mut self) -> Option<Lsn> {
+        let written_range = self
+            .pending_snapshots
+            .front()
+            .and_then(|pending_snapshot| pending_snapshot.written_lsns);
         let first_written = written_range.map(|(first, _)| first);
-        self.forget_snapshots()
+        self.prune_snapshots()
             .into_iter()
             .chain(first_written)
             .min()
@@ -161,24 +170,24 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 pub(super) struct SnapshotAssembler {
     pub(super) snapshots: Vec<Snapshot>,
     /// The ID, first LSN and bytes so far of an incomplete snapshot.
-    partial: Option<(SnapshotId, Lsn, Vec<u8>)>,
+    partial_snapshot: Option<(SnapshotId, Lsn, Vec<u8>)>,
 }
 
 impl SnapshotAssembler {
-    pub(super) fn take(&mut self, lsn: Lsn, manifest: Box<Manifest>, state: Bytes) {
+    pub(super) fn add_piece(&mut self, lsn: Lsn, manifest: Box<Manifest>, state: Bytes) {
         let id = manifest.id;
         if manifest.index == Index::ZERO {
             if manifest.size == 0 {
-                self.partial = Some((id, lsn, Vec::new()));
+                self.partial_snapshot = Some((id, lsn, Vec::new()));
             }
-            if let Some((partial_id, _, bytes)) = &mut self.partial
+            if let Some((partial_id, _, bytes)) = &mut self.partial_snapshot
                 && (*partial_id, bytes.len() as u64) == (id, manifest.size)
             {
                 bytes.extend_from_slice(&state);
             }
             return;
         }
-        let (first_lsn, state) = match self.partial.take() {
+        let (first_lsn, state) = match self.partial_snapshot.take() {
             _ if state.len() as u64 == manifest.size => (lsn, state),
             Some((partial_id, first_lsn, mut bytes))
                 if partial_id == id && (bytes.len() + state.len()) as u64 == manifest.size =>

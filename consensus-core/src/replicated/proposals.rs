@@ -23,9 +23,9 @@ pub(super) type LogPosition = (Lsn, usize);
 struct Proposal {
     bytes: usize,
     /// The log position once this proposal is committed.
-    reached: LogPosition,
+    end_position: LogPosition,
     /// The last local LSN that may hold part of the proposal. `None` until the batch ends.
-    written: Option<Lsn>,
+    last_local_lsn: Option<Lsn>,
     /// Whether this is a part of the pending checkpoint.
     is_background: bool,
 }
@@ -34,7 +34,7 @@ struct Proposal {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Proposals {
     /// Records become commands only when they are proposed, so a large one is never held twice.
-    waiting: VecDeque<RecordSplitter>,
+    queued_records: VecDeque<RecordSplitter>,
     in_flight: VecDeque<Proposal>,
     /// A checkpoint whose record is not queued yet.
     pub(super) checkpoint: Option<PendingCheckpoint>,
@@ -42,97 +42,101 @@ pub(super) struct Proposals {
 
 impl Proposals {
     /// Queues a record.
-    pub(super) fn push(&mut self, writing: RecordSplitter) {
-        if writing.is_split()
+    pub(super) fn push(&mut self, splitter: RecordSplitter) {
+        if splitter.is_split()
             && let Some(checkpoint) = &mut self.checkpoint
         {
             checkpoint.is_interrupted = true;
             // The record discards the checkpoint's parts, so the log may skip their positions.
             let parts = self.in_flight.iter_mut().filter(|part| part.is_background);
-            parts.for_each(|part| part.reached.1 = 0);
+            parts.for_each(|part| part.end_position.1 = 0);
         }
-        self.waiting.push_back(writing);
+        self.queued_records.push_back(splitter);
     }
 
     /// Whether a checkpoint may start in the background.
     pub(super) fn can_begin_checkpoint(&self) -> bool {
-        self.checkpoint.is_none() && !self.waiting.iter().any(RecordSplitter::is_split)
+        self.checkpoint.is_none() && !self.queued_records.iter().any(RecordSplitter::is_split)
     }
 
-    /// Takes the next proposal, unless too many bytes are in flight. `queued` is the last record
+    /// Takes the next proposal, unless too many bytes are in flight. `last_queued_lsn` is the last record
     /// that was queued or recovered.
-    pub(super) fn next(&mut self, queued: Lsn) -> Option<Commands> {
+    pub(super) fn next_proposal(&mut self, last_queued_lsn: Lsn) -> Option<Commands> {
         let bytes: usize = self.in_flight.iter().map(|proposal| proposal.bytes).sum();
         if bytes >= IN_FLIGHT_BYTES_MAX {
             return None;
         }
-        let part = self.next_of_checkpoint(queued);
+        let part = self.next_checkpoint_part(last_queued_lsn);
         let is_background = part.is_some();
-        let (commands, reached) = part.or_else(|| self.merge_waiting())?;
+        let (commands, end_position) = part.or_else(|| self.merge_queued_records())?;
         let bytes = commands.payload_bytes();
         if !is_background && let Some(checkpoint) = &mut self.checkpoint {
-            checkpoint.overtaken_by(bytes);
+            checkpoint.count_other_bytes(bytes);
         }
         self.in_flight.push_back(Proposal {
             bytes,
-            reached,
-            written: None,
+            end_position,
+            last_local_lsn: None,
             is_background,
         });
         Some(commands)
     }
 
     /// Takes the next part of the pending checkpoint, if one is due.
-    fn next_of_checkpoint(&mut self, queued: Lsn) -> Option<(Commands, LogPosition)> {
+    fn next_checkpoint_part(&mut self, last_queued_lsn: Lsn) -> Option<(Commands, LogPosition)> {
         let checkpoint = self.checkpoint.as_mut()?;
-        if !checkpoint.is_due(self.in_flight.iter().any(|part| part.is_background)) {
+        if !checkpoint.is_part_due(self.in_flight.iter().any(|part| part.is_background)) {
             return None;
         }
-        let previous = self.waiting.front().map_or(queued, |next| next.previous);
+        let previous = self
+            .queued_records
+            .front()
+            .map_or(last_queued_lsn, |next| next.previous_lsn);
         let commands = checkpoint.next_part(previous);
-        Some((commands, (previous, checkpoint.proposed)))
+        Some((commands, (previous, checkpoint.proposed_bytes)))
     }
 
     /// Takes the waiting commands that fit into one proposal, but at least one.
-    fn merge_waiting(&mut self) -> Option<(Commands, LogPosition)> {
-        let size = |writing: &RecordSplitter| writing.next_bytes() + ENVELOPE_BYTES;
+    fn merge_queued_records(&mut self) -> Option<(Commands, LogPosition)> {
+        let size = |splitter: &RecordSplitter| splitter.next_bytes() + ENVELOPE_BYTES;
         let mut batch_bytes = 0;
-        for writing in &self.waiting {
-            if batch_bytes > 0 && batch_bytes + size(writing) > PROPOSAL_BYTES_MAX {
+        for splitter in &self.queued_records {
+            if batch_bytes > 0 && batch_bytes + size(splitter) > PROPOSAL_BYTES_MAX {
                 break;
             }
-            batch_bytes += size(writing);
+            batch_bytes += size(splitter);
         }
-        let (mut commands, mut reached) = (Commands::with_room(batch_bytes), None);
-        while let Some(writing) = self.waiting.front_mut()
+        let (mut commands, mut end_position) = (Commands::with_room(batch_bytes), None);
+        while let Some(splitter) = self.queued_records.front_mut()
             && (commands.is_empty()
-                || commands.payload_bytes() + size(writing) <= PROPOSAL_BYTES_MAX)
+                || commands.payload_bytes() + size(splitter) <= PROPOSAL_BYTES_MAX)
         {
-            reached = Some(writing.push_next(&mut commands));
-            if writing.is_complete() {
-                self.waiting.pop_front();
+            end_position = Some(splitter.push_next(&mut commands));
+            if splitter.is_complete() {
+                self.queued_records.pop_front();
             }
         }
-        Some((commands, reached?))
+        Some((commands, end_position?))
     }
 
     /// Notes, at the end of a batch, that all proposals so far are in local records up to `last`.
-    pub(super) fn written(&mut self, last: Lsn) {
+    pub(super) fn mark_written(&mut self, last: Lsn) {
         for proposal in self.in_flight.iter_mut().rev() {
-            if proposal.written.is_some() {
+            if proposal.last_local_lsn.is_some() {
                 break;
             }
-            proposal.written = Some(last);
+            proposal.last_local_lsn = Some(last);
         }
     }
 
-    /// Retires the proposals that are both committed (up to `reached`) and locally durable (up to
+    /// Retires the proposals that are both committed (up to `committed_position`) and locally durable (up to
     /// `durable`).
-    pub(super) fn settle(&mut self, reached: LogPosition, durable: Lsn) {
-        let is_over = |proposal: &Proposal| {
-            proposal.reached <= reached && proposal.written.is_some_and(|last| last <= durable)
+    pub(super) fn retire_completed(&mut self, committed_position: LogPosition, durable: Lsn) {
+        let is_complete = |proposal: &Proposal| {
+            proposal.end_position <= committed_position
+                && proposal.last_local_lsn.is_some_and(|last| last <= durable)
         };
-        while self.in_flight.front().is_some_and(is_over) {
+        while self.in_flight.front().is_some_and(is_complete) {
             self.in_flight.pop_front();
         }
     }
@@ -143,14 +147,14 @@ mod tests {
     use super::*;
     use crate::Boot;
 
-    fn writing(lsn: u64, length: usize) -> RecordSplitter {
+    fn record_splitter(lsn: u64, length: usize) -> RecordSplitter {
         RecordSplitter {
-            run: Boot(1),
-            previous: Lsn(lsn - 1),
+            incarnation: Boot(1),
+            previous_lsn: Lsn(lsn - 1),
             lsn: Lsn(lsn),
             record: alloc::vec![7; length].into(),
-            skipped: 0,
-            part: PROPOSAL_BYTES_MAX,
+            skipped_bytes: 0,
+            part_bytes: PROPOSAL_BYTES_MAX,
             offset: 0,
         }
     }
@@ -158,25 +162,37 @@ mod tests {
     #[test]
     fn a_long_record_is_proposed_as_it_is_committed_and_written() {
         let mut proposals = Proposals::default();
-        proposals.push(writing(1, 16 * PROPOSAL_BYTES_MAX));
-        let next =
-            |proposals: &mut Proposals| core::iter::from_fn(|| proposals.next(Lsn(1))).count();
-        assert_eq!(next(&mut proposals), 4);
-        proposals.written(Lsn(9));
-        proposals.settle((Lsn(0), 2 * PROPOSAL_BYTES_MAX), Lsn(8));
-        assert_eq!(next(&mut proposals), 0, "this disk has none of them");
-        proposals.settle((Lsn(0), 2 * PROPOSAL_BYTES_MAX), Lsn(9));
-        assert_eq!(next(&mut proposals), 2);
-        proposals.settle((Lsn(1), 0), Lsn(9));
-        assert_eq!(next(&mut proposals), 2, "two are not written yet");
+        proposals.push(record_splitter(1, 16 * PROPOSAL_BYTES_MAX));
+        let drain_and_count = |proposals: &mut Proposals| {
+            core::iter::from_fn(|| proposals.next_proposal(Lsn(1))).count()
+        };
+        assert_eq!(drain_and_count(&mut proposals), 4);
+        proposals.mark_written(Lsn(9));
+        proposals.retire_completed((Lsn(0), 2 * PROPOSAL_BYTES_MAX), Lsn(8));
+        assert_eq!(
+            drain_and_count(&mut proposals),
+            0,
+            "this disk has none of them"
+        );
+        proposals.retire_completed((Lsn(0), 2 * PROPOSAL_BYTES_MAX), Lsn(9));
+        assert_eq!(drain_and_count(&mut proposals), 2);
+        proposals.retire_completed((Lsn(1), 0), Lsn(9));
+        assert_eq!(
+            drain_and_count(&mut proposals),
+            2,
+            "two are not written yet"
+        );
     }
 
     #[test]
     fn short_commands_share_a_proposal() {
         let mut proposals = Proposals::default();
-        (1..=100).for_each(|lsn| proposals.push(writing(lsn, 9)));
-        assert_eq!(proposals.next(Lsn(100)).map(|all| all.count()), Some(100));
-        assert_eq!(proposals.next(Lsn(100)), None);
+        (1..=100).for_each(|lsn| proposals.push(record_splitter(lsn, 9)));
+        assert_eq!(
+            proposals.next_proposal(Lsn(100)).map(|all| all.count()),
+            Some(100)
+        );
+        assert_eq!(proposals.next_proposal(Lsn(100)), None);
     }
 
     /// Proposals with a pending checkpoint of 1 + `parts` parts of 1,000 bytes.
@@ -191,26 +207,26 @@ mod tests {
     #[test]
     fn a_checkpoint_keeps_pace_with_the_records_that_overtake_it() {
         let mut proposals = with_checkpoint(100);
-        let drain = |proposals: &mut Proposals, queued| {
-            while proposals.next(Lsn(queued)).is_some() {}
-            assert!(proposals.waiting.is_empty(), "no record waits");
+        let drain = |proposals: &mut Proposals, last_queued_lsn| {
+            while proposals.next_proposal(Lsn(last_queued_lsn)).is_some() {}
+            assert!(proposals.queued_records.is_empty(), "no record waits");
             proposals
                 .checkpoint
                 .as_ref()
-                .map(|pending| pending.proposed)
+                .map(|pending| pending.proposed_bytes)
         };
         assert_eq!(drain(&mut proposals, 0), Some(4), "one part when idle");
-        proposals.push(writing(1, 5_000));
+        proposals.push(record_splitter(1, 5_000));
         assert_eq!(drain(&mut proposals, 1), Some(15_004));
     }
 
     #[test]
     fn the_parts_of_an_interrupted_checkpoint_do_not_block_the_window() {
         let mut proposals = with_checkpoint(100);
-        assert!(proposals.next(Lsn(0)).is_some());
-        proposals.written(Lsn(9));
-        proposals.push(writing(1, 16 * PROPOSAL_BYTES_MAX));
-        proposals.settle((Lsn(0), 1), Lsn(9));
+        assert!(proposals.next_proposal(Lsn(0)).is_some());
+        proposals.mark_written(Lsn(9));
+        proposals.push(record_splitter(1, 16 * PROPOSAL_BYTES_MAX));
+        proposals.retire_completed((Lsn(0), 1), Lsn(9));
         assert!(proposals.in_flight.is_empty());
         assert!(
             proposals

@@ -56,9 +56,9 @@ impl Envelope {
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     /// Attempts since the peer's last message.
-    attempts: u8,
+    unanswered_attempts: u8,
     attempted_at: Time,
-    next_probe: Time,
+    next_probe_at: Time,
     /// Whether the latest probe has no response yet.
     is_probing: bool,
     /// Whether the peer has used a relay since the latest probe.
@@ -70,15 +70,16 @@ impl Link {
     /// Counts an outgoing message, and returns whether to send probes with it.
     fn count_attempt(&mut self, now: Time) -> bool {
         if now.since(self.attempted_at) >= ATTEMPT_GAP {
-            (self.attempts, self.attempted_at) = (self.attempts.saturating_add(1), now);
+            (self.unanswered_attempts, self.attempted_at) =
+                (self.unanswered_attempts.saturating_add(1), now);
         }
         // While a relay is in use, probes detect both its failure and the link's recovery.
-        let is_suspect = self.attempts >= ATTEMPTS_BEFORE_PROBING
+        let is_suspect = self.unanswered_attempts >= ATTEMPTS_BEFORE_PROBING
             || self.relay.is_some()
             || self.is_peer_relaying;
-        let is_due = is_suspect && now >= self.next_probe;
+        let is_due = is_suspect && now >= self.next_probe_at;
         if is_due {
-            (self.is_probing, self.next_probe) = (true, now + PROBE_INTERVAL);
+            (self.is_probing, self.next_probe_at) = (true, now + PROBE_INTERVAL);
             self.is_peer_relaying = false;
         }
         is_due
@@ -139,7 +140,7 @@ impl Router {
             if message.is_outer()
                 && let Some(link) = self.links.get_mut(&sender)
             {
-                link.attempts = 0;
+                link.unanswered_attempts = 0;
             }
             return Some((sender, message));
         };
@@ -165,7 +166,7 @@ impl Router {
             Envelope::ProbeResponse { .. } => {
                 // The fastest relay wins, but the direct link overrides it however slow it is.
                 if link.is_probing || relay.is_none() {
-                    (link.relay, link.is_probing, link.attempts) = (relay, false, 0);
+                    (link.relay, link.is_probing, link.unanswered_attempts) = (relay, false, 0);
                 }
                 None
             }

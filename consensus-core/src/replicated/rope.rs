@@ -22,11 +22,11 @@ impl Rope {
     pub(super) fn encode(value: &impl Wire) -> Self {
         let (mut buffer, mut splices) = (Vec::new(), Splices::with_bytes_min(SHARED_BYTES_MIN));
         value.encode_spliced(&mut buffer, &mut splices);
-        Self::spliced(buffer, splices)
+        Self::from_splices(buffer, splices)
     }
 
     /// The content of `buffer`, with the payloads of `splices` at their offsets.
-    pub(super) fn spliced(buffer: Vec<u8>, splices: Splices) -> Self {
+    pub(super) fn from_splices(buffer: Vec<u8>, splices: Splices) -> Self {
         let (buffer, payloads) = (Bytes::from(buffer), splices.into_payloads());
         let slices = Vec::with_capacity(2 * payloads.len() + 1);
         let (mut rope, mut start) = (Self { slices }, 0);
@@ -76,12 +76,12 @@ impl Rope {
         let mut joined = Vec::new();
         for (end, slice) in &self.slices[first..] {
             let start = end - slice.len();
-            let within = range.start.saturating_sub(start)..range.end.min(*end) - start;
-            if within.len() == range.len() {
-                return slice.slice(within);
+            let range_in_slice = range.start.saturating_sub(start)..range.end.min(*end) - start;
+            if range_in_slice.len() == range.len() {
+                return slice.slice(range_in_slice);
             }
             joined.reserve_exact(range.len() - joined.len());
-            joined.extend_from_slice(&slice[within]);
+            joined.extend_from_slice(&slice[range_in_slice]);
             if *end >= range.end {
                 break;
             }

@@ -4,8 +4,8 @@ use super::{
     Timer,
     command::Command,
     host::{Host, LogAlgorithm},
-    hosted::{GroupRequest, Hosted},
-    log::{Applied, Holder},
+    hosted::{GroupRequest, HostedNode},
+    log::{ApplyOutcome, HostClaim},
     rope::SHARED_BYTES_MIN,
 };
 use crate::{
@@ -17,7 +17,8 @@ use alloc::{boxed::Box, vec::Vec};
 use core::{ops::RangeInclusive, time::Duration};
 
 /// How long lazy records wait for a forced one before they are proposed alone.
-const LAZY: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(100);
+const LAZY_PROPOSAL_DELAY: RangeInclusive<Duration> =
+    Duration::from_millis(50)..=Duration::from_millis(100);
 /// The hosted node is asked to reclaim after this many bytes of commands.
 const RECLAIM_BYTES: usize = 16 << 20;
 /// The hosted node's log may be this many times as large as its checkpoint and the commits since.
@@ -31,9 +32,9 @@ const RECOVERY_NANOS_PER_RECORD: u64 = 3_000;
 const RECOVERY_NANOS_PER_BYTE: u64 = 4;
 
 /// The token of leadership transfers. It belongs to no incarnation, so a rejection ends none.
-const TRANSFER: Token = Token(0);
+const TRANSFER_TOKEN: Token = Token(0);
 /// The same for membership changes. The requester retries until the membership shows the change.
-const CHANGE: Token = Token(u64::MAX);
+const MEMBER_CHANGE_TOKEN: Token = Token(u64::MAX);
 
 /// This machine's role for the hosted node.
 #[derive(Clone)]
@@ -41,16 +42,16 @@ pub(super) enum Role<P: Protocol> {
     /// Not involved.
     Idle,
     /// Leads the group, and has proposed a new incarnation.
-    Asked { epoch: Epoch, attempt: u64 },
+    Claiming { epoch: Epoch, attempt: u64 },
     /// Runs the hosted node.
-    Hosting(Box<Hosted<P>>),
+    Hosting(Box<HostedNode<P>>),
 }
 
 impl<P: Protocol> Role<P> {
     pub(super) fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Idle => None,
-            Self::Asked { epoch, .. } => Some(*epoch),
+            Self::Claiming { epoch, .. } => Some(*epoch),
             Self::Hosting(hosted) => Some(hosted.epoch),
         }
     }
@@ -62,10 +63,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             Event::LeaderChanged { epoch, leader } => {
                 let (epoch, leader) = (*epoch, *leader);
                 (self.epoch, self.leader) = (epoch, leader);
-                self.hands_over &= leader.is_none();
+                self.is_transfer_pending &= leader.is_none();
                 let is_leader = leader == Some(self.config.node);
                 if !is_leader || self.role.epoch() != Some(epoch) {
-                    self.stop();
+                    self.end_incarnation();
                 }
                 if is_leader && matches!(self.role, Role::Idle) {
                     self.propose_incarnation();
@@ -77,34 +78,37 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     hosted.on_read_ready(*token, *index);
                 }
             }
-            Event::Appended { token: CHANGE, .. }
+            Event::Appended {
+                token: MEMBER_CHANGE_TOKEN,
+                ..
+            }
             | Event::Rejected {
-                token: Some(CHANGE),
+                token: Some(MEMBER_CHANGE_TOKEN),
                 ..
             } => {}
             // If a proposal of this incarnation was appended in another epoch, this machine was
             // deposed and re-elected in between.
             Event::Appended { token, epoch, .. } => {
-                if token.0 > self.since
+                if token.0 > self.last_stale_token
                     && self
                         .role
                         .epoch()
                         .is_some_and(|own_epoch| own_epoch != *epoch)
                 {
-                    self.lose(effects);
+                    self.end_incarnation_and_retry(effects);
                 }
             }
             // A rejected transfer to a chosen successor is retried with any successor. A rejected
             // proposal (next arm) is never retried, because later ones may have been accepted.
-            Event::Rejected { token, .. } if *token == Some(TRANSFER) => {
-                match self.successor.take() {
-                    Some(_) => self.ask_for_leader(None),
-                    None => self.hands_over = false,
+            Event::Rejected { token, .. } if *token == Some(TRANSFER_TOKEN) => {
+                match self.transfer_target.take() {
+                    Some(_) => self.request_transfer(None),
+                    None => self.is_transfer_pending = false,
                 }
             }
             Event::Rejected { token, .. } => {
-                if token.is_some_and(|token| token.0 > self.since) {
-                    self.lose(effects);
+                if token.is_some_and(|token| token.0 > self.last_stale_token) {
+                    self.end_incarnation_and_retry(effects);
                 }
             }
             Event::MembersChanged { index, members } => {
@@ -116,56 +120,57 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     /// If this replica leads, transfers leadership to `to`, or to any other machine.
-    pub(crate) fn hand_over(&mut self, to: Option<NodeId>) {
-        if self.leader == Some(self.config.node) && !self.hands_over {
-            self.hands_over = true;
+    pub(crate) fn transfer_leadership(&mut self, to: Option<NodeId>) {
+        if self.leader == Some(self.config.node) && !self.is_transfer_pending {
+            self.is_transfer_pending = true;
             // Do not pick a machine that is down: the leader may reject proposals while it waits
             // for the transfer.
-            let is_lost = |node| {
+            let is_inactive = |node| {
                 let view = self.replica().view();
                 let mut peers = view.iter().flat_map(|view| &view.peers);
                 peers.any(|peer| peer.node == node && peer.active == Some(false))
             };
-            let to = to.filter(|node| !is_lost(*node));
-            self.successor = to;
-            self.ask_for_leader(to);
+            let to = to.filter(|node| !is_inactive(*node));
+            self.transfer_target = to;
+            self.request_transfer(to);
         }
     }
 
-    /// Proposes a membership change, unless the membership is no longer that of entry `since`.
-    pub(crate) fn change_members(&mut self, since: Index, change: MemberChange) {
-        if matches!(self.members(), Some((_, index, true)) if index == since) {
-            let (token, changes) = (CHANGE, alloc::vec![change]);
+    /// Proposes a membership change, unless the membership is no longer that of entry `membership_index`.
+    pub(crate) fn change_members(&mut self, membership_index: Index, change: MemberChange) {
+        if matches!(self.members(), Some((_, index, true)) if index == membership_index) {
+            let (token, changes) = (MEMBER_CHANGE_TOKEN, alloc::vec![change]);
             self.group_requests
                 .push(Request::ChangeMembers { token, changes });
         }
     }
 
-    fn ask_for_leader(&mut self, to: Option<NodeId>) {
-        let token = TRANSFER;
+    fn request_transfer(&mut self, to: Option<NodeId>) {
+        let token = TRANSFER_TOKEN;
         self.group_requests
             .push(Request::TransferLeadership { token, to });
     }
 
     /// Ends the current incarnation, or the attempt to begin one.
-    fn stop(&mut self) {
+    fn end_incarnation(&mut self) {
         self.role = Role::Idle;
-        self.since = self.token;
+        self.last_stale_token = self.last_token;
         // Drop this incarnation's requests. Snapshot requests belong to the machine and are kept.
-        let of_run =
+        let belongs_to_incarnation =
             |request: &Request| matches!(request, Request::Propose { .. } | Request::Read { .. });
-        self.group_requests.retain(|request| !of_run(request));
+        self.group_requests
+            .retain(|request| !belongs_to_incarnation(request));
     }
 
-    /// Like [`Self::stop`], but schedules a retry if this machine still leads.
-    pub(super) fn lose(&mut self, effects: &mut Effects<Self>) {
-        self.stop();
+    /// Like [`Self::end_incarnation`], but schedules a retry if this machine still leads.
+    pub(super) fn end_incarnation_and_retry(&mut self, effects: &mut Effects<Self>) {
+        self.end_incarnation();
         if self.leader == Some(self.config.node) {
             effects.set_timer(Timer::Again, RETRY_DELAY);
         }
     }
 
-    pub(super) fn on_again(&mut self) {
+    pub(super) fn on_retry_timer(&mut self) {
         if self.leader == Some(self.config.node) && matches!(self.role, Role::Idle) {
             self.propose_incarnation();
         }
@@ -174,7 +179,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// Proposes a new incarnation.
     fn propose_incarnation(&mut self) {
         self.attempt += 1;
-        self.role = Role::Asked {
+        self.role = Role::Claiming {
             epoch: self.epoch,
             attempt: self.attempt,
         };
@@ -189,8 +194,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     fn propose(&mut self, commands: Commands) {
-        self.token += 1;
-        let token = Some(Token(self.token));
+        self.last_token += 1;
+        let token = Some(Token(self.last_token));
         self.group_requests
             .push(Request::Propose { token, commands });
     }
@@ -198,31 +203,33 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// Applies committed entries.
     fn apply(&mut self, now: Time, run: &Run, effects: &mut Effects<Self>) {
         assert!(
-            run.first() == self.applied.next(),
+            run.first() == self.applied_index.next(),
             "state machine safety: {run:?} is delivered after {}",
-            self.applied
+            self.applied_index
         );
-        self.mark();
-        let mut released = None;
+        self.record_snapshot_point();
+        let mut released_through = None;
         if run.kind() == EntryKind::Command {
             for command in run.shared_payloads() {
-                let before = self.log.reached();
+                let position_before = self.log.current_position();
                 match self.log.apply(command) {
-                    Applied::Began(holder) => {
-                        self.on_incarnation_started(now, holder, run.epoch(), effects)
+                    ApplyOutcome::IncarnationStarted(host_claim) => {
+                        self.on_incarnation_started(now, host_claim, run.epoch(), effects)
                     }
-                    Applied::Released(lsn) => released = Some(lsn),
-                    Applied::Wrote(lsn) => self.detach_record(lsn, run),
-                    Applied::Nothing if self.log.reached() != before => self.detach_part(),
-                    Applied::Nothing => {}
+                    ApplyOutcome::Released(lsn) => released_through = Some(lsn),
+                    ApplyOutcome::RecordWritten(lsn) => self.detach_record(lsn, run),
+                    ApplyOutcome::NoEffect if self.log.current_position() != position_before => {
+                        self.detach_part()
+                    }
+                    ApplyOutcome::NoEffect => {}
                 }
             }
         }
-        (self.applied, self.applied_epoch) = (run.last(), run.epoch());
-        self.fresh += run.payload_bytes();
-        self.uncompacted += run.payload_bytes();
-        if let Some(released) = released {
-            self.compact_released(released, effects);
+        (self.applied_index, self.applied_epoch) = (run.last(), run.epoch());
+        self.bytes_since_reclaim += run.payload_bytes();
+        self.bytes_since_snapshot += run.payload_bytes();
+        if let Some(released_through) = released_through {
+            self.compact_released(released_through, effects);
         }
         self.compact_if_due(effects);
     }
@@ -230,7 +237,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// On the host, keeps the record that `run` has just committed only once in memory.
     fn detach_record(&mut self, lsn: Lsn, run: &Run) {
         if let Role::Hosting(hosted) = &mut self.role {
-            let original = hosted.take_original(lsn);
+            let original = hosted.take_shared_encoding(lsn);
             // A short record would keep the long ones of its run alive.
             if original.is_some() || run.payload_bytes() >= SHARED_BYTES_MIN {
                 self.log.detach_last(original);
@@ -249,8 +256,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// An estimate of how long a new host is busy with recovery.
     pub(crate) fn recovery_time(&self) -> Duration {
-        let records = RECOVERY_NANOS_PER_RECORD * self.log.count() as u64;
-        Duration::from_nanos(records + RECOVERY_NANOS_PER_BYTE * self.log.bytes() as u64)
+        let record_nanos = RECOVERY_NANOS_PER_RECORD * self.log.count() as u64;
+        Duration::from_nanos(record_nanos + RECOVERY_NANOS_PER_BYTE * self.log.bytes() as u64)
     }
 
     /// Handles the committed start of an incarnation. If this machine proposed it, the hosted node
@@ -258,31 +265,32 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     fn on_incarnation_started(
         &mut self,
         now: Time,
-        holder: Holder,
+        host_claim: HostClaim,
         epoch: Epoch,
         effects: &mut Effects<Self>,
     ) {
-        let run = self.log.run;
-        self.note_host(run, holder.0);
+        let incarnation = self.log.incarnation;
+        self.note_host(incarnation, host_claim.0);
         let is_own_claim = match &self.role {
-            Role::Asked {
+            Role::Claiming {
                 epoch: claimed_epoch,
                 attempt,
-            } => holder == (self.config.node, self.boot, *attempt) && *claimed_epoch == epoch,
+            } => host_claim == (self.config.node, self.boot, *attempt) && *claimed_epoch == epoch,
             Role::Idle | Role::Hosting(_) => false,
         };
         if !is_own_claim {
             if matches!(self.role, Role::Hosting(_)) {
-                self.lose(effects);
+                self.end_incarnation_and_retry(effects);
             }
             return;
         }
-        self.log.join_records();
+        self.log.make_records_contiguous();
         let records = self.log.records_after(Lsn::ZERO);
-        match P::recover(self.config.hosted.clone(), run, records) {
+        match P::recover(self.config.hosted.clone(), incarnation, records) {
             Ok(protocol) => {
-                let (last, part) = (self.log.last, self.config.snapshot_part);
-                let mut hosted = Hosted::new(protocol, run, epoch, last, part);
+                let (last_lsn, part_bytes) = (self.log.last_lsn, self.config.snapshot_part_bytes);
+                let mut hosted =
+                    HostedNode::new(protocol, incarnation, epoch, last_lsn, part_bytes);
                 hosted.handle(now, Input::Start);
                 self.role = Role::Hosting(Box::new(hosted));
             }
@@ -290,28 +298,30 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    pub(super) fn note_host(&mut self, run: Boot, node: NodeId) {
-        if run >= self.host.0 {
-            self.host = (run, Some(node));
+    pub(super) fn note_host(&mut self, incarnation: Boot, node: NodeId) {
+        if incarnation >= self.latest_incarnation.0 {
+            self.latest_incarnation = (incarnation, Some(node));
         }
     }
 
-    pub(super) fn on_lazy(&mut self, run: Boot) {
+    pub(super) fn on_lazy_timer(&mut self, incarnation: Boot) {
         if let Role::Hosting(hosted) = &mut self.role
-            && hosted.run == run
-            && hosted.is_lazy()
+            && hosted.incarnation == incarnation
+            && hosted.has_unproposed_records()
         {
-            hosted.write();
-            let requests = hosted.propose();
-            self.take(requests);
+            hosted.queue_all_records();
+            let requests = hosted.take_proposals();
+            self.submit_group_requests(requests);
         }
     }
 
-    fn take(&mut self, requests: Vec<GroupRequest>) {
+    fn submit_group_requests(&mut self, requests: Vec<GroupRequest>) {
         for request in requests {
             match request {
                 GroupRequest::Write(commands) => self.propose(commands),
-                GroupRequest::Prove(token) => self.group_requests.push(Request::Read { token }),
+                GroupRequest::ProveLeadership(token) => {
+                    self.group_requests.push(Request::Read { token })
+                }
             }
         }
     }
@@ -324,22 +334,28 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             let Role::Hosting(hosted) = &mut self.role else {
                 return;
             };
-            let (reached, durable) = (self.log.reached(), effects.durable());
-            hosted.proposals.settle(reached, durable);
-            let was_lazy = hosted.is_lazy();
-            let unproven = self.config.unproven;
-            let mut requests = hosted.end_batch(now, unproven, &mut self.token, effects);
-            let run = hosted.run;
+            let (committed_position, durable) = (self.log.current_position(), effects.durable());
+            hosted
+                .proposals
+                .retire_completed(committed_position, durable);
+            let had_unproposed_records = hosted.has_unproposed_records();
+            let skips_leadership_proof = self.config.skips_leadership_proof;
+            let mut requests =
+                hosted.end_batch(now, skips_leadership_proof, &mut self.last_token, effects);
+            let incarnation = hosted.incarnation;
             for (timer, range) in hosted.take_timers() {
-                effects.timers.push((Timer::Hosted(run, timer), range));
+                effects
+                    .timers
+                    .push((Timer::Hosted(incarnation, timer), range));
             }
-            if hosted.is_lazy() && !was_lazy {
-                effects.set_timer(Timer::Lazy(run), LAZY);
+            if hosted.has_unproposed_records() && !had_unproposed_records {
+                effects.set_timer(Timer::Lazy(incarnation), LAZY_PROPOSAL_DELAY);
             }
-            let moved = hosted.advance(now, self.applied, self.log.last, effects);
-            let has_more = moved.is_some();
-            requests.extend(moved.into_iter().flatten());
-            self.take(requests);
+            let follow_up_requests =
+                hosted.advance_durable_lsn(now, self.applied_index, self.log.last_lsn, effects);
+            let has_more = follow_up_requests.is_some();
+            requests.extend(follow_up_requests.into_iter().flatten());
+            self.submit_group_requests(requests);
             if !has_more {
                 return;
             }
@@ -363,38 +379,41 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         // reclaim exactly up to the checkpoint. If the log grows without a new checkpoint, as with
         // transactions that abort, fall back to the general rule. A small checkpoint is treated
         // alike if much precedes it, because it may have been taken to free disk space.
-        if let Some((checkpoint, live)) = hosted.checkpoint()
-            && (growth::by_default(live) > 0 || self.log.bytes() > live + super::NEGLIGIBLE_BYTES)
+        if let Some((checkpoint, live_bytes)) = hosted.checkpoint()
+            && (growth::default_log_bytes_before_rewrite(live_bytes) > 0
+                || self.log.bytes() > live_bytes + super::NEGLIGIBLE_BYTES)
         {
             if self.log.lsn_at(0).is_some_and(|oldest| oldest < checkpoint) {
-                if self.log.last >= checkpoint.max(hosted.reclaim) {
-                    (self.fresh, self.rewritten) = (0, 0);
+                if self.log.last_lsn >= checkpoint.max(hosted.next_reclaim_lsn) {
+                    (self.bytes_since_reclaim, self.rewritten_bytes) = (0, 0);
                     hosted.handle(now, Input::Reclaim(checkpoint));
-                    hosted.reclaim = hosted.last().next();
+                    hosted.next_reclaim_lsn = hosted.last_lsn().next();
                 }
                 return;
             }
-            if growth::by_default(live) > 0
-                && self.log.bytes() < live.saturating_mul(CHECKPOINT_MULTIPLE_MAX)
+            if growth::default_log_bytes_before_rewrite(live_bytes) > 0
+                && self.log.bytes() < live_bytes.saturating_mul(CHECKPOINT_MULTIPLE_MAX)
             {
                 return;
             }
         }
         // Count bytes as well as records, because a snapshot holds them all. Rewritten bytes count
         // as fresh too, so require twice their size, or each reclaim would trigger the next.
-        let threshold = RECLAIM_BYTES.max(2 * self.rewritten);
-        let is_long = self.fresh >= threshold && count > 0;
-        if is_long || (count >= interval.max(1) && self.log.last >= hosted.reclaim) {
-            self.fresh = 0;
+        let threshold = RECLAIM_BYTES.max(2 * self.rewritten_bytes);
+        let exceeds_threshold = self.bytes_since_reclaim >= threshold && count > 0;
+        if exceeds_threshold
+            || (count >= interval.max(1) && self.log.last_lsn >= hosted.next_reclaim_lsn)
+        {
+            self.bytes_since_reclaim = 0;
             if let Some(before) = self.log.lsn_at(count / 2) {
-                let written_before = hosted.written();
+                let written_before = hosted.batch_bytes();
                 hosted.handle(now, Input::Reclaim(before));
-                self.rewritten = hosted.written() - written_before;
+                self.rewritten_bytes = hosted.batch_bytes() - written_before;
             }
             // Only records after the rewritten ones count towards the next reclaim. With more than
             // `interval` live records, each reclaim would otherwise trigger the next, and the
             // rewrites would crowd out the transactions that could end those records.
-            hosted.reclaim = Lsn(hosted.last().0 + interval as u64 / 8 + 1);
+            hosted.next_reclaim_lsn = Lsn(hosted.last_lsn().0 + interval as u64 / 8 + 1);
         }
     }
 }

@@ -29,12 +29,12 @@ use core::{
 
 /// The expected round trip of one part. After this, the leader sends an inquiry and shortens the
 /// parts.
-const EXPECTED: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(2);
+const PART_TIMEOUT: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(2);
 /// Number of unanswered inquiries that abort a transfer. The receiver keeps the parts that have
 /// arrived.
 const INQUIRIES_MAX: u8 = 5;
 /// Size of the first part. The size doubles with each timely part, and halves after a late one.
-const FIRST: usize = 64 << 10;
+const FIRST_PART_BYTES: usize = 64 << 10;
 const PART_BYTES_MIN: usize = 4 << 10;
 
 /// A snapshot of the hosted node's disk, up to some entry of the group's log.
@@ -51,21 +51,21 @@ pub(super) struct Snapshot {
 pub(super) struct OutgoingTransfer {
     id: SnapshotId,
     /// The offset of the last part sent; `None` before the first.
-    newest: Option<u64>,
+    last_sent_offset: Option<u64>,
     /// Bytes of the next part.
-    part: usize,
+    part_bytes: usize,
     /// Inquiries since the newest part.
     inquiries: u8,
 }
 
 /// A partly received snapshot. Lost in a crash.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Incoming {
+pub(super) struct IncomingTransfer {
     manifest: Box<Manifest>,
     state: Vec<u8>,
 }
 
-impl Incoming {
+impl IncomingTransfer {
     const fn new(manifest: Box<Manifest>) -> Self {
         let state = Vec::new();
         Self { manifest, state }
@@ -77,7 +77,7 @@ impl Incoming {
 
     /// Appends the next part. Returns false if it is not contiguous, or would exceed the snapshot's
     /// size.
-    fn take(&mut self, offset: u64, part: &[u8]) -> bool {
+    fn append_part(&mut self, offset: u64, part: &[u8]) -> bool {
         let fits =
             offset == self.received_bytes() && offset + part.len() as u64 <= self.manifest.size;
         if fits {
@@ -89,17 +89,17 @@ impl Incoming {
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// The last entry that the newest snapshot covers.
-    pub(super) fn compacted(&self) -> Index {
-        let newest = self
+    pub(super) fn snapshot_index(&self) -> Index {
+        let snapshot_indexes = self
             .snapshots
             .iter()
             .map(|snapshot| snapshot.manifest.index);
-        newest.max().unwrap_or(Index::ZERO)
+        snapshot_indexes.max().unwrap_or(Index::ZERO)
     }
 
     /// Whether a snapshot at `index` can be taken now, and would be the newest.
     pub(super) fn can_snapshot(&self, index: Index) -> bool {
-        self.members.is_some() && index > self.compacted() && self.unwritten.is_empty()
+        self.members.is_some() && index > self.snapshot_index() && self.pending_snapshots.is_empty()
     }
 
     /// Writes `state` as the snapshot at the applied entry `index`, whose epoch is `epoch`.
@@ -126,7 +126,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             size: state.len() as u64,
         });
         self.store_snapshot(
-            PendingSnapshot::new(manifest, state, FollowUp::Taken),
+            PendingSnapshot::new(manifest, state, FollowUp::ReportTaken),
             effects,
         );
     }
@@ -160,25 +160,27 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         if self.is_sending(to, id) {
             return;
         }
-        let sending = OutgoingTransfer {
+        let transfer = OutgoingTransfer {
             id,
-            newest: None,
-            part: FIRST.min(self.config.snapshot_part),
+            last_sent_offset: None,
+            part_bytes: FIRST_PART_BYTES.min(self.config.snapshot_part_bytes),
             inquiries: 0,
         };
-        self.sent.insert(to, sending);
+        self.outgoing_transfers.insert(to, transfer);
         self.send_part(to, id, 0..0, effects);
     }
 
     fn is_sending(&self, to: NodeId, id: SnapshotId) -> bool {
-        self.sent.get(&to).is_some_and(|sending| sending.id == id)
+        self.outgoing_transfers
+            .get(&to)
+            .is_some_and(|transfer| transfer.id == id)
     }
 
     fn send_part(
         &mut self,
         to: NodeId,
         id: SnapshotId,
-        bytes: Range<usize>,
+        byte_range: Range<usize>,
         effects: &mut Effects<Self>,
     ) {
         let Some(snapshot) = self.stored_snapshot(id) else {
@@ -186,18 +188,18 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         };
         let message = Message::Snapshot {
             manifest: snapshot.manifest.clone(),
-            at: bytes.start as u64,
-            part: snapshot.state.slice(bytes.clone()),
+            at: byte_range.start as u64,
+            part: snapshot.state.slice(byte_range.clone()),
         };
         effects.send(to, message);
-        effects.set_timer(Timer::Snapshot(to), EXPECTED);
-        if let Some(sending) = self.sent.get_mut(&to) {
-            sending.inquiries += u8::from(bytes.is_empty());
+        effects.set_timer(Timer::Snapshot(to), PART_TIMEOUT);
+        if let Some(transfer) = self.outgoing_transfers.get_mut(&to) {
+            transfer.inquiries += u8::from(byte_range.is_empty());
         }
     }
 
     /// Handles a replica's request for the bytes from `offset`.
-    pub(super) fn on_snapshot_wanted(
+    pub(super) fn on_part_request(
         &mut self,
         to: NodeId,
         id: SnapshotId,
@@ -207,19 +209,19 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let size = self
             .stored_snapshot(id)
             .map_or(0, |snapshot| snapshot.state.len());
-        let sending = self.sent.get_mut(&to);
-        let Some(sending) = sending.filter(|sending| sending.id == id) else {
+        let transfer = self.outgoing_transfers.get_mut(&to);
+        let Some(transfer) = transfer.filter(|transfer| transfer.id == id) else {
             return;
         };
-        if sending.inquiries == 0 {
+        if transfer.inquiries == 0 {
             // A late response to an inquiry. The next part is already in flight.
-            if sending.newest >= Some(offset) {
+            if transfer.last_sent_offset >= Some(offset) {
                 return;
             }
-            sending.part = (2 * sending.part).min(self.config.snapshot_part);
+            transfer.part_bytes = (2 * transfer.part_bytes).min(self.config.snapshot_part_bytes);
         }
-        (sending.newest, sending.inquiries) = (Some(offset), 0);
-        let part = sending.part;
+        (transfer.last_sent_offset, transfer.inquiries) = (Some(offset), 0);
+        let part_bytes = transfer.part_bytes;
         if offset > 0 {
             // Without progress reports, the group would abandon the transfer.
             let (peer, bytes) = (to, offset);
@@ -228,38 +230,38 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         match usize::try_from(offset).ok().filter(|start| *start < size) {
             Some(start) => {
-                let end = size.min(start.saturating_add(part));
+                let end = size.min(start.saturating_add(part_bytes));
                 self.send_part(to, id, start..end, effects);
             }
             None => {
-                self.sent.remove(&to);
+                self.outgoing_transfers.remove(&to);
                 effects.cancel_timer(Timer::Snapshot(to));
             }
         }
     }
 
     /// Handles a timeout while waiting for the request for the next part.
-    pub(super) fn on_snapshot_late(&mut self, peer: NodeId, effects: &mut Effects<Self>) {
-        let min_part_bytes = PART_BYTES_MIN.min(self.config.snapshot_part);
-        let Some(sending) = self.sent.get_mut(&peer) else {
+    pub(super) fn on_part_timeout(&mut self, peer: NodeId, effects: &mut Effects<Self>) {
+        let min_part_bytes = PART_BYTES_MIN.min(self.config.snapshot_part_bytes);
+        let Some(transfer) = self.outgoing_transfers.get_mut(&peer) else {
             return;
         };
-        let id = sending.id;
+        let id = transfer.id;
         // Only a leader retries. Otherwise this snapshot could displace one that the next leader is
         // sending.
-        if self.leader == Some(self.config.node) && sending.inquiries < INQUIRIES_MAX {
-            if sending.inquiries == 0 {
-                sending.part = (sending.part / 2).max(min_part_bytes);
+        if self.leader == Some(self.config.node) && transfer.inquiries < INQUIRIES_MAX {
+            if transfer.inquiries == 0 {
+                transfer.part_bytes = (transfer.part_bytes / 2).max(min_part_bytes);
             }
             return self.send_part(peer, id, 0..0, effects);
         }
-        self.sent.remove(&peer);
+        self.outgoing_transfers.remove(&peer);
         // If the snapshot has arrived after all, this report is harmless.
         self.group_requests
             .push(Request::SnapshotFailed { peer, id });
     }
 
-    pub(super) fn on_snapshot(
+    pub(super) fn on_snapshot_part(
         &mut self,
         from: NodeId,
         manifest: Box<Manifest>,
@@ -268,7 +270,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         effects: &mut Effects<Self>,
     ) {
         let (id, size) = (manifest.id, manifest.size);
-        let is_known = manifest.index <= self.applied || self.is_writing(id);
+        let is_known = manifest.index <= self.applied_index || self.is_writing_snapshot(id);
         if part.is_empty() && (is_known || self.stored_snapshot(id).is_some()) {
             effects.send(from, Message::SnapshotWanted { id, at: size });
         }
@@ -280,19 +282,30 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 .group_requests
                 .push(Request::SnapshotReceived { from, manifest });
         }
-        let other = |incoming: &Incoming| incoming.manifest.id != id;
-        if offset == 0 && self.incoming.as_ref().is_none_or(other) {
-            self.incoming = Some(Incoming::new(manifest));
+        let is_other_snapshot = |incoming: &IncomingTransfer| incoming.manifest.id != id;
+        if offset == 0
+            && self
+                .incoming_transfer
+                .as_ref()
+                .is_none_or(is_other_snapshot)
+        {
+            self.incoming_transfer = Some(IncomingTransfer::new(manifest));
         }
-        let Some(incoming) = self.incoming.as_mut().filter(|incoming| !other(incoming)) else {
+        let Some(incoming) = self
+            .incoming_transfer
+            .as_mut()
+            .filter(|incoming| !is_other_snapshot(incoming))
+        else {
             return;
         };
-        let (was_accepted, received_bytes) =
-            (incoming.take(offset, part), incoming.received_bytes());
+        let (was_accepted, received_bytes) = (
+            incoming.append_part(offset, part),
+            incoming.received_bytes(),
+        );
         if received_bytes == incoming.manifest.size
-            && let Some(Incoming { manifest, state }) = self.incoming.take()
+            && let Some(IncomingTransfer { manifest, state }) = self.incoming_transfer.take()
         {
-            let follow_up = FollowUp::Received(from);
+            let follow_up = FollowUp::ReportReceived(from);
             self.store_snapshot(
                 PendingSnapshot::new(manifest, Bytes::from(state).into(), follow_up),
                 effects,
@@ -321,48 +334,52 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 manifest.id
             );
         };
-        (self.log, self.uncompacted) = (log, 0);
-        self.marks.clear();
-        self.restored += 1;
-        (self.applied, self.applied_epoch) = (manifest.index, manifest.epoch);
-        if let Some((node, ..)) = self.log.holder {
-            self.note_host(self.log.run, node);
+        (self.log, self.bytes_since_snapshot) = (log, 0);
+        self.snapshot_points.clear();
+        self.restore_count += 1;
+        (self.applied_index, self.applied_epoch) = (manifest.index, manifest.epoch);
+        if let Some((node, ..)) = self.log.host_claim {
+            self.note_host(self.log.incarnation, node);
         }
         // A start that was proposed earlier may precede the release of records that a trailing
         // snapshot omits.
-        self.lose(effects);
+        self.end_incarnation_and_retry(effects);
     }
 
     /// Drops unneeded snapshots, and returns the first LSN that the others occupy. Keeps the one
     /// that the group's log depends on, the newest, those being sent, and all that are still to be
     /// restored: a newer one may arrive while those are being written.
-    pub(super) fn forget_snapshots(&mut self) -> Option<Lsn> {
-        let rests_on = self.group.protocol.snapshot();
-        let newest = self.compacted();
-        let sent = &self.sent;
+    pub(super) fn prune_snapshots(&mut self) -> Option<Lsn> {
+        let base_snapshot = self.group.protocol.snapshot();
+        let newest_index = self.snapshot_index();
+        let transfers = &self.outgoing_transfers;
         self.snapshots.retain(|snapshot| {
             let Manifest { id, index, .. } = *snapshot.manifest;
-            let is_sent = sent.values().any(|sending| sending.id == id);
-            Some(id) == rests_on || index == newest || index > self.applied || is_sent
+            let is_being_sent = transfers.values().any(|transfer| transfer.id == id);
+            Some(id) == base_snapshot
+                || index == newest_index
+                || index > self.applied_index
+                || is_being_sent
         });
         self.snapshots.iter().map(|snapshot| snapshot.lsn).min()
     }
 
     /// Rewrites the snapshots whose records precede `before`.
     pub(super) fn reclaim_snapshots(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        let old = self
+        let old_snapshots = self
             .snapshots
             .iter()
             .filter(|snapshot| snapshot.lsn < before);
-        let old = old.filter(|snapshot| !self.is_writing(snapshot.manifest.id));
+        let old_snapshots =
+            old_snapshots.filter(|snapshot| !self.is_writing_snapshot(snapshot.manifest.id));
         let renewed = |snapshot: &Snapshot| {
             PendingSnapshot::new(
                 snapshot.manifest.clone(),
                 snapshot.state.clone(),
-                FollowUp::Renewed,
+                FollowUp::ReleaseOldCopy,
             )
         };
-        let renewed: Vec<PendingSnapshot> = old.map(renewed).collect();
+        let renewed: Vec<PendingSnapshot> = old_snapshots.map(renewed).collect();
         for snapshot in renewed {
             self.store_snapshot(snapshot, effects);
         }

@@ -4,7 +4,7 @@ mod pool;
 mod service_task;
 
 pub(super) use pool::Pool;
-pub(super) use service_task::{ServiceChannel, run, run_aside};
+pub(super) use service_task::{ServiceChannel, run, run_on_blocking_threads};
 
 use super::{
     clock::Clock,
@@ -38,25 +38,25 @@ pub(super) struct ServiceRunner<A: Algorithm> {
     /// The value that the pump was last given.
     compaction: Option<Compaction>,
     /// Publishes the membership to the transport.
-    group: watch::Sender<Option<Arc<Group>>>,
+    membership_tx: watch::Sender<Option<Arc<Group>>>,
     /// Set once the state no longer matches the log. Nothing may be applied after that.
-    broken: Option<Broken>,
+    failure: Option<ServiceFailure>,
     outbox: Outbox<A>,
     /// The number of calls passed to the service that have no response yet.
-    open: usize,
+    open_call_count: usize,
     calls: Arc<Calls>,
-    submitted: VecDeque<QueuedCall>,
-    abandoned: Vec<CallId>,
+    queued_calls: VecDeque<QueuedCall>,
+    abandoned_calls: Vec<CallId>,
     wakers: Vec<Waker>,
     counters: Arc<Counters>,
     clock: Clock,
-    batch: usize,
+    batch_calls_max: usize,
 }
 
 impl<A: Algorithm> ServiceRunner<A> {
     pub(super) fn new(
         (service, snapshots): (Box<dyn Service<A> + Send>, Option<Snapshots>),
-        group: watch::Sender<Option<Arc<Group>>>,
+        membership_tx: watch::Sender<Option<Arc<Group>>>,
         calls: Arc<Calls>,
         counters: Arc<Counters>,
         clock: Clock,
@@ -65,15 +65,15 @@ impl<A: Algorithm> ServiceRunner<A> {
         Self {
             service,
             snapshots,
-            group,
+            membership_tx,
             compaction: None,
-            broken: None,
+            failure: None,
             outbox: Outbox::default(),
-            open: 0,
+            open_call_count: 0,
             calls,
-            submitted: VecDeque::new(),
-            batch: options.batch,
-            abandoned: Vec::new(),
+            queued_calls: VecDeque::new(),
+            batch_calls_max: options.batch,
+            abandoned_calls: Vec::new(),
             wakers: Vec::new(),
             counters,
             clock,
@@ -83,10 +83,11 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// Fetches newly submitted and abandoned calls. Returns whether there is any work, including
     /// reports from the snapshot keeper.
     pub(super) fn take_calls(&mut self) -> bool {
-        if self.submitted.is_empty() {
-            self.calls.take(&mut self.submitted, &mut self.abandoned);
+        if self.queued_calls.is_empty() {
+            self.calls
+                .take_queued(&mut self.queued_calls, &mut self.abandoned_calls);
         }
-        !self.submitted.is_empty() || !self.abandoned.is_empty() || self.has_reports()
+        !self.queued_calls.is_empty() || !self.abandoned_calls.is_empty() || self.has_reports()
     }
 
     fn has_reports(&self) -> bool {
@@ -94,11 +95,11 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     /// The fatal error that stops the node, if any. It is returned only once.
-    pub(super) fn take_broken(&mut self) -> Option<NodeError> {
-        match self.broken.replace(Broken::Reported) {
-            Some(Broken::Now(error)) => Some(error),
-            before => {
-                self.broken = before;
+    pub(super) fn take_failure(&mut self) -> Option<NodeError> {
+        match self.failure.replace(ServiceFailure::Reported) {
+            Some(ServiceFailure::Unreported(error)) => Some(error),
+            previous_failure => {
+                self.failure = previous_failure;
                 None
             }
         }
@@ -111,17 +112,18 @@ impl<A: Algorithm> ServiceRunner<A> {
         let Some(snapshots) = &self.snapshots else {
             return;
         };
-        let (reports, is_wanted) = (snapshots.take(), snapshots.take_wanted());
-        let is_due = snapshots.take_due();
-        if let Some(bytes) = snapshots.take_changed() {
+        let (reports, is_snapshot_requested) =
+            (snapshots.take_reports(), snapshots.take_snapshot_request());
+        let is_compaction_due = snapshots.take_compaction_request();
+        if let Some(bytes) = snapshots.take_new_interval() {
             self.service.set_snapshot_bytes(bytes);
         }
         for report in reports {
             self.service.snapshot(now, report, &mut self.outbox);
         }
-        if is_wanted {
+        if is_snapshot_requested {
             self.service.keep_snapshot(now, &mut self.outbox);
-        } else if is_due {
+        } else if is_compaction_due {
             self.service.shorten_log(now, &mut self.outbox);
         }
         if !self.outbox.snapshots.is_empty() {
@@ -135,7 +137,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         if let Some(snapshots) = &self.snapshots {
             let compaction = self.service.compaction();
             if mem::replace(&mut self.compaction, compaction) != compaction {
-                snapshots.reports.note_compaction(compaction);
+                snapshots.reports.set_compaction(compaction);
             }
         }
     }
@@ -143,7 +145,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// Executes the service's snapshot orders. Must run before the service gets any other input.
     fn execute_snapshot_orders(&mut self, now: Time) {
         for order in mem::take(&mut self.outbox.snapshots) {
-            let failure = match submit(
+            let failure = match submit_snapshot_order(
                 order,
                 self.snapshots.as_ref(),
                 self.calls.reports().budget(),
@@ -151,12 +153,12 @@ impl<A: Algorithm> ServiceRunner<A> {
                 Ok(None) => None,
                 Ok(Some(report @ SnapshotReport::Opened { .. })) => {
                     let mut report = Some(report);
-                    let restored = restore(&mut || {
+                    let restore_result = run_restore(&mut || {
                         if let Some(report) = report.take() {
                             self.service.snapshot(now, report, &mut self.outbox);
                         }
                     });
-                    restored.err().or_else(|| {
+                    restore_result.err().or_else(|| {
                         let reason = self.service.failure()?.into();
                         Some(NodeError::State { reason })
                     })
@@ -168,7 +170,7 @@ impl<A: Algorithm> ServiceRunner<A> {
                 Err(reason) => Some(NodeError::Restore { reason }),
             };
             if let Some(error) = failure {
-                self.broken = Some(Broken::Now(error));
+                self.failure = Some(ServiceFailure::Unreported(error));
                 return;
             }
         }
@@ -176,27 +178,27 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// The number of calls that were fetched but not yet handled.
     pub(super) fn fetched_calls(&self) -> usize {
-        self.submitted.len()
+        self.queued_calls.len()
     }
 
     /// Passes snapshot reports, up to one batch of fetched calls, and abandonments to the service.
     pub(super) fn handle_calls(&mut self, now: Time) {
         self.handle_reports(now);
-        if !self.abandoned.is_empty() {
+        if !self.abandoned_calls.is_empty() {
             self.drop_abandoned();
         }
-        let mut submitted = mem::take(&mut self.submitted);
-        for submitted in submitted.drain(..self.batch.min(submitted.len())) {
-            self.call(now, submitted);
+        let mut queued_calls = mem::take(&mut self.queued_calls);
+        for queued_calls in queued_calls.drain(..self.batch_calls_max.min(queued_calls.len())) {
+            self.handle_call(now, queued_calls);
         }
-        self.submitted = submitted;
-        for id in self.abandoned.drain(..) {
+        self.queued_calls = queued_calls;
+        for id in self.abandoned_calls.drain(..) {
             if self.calls.release(id) {
-                self.open -= 1;
+                self.open_call_count -= 1;
                 self.service.abandon(now, id, &mut self.outbox);
             }
         }
-        self.counters.calls_open.set(self.open as u64);
+        self.counters.calls_open.set(self.open_call_count as u64);
         let unsettled = self.service.unsettled();
         self.counters.unsettled.set(unsettled as u64);
     }
@@ -204,93 +206,97 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// Drops the calls that were abandoned before the service saw them, so that they never execute.
     #[cold]
     fn drop_abandoned(&mut self) {
-        let (abandoned, calls) = (&mut self.abandoned, &self.calls);
-        abandoned.sort_unstable();
-        self.submitted.retain(
-            |submitted| match abandoned.binary_search(&submitted.call.id) {
+        let (abandoned_calls, calls) = (&mut self.abandoned_calls, &self.calls);
+        abandoned_calls.sort_unstable();
+        self.queued_calls.retain(|queued_calls| {
+            match abandoned_calls.binary_search(&queued_calls.call.id) {
                 Ok(position) => {
-                    calls.release(abandoned.remove(position));
+                    calls.release(abandoned_calls.remove(position));
                     false
                 }
                 Err(_) => true,
-            },
-        );
+            }
+        });
     }
 
     #[inline]
-    fn call(&mut self, now: Time, submitted: QueuedCall) {
-        if self.calls.reports().is_full() && !self.needs_no_disk_space(&submitted) {
-            return self.refuse(submitted.call.id, Refusal::DiskFull);
+    fn handle_call(&mut self, now: Time, queued_calls: QueuedCall) {
+        if self.calls.reports().is_full() && !self.needs_no_disk_space(&queued_calls) {
+            return self.reject(queued_calls.call.id, Refusal::DiskFull);
         }
         let reports = self.calls.reports();
-        if !reports.budget().admits(submitted.call.body.len())
-            && !self.needs_no_disk_space(&submitted)
+        if !reports.budget().try_admit(queued_calls.call.body.len())
+            && !self.needs_no_disk_space(&queued_calls)
         {
             // The pump renews the allowance if there is room.
-            reports.ask_to_reclaim();
+            reports.request_reclaim();
             self.counters.refused_busy.add_shared(1);
-            return self.refuse(submitted.call.id, Refusal::Busy);
+            return self.reject(queued_calls.call.id, Refusal::Busy);
         }
         // Operator requests are exempt from the limit: one may be needed to end an overload, and a
         // service handles only one at a time.
-        if submitted.manage.is_none() && self.open >= self.calls.open_limit() {
+        if queued_calls.manage_request.is_none() && self.open_call_count >= self.calls.open_limit()
+        {
             self.counters.refused_busy.add_shared(1);
-            return self.refuse(submitted.call.id, Refusal::Busy);
+            return self.reject(queued_calls.call.id, Refusal::Busy);
         }
-        if let Some(instant) = submitted.accepted {
-            let accepted = self.clock.time(instant);
+        if let Some(instant) = queued_calls.accepted_at {
+            let accepted_at = self.clock.time_of(instant);
             self.counters.queue_count.add(1);
-            self.counters.queue_ns.span(now.since(accepted));
+            self.counters.queue_ns.add_duration(now.since(accepted_at));
         }
-        self.open += 1;
+        self.open_call_count += 1;
         self.counters.calls.add(1);
-        if let Some(request) = submitted.manage {
-            let id = submitted.call.id;
+        if let Some(request) = queued_calls.manage_request {
+            let id = queued_calls.call.id;
             return self.service.manage(now, id, *request, &mut self.outbox);
         }
-        self.service.call(now, submitted.call, &mut self.outbox);
+        self.service.call(now, queued_calls.call, &mut self.outbox);
     }
 
     /// Whether a call can be served while the disk is full.
     #[cold]
-    fn needs_no_disk_space(&self, submitted: &QueuedCall) -> bool {
-        match submitted.manage.as_deref() {
+    fn needs_no_disk_space(&self, queued_calls: &QueuedCall) -> bool {
+        match queued_calls.manage_request.as_deref() {
             // The new leader may have disk space.
             Some(Manage::Transfer(_)) => true,
             Some(Manage::Change(_)) => false,
-            None => self.service.only_reads(&submitted.call),
+            None => self.service.only_reads(&queued_calls.call),
         }
     }
 
     #[cold]
-    fn refuse(&mut self, id: CallId, refusal: Refusal) {
+    fn reject(&mut self, id: CallId, refusal: Refusal) {
         let mut responses = alloc::vec![(id, Answer::Refused(refusal))];
         self.calls
             .deliver_responses(&mut responses, &mut self.wakers, drop);
     }
 
-    /// Passes `events` to the service. `is_over` is called before each event, and the remaining
+    /// Passes `events` to the service. `is_stopping` is called before each event, and the remaining
     /// events are dropped once it returns `true`: the node has stopped, and its log still has them.
     pub(super) fn handle_events(
         &mut self,
         now: Time,
         events: &mut Vec<A::Event>,
-        is_over: impl Fn() -> bool,
+        is_stopping: impl Fn() -> bool,
     ) {
         self.counters.events.add(events.len() as u64);
-        let handled = catch_unwind(AssertUnwindSafe(|| {
-            self.deliver_events(now, events, is_over)
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            self.deliver_events(now, events, is_stopping)
         }));
-        if let Err(panic) = handled {
+        if let Err(panic) = result {
             // A panic outside application code is a bug in this crate, so propagate it.
             let Some(entry) = self.service.applying() else {
                 resume_unwind(panic);
             };
             let reason = with_remedy(panic_message(&*panic));
-            self.broken = Some(Broken::Now(NodeError::Apply { entry, reason }));
+            self.failure = Some(ServiceFailure::Unreported(NodeError::Apply {
+                entry,
+                reason,
+            }));
             self.outbox = Outbox::default();
         }
-        self.publish_group();
+        self.publish_membership();
         self.publish_compaction();
         if let Some(applied) = self.service.applied() {
             self.counters.applied.set(applied.0);
@@ -301,21 +307,21 @@ impl<A: Algorithm> ServiceRunner<A> {
         &mut self,
         now: Time,
         events: &mut Vec<A::Event>,
-        is_over: impl Fn() -> bool,
+        is_stopping: impl Fn() -> bool,
     ) {
         for event in events.drain(..) {
-            if self.broken.is_some() || is_over() {
+            if self.failure.is_some() || is_stopping() {
                 continue;
             }
             self.service.event(now, event, &mut self.outbox);
             if let Some(reason) = self.service.failure().map(String::from) {
-                self.broken = Some(Broken::Now(NodeError::State { reason }));
+                self.failure = Some(ServiceFailure::Unreported(NodeError::State { reason }));
                 self.outbox = Outbox::default();
                 continue;
             }
             // Publish now, before a slow restore or a long replay. Until then the transport would
             // address peers by the initial membership.
-            self.publish_group();
+            self.publish_membership();
             if !self.outbox.snapshots.is_empty() {
                 self.execute_snapshot_orders(now);
             }
@@ -323,24 +329,25 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     /// Passes a new membership to the transport.
-    fn publish_group(&mut self) {
-        if let Some(group) = self.outbox.group.take() {
-            self.group.send_replace(Some(Arc::from(group)));
+    fn publish_membership(&mut self) {
+        if let Some(membership_tx) = self.outbox.group.take() {
+            self.membership_tx
+                .send_replace(Some(Arc::from(membership_tx)));
         }
     }
 
     /// The earlier of the service's next wake-up and the end of the wait for more calls to batch.
     pub(super) fn next_wake(&self) -> Option<Time> {
-        let gathered = self.calls.commit_delay_end();
-        let gathered = gathered.map(|until| self.clock.time(until));
-        [self.service.next_wake(), gathered]
+        let commit_delay_end = self.calls.commit_delay_end();
+        let commit_delay_end = commit_delay_end.map(|until| self.clock.time_of(until));
+        [self.service.next_wake(), commit_delay_end]
             .into_iter()
             .flatten()
             .min()
     }
 
     /// The service's own next wake-up.
-    pub(super) fn service_wake(&self) -> Option<Time> {
+    pub(super) fn next_service_wake(&self) -> Option<Time> {
         self.service.next_wake()
     }
 
@@ -361,7 +368,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     pub(super) const fn open_calls(&self) -> usize {
-        self.open
+        self.open_call_count
     }
 
     /// Delivers the service's responses to the waiting callers.
@@ -369,16 +376,19 @@ impl<A: Algorithm> ServiceRunner<A> {
         if self.outbox.answers.is_empty() {
             return;
         }
-        let (clock, counters, open) = (self.clock, &self.counters, &mut self.open);
+        let (clock, counters, open_call_count) =
+            (self.clock, &self.counters, &mut self.open_call_count);
         // Read the clock at most once, and only if one of these calls is timed.
         let mut now = None;
         counters.answers.add(self.outbox.answers.len() as u64);
         let on_completed = |completion: CompletedCall| {
-            *open -= 1;
-            if let Some(accepted) = completion.accepted {
+            *open_call_count -= 1;
+            if let Some(accepted_at) = completion.accepted_at {
                 let now = *now.get_or_insert_with(|| clock.now());
                 counters.total_count.add(1);
-                counters.total_ns.span(now.since(clock.time(accepted)));
+                counters
+                    .total_ns
+                    .add_duration(now.since(clock.time_of(accepted_at)));
             }
         };
         let responses = &mut self.outbox.answers;
@@ -390,13 +400,13 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.calls
             .deliver_responses(responses, &mut self.wakers, on_completed);
-        self.counters.calls_open.set(self.open as u64);
+        self.counters.calls_open.set(self.open_call_count as u64);
     }
 }
 
 /// Why the service has stopped applying.
-enum Broken {
-    Now(NodeError),
+enum ServiceFailure {
+    Unreported(NodeError),
     /// The error has already been returned.
     Reported,
 }
@@ -406,14 +416,16 @@ enum Broken {
 ///
 /// # Errors
 /// Why a snapshot cannot be opened.
-fn submit(
+fn submit_snapshot_order(
     order: SnapshotOrder,
     snapshots: Option<&Snapshots>,
     budget: &Arc<SpaceBudget>,
 ) -> Result<Option<SnapshotReport>, String> {
     Ok(match (order, snapshots) {
         (SnapshotOrder::Keep { manifest, chunks }, Some(snapshots)) => {
-            snapshots.keeper.keep(manifest, budget.track(chunks));
+            snapshots
+                .keeper
+                .keep(manifest, budget.track_snapshot(chunks));
             None
         }
         (
@@ -429,7 +441,7 @@ fn submit(
         }
         (SnapshotOrder::Open { manifest }, Some(snapshots)) => {
             let chunks = snapshots.keeper.open(&manifest)?;
-            snapshots.reports.note_size(manifest.size);
+            snapshots.reports.set_snapshot_size(manifest.size);
             Some(SnapshotReport::Opened { manifest, chunks })
         }
         (SnapshotOrder::Keep { manifest, .. }, None) => Some(SnapshotReport::NotKept(manifest.id)),
@@ -442,7 +454,7 @@ fn submit(
 }
 
 /// Runs the application's restore, which may block or panic.
-fn restore(work: &mut dyn FnMut()) -> Result<(), NodeError> {
+fn run_restore(work: &mut dyn FnMut()) -> Result<(), NodeError> {
     catch_unwind(AssertUnwindSafe(|| set_aside(work))).map_err(|panic| {
         let reason = panic_message(&*panic);
         NodeError::Restore { reason }
@@ -480,6 +492,6 @@ pub fn set_aside<T>(work: impl FnOnce() -> T) -> T {
 
 impl<A: Algorithm> Drop for ServiceRunner<A> {
     fn drop(&mut self) {
-        self.calls.end(mem::take(&mut self.submitted));
+        self.calls.complete_all(mem::take(&mut self.queued_calls));
     }
 }

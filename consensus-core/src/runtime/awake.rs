@@ -17,7 +17,7 @@ use core::{
 /// groups.
 const DELAY_PER_GROUP: Duration = Duration::from_micros(200);
 /// The longest round trip to which timeouts adapt.
-const QUEUE_MAX: Duration = super::timeout_scaler::ROUND_TRIP_MAX;
+const QUEUEING_DELAY_MAX: Duration = super::timeout_scaler::ROUND_TRIP_MAX;
 
 /// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`Context::among`](super::Context::among). Cheap to
 /// clone.
@@ -29,16 +29,16 @@ impl AwakeGroups {
     #[must_use]
     pub fn queue_of(groups: usize) -> Duration {
         let groups = u32::try_from(groups).unwrap_or(u32::MAX);
-        (DELAY_PER_GROUP * groups).min(QUEUE_MAX)
+        (DELAY_PER_GROUP * groups).min(QUEUEING_DELAY_MAX)
     }
 
     /// Registers a starting group, as awake.
-    pub(super) fn enter(&self) -> AwakeRegistration {
+    pub(super) fn register(&self) -> AwakeRegistration {
         self.0.fetch_add(1, Relaxed);
         AwakeRegistration {
-            all: self.clone(),
+            awake_groups: self.clone(),
             is_awake: true,
-            last: (Time::ZERO, Duration::ZERO),
+            last_estimate: (Time::ZERO, Duration::ZERO),
         }
     }
 }
@@ -46,18 +46,18 @@ impl AwakeGroups {
 /// One group's registration in [`AwakeGroups`]. Dropping it unregisters the group.
 #[derive(Debug)]
 pub(super) struct AwakeRegistration {
-    all: AwakeGroups,
+    awake_groups: AwakeGroups,
     is_awake: bool,
     /// The time and result of the last call to `queue`.
-    last: (Time, Duration),
+    last_estimate: (Time, Duration),
 }
 
 impl AwakeRegistration {
     #[inline]
     pub(super) fn set_awake(&mut self, is_awake: bool) {
         match (core::mem::replace(&mut self.is_awake, is_awake), is_awake) {
-            (false, true) => self.all.0.fetch_add(1, Relaxed),
-            (true, false) => self.all.0.fetch_sub(1, Relaxed),
+            (false, true) => self.awake_groups.0.fetch_add(1, Relaxed),
+            (true, false) => self.awake_groups.0.fetch_sub(1, Relaxed),
             _ => return,
         };
     }
@@ -65,12 +65,15 @@ impl AwakeRegistration {
     /// Estimates how long a message queues behind those of other groups. The estimate decays
     /// slowly: when thousands of groups quiesce together, a heartbeat scheduled with the old
     /// interval must still arrive in time.
-    pub(super) fn queue(&mut self, now: Time) -> Duration {
-        let others = self.all.0.load(Relaxed) - usize::from(self.is_awake);
-        let (updated_at, before) = self.last;
-        let decayed = before.saturating_sub(now.since(updated_at) / 4);
-        self.last = (now, AwakeGroups::queue_of(others).max(decayed));
-        self.last.1
+    pub(super) fn queueing_delay(&mut self, now: Time) -> Duration {
+        let other_awake_count = self.awake_groups.0.load(Relaxed) - usize::from(self.is_awake);
+        let (updated_at, previous_delay) = self.last_estimate;
+        let decayed_delay = previous_delay.saturating_sub(now.since(updated_at) / 4);
+        self.last_estimate = (
+            now,
+            AwakeGroups::queue_of(other_awake_count).max(decayed_delay),
+        );
+        self.last_estimate.1
     }
 }
 
@@ -85,29 +88,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_counts_for_the_others_until_it_rests_or_ends() {
-        let all = AwakeGroups::default();
-        let (mut first, mut other) = (all.enter(), all.enter());
+    fn a_group_counts_as_awake_until_it_quiesces_or_is_dropped() {
+        let awake_groups = AwakeGroups::default();
+        let (mut first, mut other) = (awake_groups.register(), awake_groups.register());
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
         other.set_awake(true);
         assert_eq!(
-            (first.queue(at(0)), other.queue(at(0))),
+            (first.queueing_delay(at(0)), other.queueing_delay(at(0))),
             (DELAY_PER_GROUP, DELAY_PER_GROUP)
         );
         other.set_awake(false);
         other.set_awake(false);
         assert_eq!(
-            first.queue(at(0) + 2 * DELAY_PER_GROUP),
+            first.queueing_delay(at(0) + 2 * DELAY_PER_GROUP),
             DELAY_PER_GROUP / 2,
             "not immediately"
         );
         assert_eq!(
-            (first.queue(at(1)), other.queue(at(1))),
+            (first.queueing_delay(at(1)), other.queueing_delay(at(1))),
             (Duration::ZERO, DELAY_PER_GROUP)
         );
         other.set_awake(true);
-        assert_eq!(first.queue(at(2)), DELAY_PER_GROUP);
+        assert_eq!(first.queueing_delay(at(2)), DELAY_PER_GROUP);
         drop(other);
-        assert_eq!(first.queue(at(3)), Duration::ZERO);
+        assert_eq!(first.queueing_delay(at(3)), Duration::ZERO);
     }
 }

@@ -9,9 +9,9 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 /// A replica has caught up when its lag is at most this.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(500);
+const CAUGHT_UP_LAG_MAX: Duration = Duration::from_millis(500);
 /// It has fallen behind again when its lag exceeds this.
-const BEHIND_AFTER: Duration = Duration::from_secs(3);
+const FALLEN_BEHIND_LAG: Duration = Duration::from_secs(3);
 
 /// Why a replica has not caught up with its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -26,52 +26,54 @@ pub enum Lag {
 }
 
 /// The commit index of one replica, and that of its leader if it is known.
-pub(super) type Commits = (Index, Option<Index>);
+pub(super) type CommitIndexes = (Index, Option<Index>);
 
 /// The lag of each replicated log of a node.
 #[derive(Debug, Default)]
-pub(super) struct CatchUp {
+pub(super) struct LagTracker {
     logs: Vec<LogLag>,
     /// Whether the node's applied index refers to its only log.
-    counts_applied: bool,
+    uses_applied_index: bool,
 }
 
 #[derive(Debug, Default)]
 struct LogLag {
-    commits: Commits,
+    commits: CommitIndexes,
     /// A commit index of the leader that the replica has not reached, and since when.
     target: Option<(Option<Index>, Time)>,
-    /// The previous target was reached within [`CAUGHT_UP_WITHIN`].
-    was_quick: bool,
-    is_current: bool,
+    /// The previous target was reached within [`CAUGHT_UP_LAG_MAX`].
+    met_previous_target: bool,
+    is_caught_up: bool,
 }
 
 impl LogLag {
     fn measure(&mut self, now: Time, applied: Option<Index>) -> Option<Lag> {
-        let (reached, leader) = (applied.unwrap_or(self.commits.0), self.commits.1);
-        if leader.is_some_and(|leader| reached >= leader) {
-            (self.target, self.is_current) = (None, true);
+        let (local_index, leader_commit) = (applied.unwrap_or(self.commits.0), self.commits.1);
+        if leader_commit.is_some_and(|leader_commit| local_index >= leader_commit) {
+            (self.target, self.is_caught_up) = (None, true);
             return None;
         }
-        let (target, since) = self.target.unwrap_or((leader, now));
-        let (target, waited) = (target.or(leader), now.since(since));
-        self.is_current &= waited <= BEHIND_AFTER;
-        self.target = Some((target, since));
-        if target.is_some_and(|target| reached >= target) {
+        let (target, target_set_at) = self.target.unwrap_or((leader_commit, now));
+        let (target, target_age) = (target.or(leader_commit), now.since(target_set_at));
+        self.is_caught_up &= target_age <= FALLEN_BEHIND_LAG;
+        self.target = Some((target, target_set_at));
+        if target.is_some_and(|target| local_index >= target) {
             // A stale target, as from a new leader, is reached at once, so it takes two in a row.
-            self.target = Some((leader, now));
-            self.is_current |= waited <= CAUGHT_UP_WITHIN && self.was_quick;
-            self.was_quick = waited <= CAUGHT_UP_WITHIN;
+            self.target = Some((leader_commit, now));
+            self.is_caught_up |= target_age <= CAUGHT_UP_LAG_MAX && self.met_previous_target;
+            self.met_previous_target = target_age <= CAUGHT_UP_LAG_MAX;
         }
-        let lag = leader.map_or(Lag::Unknown, |leader| Lag::Entries(leader.0 - reached.0));
-        (!self.is_current).then_some(lag)
+        let lag = leader_commit.map_or(Lag::Unknown, |leader_commit| {
+            Lag::Entries(leader_commit.0 - local_index.0)
+        });
+        (!self.is_caught_up).then_some(lag)
     }
 }
 
-impl CatchUp {
-    /// Sets the commit indexes of all logs. `counts_applied`: entries must also be applied.
-    pub(super) fn update(&mut self, commits: &[Commits], counts_applied: bool) {
-        self.counts_applied = counts_applied && commits.len() == 1;
+impl LagTracker {
+    /// Sets the commit indexes of all logs. `uses_applied_index`: entries must also be applied.
+    pub(super) fn update(&mut self, commits: &[CommitIndexes], uses_applied_index: bool) {
+        self.uses_applied_index = uses_applied_index && commits.len() == 1;
         self.logs.resize_with(commits.len(), LogLag::default);
         for (log, commits) in self.logs.iter_mut().zip(commits) {
             log.commits = *commits;
@@ -85,7 +87,7 @@ impl CatchUp {
 
     /// The lag of the first log that is behind. Call it after each update.
     pub(super) fn measure(&mut self, now: Time, applied: Index) -> Option<Lag> {
-        let applied = self.counts_applied.then_some(applied);
+        let applied = self.uses_applied_index.then_some(applied);
         let lags = self.logs.iter_mut().map(|log| log.measure(now, applied));
         lags.fold(None, Option::or)
     }
@@ -101,14 +103,19 @@ mod tests {
     use super::*;
 
     /// The state after `tick` tenths of a second.
-    fn lag(catch_up: &mut CatchUp, tick: u64, applied: u64, leader: Option<u64>) -> Option<Lag> {
-        catch_up.update(&[(Index(applied), leader.map(Index))], true);
+    fn lag(
+        catch_up: &mut LagTracker,
+        tick: u64,
+        applied: u64,
+        leader_commit: Option<u64>,
+    ) -> Option<Lag> {
+        catch_up.update(&[(Index(applied), leader_commit.map(Index))], true);
         catch_up.measure(Time::from_nanos(tick * 100_000_000), Index(applied))
     }
 
     #[test]
     fn a_restarted_replica_is_behind_until_it_has_the_entries_of_the_leader() {
-        let catch_up = &mut CatchUp::default();
+        let catch_up = &mut LagTracker::default();
         assert_eq!(lag(catch_up, 0, 0, None), Some(Lag::Unknown));
         assert_eq!(lag(catch_up, 0, 0, Some(1)), Some(Lag::Entries(1)));
         for tick in 1..200 {
@@ -122,26 +129,26 @@ mod tests {
 
     #[test]
     fn load_and_short_stalls_do_not_make_the_verdict_flap() {
-        let (catch_up, mut applied, mut changes) = (&mut CatchUp::default(), 0, Vec::new());
+        let (catch_up, mut applied, mut changes) = (&mut LagTracker::default(), 0, Vec::new());
         for tick in 1..300 {
             // The replica never has the newest entries, and stalls for two and for five seconds.
             if !(50..70).contains(&tick) && !(100..150).contains(&tick) {
                 applied = 1000 * (tick - 1);
             }
-            let is_current = lag(catch_up, tick, applied, Some(1000 * tick)).is_none();
+            let is_caught_up = lag(catch_up, tick, applied, Some(1000 * tick)).is_none();
             if changes
                 .last()
-                .is_none_or(|(_, was_current)| *was_current != is_current)
+                .is_none_or(|(_, was_caught_up)| *was_caught_up != is_caught_up)
             {
-                changes.push((tick, is_current));
+                changes.push((tick, is_caught_up));
             }
         }
         assert_eq!(changes, [(1, false), (3, true), (130, false), (152, true)]);
     }
 
     #[test]
-    fn one_shard_that_is_behind_is_enough() {
-        let mut catch_up = CatchUp::default();
+    fn one_lagging_shard_makes_the_node_lag() {
+        let mut catch_up = LagTracker::default();
         catch_up.update(
             &[(Index(5), Some(Index(5))), (Index(2), Some(Index(9)))],
             false,

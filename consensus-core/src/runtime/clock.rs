@@ -20,9 +20,9 @@ use tokio::time::Instant;
 pub(super) struct Clock {
     start: Instant,
     /// Returns the total time for which the machine has been suspended.
-    suspended: fn(Reading) -> Duration,
+    read_suspended_time: fn(Reading) -> Duration,
     /// That total when the node started.
-    before: Duration,
+    suspended_at_start: Duration,
 }
 
 /// How fresh a reading of the suspended time must be.
@@ -31,7 +31,7 @@ enum Reading {
     Fresh,
     /// The value of the last fresh reading. This is enough for converting an instant, since the
     /// machine could just as well be suspended right after a fresh one.
-    Last,
+    Cached,
 }
 
 impl Clock {
@@ -49,16 +49,16 @@ impl Clock {
         }
     }
 
-    fn with_suspend_source(suspended: fn(Reading) -> Duration) -> Self {
+    fn with_suspend_source(read_suspended_time: fn(Reading) -> Duration) -> Self {
         Self {
             start: Instant::now(),
-            suspended,
-            before: suspended(Reading::Fresh),
+            read_suspended_time,
+            suspended_at_start: read_suspended_time(Reading::Fresh),
         }
     }
 
-    fn slept(self, reading: Reading) -> Duration {
-        (self.suspended)(reading).saturating_sub(self.before)
+    fn suspended_since_start(self, reading: Reading) -> Duration {
+        (self.read_suspended_time)(reading).saturating_sub(self.suspended_at_start)
     }
 
     #[inline]
@@ -68,20 +68,20 @@ impl Clock {
 
     /// Converts an instant of tokio's clock to this clock. An instant before the last suspension is
     /// mapped to a later time than it really was.
-    pub(super) fn time(self, instant: Instant) -> Time {
-        self.convert(instant, Reading::Last)
+    pub(super) fn time_of(self, instant: Instant) -> Time {
+        self.convert(instant, Reading::Cached)
     }
 
     fn convert(self, instant: Instant, reading: Reading) -> Time {
-        let awake = instant.saturating_duration_since(self.start);
-        let passed = (awake + self.slept(reading)).as_nanos();
-        Time::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX))
+        let awake_time = instant.saturating_duration_since(self.start);
+        let elapsed_nanos = (awake_time + self.suspended_since_start(reading)).as_nanos();
+        Time::from_nanos(u64::try_from(elapsed_nanos).unwrap_or(u64::MAX))
     }
 
     /// Converts a time to an instant of tokio's clock, for sleeping.
-    pub(super) fn instant(self, time: Time) -> Instant {
-        let slept = self.slept(Reading::Last);
-        self.start + time.since(Time::ZERO).saturating_sub(slept)
+    pub(super) fn instant_of(self, time: Time) -> Instant {
+        let suspended_time = self.suspended_since_start(Reading::Cached);
+        self.start + time.since(Time::ZERO).saturating_sub(suspended_time)
     }
 }
 
@@ -91,9 +91,9 @@ impl Clock {
 fn suspended(reading: Reading) -> Duration {
     use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
     use rustix::time::{ClockId, clock_gettime};
-    static CACHED: AtomicU64 = AtomicU64::new(0);
+    static CACHED_NANOS: AtomicU64 = AtomicU64::new(0);
     /// In nanoseconds. Any real suspension is longer than this.
-    const SHORTEST: u64 = 1_000_000;
+    const SUSPEND_NANOS_MIN: u64 = 1_000_000;
     let read = |clock| {
         let now = clock_gettime(clock);
         now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
@@ -101,15 +101,17 @@ fn suspended(reading: Reading) -> Duration {
     // Read in this order, so that preemption between the two readings makes the result too small
     // and never too large.
     let measure = || {
-        let all = read(ClockId::Boottime);
-        all.saturating_sub(read(ClockId::Monotonic))
+        let boottime_nanos = read(ClockId::Boottime);
+        boottime_nanos.saturating_sub(read(ClockId::Monotonic))
     };
-    let mut cached = CACHED.load(Relaxed);
-    if reading == Reading::Fresh && measure() > cached + SHORTEST {
+    let mut cached = CACHED_NANOS.load(Relaxed);
+    if reading == Reading::Fresh && measure() > cached + SUSPEND_NANOS_MIN {
         // This is rare. Errors are always negative, so the largest of several samples is the most
         // accurate.
-        let exact = (0..16).map(|_| measure()).max().unwrap_or_default();
-        cached = CACHED.fetch_max(exact, Relaxed).max(exact);
+        let best_sample = (0..16).map(|_| measure()).max().unwrap_or_default();
+        cached = CACHED_NANOS
+            .fetch_max(best_sample, Relaxed)
+            .max(best_sample);
     }
     Duration::from_nanos(cached)
 }
@@ -151,7 +153,7 @@ impl TimerRng {
     }
 
     /// A random duration in `range`, or its start if the range is empty.
-    pub(super) fn span(&mut self, range: &RangeInclusive<Duration>) -> Duration {
+    pub(super) fn random_duration(&mut self, range: &RangeInclusive<Duration>) -> Duration {
         let nanos = |span: &Duration| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
         let (min, max) = (nanos(range.start()), nanos(range.end()));
         if min >= max {
@@ -167,24 +169,25 @@ mod tests {
     use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
     /// In milliseconds.
-    static SUSPENDED: AtomicU64 = AtomicU64::new(9);
+    static SUSPENDED_MILLIS: AtomicU64 = AtomicU64::new(9);
 
     /// After a resume, a leader must not trust its lease, and a timer must not wait out the
     /// suspended time again.
     #[tokio::test(start_paused = true)]
-    async fn time_goes_on_while_the_machine_is_suspended() {
-        let clock = Clock::with_suspend_source(|_| Duration::from_millis(SUSPENDED.load(Relaxed)));
+    async fn the_clock_advances_while_the_machine_is_suspended() {
+        let clock =
+            Clock::with_suspend_source(|_| Duration::from_millis(SUSPENDED_MILLIS.load(Relaxed)));
         let before = clock.now();
         let hour = Duration::from_secs(3600);
-        SUSPENDED.fetch_add(3_600_000, Relaxed);
+        SUSPENDED_MILLIS.fetch_add(3_600_000, Relaxed);
         assert_eq!(clock.now(), before + hour);
         let one_second = Duration::from_secs(1);
         assert_eq!(
-            clock.instant(before + hour + one_second),
+            clock.instant_of(before + hour + one_second),
             Instant::now() + one_second
         );
         assert_eq!(
-            clock.time(Instant::now() + one_second),
+            clock.time_of(Instant::now() + one_second),
             before + hour + one_second
         );
     }

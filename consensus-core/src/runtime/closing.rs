@@ -14,12 +14,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// The value to drop, and the sender that reports completion. The first available thread takes it.
 type Slot = Mutex<Option<(Box<dyn Send>, oneshot::Sender<()>)>>;
 
-fn close(slot: &Slot) {
+fn drop_slot_value(slot: &Slot) {
     let pending = lock(slot).take();
-    if let Some((value, closed)) = pending {
+    if let Some((value, done_tx)) = pending {
         drop(value);
         // The caller may have stopped waiting.
-        let _ = closed.send(());
+        let _ = done_tx.send(());
     }
 }
 
@@ -43,30 +43,30 @@ fn close_boxed(value: Box<dyn Send>) -> Pin<Box<dyn Future<Output = bool> + Send
 }
 
 async fn close_on_a_thread(value: Box<dyn Send>) -> bool {
-    let (closed, mut wait) = oneshot::channel();
-    let slot = Arc::new(Mutex::new(Some((value, closed))));
-    let offered = Arc::clone(&slot);
-    drop(spawn_blocking(move || close(&offered)));
-    if let Ok(result) = timeout(START_TIMEOUT, &mut wait).await {
+    let (done_tx, mut done_rx) = oneshot::channel();
+    let slot = Arc::new(Mutex::new(Some((value, done_tx))));
+    let shared_slot = Arc::clone(&slot);
+    drop(spawn_blocking(move || drop_slot_value(&shared_slot)));
+    if let Ok(result) = timeout(START_TIMEOUT, &mut done_rx).await {
         return result.is_ok();
     }
     if platform::simulated().is_some() {
-        close(&slot);
+        drop_slot_value(&slot);
     } else if lock(&slot).is_some() {
-        let (runtime, offered) = (Handle::current(), Arc::clone(&slot));
-        let close_there = move || {
+        let (runtime, shared_slot) = (Handle::current(), Arc::clone(&slot));
+        let thread_main = move || {
             let _runtime = runtime.enter();
-            close(&offered);
+            drop_slot_value(&shared_slot);
         };
-        let started = thread::Builder::new()
+        let spawn_result = thread::Builder::new()
             .name("closing".into())
-            .spawn(close_there);
-        if started.is_err() {
+            .spawn(thread_main);
+        if spawn_result.is_err() {
             // The operating system cannot create another thread, so drop the value here.
-            close(&slot);
+            drop_slot_value(&slot);
         }
     }
-    wait.await.is_ok()
+    done_rx.await.is_ok()
 }
 
 #[cfg(test)]
@@ -74,9 +74,9 @@ mod tests {
     use super::*;
     use std::{string::String, sync::mpsc, vec::Vec};
 
-    struct Panics;
+    struct PanicOnDrop;
 
-    impl Drop for Panics {
+    impl Drop for PanicOnDrop {
         fn drop(&mut self) {
             panic!("as the test wants it");
         }
@@ -85,13 +85,13 @@ mod tests {
     #[tokio::test]
     async fn a_panic_is_reported() {
         assert!(close_aside(7).await);
-        assert!(!close_aside(Panics).await);
+        assert!(!close_aside(PanicOnDrop).await);
     }
 
     /// Reports the name of the thread on which it is dropped.
-    struct ReportsThread(mpsc::Sender<String>);
+    struct DropThreadReporter(mpsc::Sender<String>);
 
-    impl Drop for ReportsThread {
+    impl Drop for DropThreadReporter {
         fn drop(&mut self) {
             let thread = thread::current();
             let _ = self.0.send(thread.name().unwrap_or_default().into());
@@ -100,7 +100,7 @@ mod tests {
 
     /// Shutting down a runtime waits only for its own threads.
     #[test]
-    fn a_thread_of_the_runtime_closes_unless_all_are_held() {
+    fn a_runtime_thread_drops_the_value_unless_all_are_busy() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .thread_name("of the runtime")
             .max_blocking_threads(1)
@@ -109,11 +109,11 @@ mod tests {
             .expect("a runtime");
         let (sender, receiver) = mpsc::channel();
         runtime.block_on(async {
-            assert!(close_aside(ReportsThread(sender.clone())).await);
-            let (release, released) = mpsc::channel::<()>();
-            drop(spawn_blocking(move || released.recv()));
-            assert!(close_aside(ReportsThread(sender)).await);
-            drop(release);
+            assert!(close_aside(DropThreadReporter(sender.clone())).await);
+            let (release_tx, release_rx) = mpsc::channel::<()>();
+            drop(spawn_blocking(move || release_rx.recv()));
+            assert!(close_aside(DropThreadReporter(sender)).await);
+            drop(release_tx);
         });
         let threads: Vec<_> = receiver.iter().collect();
         assert_eq!(threads, ["of the runtime", "closing"]);

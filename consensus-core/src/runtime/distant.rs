@@ -21,50 +21,52 @@ pub struct Distances(Arc<Mutex<Latencies>>);
 
 #[derive(Debug)]
 struct Latencies {
-    all: Duration,
+    default_latency: Duration,
     per_link: SortedMap<(NodeId, NodeId), Option<Duration>>,
 }
 
 impl Distances {
-    /// A message takes `one_way` between any two nodes.
+    /// A message takes `one_way_latency` between any two nodes.
     #[must_use]
-    pub fn new(one_way: Duration) -> Self {
+    pub fn new(one_way_latency: Duration) -> Self {
         let per_link = SortedMap::new();
         Self(Arc::new(Mutex::new(Latencies {
-            all: one_way,
+            default_latency: one_way_latency,
             per_link,
         })))
     }
 
     /// Sets the latency between `a` and `b` in both directions. `None` cuts the link.
-    pub fn set(&self, a: NodeId, b: NodeId, one_way: Option<Duration>) {
+    pub fn set(&self, a: NodeId, b: NodeId, one_way_latency: Option<Duration>) {
         let mut latencies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        latencies.per_link.insert((a.min(b), a.max(b)), one_way);
+        latencies
+            .per_link
+            .insert((a.min(b), a.max(b)), one_way_latency);
     }
 
-    fn between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
+    fn latency_between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
         let latencies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let set = latencies.per_link.get(&(a.min(b), a.max(b))).copied();
-        set.unwrap_or(Some(latencies.all))
+        let link_latency = latencies.per_link.get(&(a.min(b), a.max(b))).copied();
+        link_latency.unwrap_or(Some(latencies.default_latency))
     }
 }
 
 /// One node's transport to the others.
-struct DistantPeers<M> {
+struct LatencyTransport<M> {
     node: NodeId,
     distances: Distances,
     peers: Vec<(NodeId, mpsc::Sender<(Instant, M)>)>,
 }
 
-impl<M: Wire + Send + 'static> DistantPeers<M> {
+impl<M: Wire + Send + 'static> LatencyTransport<M> {
     fn new(node: NodeId, distances: &Distances, inboxes: &[(NodeId, Inbox<M>)]) -> Self {
         let others = inboxes.iter().filter(|(peer, _)| *peer != node);
         let peers = others.map(|(peer, inbox)| {
             let (sender, mut in_flight) = mpsc::channel(IN_FLIGHT_MAX);
             let inbox = inbox.clone();
             tokio::spawn(async move {
-                while let Some((due, message)) = in_flight.recv().await {
-                    sleep_until(due).await;
+                while let Some((deliver_at, message)) = in_flight.recv().await {
+                    sleep_until(deliver_at).await;
                     if inbox.receive(node, message, 0).await.is_err() {
                         return;
                     }
@@ -80,10 +82,12 @@ impl<M: Wire + Send + 'static> DistantPeers<M> {
     }
 }
 
-impl<M: Wire + Send + 'static> Transport<M> for DistantPeers<M> {
+impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
     fn send(&mut self, to: NodeId, message: M) {
         let peer = self.peers.iter().find(|(peer, _)| *peer == to);
-        if let (Some((_, peer)), Some(latency)) = (peer, self.distances.between(self.node, to)) {
+        if let (Some((_, peer)), Some(latency)) =
+            (peer, self.distances.latency_between(self.node, to))
+        {
             // Drop the message if too many are in flight, as a real link would.
             let _ = peer.try_send((Instant::now() + latency, message));
         }
@@ -92,9 +96,9 @@ impl<M: Wire + Send + 'static> Transport<M> for DistantPeers<M> {
     fn flush(&mut self) {}
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        let up = self.peers.iter().filter(|(_, link)| !link.is_closed());
-        let peers = up.filter_map(|(peer, _)| {
-            let latency = self.distances.between(self.node, *peer)?;
+        let open_links = self.peers.iter().filter(|(_, link)| !link.is_closed());
+        let peers = open_links.filter_map(|(peer, _)| {
+            let latency = self.distances.latency_between(self.node, *peer)?;
             Some((*peer, latency * 2))
         });
         peers.collect()
@@ -123,20 +127,20 @@ pub fn distant_cluster<A: Runnable>(
         .iter()
         .map(|parts| (parts.node, parts.inbox.clone()))
         .collect();
-    let distant = parts.into_iter().map(|direct| {
+    let running_nodes = parts.into_iter().map(|node_parts| {
         start::<A, _>(NodeParts {
-            transport: DistantPeers::new(direct.node, distances, &inboxes),
-            node: direct.node,
-            boot: direct.boot,
-            members: direct.members,
-            protocol: direct.protocol,
-            options: direct.options,
-            recovered: direct.recovered,
-            durable: direct.durable,
-            disk: direct.disk,
-            reports: direct.reports,
-            inbox: direct.inbox,
+            transport: LatencyTransport::new(node_parts.node, distances, &inboxes),
+            node: node_parts.node,
+            boot: node_parts.boot,
+            members: node_parts.members,
+            protocol: node_parts.protocol,
+            options: node_parts.options,
+            recovered: node_parts.recovered,
+            durable: node_parts.durable,
+            disk: node_parts.disk,
+            reports: node_parts.reports,
+            inbox: node_parts.inbox,
         })
     });
-    distant.collect()
+    running_nodes.collect()
 }

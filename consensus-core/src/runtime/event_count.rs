@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 /// sequentially consistent, so the later side sees the other's write, and no wakeup is lost.
 #[derive(Debug, Default)]
 pub(super) struct EventCount {
-    waiting: AtomicBool,
+    is_waiting: AtomicBool,
     notify: Notify,
 }
 
@@ -22,24 +22,24 @@ impl EventCount {
     /// Wakes the task if it sleeps or is about to.
     #[inline]
     pub(super) fn notify(&self) {
-        if self.waiting.load(SeqCst) && self.waiting.swap(false, SeqCst) {
+        if self.is_waiting.load(SeqCst) && self.is_waiting.swap(false, SeqCst) {
             self.notify.notify_one();
         }
     }
 
     /// Enables notifications. Check the sources after this call and before sleeping.
     pub(super) fn prepare_wait(&self) {
-        self.waiting.store(true, SeqCst);
+        self.is_waiting.store(true, SeqCst);
     }
 
     /// Whether a producer has notified since [`prepare_wait`](Self::prepare_wait).
     pub(super) fn was_notified(&self) -> bool {
-        !self.waiting.load(SeqCst)
+        !self.is_waiting.load(SeqCst)
     }
 
     /// Disables notifications, because the task has found work.
     pub(super) fn cancel_wait(&self) {
-        self.waiting.store(false, SeqCst);
+        self.is_waiting.store(false, SeqCst);
     }
 
     /// Sleeps until a producer notifies. May wake spuriously.

@@ -27,7 +27,7 @@ use std::sync::{
 use tokio::{sync::Notify, time::Instant};
 
 /// One call in this many is timed.
-const SAMPLE: u64 = 8;
+const CALLS_PER_LATENCY_SAMPLE: u64 = 8;
 /// Number of queued calls that ends the commit delay, because the batch is large enough.
 const BATCH_CALLS: usize = 64;
 /// Maximum number of responses delivered per lock acquisition, which blocks callers.
@@ -49,7 +49,7 @@ pub(super) struct Calls {
     /// Maximum number of calls open at the service. Adjustable at run time.
     open_limit: AtomicUsize,
     /// The commit delay in microseconds: how long a call waits for others. Adjustable at run time.
-    delay: AtomicU64,
+    commit_delay_micros: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -59,14 +59,14 @@ struct Queue {
     /// Total size of the queued calls' bodies.
     bytes: usize,
     abandoned: Vec<CallId>,
-    submitted: u64,
+    submitted_count: u64,
     /// The end of the current commit delay.
     delayed_until: Option<Instant>,
     /// The client of the last call.
-    last: Option<ClientId>,
+    last_client: Option<ClientId>,
     has_blocked_callers: bool,
     /// A call was rejected since the service last drained the queue.
-    has_refused: bool,
+    has_rejected: bool,
     stopped: bool,
 }
 
@@ -75,9 +75,9 @@ struct Queue {
 pub(super) struct QueuedCall {
     pub(super) call: Call,
     /// An operator's request, in place of the body.
-    pub(super) manage: Option<Box<Manage>>,
-    /// When it was accepted, for one call in [`SAMPLE`].
-    pub(super) accepted: Option<Instant>,
+    pub(super) manage_request: Option<Box<Manage>>,
+    /// When it was accepted, for one call in [`CALLS_PER_LATENCY_SAMPLE`].
+    pub(super) accepted_at: Option<Instant>,
 }
 
 impl Handle {
@@ -96,7 +96,7 @@ impl Handle {
             count_limit: options.calls_queued,
             bytes_limit: options.calls_bytes,
             open_limit: AtomicUsize::new(options.calls_open),
-            delay: AtomicU64::new(0),
+            commit_delay_micros: AtomicU64::new(0),
         }))
     }
 
@@ -110,12 +110,12 @@ impl Handle {
     pub async fn room(&self) {
         loop {
             // Register before checking the queue, so that no wakeup is lost.
-            let has_capacity = self.0.capacity_freed.notified();
+            let capacity_freed = self.0.capacity_freed.notified();
             {
                 let mut queue = lock(&self.0.queue);
                 // A call that exceeded the remaining bytes is rejected until the queue is drained.
                 // Returning immediately would make its caller spin and starve the node.
-                let is_full = queue.has_refused
+                let is_full = queue.has_rejected
                     || queue.calls.len() >= self.0.count_limit
                     || (queue.bytes >= self.0.bytes_limit && !queue.calls.is_empty());
                 if queue.stopped || !is_full {
@@ -123,7 +123,7 @@ impl Handle {
                 }
                 queue.has_blocked_callers = true;
             }
-            has_capacity.await;
+            capacity_freed.await;
         }
     }
 
@@ -158,25 +158,28 @@ impl Handle {
         client: ClientId,
         sequence: Sequence,
         body: Bytes,
-        manage: Option<Box<Manage>>,
+        manage_request: Option<Box<Manage>>,
     ) -> Reply {
         let mut queue = lock(&self.0.queue);
         if queue.stopped {
-            return Reply(Stage::Refused(Refusal::ShuttingDown));
+            return Reply(ReplyState::Rejected(Refusal::ShuttingDown));
         }
         // An empty queue accepts a body that exceeds the byte limit.
         let bytes = queue.bytes + body.len();
         let is_full = queue.calls.len() >= self.0.count_limit
             || (bytes > self.0.bytes_limit && !queue.calls.is_empty());
-        if is_full && manage.is_none() {
-            queue.has_refused = true;
+        if is_full && manage_request.is_none() {
+            queue.has_rejected = true;
             self.0.counters.refused_busy.add_shared(1);
-            return Reply(Stage::Refused(Refusal::Busy));
+            return Reply(ReplyState::Rejected(Refusal::Busy));
         }
         queue.bytes = bytes;
-        queue.submitted += 1;
-        let accepted = queue.submitted.is_multiple_of(SAMPLE).then(Instant::now);
-        let id = queue.pending.begin(accepted);
+        queue.submitted_count += 1;
+        let accepted_at = queue
+            .submitted_count
+            .is_multiple_of(CALLS_PER_LATENCY_SAMPLE)
+            .then(Instant::now);
+        let id = queue.pending.register(accepted_at);
         let call = Call {
             id,
             client,
@@ -186,22 +189,24 @@ impl Handle {
         let is_first = queue.calls.is_empty();
         // An operator's request overtakes most queued calls, because it may be the remedy for an
         // overload.
-        let position = manage.as_ref().map(|_| queue.calls.len().min(BATCH_CALLS));
-        let submitted = QueuedCall {
+        let position = manage_request
+            .as_ref()
+            .map(|_| queue.calls.len().min(BATCH_CALLS));
+        let queued_call = QueuedCall {
             call,
-            manage,
-            accepted,
+            manage_request,
+            accepted_at,
         };
         match position {
-            Some(position) => queue.calls.insert(position, submitted),
-            None => queue.calls.push_back(submitted),
+            Some(position) => queue.calls.insert(position, queued_call),
+            None => queue.calls.push_back(queued_call),
         }
         let waits_for_batch = self.0.waits_for_batch(&mut queue, client);
         drop(queue);
         if is_first || !waits_for_batch {
             self.0.wakeups.notify();
         }
-        Reply(Stage::Waiting(id, Arc::clone(&self.0)))
+        Reply(ReplyState::Waiting(id, Arc::clone(&self.0)))
     }
 }
 
@@ -219,9 +224,10 @@ impl Calls {
         self.open_limit.store(calls, Relaxed);
     }
 
-    pub(super) fn set_delay(&self, delay: Duration) {
-        let delay = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
-        self.delay.store(delay, Relaxed);
+    pub(super) fn set_commit_delay(&self, commit_delay_micros: Duration) {
+        let commit_delay_micros =
+            u64::try_from(commit_delay_micros.as_micros()).unwrap_or(u64::MAX);
+        self.commit_delay_micros.store(commit_delay_micros, Relaxed);
         // Release the calls held by the old delay, whose deadline may no longer be checked.
         lock(&self.queue).delayed_until = None;
         self.wakeups.notify();
@@ -231,20 +237,20 @@ impl Calls {
     /// [PostgreSQL's `commit_delay`]. A lone client never waits, because no other call would join
     /// the batch.
     fn waits_for_batch(&self, queue: &mut Queue, client: ClientId) -> bool {
-        let last = queue.last.replace(client);
-        let is_alone = last.is_none_or(|last| last == client);
-        let delay = self.delay.load(Relaxed);
-        if delay == 0 || queue.calls.len() >= BATCH_CALLS {
+        let last_client = queue.last_client.replace(client);
+        let is_only_client = last_client.is_none_or(|last_client| last_client == client);
+        let commit_delay_micros = self.commit_delay_micros.load(Relaxed);
+        if commit_delay_micros == 0 || queue.calls.len() >= BATCH_CALLS {
             queue.delayed_until = None;
-        } else if queue.calls.len() == 1 && !is_alone {
-            queue.delayed_until = Some(Instant::now() + Duration::from_micros(delay));
+        } else if queue.calls.len() == 1 && !is_only_client {
+            queue.delayed_until = Some(Instant::now() + Duration::from_micros(commit_delay_micros));
         }
         queue.delayed_until.is_some()
     }
 
     /// The end of the current commit delay.
     pub(super) fn commit_delay_end(&self) -> Option<Instant> {
-        match self.delay.load(Relaxed) {
+        match self.commit_delay_micros.load(Relaxed) {
             0 => None,
             _ => lock(&self.queue).delayed_until,
         }
@@ -252,7 +258,11 @@ impl Calls {
 
     /// Drains the queue into `calls`, which must be empty, and `abandoned`. Does nothing during a
     /// commit delay.
-    pub(super) fn take(&self, calls: &mut VecDeque<QueuedCall>, abandoned: &mut Vec<CallId>) {
+    pub(super) fn take_queued(
+        &self,
+        calls: &mut VecDeque<QueuedCall>,
+        abandoned: &mut Vec<CallId>,
+    ) {
         debug_assert!(calls.is_empty(), "calls taken before are still there");
         let mut queue = lock(&self.queue);
         if queue
@@ -263,7 +273,7 @@ impl Calls {
         }
         queue.delayed_until = None;
         mem::swap(&mut queue.calls, calls);
-        (queue.bytes, queue.has_refused) = (0, false);
+        (queue.bytes, queue.has_rejected) = (0, false);
         abandoned.append(&mut queue.abandoned);
         if mem::take(&mut queue.has_blocked_callers) {
             self.capacity_freed.notify_waiters();
@@ -282,9 +292,9 @@ impl Calls {
         while !responses.as_slice().is_empty() {
             let mut queue = lock(&self.queue);
             for (id, response) in responses.by_ref().take(RESPONSES_PER_LOCK) {
-                if let Some(mut end) = queue.pending.complete(id, response) {
-                    wakers.extend(end.waker.take());
-                    on_completed(end);
+                if let Some(mut completed_call) = queue.pending.complete(id, response) {
+                    wakers.extend(completed_call.waker.take());
+                    on_completed(completed_call);
                 }
             }
             drop(queue);
@@ -300,30 +310,33 @@ impl Calls {
 
     /// Rejects all queued and future calls.
     pub(super) fn stop(&self) {
-        self.refuse(VecDeque::new());
+        self.stop_and_reject(VecDeque::new());
     }
 
-    /// Completes all calls after the service has stopped. Rejects the queued calls and `unseen`,
+    /// Completes all calls after the service has stopped. Rejects the queued calls and `unhandled_calls`,
     /// which were dequeued but never reached the service. The outcome of all other open calls is
     /// unknown.
-    pub(super) fn end(&self, unseen: VecDeque<QueuedCall>) {
-        self.refuse(unseen);
-        let open = lock(&self.queue).pending.waiting();
-        let mut responses = open.into_iter().map(|id| (id, Answer::Unknown)).collect();
+    pub(super) fn complete_all(&self, unhandled_calls: VecDeque<QueuedCall>) {
+        self.stop_and_reject(unhandled_calls);
+        let open_calls = lock(&self.queue).pending.waiting_calls();
+        let mut responses = open_calls
+            .into_iter()
+            .map(|id| (id, Answer::Unknown))
+            .collect();
         self.deliver_responses(&mut responses, &mut Vec::new(), drop);
     }
 
-    fn refuse(&self, mut unseen: VecDeque<QueuedCall>) {
+    fn stop_and_reject(&self, mut unhandled_calls: VecDeque<QueuedCall>) {
         let mut queue = lock(&self.queue);
         queue.stopped = true;
         self.capacity_freed.notify_waiters();
-        unseen.append(&mut queue.calls);
+        unhandled_calls.append(&mut queue.calls);
         drop(queue);
-        let rejected = |submitted: QueuedCall| {
+        let to_rejection = |queued_call: QueuedCall| {
             let response = Answer::Refused(Refusal::ShuttingDown);
-            (submitted.call.id, response)
+            (queued_call.call.id, response)
         };
-        let mut responses = unseen.into_iter().map(rejected).collect();
+        let mut responses = unhandled_calls.into_iter().map(to_rejection).collect();
         self.deliver_responses(&mut responses, &mut Vec::new(), drop);
     }
 }
@@ -331,11 +344,11 @@ impl Calls {
 /// The future response to a call. Dropping it abandons the call.
 #[derive(Debug)]
 #[must_use = "dropping it abandons the call"]
-pub struct Reply(Stage);
+pub struct Reply(ReplyState);
 
 #[derive(Debug)]
-enum Stage {
-    Refused(Refusal),
+enum ReplyState {
+    Rejected(Refusal),
     Waiting(CallId, Arc<Calls>),
     Done,
 }
@@ -345,24 +358,24 @@ impl Future for Reply {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
         let response = match &self.0 {
-            Stage::Refused(refusal) => Answer::Refused(*refusal),
-            Stage::Waiting(id, calls) => {
-                let polled = lock(&calls.queue).pending.poll(*id, context.waker());
-                let Some(response) = polled else {
+            ReplyState::Rejected(refusal) => Answer::Refused(*refusal),
+            ReplyState::Waiting(id, calls) => {
+                let poll_result = lock(&calls.queue).pending.poll(*id, context.waker());
+                let Some(response) = poll_result else {
                     return Poll::Pending;
                 };
                 response
             }
-            Stage::Done => panic!("Reply polled after completion"),
+            ReplyState::Done => panic!("Reply polled after completion"),
         };
-        self.0 = Stage::Done;
+        self.0 = ReplyState::Done;
         Poll::Ready(response)
     }
 }
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        let Stage::Waiting(id, calls) = &self.0 else {
+        let ReplyState::Waiting(id, calls) = &self.0 else {
             return;
         };
         let mut queue = lock(&calls.queue);

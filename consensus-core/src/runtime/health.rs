@@ -3,7 +3,7 @@
 use super::{
     event_count::lock,
     housekeeping::Housekeeping,
-    pump::{Application, Pump},
+    pump::{Pump, ServicePlacement},
     stats::{Counters, Status},
     transport::Transport,
 };
@@ -19,19 +19,29 @@ use alloc::{
 use core::{mem, time::Duration};
 
 /// A write pending for this long is logged when the node loses leadership.
-const DISK_HANGS: Duration = Duration::from_millis(500);
+const DISK_STALL_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// A service that spends this long on one batch is presumed hung.
-const SERVICE_HANGS: Duration = Duration::from_secs(10);
+const SERVICE_HANG_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// The likely reason why this node became leader, inferred from the previous leader. A connection
 /// times out seconds after its node fails, usually after the election.
-fn election_reason(me: NodeId, before: Option<NodeId>, is_lost: impl Fn(NodeId) -> bool) -> String {
-    match before {
+fn election_reason(
+    local_node: NodeId,
+    previous_leader: Option<NodeId>,
+    is_lost: impl Fn(NodeId) -> bool,
+) -> String {
+    match previous_leader {
         None => "it knew of no leader before".into(),
-        Some(before) if before == me => "it led before, and no other node has since".into(),
-        Some(before) if is_lost(before) => format!("node {before}, which led before, is lost"),
-        Some(before) => format!("node {before} led before, and fell silent or handed over"),
+        Some(previous_leader) if previous_leader == local_node => {
+            "it led before, and no other node has since".into()
+        }
+        Some(previous_leader) if is_lost(previous_leader) => {
+            format!("node {previous_leader}, which led before, is lost")
+        }
+        Some(previous_leader) => {
+            format!("node {previous_leader} led before, and fell silent or handed over")
+        }
     }
 }
 
@@ -40,20 +50,21 @@ fn election_reason(me: NodeId, before: Option<NodeId>, is_lost: impl Fn(NodeId) 
 /// A change of the leader that a node knows.
 struct LeaderChange {
     group: GroupId,
-    me: NodeId,
+    local_node: NodeId,
     leader: Option<NodeId>,
     epoch: Option<Epoch>,
     /// How long the oldest forced write has waited.
-    disk_waits: Duration,
+    pending_write_age: Duration,
 }
 
 impl LeaderChange {
-    fn log(&self, before: &Housekeeping, round_trips: &dyn Fn() -> Vec<(NodeId, Duration)>) {
-        let (group, me, disk_waits) = (self.group.0, self.me, self.disk_waits);
-        if before.leader == Some(me) && disk_waits >= DISK_HANGS {
+    fn log(&self, housekeeping: &Housekeeping, round_trips: &dyn Fn() -> Vec<(NodeId, Duration)>) {
+        let (group, local_node, pending_write_age) =
+            (self.group.0, self.local_node, self.pending_write_age);
+        if housekeeping.leader == Some(local_node) && pending_write_age >= DISK_STALL_THRESHOLD {
             tracing::warn!(
                 group,
-                "this node is no longer the leader: a disk write has been pending for {disk_waits:?}"
+                "this node is no longer the leader: a disk write has been pending for {pending_write_age:?}"
             );
         }
         let epoch = self
@@ -61,12 +72,14 @@ impl LeaderChange {
             .map(|epoch| epoch.to_string())
             .unwrap_or_default();
         match self.leader {
-            Some(leader) if leader == me => {
-                let connected = round_trips();
+            Some(leader) if leader == local_node => {
+                let connected_peers = round_trips();
                 // Some transports do not report round trips.
-                let is_lost =
-                    |node| !connected.is_empty() && connected.iter().all(|(peer, _)| *peer != node);
-                let reason = election_reason(me, before.last_leader, is_lost);
+                let is_lost = |node| {
+                    !connected_peers.is_empty()
+                        && connected_peers.iter().all(|(peer, _)| *peer != node)
+                };
+                let reason = election_reason(local_node, housekeeping.last_leader, is_lost);
                 tracing::info!(group, epoch, "this node leads: {reason}");
             }
             Some(leader) => tracing::info!(group, epoch, "node {leader} leads"),
@@ -75,12 +88,17 @@ impl LeaderChange {
     }
 }
 
-fn log_hung_service(GroupId(group): GroupId, applied: u64, busy: Duration, lacks_thread: bool) {
+fn log_hung_service(
+    GroupId(group): GroupId,
+    applied: u64,
+    busy_duration: Duration,
+    lacks_thread: bool,
+) {
     if lacks_thread {
         tracing::error!(
             group,
             applied,
-            "the application has waited for a thread for {busy:?}, because other groups occupy all blocking threads of \
+            "the application has waited for a thread for {busy_duration:?}, because other groups occupy all blocking threads of \
              the tokio runtime: stop this process, and allow more threads with \
              `max_blocking_threads`"
         );
@@ -88,7 +106,7 @@ fn log_hung_service(GroupId(group): GroupId, applied: u64, busy: Duration, lacks
         tracing::error!(
             group,
             applied,
-            "the application has worked on one batch of commands for {busy:?}; while it hangs, stop this node, \
+            "the application has worked on one batch of commands for {busy_duration:?}; while it hangs, stop this node, \
              so that another one leads"
         );
     }
@@ -122,15 +140,15 @@ fn update_lag(counters: &Counters, rosters: &[Roster], log: Option<&LogView>, ha
 
 impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Logs a leader change, and a disk stall that may have made this node step down.
-    pub(super) fn log_leader(&self, now: Time) {
+    pub(super) fn log_leader_change(&self, now: Time) {
         let leader = self.protocol.leader();
         if self.housekeeping.leader != leader {
             let change = LeaderChange {
-                group: self.records.reports.group(),
-                me: self.outbound.node,
+                group: self.record_writer.reports.group(),
+                local_node: self.outbound.node,
                 leader,
                 epoch: self.protocol.view().map(|view| view.epoch),
-                disk_waits: self.disk_waits(now),
+                pending_write_age: self.pending_write_age(now),
             };
             change.log(&self.housekeeping, &|| {
                 self.outbound.transport.round_trips()
@@ -140,67 +158,70 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     /// Logs a hung service at the leader. It blocks the group, because the protocol keeps leading,
     /// and no other node can detect it.
-    pub(super) fn log_service(&mut self, now: Time) {
-        let Application::Apart(channel, _) = &self.application else {
+    pub(super) fn check_service_hang(&mut self, now: Time) {
+        let ServicePlacement::OwnTask(channel, _) = &self.application else {
             return;
         };
-        let busy = channel.works_for(now);
-        self.counters.service_busy_ns.set_span(busy);
+        let busy_duration = channel.busy_duration(now);
+        self.counters.service_busy_ns.set_duration(busy_duration);
         // A busy follower does not block the group, and may be restoring a large state.
         let is_leader = self.protocol.leader() == Some(self.outbound.node);
-        let hangs = is_leader && busy >= SERVICE_HANGS;
-        if hangs && !self.housekeeping.service_hangs {
-            let (group, applied) = (self.records.reports.group(), self.counters.applied.get());
-            log_hung_service(group, applied, busy, channel.lacks_thread());
+        let is_hung = is_leader && busy_duration >= SERVICE_HANG_THRESHOLD;
+        if is_hung && !self.housekeeping.is_service_hung {
+            let (group, applied) = (
+                self.record_writer.reports.group(),
+                self.counters.applied.get(),
+            );
+            log_hung_service(group, applied, busy_duration, channel.lacks_thread());
         }
-        self.housekeeping.service_hangs = hangs;
+        self.housekeeping.is_service_hung = is_hung;
     }
 
     /// Logs the protocol's warning for the operator whenever it changes.
     pub(super) fn log_warning(&mut self) {
         let warning = self.protocol.warning();
-        if warning != self.housekeeping.warned {
-            log_new_warning(self.records.reports.group(), warning.as_deref());
-            self.housekeeping.warned = warning;
+        if warning != self.housekeeping.last_warning {
+            log_new_warning(self.record_writer.reports.group(), warning.as_deref());
+            self.housekeeping.last_warning = warning;
         }
     }
 
     /// How long the oldest forced write has waited.
-    fn disk_waits(&self, now: Time) -> Duration {
-        let oldest = self.records.in_flight.front();
-        oldest.map_or(Duration::ZERO, |(_, since)| now.since(*since))
+    fn pending_write_age(&self, now: Time) -> Duration {
+        let oldest = self.record_writer.in_flight.front();
+        oldest.map_or(Duration::ZERO, |(_, submitted_at)| now.since(*submitted_at))
     }
 
-    pub(super) fn publish(&self, now: Time) {
+    pub(super) fn publish_status(&self, now: Time) {
         let counters = &self.counters;
         if let Some(unresolved) = self.protocol.unresolved() {
             counters.in_doubt.set(unresolved.in_doubt as u64);
             counters.damage.set(unresolved.damage as u64);
-            counters.waits.in_doubt.set(unresolved.since);
-            counters.waits.unconfirmed.set(unresolved.unconfirmed);
+            counters.waits.in_doubt_since.set(unresolved.since);
+            counters.waits.unconfirmed_since.set(unresolved.unconfirmed);
         }
         let mut protocol = self.protocol.describe();
-        if let Some(warning) = &self.housekeeping.warned {
+        if let Some(warning) = &self.housekeeping.last_warning {
             protocol = format!("{warning}; {protocol}");
         }
         let (leader, log) = (self.protocol.leader(), self.protocol.view());
         if let Some(log) = &log {
-            super::invariants::check_log(self.status.borrow().log.as_ref(), log);
+            super::invariants::check_log(self.status_tx.borrow().log.as_ref(), log);
         }
         // Before the status, so that no reader combines a new leader with an old verdict.
         let rosters = self.protocol.rosters();
         update_lag(counters, &rosters, log.as_ref(), leader.is_some());
-        self.status.send_replace(Status {
+        self.status_tx.send_replace(Status {
             at: now,
             protocol,
             leader,
             log,
             last: self.effects.last(),
             durable: self.gate.durable(),
-            disk_full: self.records.reports.is_full(),
+            disk_full: self.record_writer.reports.is_full(),
         });
         let leadership = (self.protocol.leader_epoch(), leader);
-        self.leadership
+        self.leadership_tx
             .send_if_modified(|published| mem::replace(published, leadership) != leadership);
     }
 }
@@ -210,11 +231,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_leader_names_the_one_before_and_what_is_known_of_it() {
-        let [me, other] = [1, 2].map(NodeId);
-        let reason = |before, is_lost| election_reason(me, before, |_| is_lost);
+    fn the_election_reason_names_the_previous_leader_and_its_state() {
+        let [local_node, other] = [1, 2].map(NodeId);
+        let reason = |before, is_lost| election_reason(local_node, before, |_| is_lost);
         assert_eq!(reason(None, false), "it knew of no leader before");
-        assert!(reason(Some(me), true).starts_with("it led before"));
+        assert!(reason(Some(local_node), true).starts_with("it led before"));
         assert!(reason(Some(other), true).ends_with("node 2, which led before, is lost"));
         assert!(reason(Some(other), false).starts_with("node 2 led before"));
     }

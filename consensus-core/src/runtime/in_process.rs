@@ -55,7 +55,7 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     }
 }
 
-/// Starts `nodes` new nodes, numbered from 1, that communicate over channels and persist nothing:
+/// Starts `node_count` new nodes, numbered from 1, that communicate over channels and persist nothing:
 /// every record counts as durable immediately. For benchmarks and examples.
 ///
 /// [`Options::idle_poll`] is ignored: the nodes share one runtime, so a polling node would take CPU
@@ -65,17 +65,17 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
 /// If the protocol's options are invalid for that many nodes.
 ///
 /// # Panics
-/// Outside a tokio runtime, or if `nodes` is not a valid number of members.
+/// Outside a tokio runtime, or if `node_count` is not a valid number of members.
 pub fn cluster<A: Runnable>(
-    nodes: u16,
-    protocol: &A::Options,
+    node_count: u16,
+    protocol_options: &A::Options,
     options: &Options,
 ) -> Result<Vec<Running<A>>, NodeError> {
     let options = Options {
         idle_poll: Duration::ZERO,
         ..options.clone()
     };
-    let parts = parts(nodes, protocol, &options);
+    let parts = parts(node_count, protocol_options, &options);
     parts.into_iter().map(super::start).collect()
 }
 
@@ -85,13 +85,13 @@ pub fn cluster<A: Runnable>(
 /// Each node seeds its timers with [`Options::seed`] plus its ID.
 ///
 /// # Panics
-/// If `nodes` is not a valid number of members.
+/// If `node_count` is not a valid number of members.
 pub fn parts<A: Runnable>(
-    nodes: u16,
-    protocol: &A::Options,
+    node_count: u16,
+    protocol_options: &A::Options,
     options: &Options,
 ) -> Vec<NodeParts<A, Peers<A::Message>>> {
-    let members = Members::new((1..=nodes).map(NodeId)).expect("a possible number of members");
+    let members = Members::new((1..=node_count).map(NodeId)).expect("a possible number of members");
     let endpoints: Vec<_> = members
         .iter()
         .map(|node| {
@@ -108,7 +108,7 @@ pub fn parts<A: Runnable>(
             node: *node,
             boot: Boot(1),
             members: members.clone(),
-            protocol: protocol.clone(),
+            protocol: protocol_options.clone(),
             options,
             recovered: Vec::new(),
             durable: Lsn::ZERO,

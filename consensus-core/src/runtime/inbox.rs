@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// There are two lanes. Control messages keep flowing while the log lane waits for a slow disk or a
 /// slow application, so that backpressure on commands does not block heartbeats.
 #[derive(Debug)]
-pub struct Inbox<M>(Arc<Shared<M>>);
+pub struct Inbox<M>(Arc<InboxState<M>>);
 
 impl<M> Clone for Inbox<M> {
     fn clone(&self) -> Self {
@@ -32,9 +32,9 @@ pub struct Stopped;
 pub(super) type ReceivedMessage<M> = (NodeId, u32, M);
 
 #[derive(Debug)]
-struct Shared<M> {
+struct InboxState<M> {
     lanes: Mutex<Lanes<M>>,
-    space: Notify,
+    space_freed: Notify,
     wakeups: Arc<EventCount>,
     count_limit: usize,
     bytes_limit: usize,
@@ -45,8 +45,8 @@ struct Lanes<M> {
     control: Lane<M>,
     log: Lane<M>,
     unreachable: SortedSet<NodeId>,
-    dropped: u64,
-    bytes: u64,
+    dropped_messages: u64,
+    received_bytes: u64,
     has_waiters: bool,
     stopped: bool,
 }
@@ -68,17 +68,17 @@ impl<M> Default for Lane<M> {
 
 impl<M> Inbox<M> {
     pub(super) fn new(wakeups: Arc<EventCount>, options: &Options) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(InboxState {
             lanes: Mutex::new(Lanes {
                 control: Lane::default(),
                 log: Lane::default(),
                 unreachable: SortedSet::new(),
-                dropped: 0,
-                bytes: 0,
+                dropped_messages: 0,
+                received_bytes: 0,
                 has_waiters: false,
                 stopped: false,
             }),
-            space: Notify::new(),
+            space_freed: Notify::new(),
             wakeups,
             count_limit: options.inbox_messages,
             bytes_limit: options.inbox_bytes,
@@ -96,26 +96,26 @@ impl<M> Inbox<M> {
     {
         let size = u32::try_from(bytes).unwrap_or(u32::MAX);
         let class = message.class();
-        let mut arrived = Some((from, size, message));
+        let mut received_message = Some((from, size, message));
         loop {
             // Create this before checking the lane, so that a notification in between is not lost.
-            let space = self.0.space.notified();
+            let space_freed = self.0.space_freed.notified();
             {
                 let mut lanes = lock(&self.0.lanes);
                 if lanes.stopped {
                     return Err(Stopped);
                 }
-                if self.has_room(lanes.lane(class), bytes)
-                    && let Some(arrived) = arrived.take()
+                if self.has_capacity(lanes.lane(class), bytes)
+                    && let Some(received_message) = received_message.take()
                 {
-                    lanes.push(class, arrived);
+                    lanes.push(class, received_message);
                     drop(lanes);
                     self.0.wakeups.notify();
                     return Ok(());
                 }
                 lanes.has_waiters = true;
             }
-            space.await;
+            space_freed.await;
         }
     }
 
@@ -132,8 +132,8 @@ impl<M> Inbox<M> {
         if lanes.stopped {
             return false;
         }
-        if !self.has_room(lanes.lane(class), bytes) {
-            lanes.dropped += 1;
+        if !self.has_capacity(lanes.lane(class), bytes) {
+            lanes.dropped_messages += 1;
             return false;
         }
         lanes.push(class, (from, size, message));
@@ -158,9 +158,9 @@ impl<M> Inbox<M> {
             }
             for message in messages.drain(..) {
                 let class = message.class();
-                if !self.has_room(lanes.lane(class), 0) {
+                if !self.has_capacity(lanes.lane(class), 0) {
                     lanes.lane(class).pop();
-                    lanes.dropped += 1;
+                    lanes.dropped_messages += 1;
                 }
                 lanes.push(class, (from, 0, message));
             }
@@ -175,28 +175,28 @@ impl<M> Inbox<M> {
     }
 
     // An empty lane accepts even a message that exceeds the byte limit.
-    fn has_room(&self, lane: &Lane<M>, bytes: usize) -> bool {
+    fn has_capacity(&self, lane: &Lane<M>, bytes: usize) -> bool {
         lane.items.len() < self.0.count_limit
             && (lane.items.is_empty() || lane.bytes + bytes <= self.0.bytes_limit)
     }
 
-    /// For the pump: swaps the lanes that `reads` allows into the corresponding lanes of `batch`,
+    /// For the pump: swaps the lanes that `readable_lanes` allows into the corresponding lanes of `batch`,
     /// if those are empty.
-    pub(super) fn take(&self, batch: &mut InputBatch<M>, reads: Reads) {
+    pub(super) fn take(&self, batch: &mut InputBatch<M>, readable_lanes: ReadableLanes) {
         let mut lanes = lock(&self.0.lanes);
-        if reads != Reads::Nothing && batch.control.is_empty() {
+        if readable_lanes != ReadableLanes::Nothing && batch.control.is_empty() {
             lanes.control.swap(&mut batch.control);
         }
-        if reads == Reads::Everything && batch.log.is_empty() {
+        if readable_lanes == ReadableLanes::Everything && batch.log.is_empty() {
             lanes.log.swap(&mut batch.log);
         }
         if !lanes.unreachable.is_empty() {
             batch.unreachable = mem::take(&mut lanes.unreachable);
         }
-        batch.dropped = lanes.dropped;
-        batch.bytes = lanes.bytes;
+        batch.dropped_messages = lanes.dropped_messages;
+        batch.received_bytes = lanes.received_bytes;
         if mem::take(&mut lanes.has_waiters) {
-            self.0.space.notify_waiters();
+            self.0.space_freed.notify_waiters();
         }
     }
 
@@ -207,13 +207,13 @@ impl<M> Inbox<M> {
         lanes.control = Lane::default();
         lanes.log = Lane::default();
         drop(lanes);
-        self.0.space.notify_waiters();
+        self.0.space_freed.notify_waiters();
     }
 }
 
 /// Which lanes the pump reads, depending on backpressure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Reads {
+pub(super) enum ReadableLanes {
     Everything,
     ControlOnly,
     Nothing,
@@ -226,9 +226,9 @@ pub(super) struct InputBatch<M> {
     pub(super) log: VecDeque<ReceivedMessage<M>>,
     pub(super) unreachable: SortedSet<NodeId>,
     /// The total number of messages dropped because a lane was full.
-    pub(super) dropped: u64,
+    pub(super) dropped_messages: u64,
     /// The total number of bytes received.
-    pub(super) bytes: u64,
+    pub(super) received_bytes: u64,
 }
 
 impl<M> Default for InputBatch<M> {
@@ -237,8 +237,8 @@ impl<M> Default for InputBatch<M> {
             control: VecDeque::new(),
             log: VecDeque::new(),
             unreachable: SortedSet::new(),
-            dropped: 0,
-            bytes: 0,
+            dropped_messages: 0,
+            received_bytes: 0,
         }
     }
 }
@@ -252,11 +252,11 @@ impl<M> Lanes<M> {
     }
 
     #[inline]
-    fn push(&mut self, class: Class, arrived: ReceivedMessage<M>) {
-        self.bytes += u64::from(arrived.1);
+    fn push(&mut self, class: Class, received_message: ReceivedMessage<M>) {
+        self.received_bytes += u64::from(received_message.1);
         let lane = self.lane(class);
-        lane.bytes += arrived.1 as usize;
-        lane.items.push_back(arrived);
+        lane.bytes += received_message.1 as usize;
+        lane.items.push_back(received_message);
     }
 }
 
@@ -267,8 +267,8 @@ impl<M> Lane<M> {
         }
     }
 
-    fn swap(&mut self, empty: &mut VecDeque<ReceivedMessage<M>>) {
-        mem::swap(&mut self.items, empty);
+    fn swap(&mut self, empty_queue: &mut VecDeque<ReceivedMessage<M>>) {
+        mem::swap(&mut self.items, empty_queue);
         self.bytes = 0;
     }
 }

@@ -9,10 +9,10 @@ use crate::{Lsn, contract::replicated_log::LogView};
 
 /// Otherwise the gate would release messages that depend on records which were never written.
 #[inline]
-pub(super) fn check_durable(durable: Lsn, written: Lsn) {
+pub(super) fn check_durable(durable: Lsn, last_written: Lsn) {
     assert!(
-        durable <= written,
-        "the disk reports record {durable} as durable, but the last record written is {written}"
+        durable <= last_written,
+        "the disk reports record {durable} as durable, but the last record written is {last_written}"
     );
 }
 
@@ -26,20 +26,22 @@ pub(super) fn check_release(before: Lsn, durable: Lsn) {
 }
 
 /// Compares a replicated log with its state at the previous check.
-pub(super) fn check_log(before: Option<&LogView>, now: &LogView) {
+pub(super) fn check_log(previous_view: Option<&LogView>, current_view: &LogView) {
     assert!(
-        now.base <= now.commit && now.commit <= now.last,
+        current_view.base <= current_view.commit && current_view.commit <= current_view.last,
         "the log is compacted up to {}, committed up to {} and ends at {}",
-        now.base,
-        now.commit,
-        now.last
+        current_view.base,
+        current_view.commit,
+        current_view.last
     );
-    let Some(before) = before else { return };
+    let Some(previous_view) = previous_view else {
+        return;
+    };
     assert!(
-        before.commit <= now.commit,
+        previous_view.commit <= current_view.commit,
         "the commit index went back from {} to {}",
-        before.commit,
-        now.commit
+        previous_view.commit,
+        current_view.commit
     );
 }
 
@@ -63,7 +65,8 @@ mod tests {
 
     #[test]
     fn a_log_may_lose_its_tail_but_no_committed_entry() {
-        let passes_check = |now| catch_unwind(|| check_log(Some(&view(2, 5, 9)), &now)).is_ok();
+        let passes_check =
+            |current_view| catch_unwind(|| check_log(Some(&view(2, 5, 9)), &current_view)).is_ok();
         assert!(passes_check(view(2, 5, 5)) && passes_check(view(20, 20, 20)));
         assert!(
             !passes_check(view(2, 4, 9))

@@ -12,11 +12,11 @@ use core::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Delay between retries after a transient rejection.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Attempts to transfer leadership to a named node. It or the leader may be briefly busy, but a
 /// node that is down never succeeds.
-const TRANSFERS: u8 = 5;
+const TRANSFER_ATTEMPTS_MAX: u8 = 5;
 
 /// Why a membership change or leadership transfer failed, or has an unknown outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ impl ManageError {
     /// Every response other than [`Answer::Done`].
     pub fn decode<T: Field>(response: Answer) -> Result<T, Self> {
         let refusal = match response {
-            Answer::Done(result) => return read(result),
+            Answer::Done(result) => return decode_result(result),
             Answer::Unknown => return Err(Self::Unknown),
             Answer::Refused(refusal) => refusal,
         };
@@ -81,7 +81,7 @@ impl ManageError {
     }
 }
 
-fn read<T: Field>(result: Bytes) -> Result<T, ManageError> {
+fn decode_result<T: Field>(result: Bytes) -> Result<T, ManageError> {
     // Encoded by this program, or by a node of the same version.
     T::take(&mut Decoder::new(result)).map_err(|_| ManageError::Unknown)
 }
@@ -105,8 +105,8 @@ fn read<T: Field>(result: Bytes) -> Result<T, ManageError> {
 /// ```
 pub trait Management: Sync {
     /// Sends one request, without retries. Pass the response to [`ManageError::decode`]. Returns
-    /// [`Answer::Unknown`] after `within`.
-    fn manage(&self, request: Manage, within: Duration) -> impl Future<Output = Answer> + Send;
+    /// [`Answer::Unknown`] after `time_limit`.
+    fn manage(&self, request: Manage, time_limit: Duration) -> impl Future<Output = Answer> + Send;
 
     /// Applies `changes` atomically, and waits until they are committed and in effect. Returns the
     /// index of the membership entry. Does not retry after a transient rejection.
@@ -116,9 +116,9 @@ pub trait Management: Sync {
     fn change_members(
         &self,
         changes: Vec<MemberChange>,
-        within: Duration,
+        time_limit: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
-        async move { ManageError::decode(self.manage(Manage::Change(changes), within).await) }
+        async move { ManageError::decode(self.manage(Manage::Change(changes), time_limit).await) }
     }
 
     /// Adds a node that receives the log but does not vote: the first step for every new node. The
@@ -129,21 +129,21 @@ pub trait Management: Sync {
     fn add_learner(
         &self,
         member: Member,
-        within: Duration,
+        time_limit: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
-        change_with_retries(self, MemberChange::AddLearner(member), within)
+        change_with_retries(self, MemberChange::AddLearner(member), time_limit)
     }
 
     /// Waits until a learner has caught up, and makes it a voter.
     ///
     /// # Errors
-    /// [`ManageError`]; [`ManageError::NotCaughtUp`] when it still lags after `within`.
+    /// [`ManageError`]; [`ManageError::NotCaughtUp`] when it still lags after `time_limit`.
     fn promote(
         &self,
         node: NodeId,
-        within: Duration,
+        time_limit: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
-        change_with_retries(self, MemberChange::Promote(node), within)
+        change_with_retries(self, MemberChange::Promote(node), time_limit)
     }
 
     /// Removes a node. A removed leader steps down, and the others elect a new one. Retries after
@@ -154,9 +154,9 @@ pub trait Management: Sync {
     fn remove(
         &self,
         node: NodeId,
-        within: Duration,
+        time_limit: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
-        change_with_retries(self, MemberChange::Remove(node), within)
+        change_with_retries(self, MemberChange::Remove(node), time_limit)
     }
 
     /// Readmits a member whose disk is lost or damaged, with a newly formatted disk: removes it, then
@@ -168,16 +168,16 @@ pub trait Management: Sync {
     fn readmit(
         &self,
         member: Member,
-        within: Duration,
+        time_limit: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
         async move {
             let started_at = Instant::now();
-            match self.remove(member.node, within).await {
+            match self.remove(member.node, time_limit).await {
                 // No longer a member: an earlier attempt has already removed it.
                 Ok(_) | Err(ManageError::Impossible) => {}
                 Err(error) => return Err(error),
             }
-            let remaining = within.saturating_sub(started_at.elapsed());
+            let remaining = time_limit.saturating_sub(started_at.elapsed());
             self.add_learner(member, remaining).await
         }
     }
@@ -190,22 +190,26 @@ pub trait Management: Sync {
     fn transfer_leadership(
         &self,
         to: Option<NodeId>,
-        within: Duration,
+        time_limit: Duration,
     ) -> impl Future<Output = Result<NodeId, ManageError>> + Send {
         async move {
             // Avoid computing a deadline, because `Duration::MAX` would overflow an `Instant`.
-            let asked_at = Instant::now();
-            let remaining = move || within.saturating_sub(asked_at.elapsed());
+            let requested_at = Instant::now();
+            let remaining = move || time_limit.saturating_sub(requested_at.elapsed());
             // Do not retry without a named target: a pending election may still move leadership,
             // and a retry could move it back.
-            let mut retries_left = if to.is_some() { TRANSFERS - 1 } else { 0 };
+            let mut retries_left = if to.is_some() {
+                TRANSFER_ATTEMPTS_MAX - 1
+            } else {
+                0
+            };
             loop {
                 let started_at = Instant::now();
                 let reply = self.manage(Manage::Transfer(to), remaining());
                 let result = ManageError::decode(reply.await);
                 // A leader accepts no commands during a transfer, so let it serve for as long
                 // before the next attempt. Skip an attempt that would not finish in time.
-                let elapsed = started_at.elapsed().max(PAUSE);
+                let elapsed = started_at.elapsed().max(RETRY_DELAY);
                 let has_failed = result == Err(ManageError::TransferFailed);
                 if !has_failed || retries_left == 0 || 3 * elapsed > remaining() {
                     return result;
@@ -218,7 +222,7 @@ pub trait Management: Sync {
 }
 
 /// Retries a membership change whose outcome is [unknown](ManageError::Unknown), for example after
-/// a leader change. `attempt` receives the time left of `within`, and should use a client that
+/// a leader change. `attempt` receives the time left of `time_limit`, and should use a client that
 /// finds the new leader.
 ///
 /// # Errors
@@ -226,19 +230,19 @@ pub trait Management: Sync {
 /// then mean that an earlier attempt succeeded; check the membership.
 #[doc(alias = "retry_while_unknown")]
 pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
-    within: Duration,
+    time_limit: Duration,
     mut attempt: impl FnMut(Duration) -> F,
 ) -> Result<Index, ManageError> {
     let started_at = Instant::now();
-    let remaining = move || within.saturating_sub(started_at.elapsed());
-    match attempt(within).await {
+    let remaining = move || time_limit.saturating_sub(started_at.elapsed());
+    match attempt(time_limit).await {
         Err(ManageError::Unknown) => {}
-        definite => return definite,
+        result => return result,
     }
-    while PAUSE < remaining() {
-        sleep(PAUSE).await;
+    while RETRY_DELAY < remaining() {
+        sleep(RETRY_DELAY).await;
         match attempt(remaining()).await {
-            definite @ (Ok(_) | Err(ManageError::Impossible)) => return definite,
+            result @ (Ok(_) | Err(ManageError::Impossible)) => return result,
             // No other response reveals the outcome of the first attempt.
             Err(error @ ManageError::Refused(_)) if !error.is_transient() => break,
             Err(_) => {}
@@ -251,22 +255,22 @@ pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
 async fn change_with_retries<G: Management + ?Sized>(
     group: &G,
     change: MemberChange,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<Index, ManageError> {
     let started_at = Instant::now();
-    let remaining = move || within.saturating_sub(started_at.elapsed());
-    let mut rejected = None;
+    let remaining = move || time_limit.saturating_sub(started_at.elapsed());
+    let mut last_rejection = None;
     loop {
         let reply = group.change_members(vec![change.clone()], remaining());
         match reply.await {
-            Err(error) if error.is_transient() && PAUSE < remaining() => {
-                rejected = Some(error);
-                sleep(PAUSE).await;
+            Err(error) if error.is_transient() && RETRY_DELAY < remaining() => {
+                last_rejection = Some(error);
+                sleep(RETRY_DELAY).await;
             }
             // There was no time left to find the leader; the leader's last rejection is more useful
             // to the caller.
-            Err(ManageError::NotLeader(None)) if rejected.is_some() => {
-                return Err(rejected.unwrap_or(ManageError::Unknown));
+            Err(ManageError::NotLeader(None)) if last_rejection.is_some() => {
+                return Err(last_rejection.unwrap_or(ManageError::Unknown));
             }
             result => return result,
         }
@@ -275,9 +279,9 @@ async fn change_with_retries<G: Management + ?Sized>(
 
 /// Manages the group through the local node, which must be the leader.
 impl Management for Handle {
-    async fn manage(&self, request: Manage, within: Duration) -> Answer {
+    async fn manage(&self, request: Manage, time_limit: Duration) -> Answer {
         let reply: Reply = Self::manage(self, request);
-        timeout(within, reply).await.unwrap_or(Answer::Unknown)
+        timeout(time_limit, reply).await.unwrap_or(Answer::Unknown)
     }
 }
 
@@ -318,9 +322,9 @@ mod tests {
 
     impl Management for FlakyGroup {
         async fn manage(&self, request: Manage, _: Duration) -> Answer {
-            let mut scripted = self.0.lock().expect("nobody panics");
-            if *scripted > 0 {
-                *scripted -= 1;
+            let mut failures_left = self.0.lock().expect("nobody panics");
+            if *failures_left > 0 {
+                *failures_left -= 1;
                 return Answer::Refused(Refusal::TransferFailed);
             }
             let Manage::Transfer(to) = request else {
@@ -333,20 +337,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn leadership_is_offered_to_a_named_node_a_few_times() {
-        let within = Duration::from_secs(1);
-        let transfer = async |times, to| {
-            let group = FlakyGroup(Mutex::new(times));
-            group.transfer_leadership(to, within).await
+    async fn a_transfer_to_a_named_node_is_retried_a_limited_number_of_times() {
+        let time_limit = Duration::from_secs(1);
+        let transfer = async |failure_count, to| {
+            let group = FlakyGroup(Mutex::new(failure_count));
+            group.transfer_leadership(to, time_limit).await
         };
         let failed = Err(ManageError::TransferFailed);
         assert_eq!(transfer(3, Some(NodeId(2))).await, Ok(NodeId(2)));
-        assert_eq!(transfer(TRANSFERS, Some(NodeId(2))).await, failed);
+        assert_eq!(
+            transfer(TRANSFER_ATTEMPTS_MAX, Some(NodeId(2))).await,
+            failed
+        );
         assert_eq!(transfer(1, None).await, failed);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_may_take_as_long_as_it_takes() {
+    async fn the_maximum_timeout_does_not_overflow() {
         let group = FlakyGroup(Mutex::new(1));
         let result = group.transfer_leadership(Some(NodeId(2)), Duration::MAX);
         assert_eq!(result.await, Ok(NodeId(2)));
@@ -355,7 +362,7 @@ mod tests {
             disk: DiskId(7),
             context: Bytes::new(),
         };
-        let readmitted = group.readmit(member, Duration::MAX).await;
-        assert_eq!(readmitted, Err(ManageError::Impossible));
+        let readmit_result = group.readmit(member, Duration::MAX).await;
+        assert_eq!(readmit_result, Err(ManageError::Impossible));
     }
 }

@@ -14,9 +14,9 @@ use super::{
     housekeeping::Housekeeping,
     inbox::{Inbox, InputBatch},
     options::{Options, Placement},
-    outbound::{FlushState, Outbound, Records},
-    pump::{Application, Pump},
-    read_back::{EntryReader, LogMemory, recover},
+    outbound::{FlushState, Outbound, RecordWriter},
+    pump::{Pump, ServicePlacement},
+    read_back::{EntryReader, LogMemoryLimit, recover},
     reports::Reports,
     snapshots::{SnapshotDependency, SnapshotReports, Snapshots},
     stats::{Counters, Counts, Status},
@@ -112,21 +112,21 @@ pub struct Running<A: Algorithm> {
     inbox: Inbox<A::Message>,
     status: watch::Receiver<Status>,
     leadership: watch::Receiver<(Epoch, Option<NodeId>)>,
-    group: watch::Receiver<Option<Arc<Group>>>,
+    membership_rx: watch::Receiver<Option<Arc<Group>>>,
     rosters: Option<watch::Receiver<Arc<[Roster]>>>,
     counters: Arc<Counters>,
     stopping: Arc<AtomicBool>,
-    resigns: Arc<AtomicBool>,
+    should_resign: Arc<AtomicBool>,
     wakeups: Arc<EventCount>,
     timeout_updater: TimeoutUpdater,
-    log_memory: LogMemory,
-    snapshots: Option<SnapshotReports>,
+    log_memory: LogMemoryLimit,
+    snapshot_reports: Option<SnapshotReports>,
     /// `None` once the task has been joined.
-    pump: Option<JoinHandle<Result<(), NodeError>>>,
+    pump_task: Option<JoinHandle<Result<(), NodeError>>>,
     /// The task's result, once it has been joined.
     outcome: Result<(), NodeError>,
     /// Publishes the task's result when it finishes.
-    end: watch::Receiver<Option<Result<(), String>>>,
+    exit_rx: watch::Receiver<Option<Result<(), String>>>,
 }
 
 /// Recovers the protocol from its records, and starts the node's tasks on the caller's runtime.
@@ -182,7 +182,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     snapshots: Option<Snapshots>,
     context: &Context<'_>,
 ) -> Result<Running<A>, NodeError> {
-    let shared_load = context.among;
+    let awake_groups = context.among;
     let node = parts.node;
     let has_peers = parts.members.others(node).next().is_some();
     if let Some(reason) = parts.options.invalid_option(has_peers) {
@@ -196,21 +196,22 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
              at its default"
         );
     }
-    let entries = EntryReader::new(&*parts.disk);
+    let entry_reader = EntryReader::new(&*parts.disk);
     let recovered = GroupRecords::from(parts.recovered);
     let records = context.records.unwrap_or(&recovered);
-    let (mut protocol, last) = recover::<A>(config, parts.boot, records, entries.bytes_max())?;
+    let (mut protocol, last_lsn) =
+        recover::<A>(config, parts.boot, records, entry_reader.bytes_max())?;
     let (durable, log_memory) = (
-        parts.durable.max(last.unwrap_or_default()),
-        entries.limit.clone(),
+        parts.durable.max(last_lsn.unwrap_or_default()),
+        entry_reader.memory_limit.clone(),
     );
-    if let Some(after) = context.rests_after {
-        protocol.may_rest(after);
+    if let Some(idle_heartbeats) = context.rests_after {
+        protocol.may_rest(idle_heartbeats);
     }
     if let Some(disk) = context.own_disk {
         protocol.set_own_disk(disk);
     }
-    let (rosters, followed_rosters) = watch::channel(protocol.rosters().into());
+    let (rosters_tx, rosters_rx) = watch::channel(protocol.rosters().into());
     let clock = Clock::start();
     let options = parts.options;
     let wakeups = Arc::clone(parts.reports.wakeups());
@@ -219,9 +220,9 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         .waits
         .sources
         .get_or_init(|| (clock, parts.reports.clone()));
-    let (stopping, resigns) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
-    let (status, published) = watch::channel(Status::default());
-    let (leader_tx, leaders) = watch::channel((Epoch::ZERO, None));
+    let (stopping, should_resign) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
+    let (status_tx, published) = watch::channel(Status::default());
+    let (leader_tx, leader_rx) = watch::channel((Epoch::ZERO, None));
     let service_wakeups = match options.placement {
         Placement::Together => Arc::clone(&wakeups),
         Placement::Apart => Arc::default(),
@@ -241,45 +242,54 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         snapshots.reports.register_wakeups(&service_wakeups);
         Arc::clone(&snapshots.keeper)
     });
-    let (group_tx, group) = watch::channel(None);
-    let (timeout_updater, pace) =
+    let (membership_tx, membership_rx) = watch::channel(None);
+    let (timeout_updater, configured_timeouts) =
         TimeoutUpdater::new::<A>(&parts.protocol, parts.members.clone(), node);
-    let mut timeout_scaler = TimeoutScaler::new(pace, parts.members, group.clone());
-    timeout_scaler.shared_load = shared_load
+    let mut timeout_scaler =
+        TimeoutScaler::new(configured_timeouts, parts.members, membership_rx.clone());
+    timeout_scaler.awake_registration = awake_groups
         .filter(|_| A::CONTRACT == Contract::ReplicatedLog)
-        .map(AwakeGroups::enter);
-    let reports = snapshots
+        .map(AwakeGroups::register);
+    let snapshot_reports = snapshots
         .as_ref()
         .map(|snapshots| snapshots.reports.clone());
     let runner = ServiceRunner::new(
         (service, snapshots),
-        group_tx,
+        membership_tx,
         Arc::clone(&calls),
         Arc::clone(&counters),
         clock,
         &options,
     );
     let application = match options.placement {
-        Placement::Together => Application::Together(Box::new(runner)),
+        Placement::Together => ServicePlacement::Inline(Box::new(runner)),
         Placement::Apart => {
             let channel = Arc::new(ServiceChannel::new(Arc::clone(&wakeups), service_wakeups));
-            let (shared, limit) = (Arc::clone(&channel), options.events_waiting);
-            let worker_permit = shared_load.is_none().then(WorkerPermit::enter).flatten();
+            let (task_channel, events_limit) = (Arc::clone(&channel), options.events_waiting);
+            let worker_permit = awake_groups
+                .is_none()
+                .then(WorkerPermit::try_acquire)
+                .flatten();
             let task = match worker_permit {
                 Some(worker_permit) => spawn(async move {
-                    let _until_it_ends = worker_permit;
-                    applier::run(runner, shared, limit).await;
+                    let _permit = worker_permit;
+                    applier::run(runner, task_channel, events_limit).await;
                 }),
                 None => {
-                    let pool = shared_load.map(|_| applier::Pool::current());
-                    spawn(applier::run_aside(runner, shared, limit, pool))
+                    let pool = awake_groups.map(|_| applier::Pool::current());
+                    spawn(applier::run_on_blocking_threads(
+                        runner,
+                        task_channel,
+                        events_limit,
+                        pool,
+                    ))
                 }
             };
-            Application::Apart(channel, task)
+            ServicePlacement::OwnTask(channel, task)
         }
     };
     let pump = Pump {
-        rosters,
+        rosters_tx,
         rosters_version: protocol.rosters_version(),
         protocol,
         effects: Effects::new(durable),
@@ -293,39 +303,39 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
             loopback: Vec::new(),
             transport: parts.transport,
             events: Vec::new(),
-            release: None,
-            sent: 0,
-            queued: FlushState::new(A::supersedes),
+            release_before: None,
+            sent_count: 0,
+            flush_state: FlushState::new(A::supersedes),
         },
-        records: Records {
+        record_writer: RecordWriter {
             disk: parts.disk,
             reports: parts.reports,
             in_flight: VecDeque::new(),
-            bytes: 0,
+            submitted_bytes: 0,
         },
-        entries,
+        entry_reader,
         inbox: parts.inbox.clone(),
         input: InputBatch::default(),
         application,
         requests: Vec::new(),
         calls,
         counters: Arc::clone(&counters),
-        status,
-        leadership: leader_tx,
+        status_tx,
+        leadership_tx: leader_tx,
         options,
         stopping: Arc::clone(&stopping),
-        resigns: Arc::clone(&resigns),
+        should_resign: Arc::clone(&should_resign),
         is_resigning: false,
         wakeups: Arc::clone(&wakeups),
         housekeeping: Housekeeping::default(),
         snapshot_store,
         snapshot_dependency: SnapshotDependency::default(),
         events_delivered: 0,
-        reports: reports.clone(),
-        inputs: 0,
-        worked: false,
+        snapshot_reports: snapshot_reports.clone(),
+        batch_input_count: 0,
+        should_busy_poll: false,
     };
-    let (end_tx, end) = watch::channel(None);
+    let (exit_tx, exit_rx) = watch::channel(None);
     let pump = Box::new(pump);
     let pump = async move {
         let result = pump.run().await;
@@ -333,7 +343,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
-        end_tx.send_replace(Some(published));
+        exit_tx.send_replace(Some(published));
         result
     };
     Ok(Running {
@@ -341,19 +351,19 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         handle,
         inbox: parts.inbox,
         status: published,
-        leadership: leaders,
-        group,
-        rosters: A::HAS_ROSTERS.then_some(followed_rosters),
+        leadership: leader_rx,
+        membership_rx,
+        rosters: A::HAS_ROSTERS.then_some(rosters_rx),
         counters,
         stopping,
-        resigns,
+        should_resign,
         wakeups,
         timeout_updater,
         log_memory,
-        snapshots: reports,
-        pump: Some(spawn(pump)),
+        snapshot_reports,
+        pump_task: Some(spawn(pump)),
         outcome: Ok(()),
-        end,
+        exit_rx,
     })
 }
 
@@ -392,7 +402,7 @@ impl<A: Algorithm> Running<A> {
     /// contracts without membership.
     #[must_use]
     pub fn group(&self) -> watch::Receiver<Option<Arc<Group>>> {
-        self.group.clone()
+        self.membership_rx.clone()
     }
 
     /// Watches the protocol's [rosters](Algorithm::rosters). `None` if the protocol has none.
@@ -437,8 +447,8 @@ impl<A: Algorithm> Running<A> {
     /// Sets the number of applied command bytes after which the next snapshot is taken; zero means
     /// never. Has no effect on a node without a snapshot store.
     pub fn set_snapshot_bytes(&self, bytes: usize) {
-        if let Some(reports) = &self.snapshots {
-            reports.take_each(bytes);
+        if let Some(reports) = &self.snapshot_reports {
+            reports.set_snapshot_interval(bytes);
         }
     }
 
@@ -461,7 +471,7 @@ impl<A: Algorithm> Running<A> {
     /// form batches by themselves. It adds up to the delay plus a millisecond to each call's
     /// latency. A lone client never waits.
     pub fn set_commit_delay(&self, delay: Duration) {
-        self.handle.calls().set_delay(delay);
+        self.handle.calls().set_commit_delay(delay);
     }
 
     /// Waits until the node stops, which it does by itself only on a failure. Later calls return
@@ -470,10 +480,10 @@ impl<A: Algorithm> Running<A> {
     /// # Errors
     /// The failure that stopped the node.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
-        if let Some(pump) = &mut self.pump {
-            let result = pump.await;
+        if let Some(pump_task) = &mut self.pump_task {
+            let result = pump_task.await;
             self.outcome = result.unwrap_or(Err(NodeError::Panicked { task: "protocol" }));
-            self.pump = None;
+            self.pump_task = None;
         }
         self.outcome.clone()
     }
@@ -486,7 +496,7 @@ impl<A: Algorithm> Running<A> {
     /// A failure before or during the shutdown. [`NodeError::Hangs`] if the application runs
     /// [apart](Placement::Apart) and does not return within ten seconds.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
-        self.resigns.store(true, SeqCst);
+        self.should_resign.store(true, SeqCst);
         self.stop();
         self.wait().await
     }
@@ -494,9 +504,9 @@ impl<A: Algorithm> Running<A> {
     /// Waits until the node has stopped and its disk is closed, for code that does not own the
     /// node. The error describes the failure.
     pub fn ended(&self) -> impl Future<Output = Result<(), String>> + Send + use<A> {
-        let mut end = self.end.clone();
+        let mut exit_rx = self.exit_rx.clone();
         async move {
-            match end.wait_for(Option::is_some).await {
+            match exit_rx.wait_for(Option::is_some).await {
                 Ok(result) => result.clone().unwrap_or(Ok(())),
                 Err(_) => Err(NodeError::Panicked { task: "protocol" }.to_string()),
             }
@@ -541,7 +551,9 @@ impl Watch {
     /// changed.
     #[must_use]
     pub fn timeouts(&self) -> Option<Timeouts> {
-        self.timeouts.as_ref().map(|set| *set.borrow())
+        self.timeouts
+            .as_ref()
+            .map(|timeouts_rx| *timeouts_rx.borrow())
     }
 
     /// The status last published.
@@ -597,7 +609,7 @@ impl Watch {
     /// node stops first.
     #[doc(hidden)]
     pub async fn disk_filled(&self) {
-        self.reports.filled().await;
+        self.reports.wait_until_full().await;
     }
 
     /// Waits for the next status. False when the node has stopped.

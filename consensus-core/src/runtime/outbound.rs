@@ -11,7 +11,7 @@ use core::time::Duration;
 
 /// The maximum delay of a message that can wait. At 1,000 commands per second, the next message
 /// almost always comes sooner. A follower learns of a commit up to this much later.
-const DELAY_MAX: Duration = Duration::from_millis(5);
+const DEFERRAL_MAX: Duration = Duration::from_millis(5);
 
 /// Room for the header of a record, which would otherwise grow its buffer several times.
 const RESERVED_BYTES: usize = 128;
@@ -23,20 +23,20 @@ pub(super) struct Outbound<M, T, E> {
     pub(super) loopback: Vec<M>,
     pub(super) transport: T,
     pub(super) events: Vec<E>,
-    pub(super) release: Option<Lsn>,
-    pub(super) sent: u64,
-    pub(super) queued: FlushState<M>,
+    pub(super) release_before: Option<Lsn>,
+    pub(super) sent_count: u64,
+    pub(super) flush_state: FlushState<M>,
 }
 
 /// The state of the messages that have not been flushed.
 pub(super) struct FlushState<M> {
     /// Whether the transport holds messages that cannot wait.
-    urgent: bool,
+    has_urgent: bool,
     /// Messages that can wait. They are withheld from the transport: if groups share its queues,
     /// any group's next message would flush them and wake a replica needlessly.
     deferred: Vec<(NodeId, M)>,
     /// When the messages in `deferred` must be sent.
-    due: Option<Time>,
+    deadline: Option<Time>,
     /// See [`Algorithm::supersedes`](crate::Algorithm::supersedes).
     supersedes: fn(&M, &M) -> bool,
 }
@@ -44,9 +44,9 @@ pub(super) struct FlushState<M> {
 impl<M> FlushState<M> {
     pub(super) const fn new(supersedes: fn(&M, &M) -> bool) -> Self {
         Self {
-            urgent: false,
+            has_urgent: false,
             deferred: Vec::new(),
-            due: None,
+            deadline: None,
             supersedes,
         }
     }
@@ -54,35 +54,42 @@ impl<M> FlushState<M> {
 
 impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     /// Whether the next [`flush`](Self::flush) sends anything.
-    pub(super) fn sends(&self, now: Time) -> bool {
-        self.queued.urgent || self.due().is_some_and(|due| due <= now)
+    pub(super) fn needs_flush(&self, now: Time) -> bool {
+        self.flush_state.has_urgent
+            || self
+                .flush_deadline()
+                .is_some_and(|deadline| deadline <= now)
     }
 
     /// When the delayed messages must be sent.
-    pub(super) const fn due(&self) -> Option<Time> {
-        self.queued.due
+    pub(super) const fn flush_deadline(&self) -> Option<Time> {
+        self.flush_state.deadline
     }
 
     /// Ends a batch. Every packet wakes its receiver, so messages that can wait are sent with the
     /// next urgent one, or when their delay expires.
     pub(super) fn flush(&mut self, now: Time) {
-        if self.sends(now) {
-            self.sent += self.queued.deferred.len() as u64;
-            for (to, message) in self.queued.deferred.drain(..) {
+        if self.needs_flush(now) {
+            self.sent_count += self.flush_state.deferred.len() as u64;
+            for (to, message) in self.flush_state.deferred.drain(..) {
                 self.transport.send(to, message);
             }
             self.transport.flush();
-            (self.queued.urgent, self.queued.due) = (false, None);
-        } else if !self.queued.deferred.is_empty() && self.queued.due.is_none() {
-            self.queued.due = Some(now + DELAY_MAX);
+            (self.flush_state.has_urgent, self.flush_state.deadline) = (false, None);
+        } else if !self.flush_state.deferred.is_empty() && self.flush_state.deadline.is_none() {
+            self.flush_state.deadline = Some(now + DEFERRAL_MAX);
         }
     }
 
-    /// Sends the delayed messages to `to` ahead of `urgent`, unless it supersedes them.
-    fn send_late(&mut self, to: NodeId, urgent: &M) {
-        for (_, message) in self.queued.deferred.extract_if(.., |(node, _)| *node == to) {
-            if !(self.queued.supersedes)(urgent, &message) {
-                self.sent += 1;
+    /// Sends the delayed messages to `to` ahead of `urgent_message`, unless it supersedes them.
+    fn send_deferred(&mut self, to: NodeId, urgent_message: &M) {
+        for (_, message) in self
+            .flush_state
+            .deferred
+            .extract_if(.., |(node, _)| *node == to)
+        {
+            if !(self.flush_state.supersedes)(urgent_message, &message) {
+                self.sent_count += 1;
                 self.transport.send(to, message);
             }
         }
@@ -96,13 +103,13 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
             return self.loopback.push(message);
         }
         if message.can_wait() {
-            return self.queued.deferred.push((to, message));
+            return self.flush_state.deferred.push((to, message));
         }
-        self.queued.urgent = true;
-        if !self.queued.deferred.is_empty() {
-            self.send_late(to, &message);
+        self.flush_state.has_urgent = true;
+        if !self.flush_state.deferred.is_empty() {
+            self.send_deferred(to, &message);
         }
-        self.sent += 1;
+        self.sent_count += 1;
         self.transport.send(to, message);
     }
     #[inline]
@@ -111,30 +118,30 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
     }
     #[inline]
     fn release(&mut self, before: Lsn) {
-        self.release = self.release.max(Some(before));
+        self.release_before = self.release_before.max(Some(before));
     }
 }
 
 /// The disk and the writes in flight to it.
-pub(super) struct Records {
+pub(super) struct RecordWriter {
     pub(super) disk: Box<dyn Disk>,
     pub(super) reports: Reports,
     /// The forced writes that have not been reported durable, and when each was submitted.
     pub(super) in_flight: VecDeque<(Lsn, Time)>,
     /// The total number of bytes submitted.
-    pub(super) bytes: u64,
+    pub(super) submitted_bytes: u64,
 }
 
-impl Records {
+impl RecordWriter {
     /// An empty batch that starts with record `first`.
-    pub(super) fn begin(&mut self, first: Lsn) -> Append {
+    pub(super) fn begin_append(&mut self, first: Lsn) -> Append {
         let mut append = Append::in_buffer(self.reports.group(), first, self.disk.buffer());
         append.bytes.reserve(RESERVED_BYTES);
         append
     }
 
     pub(super) fn append(&mut self, append: Append, splices: Splices) {
-        self.bytes += (append.bytes.len() + splices.bytes()) as u64;
+        self.submitted_bytes += (append.bytes.len() + splices.bytes()) as u64;
         self.disk.append_spliced(append, splices);
     }
 }
@@ -160,9 +167,9 @@ mod tests {
 
     /// Records the messages of each packet.
     #[derive(Default)]
-    struct Packets(Vec<Message>, Vec<Vec<Message>>);
+    struct RecordingTransport(Vec<Message>, Vec<Vec<Message>>);
 
-    impl Transport<Message> for Packets {
+    impl Transport<Message> for RecordingTransport {
         fn send(&mut self, _: NodeId, message: Message) {
             self.0.push(message);
         }
@@ -171,15 +178,17 @@ mod tests {
         }
     }
 
-    fn outbound(supersedes: fn(&Message, &Message) -> bool) -> Outbound<Message, Packets, ()> {
+    fn outbound(
+        supersedes: fn(&Message, &Message) -> bool,
+    ) -> Outbound<Message, RecordingTransport, ()> {
         Outbound {
             node: NodeId(1),
             loopback: Vec::new(),
-            transport: Packets::default(),
+            transport: RecordingTransport::default(),
             events: Vec::new(),
-            release: None,
-            sent: 0,
-            queued: FlushState::new(supersedes),
+            release_before: None,
+            sent_count: 0,
+            flush_state: FlushState::new(supersedes),
         }
     }
 
@@ -195,31 +204,34 @@ mod tests {
         outbound.flush(Time::ZERO);
         let vote = || Message::Vote { round: 9 };
         let expected = vec![vote(), vote(), Message::Announce { round: 4 }];
-        assert_eq!((outbound.transport.1, outbound.sent), (vec![expected], 3));
+        assert_eq!(
+            (outbound.transport.1, outbound.sent_count),
+            (vec![expected], 3)
+        );
     }
 
     #[test]
-    fn a_message_that_can_wait_leaves_with_the_next_or_after_a_while() {
+    fn a_deferred_message_is_sent_with_the_next_urgent_one_or_at_its_deadline() {
         let mut outbound = outbound(|_, _| false);
         let start = Time::ZERO;
         outbound.message(NodeId(2), Message::Announce { round: 1 });
         outbound.flush(start);
         assert_eq!(
-            (outbound.transport.1.len(), outbound.due()),
-            (0, Some(start + DELAY_MAX))
+            (outbound.transport.1.len(), outbound.flush_deadline()),
+            (0, Some(start + DEFERRAL_MAX))
         );
         assert_eq!(outbound.transport.0, [], "another group would send it");
         outbound.message(NodeId(2), Message::Vote { round: 2 });
         outbound.flush(start);
         let messages = vec![Message::Announce { round: 1 }, Message::Vote { round: 2 }];
         assert_eq!(
-            (&outbound.transport.1, outbound.due()),
+            (&outbound.transport.1, outbound.flush_deadline()),
             (&vec![messages], None)
         );
         outbound.message(NodeId(2), Message::Announce { round: 3 });
         outbound.flush(start);
-        assert!(!outbound.sends(start) && outbound.sends(start + DELAY_MAX));
-        outbound.flush(start + DELAY_MAX);
+        assert!(!outbound.needs_flush(start) && outbound.needs_flush(start + DEFERRAL_MAX));
+        outbound.flush(start + DEFERRAL_MAX);
         assert_eq!(outbound.transport.1[1], [Message::Announce { round: 3 }]);
     }
 }

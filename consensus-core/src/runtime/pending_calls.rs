@@ -11,13 +11,13 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct PendingCalls {
     entries: Vec<Entry>,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
 }
 
 #[derive(Debug)]
 struct Entry {
     generation: u32,
-    accepted: Option<Instant>,
+    accepted_at: Option<Instant>,
     state: State,
 }
 
@@ -28,7 +28,7 @@ enum State {
     /// There is no response yet. Holds the caller's waker once it has polled.
     Waiting(Option<Waker>),
     /// The caller has not taken the response yet.
-    Answered(Answer),
+    Completed(Answer),
     /// The caller has stopped waiting, and the service has not been notified yet.
     Abandoned,
 }
@@ -38,28 +38,28 @@ enum State {
 pub(super) struct CompletedCall {
     pub(super) waker: Option<Waker>,
     /// When the call was accepted, if it is timed.
-    pub(super) accepted: Option<Instant>,
+    pub(super) accepted_at: Option<Instant>,
 }
 
 impl PendingCalls {
-    /// Registers a call. `accepted` is the current time if the call is timed.
-    pub(super) fn begin(&mut self, accepted: Option<Instant>) -> CallId {
+    /// Registers a call. `accepted_at` is the current time if the call is timed.
+    pub(super) fn register(&mut self, accepted_at: Option<Instant>) -> CallId {
         let state = State::Waiting(None);
-        let index = match self.free.pop() {
+        let index = match self.free_slots.pop() {
             Some(index) => {
                 let entry = &mut self.entries[index as usize];
                 assert!(
                     matches!(entry.state, State::Free),
                     "a slot on the free list holds no call"
                 );
-                (entry.accepted, entry.state) = (accepted, state);
+                (entry.accepted_at, entry.state) = (accepted_at, state);
                 index
             }
             None => {
                 let index = u32::try_from(self.entries.len()).expect("open calls are bounded");
                 self.entries.push(Entry {
                     generation: 1,
-                    accepted,
+                    accepted_at,
                     state,
                 });
                 index
@@ -69,34 +69,34 @@ impl PendingCalls {
     }
 
     fn entry(&mut self, id: CallId) -> Option<&mut Entry> {
-        let entry = self.entries.get_mut(index(id) as usize)?;
+        let entry = self.entries.get_mut(slot_index(id) as usize)?;
         (u64::from(entry.generation) == id.0 >> 32).then_some(entry)
     }
 
-    fn end(&mut self, id: CallId) -> Option<State> {
+    fn free_slot(&mut self, id: CallId) -> Option<State> {
         let entry = self.entry(id)?;
         // Invalidate the ID, so that a late response cannot reach the slot's next call.
         entry.generation = entry.generation.wrapping_add(1).max(1);
         let state = core::mem::replace(&mut entry.state, State::Free);
-        self.free.push(index(id));
+        self.free_slots.push(slot_index(id));
         Some(state)
     }
 
     /// For the caller: takes the response, or registers `waker` to be woken when it arrives.
     pub(super) fn poll(&mut self, id: CallId, waker: &Waker) -> Option<Answer> {
         if let Some(Entry {
-            state: State::Waiting(waiting),
+            state: State::Waiting(waker_slot),
             ..
         }) = self.entry(id)
         {
-            match waiting {
-                Some(registered) => registered.clone_from(waker),
-                None => *waiting = Some(waker.clone()),
+            match waker_slot {
+                Some(registered_waker) => registered_waker.clone_from(waker),
+                None => *waker_slot = Some(waker.clone()),
             }
             return None;
         }
-        match self.end(id) {
-            Some(State::Answered(response)) => Some(response),
+        match self.free_slot(id) {
+            Some(State::Completed(response)) => Some(response),
             _ => None,
         }
     }
@@ -109,7 +109,7 @@ impl PendingCalls {
                 true
             }
             Some(_) => {
-                self.end(id);
+                self.free_slot(id);
                 false
             }
             None => false,
@@ -124,19 +124,19 @@ impl PendingCalls {
             State::Waiting(waker) => {
                 let completion = CompletedCall {
                     waker: waker.take(),
-                    accepted: entry.accepted,
+                    accepted_at: entry.accepted_at,
                 };
-                entry.state = State::Answered(response);
+                entry.state = State::Completed(response);
                 Some(completion)
             }
             State::Abandoned => {
-                self.end(id);
+                self.free_slot(id);
                 Some(CompletedCall {
                     waker: None,
-                    accepted: None,
+                    accepted_at: None,
                 })
             }
-            State::Answered(_) | State::Free => None,
+            State::Completed(_) | State::Free => None,
         }
     }
 
@@ -147,13 +147,13 @@ impl PendingCalls {
             |entry: &mut Entry| matches!(entry.state, State::Abandoned).then_some(());
         let is_open = self.entry(id).and_then(is_abandoned).is_some();
         if is_open {
-            self.end(id);
+            self.free_slot(id);
         }
         is_open
     }
 
     /// The calls that are neither completed nor abandoned.
-    pub(super) fn waiting(&self) -> Vec<CallId> {
+    pub(super) fn waiting_calls(&self) -> Vec<CallId> {
         let is_waiting = |(_, entry): &(usize, &Entry)| matches!(entry.state, State::Waiting(_));
         let entries = self.entries.iter().enumerate().filter(is_waiting);
         entries
@@ -162,7 +162,7 @@ impl PendingCalls {
     }
 }
 
-const fn index(id: CallId) -> u32 {
+const fn slot_index(id: CallId) -> u32 {
     id.0 as u32
 }
 
@@ -171,31 +171,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_is_over_is_never_taken_for_another_at_its_place() {
+    fn a_stale_call_id_never_matches_the_next_call_in_its_slot() {
         let mut pending = PendingCalls::default();
-        let old = pending.begin(None);
+        let old = pending.register(None);
         assert!(pending.poll(old, Waker::noop()).is_none());
         assert!(pending.complete(old, Answer::Unknown).is_some());
         assert_eq!(pending.poll(old, Waker::noop()), Some(Answer::Unknown));
-        let new = pending.begin(None);
-        assert_eq!(index(old), index(new));
+        let new = pending.register(None);
+        assert_eq!(slot_index(old), slot_index(new));
         assert!(pending.complete(old, Answer::Unknown).is_none());
         assert!(!pending.abandon(old) && !pending.release(old));
-        assert_eq!(pending.waiting(), [new]);
+        assert_eq!(pending.waiting_calls(), [new]);
     }
 
     #[test]
     fn an_abandoned_call_ends_once() {
         let mut pending = PendingCalls::default();
-        let [abandoned, answered] = [(); 2].map(|()| pending.begin(None));
+        let [abandoned, answered] = [(); 2].map(|()| pending.register(None));
         assert!(pending.abandon(abandoned) && pending.abandon(answered));
-        assert!(pending.waiting().is_empty());
+        assert!(pending.waiting_calls().is_empty());
         assert!(pending.release(abandoned) && !pending.release(abandoned));
         assert!(pending.complete(answered, Answer::Unknown).is_some());
         assert!(!pending.release(answered));
-        let late_call = pending.begin(None);
+        let late_call = pending.register(None);
         assert!(pending.complete(late_call, Answer::Unknown).is_some());
         assert!(!pending.abandon(late_call), "the service has done with it");
-        assert_eq!(pending.free.len(), pending.entries.len());
+        assert_eq!(pending.free_slots.len(), pending.entries.len());
     }
 }

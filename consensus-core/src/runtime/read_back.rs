@@ -4,7 +4,7 @@
 use super::{
     applier::set_aside,
     node::NodeError,
-    pump::{Application, Pump},
+    pump::{Pump, ServicePlacement},
 };
 use crate::{
     Algorithm, Boot, Lsn, RecoverError, Wire,
@@ -19,9 +19,9 @@ const LOG_MEMORY_MIN: usize = 1 << 20;
 
 /// The memory limit of a node's log, shared by its handle and its pump.
 #[derive(Clone, Debug)]
-pub(super) struct LogMemory(Arc<AtomicUsize>);
+pub(super) struct LogMemoryLimit(Arc<AtomicUsize>);
 
-impl LogMemory {
+impl LogMemoryLimit {
     pub(super) fn set(&self, bytes: usize) {
         self.0.store(bytes.max(LOG_MEMORY_MIN), Relaxed);
     }
@@ -31,27 +31,27 @@ impl LogMemory {
 pub(super) struct EntryReader {
     /// `None` if the disk cannot be read while it is written. Nothing is evicted then.
     reader: Option<Arc<dyn RecordReader>>,
-    pub(super) limit: LogMemory,
+    pub(super) memory_limit: LogMemoryLimit,
     /// An unfinished read, its log, and its next record.
-    pending: Option<(ReadBack, usize, Lsn)>,
+    pending_read: Option<(ReadBack, usize, Lsn)>,
     /// The total size of the records that were read for the application or for peers.
-    pub(super) bytes: u64,
+    pub(super) bytes_read: u64,
 }
 
 impl EntryReader {
     pub(super) fn new(disk: &dyn Disk) -> Self {
         Self {
             reader: disk.reader(),
-            limit: LogMemory(Arc::new(AtomicUsize::new(Eviction::BYTES_DEFAULT))),
-            pending: None,
-            bytes: 0,
+            memory_limit: LogMemoryLimit(Arc::new(AtomicUsize::new(Eviction::BYTES_DEFAULT))),
+            pending_read: None,
+            bytes_read: 0,
         }
     }
 
     /// The limit that applies to the protocol.
     pub(super) fn bytes_max(&self) -> usize {
         match self.reader {
-            Some(_) => self.limit.0.load(Relaxed),
+            Some(_) => self.memory_limit.0.load(Relaxed),
             None => usize::MAX,
         }
     }
@@ -74,24 +74,28 @@ pub fn recover<A: Algorithm>(
     records: &GroupRecords,
     log_memory: usize,
 ) -> Result<(A, Option<Lsn>), NodeError> {
-    let (mut last, mut error) = (None::<Lsn>, None);
+    let (mut last_lsn, mut error) = (None::<Lsn>, None);
     let mut next = |record: Result<Recovered, DiskFailure>| {
         let record = record?;
         let lsn = record.lsn;
-        if last.replace(lsn).is_some_and(|last| last.next() != lsn) {
+        if last_lsn
+            .replace(lsn)
+            .is_some_and(|last_lsn| last_lsn.next() != lsn)
+        {
             let reason = "records before it are missing";
             return Err(NodeError::Recover(RecoverError { lsn, reason }));
         }
         Ok((lsn, decode::<A>(record)?))
     };
     let replay = || {
-        let decoded = records.iter().map(&mut next);
-        let decoded = decoded.map_while(|next| next.map_err(|cause| error = Some(cause)).ok());
-        let mut decoded = decoded.fuse();
-        let protocol = A::recover_within(config, boot, decoded.by_ref(), log_memory);
+        let decoded_records = records.iter().map(&mut next);
+        let decoded_records =
+            decoded_records.map_while(|next| next.map_err(|cause| error = Some(cause)).ok());
+        let mut decoded_records = decoded_records.fuse();
+        let protocol = A::recover_within(config, boot, decoded_records.by_ref(), log_memory);
         // A protocol may ignore its records, but the next LSN must follow the last of them.
         if protocol.is_ok() {
-            decoded.for_each(drop);
+            decoded_records.for_each(drop);
         }
         protocol
     };
@@ -100,47 +104,52 @@ pub fn recover<A: Algorithm>(
         false => replay(),
     };
     // After an error the protocol has seen only a prefix, so its own verdict means nothing.
-    error.map_or_else(|| Ok((protocol?, last)), Err)
+    error.map_or_else(|| Ok((protocol?, last_lsn)), Err)
 }
 
 impl<A: Algorithm, T> Pump<A, T> {
     /// Continues the read that the protocol is waiting for, if there is one, and returns whether
     /// there was. Reads one portion per call, so that messages are handled in between.
     pub(super) fn read_back(&mut self) -> Result<bool, NodeError> {
-        let bytes_max = self.entries.bytes_max();
-        let Some(reader) = &self.entries.reader else {
+        let bytes_max = self.entry_reader.bytes_max();
+        let Some(reader) = &self.entry_reader.reader else {
             return Ok(false);
         };
-        for (log, eviction) in self.protocol.evictions() {
+        for (log_number, eviction) in self.protocol.evictions() {
             eviction.set_bytes_max(bytes_max);
-            if let Application::Apart(channel, _) = &self.application {
+            if let ServicePlacement::OwnTask(channel, _) = &self.application {
                 // Queued events keep their entries in memory, evicted or not.
                 channel.set_bytes_max(bytes_max as u64);
                 eviction.pause_delivery(channel.is_behind(self.options.events_waiting));
             }
-            if self.entries.pending.is_none()
+            if self.entry_reader.pending_read.is_none()
                 && let Some(read) = eviction.wanted()
             {
-                let first = *read.records().start();
-                self.entries.pending = Some((read, log, first));
+                let first_lsn = *read.records().start();
+                self.entry_reader.pending_read = Some((read, log_number, first_lsn));
             }
         }
-        let Some((mut read, log, next)) = self.entries.pending.take() else {
+        let Some((mut read, log_number, next_lsn)) = self.entry_reader.pending_read.take() else {
             return Ok(false);
         };
-        let (group, last) = (self.records.reports.group(), *read.records().end());
-        let records = set_aside(|| reader.read(group, next))?;
-        let next = records.last().map(|record| record.lsn.next());
-        for record in records.into_iter().take_while(|record| record.lsn <= last) {
-            self.entries.bytes += record.bytes.len() as u64;
-            if let Some(run) = A::entries_of(log, &decode::<A>(record)?) {
+        let (group, last_lsn) = (self.record_writer.reports.group(), *read.records().end());
+        let records = set_aside(|| reader.read(group, next_lsn))?;
+        let next_lsn = records.last().map(|record| record.lsn.next());
+        for record in records
+            .into_iter()
+            .take_while(|record| record.lsn <= last_lsn)
+        {
+            self.entry_reader.bytes_read += record.bytes.len() as u64;
+            if let Some(run) = A::entries_of(log_number, &decode::<A>(record)?) {
                 read.add(run);
             }
         }
-        if let Some(next) = next.filter(|next| *next <= last) {
-            self.entries.pending = Some((read, log, next));
-        } else if let Some((_, eviction)) =
-            self.protocol.evictions().find(|(log_id, _)| *log_id == log)
+        if let Some(next_lsn) = next_lsn.filter(|next_lsn| *next_lsn <= last_lsn) {
+            self.entry_reader.pending_read = Some((read, log_number, next_lsn));
+        } else if let Some((_, eviction)) = self
+            .protocol
+            .evictions()
+            .find(|(log_id, _)| *log_id == log_number)
         {
             eviction
                 .load(&read)

@@ -28,66 +28,66 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The group's commit index at the time of the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Committed {
-    Through(Index),
+pub(super) enum CommitIndex {
+    Known(Index),
     /// The protocol serves reads only at the leader.
-    OnlyLeaderKnows,
+    LeaderOnly,
 }
 
-type CommitIndexRequest = oneshot::Sender<Committed>;
+type CommitIndexRequest = oneshot::Sender<CommitIndex>;
 
 /// Requests for the commit index, queued for the service by any task.
 #[derive(Default)]
 pub(super) struct CommitIndexRequests {
     queue: Mutex<RequestQueue>,
     has_requests: AtomicBool,
-    service: OnceLock<Waker>,
+    service_waker: OnceLock<Waker>,
 }
 
 #[derive(Default)]
 struct RequestQueue {
-    waiting: Vec<CommitIndexRequest>,
-    has_ended: bool,
+    waiters: Vec<CommitIndexRequest>,
+    is_closed: bool,
 }
 
 impl CommitIndexRequests {
     /// Requests the commit index. Returns `None` if the node stops first.
-    pub(super) async fn request(&self) -> Option<Committed> {
+    pub(super) async fn request(&self) -> Option<CommitIndex> {
         let (request, response) = oneshot::channel();
-        self.put([request]);
-        if let Some(service) = self.service.get() {
-            service.wake_by_ref();
+        self.enqueue([request]);
+        if let Some(service_waker) = self.service_waker.get() {
+            service_waker.wake_by_ref();
         }
         response.await.ok()
     }
 
-    fn put(&self, index_requests: impl IntoIterator<Item = CommitIndexRequest>) {
+    fn enqueue(&self, index_requests: impl IntoIterator<Item = CommitIndexRequest>) {
         let mut queue = lock(&self.queue);
-        if !queue.has_ended {
+        if !queue.is_closed {
             // Drop requests whose caller has given up.
             let index_requests = index_requests
                 .into_iter()
                 .filter(|request| !request.is_closed());
-            queue.waiting.extend(index_requests);
-            self.has_requests.store(!queue.waiting.is_empty(), SeqCst);
+            queue.waiters.extend(index_requests);
+            self.has_requests.store(!queue.waiters.is_empty(), SeqCst);
         }
     }
 
     fn take(&self) -> Vec<CommitIndexRequest> {
         let mut queue = lock(&self.queue);
         self.has_requests.store(false, SeqCst);
-        mem::take(&mut queue.waiting)
+        mem::take(&mut queue.waiters)
     }
 
     /// Registers the service's waker.
-    pub(super) fn register_waker(&self, service: Waker) {
+    pub(super) fn register_waker(&self, service_waker: Waker) {
         // Set once, before the node runs.
-        let _ = self.service.set(service);
+        let _ = self.service_waker.set(service_waker);
     }
 
     /// Fails all pending and future requests, because the node has stopped.
-    pub(super) fn end(&self) {
-        lock(&self.queue).has_ended = true;
+    pub(super) fn close(&self) {
+        lock(&self.queue).is_closed = true;
         self.take();
     }
 }
@@ -96,8 +96,8 @@ impl CommitIndexRequests {
 #[derive(Default)]
 pub(super) struct Readiness {
     /// The reads in flight, each with the requests that wait for it.
-    reading: Vec<(Token, Vec<CommitIndexRequest>)>,
-    tokens: u64,
+    reads_in_flight: Vec<(Token, Vec<CommitIndexRequest>)>,
+    tokens_issued: u64,
     /// When to retry a rejected read.
     retry_at: Option<Time>,
     /// The leader that the protocol named when it last rejected a read.
@@ -114,13 +114,13 @@ impl Readiness {
     }
 
     #[inline]
-    pub(super) const fn settle(&mut self) {
+    pub(super) const fn cancel_noop(&mut self) {
         self.noop_due_at = None;
     }
 
     pub(super) fn next_wake(&self, index_requests: &CommitIndexRequests) -> Option<Time> {
-        let is_asked = index_requests.has_requests.load(SeqCst);
-        let next_request_at = is_asked.then(|| self.retry_at.unwrap_or(Time::ZERO));
+        let has_requests = index_requests.has_requests.load(SeqCst);
+        let next_request_at = has_requests.then(|| self.retry_at.unwrap_or(Time::ZERO));
         [self.noop_due_at, next_request_at]
             .into_iter()
             .flatten()
@@ -149,70 +149,70 @@ impl Readiness {
         {
             self.retry_at = None;
             // Count down from the maximum, because the service's own tokens count up from one.
-            let token = Token(u64::MAX - self.tokens);
-            self.tokens += 1;
-            self.reading.push((token, index_requests.take()));
+            let token = Token(u64::MAX - self.tokens_issued);
+            self.tokens_issued += 1;
+            self.reads_in_flight.push((token, index_requests.take()));
             requests.push(Request::Read { token });
         }
     }
 
     fn take(&mut self, token: Token) -> Option<Vec<CommitIndexRequest>> {
         let position = self
-            .reading
+            .reads_in_flight
             .iter()
             .position(|(read_token, _)| *read_token == token)?;
-        Some(self.reading.swap_remove(position).1)
+        Some(self.reads_in_flight.swap_remove(position).1)
     }
 
     /// Handles a completed read. Returns whether it was a readiness read.
     #[inline]
     pub(super) fn on_read_ready(&mut self, token: Token, index: Index) -> bool {
-        if self.reading.is_empty() {
+        if self.reads_in_flight.is_empty() {
             return false;
         }
-        let Some(waiting) = self.take(token) else {
+        let Some(waiters) = self.take(token) else {
             return false;
         };
         self.leader_hint = None;
-        respond(waiting, Committed::Through(index));
+        respond(waiters, CommitIndex::Known(index));
         true
     }
 
     /// Handles a rejected request of `node`. Returns whether it was a readiness read.
-    pub(super) fn rejected(
+    pub(super) fn on_rejected(
         &mut self,
         (now, node): (Time, NodeId),
         (token, reason): (Token, &Reason),
         index_requests: &CommitIndexRequests,
     ) -> bool {
-        let Some(waiting) = self.take(token) else {
+        let Some(waiters) = self.take(token) else {
             return false;
         };
-        let referred = match reason {
+        let redirect_target = match reason {
             Reason::NotLeader { hint } => hint.filter(|leader| *leader != node),
             // The protocol does not support reads.
             Reason::Impossible => {
-                respond(waiting, Committed::OnlyLeaderKnows);
+                respond(waiters, CommitIndex::LeaderOnly);
                 return true;
             }
             _ => None,
         };
         // One redirect may be due to a leader change. Two to the same node mean leader-only reads.
-        if referred.is_some() && referred == self.leader_hint {
-            respond(waiting, Committed::OnlyLeaderKnows);
+        if redirect_target.is_some() && redirect_target == self.leader_hint {
+            respond(waiters, CommitIndex::LeaderOnly);
             return true;
         }
-        self.leader_hint = referred;
+        self.leader_hint = redirect_target;
         self.retry_at = Some(now + RETRY_DELAY);
-        index_requests.put(waiting);
+        index_requests.enqueue(waiters);
         true
     }
 }
 
-fn respond(waiting: Vec<CommitIndexRequest>, committed: Committed) {
-    for request in waiting {
+fn respond(waiters: Vec<CommitIndexRequest>, commit_index: CommitIndex) {
+    for request in waiters {
         // The caller may have given up.
-        let _ = request.send(committed);
+        let _ = request.send(commit_index);
     }
 }
 
@@ -222,7 +222,7 @@ mod tests {
     use alloc::vec;
     use oneshot::error::TryRecvError;
 
-    const ME: NodeId = NodeId(1);
+    const LOCAL_NODE: NodeId = NodeId(1);
 
     const fn at(ms: u64) -> Time {
         Time::from_nanos(ms * 1_000_000)
@@ -244,7 +244,11 @@ mod tests {
         requests
     }
 
-    fn reads(readiness: &mut Readiness, index_requests: &CommitIndexRequests, now: Time) -> Token {
+    fn expect_read(
+        readiness: &mut Readiness,
+        index_requests: &CommitIndexRequests,
+        now: Time,
+    ) -> Token {
         match issued_requests(readiness, index_requests, now)[..] {
             [Request::Read { token }] => token,
             ref others => panic!("{others:?}"),
@@ -252,16 +256,16 @@ mod tests {
     }
 
     #[test]
-    fn a_question_outlives_a_change_of_leader() {
+    fn a_commit_index_request_survives_a_leader_change() {
         let (mut readiness, index_requests) =
             (Readiness::default(), CommitIndexRequests::default());
         let (request, mut response) = oneshot::channel();
-        index_requests.put([request]);
+        index_requests.enqueue([request]);
         let mut now = at(1);
-        for hint in [Some(NodeId(2)), None, Some(ME), Some(NodeId(3))] {
-            let token = reads(&mut readiness, &index_requests, now);
+        for hint in [Some(NodeId(2)), None, Some(LOCAL_NODE), Some(NodeId(3))] {
+            let token = expect_read(&mut readiness, &index_requests, now);
             let reason = Reason::NotLeader { hint };
-            assert!(readiness.rejected((now, ME), (token, &reason), &index_requests));
+            assert!(readiness.on_rejected((now, LOCAL_NODE), (token, &reason), &index_requests));
             assert_eq!(
                 issued_requests(&mut readiness, &index_requests, now),
                 [],
@@ -269,80 +273,84 @@ mod tests {
             );
             now = now + RETRY_DELAY;
         }
-        let token = reads(&mut readiness, &index_requests, now);
+        let token = expect_read(&mut readiness, &index_requests, now);
         assert!(
             !readiness.on_read_ready(Token(1), Index(4)),
             "a client's read"
         );
         assert_eq!(response.try_recv(), Err(TryRecvError::Empty));
         assert!(readiness.on_read_ready(token, Index(5)));
-        assert_eq!(response.try_recv(), Ok(Committed::Through(Index(5))));
+        assert_eq!(response.try_recv(), Ok(CommitIndex::Known(Index(5))));
         assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
     #[test]
-    fn a_protocol_that_reads_at_the_leader_only_is_not_asked_for_ever() {
+    fn retries_stop_if_only_the_leader_serves_reads() {
         let (mut readiness, index_requests) =
             (Readiness::default(), CommitIndexRequests::default());
         let (request, mut response) = oneshot::channel();
-        index_requests.put([request]);
+        index_requests.enqueue([request]);
         let hint = Some(NodeId(2));
         for now in [at(1), at(1) + RETRY_DELAY] {
-            let token = reads(&mut readiness, &index_requests, now);
+            let token = expect_read(&mut readiness, &index_requests, now);
             let reason = Reason::NotLeader { hint };
-            assert!(readiness.rejected((now, ME), (token, &reason), &index_requests));
+            assert!(readiness.on_rejected((now, LOCAL_NODE), (token, &reason), &index_requests));
         }
-        assert_eq!(response.try_recv(), Ok(Committed::OnlyLeaderKnows));
+        assert_eq!(response.try_recv(), Ok(CommitIndex::LeaderOnly));
     }
 
     #[test]
-    fn nobody_is_asked_for_ever() {
+    fn unsupported_or_abandoned_reads_are_not_retried() {
         let (mut readiness, index_requests) =
             (Readiness::default(), CommitIndexRequests::default());
         let (request, mut response) = oneshot::channel();
-        index_requests.put([request]);
-        let token = reads(&mut readiness, &index_requests, at(1));
-        assert!(readiness.rejected((at(1), ME), (token, &Reason::Impossible), &index_requests));
+        index_requests.enqueue([request]);
+        let token = expect_read(&mut readiness, &index_requests, at(1));
+        assert!(readiness.on_rejected(
+            (at(1), LOCAL_NODE),
+            (token, &Reason::Impossible),
+            &index_requests
+        ));
         assert_eq!(
             response.try_recv(),
-            Ok(Committed::OnlyLeaderKnows),
+            Ok(CommitIndex::LeaderOnly),
             "it reads nothing"
         );
 
-        let (request, given_up) = oneshot::channel();
-        index_requests.put([request]);
-        let token = reads(&mut readiness, &index_requests, at(2));
-        drop(given_up);
+        let (request, abandoned_response) = oneshot::channel();
+        index_requests.enqueue([request]);
+        let token = expect_read(&mut readiness, &index_requests, at(2));
+        drop(abandoned_response);
         let reason = Reason::NotLeader { hint: None };
-        assert!(readiness.rejected((at(2), ME), (token, &reason), &index_requests));
+        assert!(readiness.on_rejected((at(2), LOCAL_NODE), (token, &reason), &index_requests));
         assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
     #[test]
-    fn a_leader_without_an_entry_of_its_own_appends_one_once() {
+    fn a_leader_without_an_entry_in_its_epoch_appends_a_single_noop() {
         let (mut readiness, index_requests) =
             (Readiness::default(), CommitIndexRequests::default());
         readiness.on_leader_change(at(1), true);
         assert_eq!(issued_requests(&mut readiness, &index_requests, at(2)), []);
-        let appended =
+        let requests =
             issued_requests(&mut readiness, &index_requests, at(1) + EMPTY_COMMAND_DELAY);
         let expected = Request::Propose {
             token: None,
             commands: Commands::one(&[]),
         };
-        assert_eq!(appended, vec![expected]);
+        assert_eq!(requests, vec![expected]);
         assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
     #[test]
-    fn nobody_waits_for_a_node_that_has_ended() {
+    fn requests_fail_when_the_node_has_stopped() {
         let index_requests = CommitIndexRequests::default();
-        let [mut before, mut after] = [false, true].map(|has_ended| {
-            if has_ended {
-                index_requests.end();
+        let [mut before, mut after] = [false, true].map(|is_closed| {
+            if is_closed {
+                index_requests.close();
             }
             let (request, response) = oneshot::channel();
-            index_requests.put([request]);
+            index_requests.enqueue([request]);
             response
         });
         for response in [&mut before, &mut after] {

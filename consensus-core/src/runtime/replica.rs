@@ -3,7 +3,7 @@
 
 use super::{
     event_count::lock,
-    readiness::{CommitIndexRequests, Committed, Readiness},
+    readiness::{CommitIndex, CommitIndexRequests, Readiness},
 };
 use crate::{
     Epoch, Index, NodeId, Protocol, StateMachine, Time,
@@ -65,16 +65,16 @@ impl Progress {
 /// Watches a replica. Cheap to clone; outlives the node. Its synchronous methods never wait for the
 /// service, the protocol or the disk.
 #[derive(Clone)]
-pub struct ReplicaWatch(Arc<Shared>);
+pub struct ReplicaWatch(Arc<WatchState>);
 
-struct Shared {
-    progress: watch::Sender<Progress>,
+struct WatchState {
+    progress_tx: watch::Sender<Progress>,
     listeners: Mutex<Listeners>,
     commit_index_requests: CommitIndexRequests,
 }
 
 struct Listeners {
-    now: Leadership,
+    current_leadership: Leadership,
     senders: Vec<mpsc::UnboundedSender<Leadership>>,
     /// The node has stopped.
     has_stopped: bool,
@@ -83,7 +83,7 @@ struct Listeners {
 impl fmt::Debug for ReplicaWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("ReplicaWatch")
-            .field(&*self.0.progress.borrow())
+            .field(&*self.0.progress_tx.borrow())
             .finish()
     }
 }
@@ -104,7 +104,7 @@ impl ReplicaWatch {
     /// The node's current progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        *self.0.progress.borrow()
+        *self.0.progress_tx.borrow()
     }
 
     /// Subscribes to leadership changes, starting with the current leadership.
@@ -113,7 +113,7 @@ impl ReplicaWatch {
         let (sender, receiver) = mpsc::unbounded_channel();
         let mut listeners = lock(&self.0.listeners);
         // Cannot fail: the receiver is still in scope.
-        let _ = sender.send(listeners.now);
+        let _ = sender.send(listeners.current_leadership);
         if !listeners.has_stopped {
             listeners.senders.push(sender);
         }
@@ -126,12 +126,13 @@ impl ReplicaWatch {
     /// A Multi-Paxos follower cannot ask the leader. It waits only for [`Progress::is_ready`], and
     /// may still lack entries that the same leader committed while the node was down.
     pub async fn wait_until_ready(&self) -> Option<Progress> {
-        let ready = self.wait_until(Progress::is_ready).await?;
+        let ready_progress = self.wait_until(Progress::is_ready).await?;
         match self.0.commit_index_requests.request().await? {
-            Committed::OnlyLeaderKnows => Some(ready),
-            Committed::Through(index) => {
-                let has_all = |now: &Progress| now.is_ready() && now.applied >= index;
-                self.wait_until(has_all).await
+            CommitIndex::LeaderOnly => Some(ready_progress),
+            CommitIndex::Known(index) => {
+                let has_caught_up =
+                    |progress: &Progress| progress.is_ready() && progress.applied >= index;
+                self.wait_until(has_caught_up).await
             }
         }
     }
@@ -142,33 +143,33 @@ impl ReplicaWatch {
     }
 
     async fn wait_until(&self, condition: impl Fn(&Progress) -> bool) -> Option<Progress> {
-        let mut progress = self.0.progress.subscribe();
+        let mut progress_rx = self.0.progress_tx.subscribe();
         loop {
-            let now = *progress.borrow_and_update();
-            if condition(&now) {
-                return Some(now);
+            let current_progress = *progress_rx.borrow_and_update();
+            if condition(&current_progress) {
+                return Some(current_progress);
             }
-            if lock(&self.0.listeners).has_stopped || progress.changed().await.is_err() {
+            if lock(&self.0.listeners).has_stopped || progress_rx.changed().await.is_err() {
                 return None;
             }
         }
     }
 
-    fn lead(&self, leadership: Leadership) {
+    fn publish_leadership(&self, leadership: Leadership) {
         let mut listeners = lock(&self.0.listeners);
-        listeners.now = leadership;
+        listeners.current_leadership = leadership;
         listeners
             .senders
             .retain(|listener| listener.send(leadership).is_ok());
     }
 
-    fn end(&self) {
+    fn close(&self) {
         let mut listeners = lock(&self.0.listeners);
         listeners.has_stopped = true;
         listeners.senders.clear();
         drop(listeners);
-        self.0.commit_index_requests.end();
-        self.0.progress.send_modify(|_| {});
+        self.0.commit_index_requests.close();
+        self.0.progress_tx.send_modify(|_| {});
     }
 }
 
@@ -197,7 +198,7 @@ impl<S> fmt::Debug for Replica<S> {
 
 impl<S> Drop for Replica<S> {
     fn drop(&mut self) {
-        self.watch.end();
+        self.watch.close();
     }
 }
 
@@ -213,10 +214,10 @@ impl<S: StateMachine + 'static> Replica<S> {
             epoch: Epoch::ZERO,
             leadership,
         };
-        let watch = ReplicaWatch(Arc::new(Shared {
-            progress: watch::Sender::new(progress),
+        let watch = ReplicaWatch(Arc::new(WatchState {
+            progress_tx: watch::Sender::new(progress),
             listeners: Mutex::new(Listeners {
-                now: leadership,
+                current_leadership: leadership,
                 senders: Vec::new(),
                 has_stopped: false,
             }),
@@ -247,9 +248,9 @@ impl<S: StateMachine + 'static> Replica<S> {
 
     fn publish_progress(&mut self) {
         if self.progress.epoch == self.progress.leadership.epoch {
-            self.readiness.settle();
+            self.readiness.cancel_noop();
         }
-        self.watch.0.progress.send_replace(self.progress);
+        self.watch.0.progress_tx.send_replace(self.progress);
     }
 }
 
@@ -287,7 +288,7 @@ where
                     self.progress.leadership = leadership;
                     self.readiness
                         .on_leader_change(now, leader == Some(self.node));
-                    self.watch.lead(leadership);
+                    self.watch.publish_leadership(leadership);
                     self.publish_progress();
                 }
             }
@@ -305,7 +306,7 @@ where
             Event::Rejected {
                 token: Some(token),
                 ref reason,
-            } if self.readiness.rejected(
+            } if self.readiness.on_rejected(
                 (now, self.node),
                 (token, reason),
                 &self.watch.0.commit_index_requests,
@@ -319,12 +320,12 @@ where
     }
 
     fn snapshot(&mut self, now: Time, report: SnapshotReport, out: &mut Outbox<P>) {
-        let restored = match &report {
+        let restored_position = match &report {
             SnapshotReport::Opened { manifest, .. } => Some((manifest.index, manifest.epoch)),
             _ => None,
         };
         Service::<P>::snapshot(&mut self.service, now, report, out);
-        if let Some((applied, epoch)) = restored
+        if let Some((applied, epoch)) = restored_position
             && Service::<P>::failure(&self.service).is_none()
         {
             (self.progress.applied, self.progress.epoch) = (applied, epoch);

@@ -33,23 +33,23 @@ pub struct Reports {
 
 #[derive(Debug, Default)]
 struct Shared {
-    durable: AtomicU64,
-    count: AtomicU64,
-    full: AtomicBool,
+    durable_lsn: AtomicU64,
+    sync_count: AtomicU64,
+    is_full: AtomicBool,
     has_failed: AtomicBool,
-    reclaim: AtomicBool,
+    is_reclaim_requested: AtomicBool,
     /// The node has no use for the next report, so that report does not wake it.
-    can_wait: AtomicBool,
+    defers_wakeup: AtomicBool,
     /// The reports that did not wake the node, with their arrival times.
-    deferred: Mutex<Vec<(Lsn, Instant)>>,
+    deferred_reports: Mutex<Vec<(Lsn, Instant)>>,
     /// A stopping replica waits for its last records.
-    is_awaited: AtomicBool,
-    awaited: Mutex<()>,
-    written: Condvar,
+    has_blocked_waiter: AtomicBool,
+    waiter_lock: Mutex<()>,
+    progress_condvar: Condvar,
     failure: Mutex<Option<DiskFailure>>,
     wakeups: Arc<EventCount>,
     /// Notified when the disk becomes full.
-    filled: Notify,
+    became_full: Notify,
 }
 
 impl Reports {
@@ -76,7 +76,7 @@ impl Reports {
     /// The sending end, for the disk.
     #[must_use]
     pub fn completion(&self) -> impl Completion + use<> {
-        Sender(self.clone())
+        CompletionSender(self.clone())
     }
 
     pub(super) fn group(&self) -> GroupId {
@@ -89,44 +89,44 @@ impl Reports {
 
     #[inline]
     pub(super) fn durable(&self) -> Lsn {
-        Lsn(self.shared.durable.load(SeqCst))
+        Lsn(self.shared.durable_lsn.load(SeqCst))
     }
 
     /// Sets whether the next progress report wakes the node. Call this after `prepare_wait`, and
-    /// check [`durable`](Self::durable) before sleeping.
-    pub(super) fn set_needed(&self, is_needed: bool) {
-        self.shared.can_wait.store(!is_needed, SeqCst);
+    /// check [`durable_lsn`](Self::durable_lsn) before sleeping.
+    pub(super) fn set_wakeup_needed(&self, is_needed: bool) {
+        self.shared.defers_wakeup.store(!is_needed, SeqCst);
     }
 
     /// The reports that did not wake the node, with their arrival times. The caller clears them.
-    pub(super) fn deferred(&self) -> MutexGuard<'_, Vec<(Lsn, Instant)>> {
-        lock(&self.shared.deferred)
+    pub(super) fn deferred_reports(&self) -> MutexGuard<'_, Vec<(Lsn, Instant)>> {
+        lock(&self.shared.deferred_reports)
     }
 
     /// The number of progress reports, one per sync.
-    pub(super) fn count(&self) -> u64 {
-        self.shared.count.load(SeqCst)
+    pub(super) fn sync_count(&self) -> u64 {
+        self.shared.sync_count.load(SeqCst)
     }
 
     /// Whether the log cannot grow, or must not because the next snapshot needs the space.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.shared.full.load(SeqCst) || self.budget.is_exhausted()
+        self.shared.is_full.load(SeqCst) || self.budget.is_exhausted()
     }
 
-    /// Wakes the tasks that wait in [`filled`](Self::filled).
-    pub(super) fn notify_filled(&self) {
-        self.shared.filled.notify_waiters();
+    /// Wakes the tasks that wait in [`wait_until_full`](Self::wait_until_full).
+    pub(super) fn notify_full(&self) {
+        self.shared.became_full.notify_waiters();
     }
 
     /// Waits until the disk is full, and returns immediately if it is.
-    pub(super) async fn filled(&self) {
+    pub(super) async fn wait_until_full(&self) {
         loop {
-            let filled = self.shared.filled.notified();
+            let became_full = self.shared.became_full.notified();
             if self.is_full() {
                 return;
             }
-            filled.await;
+            became_full.await;
         }
     }
 
@@ -139,24 +139,24 @@ impl Reports {
     }
 }
 
-struct Sender(Reports);
+struct CompletionSender(Reports);
 
 impl Reports {
     /// Reports that all records up to `lsn` are durable.
-    pub(super) fn progress(&self, lsn: Lsn) {
+    pub(super) fn report_durable(&self, lsn: Lsn) {
         let shared = &self.shared;
         // After a failure nothing is acknowledged, whatever the disk reports.
         if shared.has_failed.load(SeqCst) {
             return;
         }
-        shared.durable.fetch_max(lsn.0, SeqCst);
-        shared.count.fetch_add(1, SeqCst);
+        shared.durable_lsn.fetch_max(lsn.0, SeqCst);
+        shared.sync_count.fetch_add(1, SeqCst);
         // Read `can_wait` after publishing the progress: a node that changes the flag rechecks the
         // progress before it sleeps.
-        if !shared.can_wait.load(SeqCst) {
+        if !shared.defers_wakeup.load(SeqCst) {
             shared.wakeups.notify();
         } else if !shared.wakeups.was_notified() {
-            lock(&shared.deferred).push((lsn, Instant::now()));
+            lock(&shared.deferred_reports).push((lsn, Instant::now()));
         }
         self.notify_waiting_replica();
     }
@@ -170,10 +170,10 @@ impl Reports {
     }
 
     fn notify_waiting_replica(&self) {
-        if self.shared.is_awaited.load(SeqCst) {
+        if self.shared.has_blocked_waiter.load(SeqCst) {
             // Taking the lock ensures that a thread that checked before this report is now waiting.
-            drop(lock(&self.shared.awaited));
-            self.shared.written.notify_all();
+            drop(lock(&self.shared.waiter_lock));
+            self.shared.progress_condvar.notify_all();
         }
     }
 
@@ -184,39 +184,39 @@ impl Reports {
         if let Some(process) = crate::platform::simulated() {
             return process.flush_workers();
         }
-        shared.is_awaited.store(true, SeqCst);
-        let mut awaited = lock(&shared.awaited);
-        let is_stuck = || shared.has_failed.load(SeqCst) || shared.full.load(SeqCst);
+        shared.has_blocked_waiter.store(true, SeqCst);
+        let mut guard = lock(&shared.waiter_lock);
+        let is_stuck = || shared.has_failed.load(SeqCst) || shared.is_full.load(SeqCst);
         while self.durable() < last && !is_stuck() {
-            let waited = shared.written.wait(awaited);
-            awaited = waited.unwrap_or_else(PoisonError::into_inner);
+            let wait_result = shared.progress_condvar.wait(guard);
+            guard = wait_result.unwrap_or_else(PoisonError::into_inner);
         }
     }
 
     /// Returns whether it was full before.
-    pub(super) fn set_full(&self, full: bool) -> bool {
-        let before = self.shared.full.swap(full, SeqCst);
-        if before != full {
+    pub(super) fn set_full(&self, is_full: bool) -> bool {
+        let was_full = self.shared.is_full.swap(is_full, SeqCst);
+        if was_full != is_full {
             // Trigger housekeeping, without which an idle node would not publish its status.
-            self.shared.reclaim.store(true, SeqCst);
+            self.shared.is_reclaim_requested.store(true, SeqCst);
         }
-        if full {
-            self.notify_filled();
+        if is_full {
+            self.notify_full();
         }
         self.shared.wakeups.notify();
         self.notify_waiting_replica();
-        before
+        was_full
     }
 
-    pub(super) fn log_full(before: bool, full: bool) {
-        match full {
-            true if !before => {
+    pub(super) fn log_disk_full_change(was_full: bool, is_full: bool) {
+        match is_full {
+            true if !was_full => {
                 tracing::error!(
                     "the disk is full: until there is space, this node rejects everything except reads of a replicated log, \
                      and another node takes over as leader unless most disks are full"
                 );
             }
-            false if before => tracing::warn!("the disk has room again"),
+            false if was_full => tracing::warn!("the disk has room again"),
             _ => {}
         }
     }
@@ -226,21 +226,22 @@ impl Reports {
     }
 
     /// Wakes the node, even if it is idle, because this group's records keep the log too long.
-    pub(super) fn ask_to_reclaim(&self) {
-        self.shared.reclaim.store(true, SeqCst);
+    pub(super) fn request_reclaim(&self) {
+        self.shared.is_reclaim_requested.store(true, SeqCst);
         self.shared.wakeups.notify();
     }
 
     /// Takes the pending request to reclaim, if any.
-    pub(super) fn take_reclaim(&self) -> bool {
-        self.shared.reclaim.load(SeqCst) && self.shared.reclaim.swap(false, SeqCst)
+    pub(super) fn take_reclaim_request(&self) -> bool {
+        self.shared.is_reclaim_requested.load(SeqCst)
+            && self.shared.is_reclaim_requested.swap(false, SeqCst)
     }
 }
 
-impl Completion for Sender {
+impl Completion for CompletionSender {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         if group == self.0.group {
-            self.0.progress(lsn);
+            self.0.report_durable(lsn);
         }
     }
 
@@ -248,9 +249,9 @@ impl Completion for Sender {
         self.0.fail(failure);
     }
 
-    fn full(&self, full: bool) {
-        let before = self.0.set_full(full);
-        Reports::log_full(before, full);
+    fn full(&self, is_full: bool) {
+        let was_full = self.0.set_full(is_full);
+        Reports::log_disk_full_change(was_full, is_full);
     }
 
     fn undeleted(&self, file: &str, reason: &str) {

@@ -163,9 +163,10 @@ impl<S: StateMachine> StateMachine for Shared<S> {
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let mut state = self.state_mut();
-        let restored = state.restore(chunks);
-        self.is_half_restored.store(restored.is_err(), Relaxed);
-        restored
+        let restore_result = state.restore(chunks);
+        self.is_half_restored
+            .store(restore_result.is_err(), Relaxed);
+        restore_result
     }
 }
 
@@ -177,10 +178,10 @@ mod tests {
     /// Regression: the store has cleared itself by then, and appeared to have no keys.
     #[test]
     #[should_panic(expected = "partly updated")]
-    fn a_state_that_has_rejected_a_snapshot_is_not_shown() {
+    fn reading_a_state_that_rejected_a_snapshot_panics() {
         let state = Shared::new(KeyValue::default());
-        let damaged = [Bytes::from_static(&[0xff])];
-        assert!(state.clone().restore(damaged.into_iter()).is_err());
+        let damaged_chunks = [Bytes::from_static(&[0xff])];
+        assert!(state.clone().restore(damaged_chunks.into_iter()).is_err());
         state.read_stale(|_| ());
     }
 }

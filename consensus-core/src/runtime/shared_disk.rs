@@ -20,24 +20,24 @@ use std::sync::{
 
 /// Limit on the unwritten bytes of all groups together. Below it, backpressure is per group. Above
 /// it, every group stops reading from its peers, because memory is shared.
-const WAITING_MAX: usize = 512 << 20;
+const TOTAL_BACKLOG_BYTES_MAX: usize = 512 << 20;
 
 /// Dispatches one disk's reports to the [`Reports`] of each group. Create it before opening the
 /// disk, which takes the sending end.
 #[derive(Clone, Debug, Default)]
-pub struct SharedReports(Arc<Groups>);
+pub struct SharedReports(Arc<GroupRegistry>);
 
 #[derive(Debug, Default)]
-struct Groups {
+struct GroupRegistry {
     reports: RwLock<BTreeMap<GroupId, Reports>>,
-    state: Mutex<State>,
+    state: Mutex<DiskHealth>,
     budget: Arc<SpaceBudget>,
     /// The last record of each replica that stopped on a full disk before that record was written.
-    unwritten: Mutex<BTreeMap<GroupId, Lsn>>,
+    unwritten_lsns: Mutex<BTreeMap<GroupId, Lsn>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DiskHealth {
     failure: Option<DiskFailure>,
     is_full: bool,
 }
@@ -49,7 +49,7 @@ impl SharedReports {
         SharedCompletion(Arc::clone(&self.0))
     }
 
-    fn enter(&self, group: GroupId) -> Reports {
+    fn register(&self, group: GroupId) -> Reports {
         let reports = Reports::with_budget(group, Arc::clone(&self.0.budget));
         // Hold the lock, so that the new group misses no concurrent report.
         let state = lock(&self.0.state);
@@ -62,61 +62,68 @@ impl SharedReports {
             .reports
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        let before = groups.insert(group, reports.clone());
-        assert!(before.is_none(), "one replica of group {group} at a time");
+        let previous_reports = groups.insert(group, reports.clone());
+        assert!(
+            previous_reports.is_none(),
+            "one replica of group {group} at a time"
+        );
         reports
     }
 
-    fn leave(&self, group: GroupId) {
+    fn unregister(&self, group: GroupId) {
         let mut groups = self
             .0
             .reports
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         groups.remove(&group);
-        self.0.budget.leave(group);
+        self.0.budget.withdraw_claim(group);
     }
 }
 
-impl Groups {
-    fn all(&self, notify: impl Fn(&Reports)) {
+impl GroupRegistry {
+    fn for_each_group(&self, notify: impl Fn(&Reports)) {
         let groups = self.reports.read();
         let groups = groups.unwrap_or_else(PoisonError::into_inner);
         groups.values().for_each(notify);
     }
 }
 
-struct SharedCompletion(Arc<Groups>);
+struct SharedCompletion(Arc<GroupRegistry>);
 
 impl Completion for SharedCompletion {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         let groups = self.0.reports.read();
         let groups = groups.unwrap_or_else(PoisonError::into_inner);
         if let Some(reports) = groups.get(&group) {
-            reports.progress(lsn);
+            reports.report_durable(lsn);
         }
         // After publishing the progress: a handle that is being dropped has either seen it or left
         // its entry here.
-        let mut unwritten = lock(&self.0.unwritten);
-        if unwritten.get(&group).is_some_and(|last| *last <= lsn) {
-            unwritten.remove(&group);
+        let mut unwritten_lsns = lock(&self.0.unwritten_lsns);
+        if unwritten_lsns
+            .get(&group)
+            .is_some_and(|last_lsn| *last_lsn <= lsn)
+        {
+            unwritten_lsns.remove(&group);
         }
     }
 
     fn failed(&self, failure: DiskFailure) {
         let mut state = lock(&self.0.state);
         state.failure.get_or_insert_with(|| failure.clone());
-        self.0.all(|reports| reports.fail(failure.clone()));
+        self.0
+            .for_each_group(|reports| reports.fail(failure.clone()));
     }
 
     fn full(&self, full: bool) {
         let mut state = lock(&self.0.state);
-        let before = core::mem::replace(&mut state.is_full, full);
-        self.0.all(|reports| {
+        let was_full = core::mem::replace(&mut state.is_full, full);
+        self.0.for_each_group(|reports| {
             reports.set_full(full);
         });
         drop(state);
-        Reports::log_full(before, full);
+        Reports::log_disk_full_change(was_full, full);
     }
 
     fn undeleted(&self, file: &str, reason: &str) {
@@ -140,15 +147,15 @@ impl Completion for SharedCompletion {
 /// ```
 #[derive(Clone)]
 pub struct SharedDisk {
-    common: Arc<Common>,
+    inner: Arc<SharedDiskInner>,
     reports: SharedReports,
 }
 
-struct Common {
+struct SharedDiskInner {
     disk: Mutex<Box<dyn Disk>>,
-    keeps: bool,
+    is_persistent: bool,
     /// Bytes of all groups that are not durable yet.
-    waiting: AtomicUsize,
+    total_backlog_bytes: AtomicUsize,
     /// The last LSN of each group whose replica has stopped.
     last_lsns: Mutex<BTreeMap<GroupId, Lsn>>,
 }
@@ -156,7 +163,7 @@ struct Common {
 impl fmt::Debug for SharedDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SharedDisk")
-            .field("waiting", &self.common.waiting)
+            .field("waiting", &self.inner.total_backlog_bytes)
             .finish_non_exhaustive()
     }
 }
@@ -164,14 +171,14 @@ impl fmt::Debug for SharedDisk {
 impl SharedDisk {
     /// Shares `disk`, which has been given the completion of `reports`.
     pub fn new(disk: impl Disk, reports: SharedReports) -> Self {
-        let common = Common {
-            keeps: disk.keeps(),
+        let inner = SharedDiskInner {
+            is_persistent: disk.keeps(),
             disk: Mutex::new(Box::new(disk)),
-            waiting: AtomicUsize::new(0),
+            total_backlog_bytes: AtomicUsize::new(0),
             last_lsns: Mutex::default(),
         };
         Self {
-            common: Arc::new(common),
+            inner: Arc::new(inner),
             reports,
         }
     }
@@ -183,14 +190,14 @@ impl SharedDisk {
     /// While another handle of the group is in use.
     #[must_use]
     pub fn group(&self, group: GroupId) -> (Box<dyn Disk>, Reports) {
-        let reports = self.reports.enter(group);
+        let reports = self.reports.register(group);
         let handle = GroupDisk {
             group,
-            common: Some(Arc::clone(&self.common)),
+            inner: Some(Arc::clone(&self.inner)),
             reports: reports.clone(),
-            shared: self.reports.clone(),
-            unwritten: RefCell::default(),
-            last: Lsn::ZERO,
+            shared_reports: self.reports.clone(),
+            backlog: RefCell::default(),
+            last_lsn: Lsn::ZERO,
         };
         (Box::new(handle), reports)
     }
@@ -198,55 +205,55 @@ impl SharedDisk {
     /// The last LSN that a stopped replica of `group` submitted since the disk was opened, if any.
     #[must_use]
     pub fn last(&self, group: GroupId) -> Option<Lsn> {
-        lock(&self.common.last_lsns).get(&group).copied()
+        lock(&self.inner.last_lsns).get(&group).copied()
     }
 
     /// Whether all records of the last replica of `group` are durable. If it stopped on a full
     /// disk, they may still wait for space. A crash may then lose them, and their LSNs are reused.
     #[must_use]
     pub fn is_written(&self, group: GroupId) -> bool {
-        !lock(&self.reports.0.unwritten).contains_key(&group)
+        !lock(&self.reports.0.unwritten_lsns).contains_key(&group)
     }
 
     /// Releases the records of `group` before `before`. For a group without a running replica.
     pub fn release(&self, group: GroupId, before: Lsn) {
-        lock(&self.common.disk).release(group, before);
+        lock(&self.inner.disk).release(group, before);
     }
 
     /// Whether records of `group` keep the log too long. [`reclaim`](Self::reclaim) asks a running
     /// replica to release them. For a group without one, call [`write_anew`](Self::write_anew).
     #[must_use]
     pub fn is_held_by(&self, group: GroupId) -> bool {
-        lock(&self.common.disk).reclaim(group).is_some()
+        lock(&self.inner.disk).reclaim(group).is_some()
     }
 
     /// Rewrites the records of a group without a running replica, so that old log segments can be
-    /// deleted. `records` are all its unreleased records, and `last` is the highest LSN that it has
+    /// deleted. `records` are all its unreleased records, and `last_lsn` is the highest LSN that it has
     /// ever written. Waits for the disk.
     ///
-    /// Returns the LSN of the last copy; the copies start after `last`. Returns `None` and writes
+    /// Returns the LSN of the last copy; the copies start after `last_lsn`. Returns `None` and writes
     /// nothing if there are no records or the disk does not persist them.
     ///
     /// # Panics
     /// While a handle of the group is in use.
     #[must_use]
     #[doc(alias = "rewrite")]
-    pub fn write_anew(&self, group: GroupId, records: &[Recovered], last: Lsn) -> Option<Lsn> {
-        let mut append = Append::new(group, last.next());
+    pub fn write_anew(&self, group: GroupId, records: &[Recovered], last_lsn: Lsn) -> Option<Lsn> {
+        let mut append = Append::new(group, last_lsn.next());
         for record in records {
             append.push(|out| out.extend_from_slice(&record.bytes));
         }
         append.forced = true;
-        let last = append.last();
+        let last_lsn = append.last();
         // Dropping the handle waits.
         let (mut handle, _) = self.group(group);
-        handle.write_anew(append).then_some(last)
+        handle.write_anew(append).then_some(last_lsn)
     }
 
     /// The approximate size of the whole log in bytes, if known.
     #[must_use]
     pub fn length(&self) -> Option<u64> {
-        lock(&self.common.disk).length()
+        lock(&self.inner.disk).length()
     }
 
     /// Asks every group that keeps the log too long to rewrite the records that it still needs.
@@ -254,10 +261,10 @@ impl SharedDisk {
     pub fn reclaim(&self) {
         let groups = self.reports.0.reports.read();
         let groups = groups.unwrap_or_else(PoisonError::into_inner).clone();
-        let lacks_room = self.reports.0.budget.is_paused();
+        let lacks_space = self.reports.0.budget.is_paused();
         for (group, reports) in groups {
-            if lacks_room || lock(&self.common.disk).reclaim(group).is_some() {
-                reports.ask_to_reclaim();
+            if lacks_space || lock(&self.inner.disk).reclaim(group).is_some() {
+                reports.request_reclaim();
             }
         }
     }
@@ -265,7 +272,7 @@ impl SharedDisk {
     /// A reader for the durable records of all groups: see [`Disk::reader`].
     #[must_use]
     pub fn reader(&self) -> Option<Arc<dyn RecordReader>> {
-        lock(&self.common.disk).reader()
+        lock(&self.inner.disk).reader()
     }
 
     /// Whether the disk is full, so that all groups wait for space.
@@ -277,19 +284,19 @@ impl SharedDisk {
     /// The number of syncs, if the disk counts them.
     #[must_use]
     pub fn syncs(&self) -> Option<u64> {
-        lock(&self.common.disk).syncs()
+        lock(&self.inner.disk).syncs()
     }
 }
 
 struct GroupDisk {
     group: GroupId,
     /// `None` only during `drop`.
-    common: Option<Arc<Common>>,
+    inner: Option<Arc<SharedDiskInner>>,
     reports: Reports,
-    shared: SharedReports,
-    unwritten: RefCell<Backlog>,
+    shared_reports: SharedReports,
+    backlog: RefCell<Backlog>,
     /// The last submitted record.
-    last: Lsn,
+    last_lsn: Lsn,
 }
 
 /// Batches that are not durable yet.
@@ -301,37 +308,42 @@ struct Backlog {
 
 impl Backlog {
     /// Removes the batches up to `durable`, and returns their size in bytes.
-    fn forget(&mut self, durable: Lsn) -> usize {
-        let mut written = 0;
-        while let Some((_, bytes)) = self.batches.pop_front_if(|(last, _)| *last <= durable) {
-            written += bytes;
+    fn remove_durable(&mut self, durable: Lsn) -> usize {
+        let mut written_bytes = 0;
+        while let Some((_, bytes)) = self
+            .batches
+            .pop_front_if(|(last_lsn, _)| *last_lsn <= durable)
+        {
+            written_bytes += bytes;
         }
-        self.bytes -= written;
-        written
+        self.bytes -= written_bytes;
+        written_bytes
     }
 }
 
 impl GroupDisk {
-    fn common(&self) -> &Common {
-        self.common.as_ref().expect("it is taken in `drop` alone")
+    fn inner(&self) -> &SharedDiskInner {
+        self.inner.as_ref().expect("it is taken in `drop` alone")
     }
 
-    fn note(&mut self, last: Lsn, bytes: usize) {
-        self.last = last;
-        let unwritten = self.unwritten.get_mut();
-        unwritten.batches.push_back((last, bytes));
-        unwritten.bytes += bytes;
-        self.common().waiting.fetch_add(bytes, SeqCst);
+    fn add_to_backlog(&mut self, last_lsn: Lsn, bytes: usize) {
+        self.last_lsn = last_lsn;
+        let backlog = self.backlog.get_mut();
+        backlog.batches.push_back((last_lsn, bytes));
+        backlog.bytes += bytes;
+        self.inner().total_backlog_bytes.fetch_add(bytes, SeqCst);
     }
 
     /// Subtracts `bytes` from the backlog of all groups, and returns the remainder.
-    fn settle(&self, bytes: usize) -> usize {
-        let before = self.common().waiting.fetch_sub(bytes, SeqCst);
-        let remaining_bytes = before - bytes;
-        if before > WAITING_MAX && remaining_bytes <= WAITING_MAX {
+    fn reduce_total_backlog(&self, bytes: usize) -> usize {
+        let previous_bytes = self.inner().total_backlog_bytes.fetch_sub(bytes, SeqCst);
+        let remaining_bytes = previous_bytes - bytes;
+        if previous_bytes > TOTAL_BACKLOG_BYTES_MAX && remaining_bytes <= TOTAL_BACKLOG_BYTES_MAX {
             // Wake all groups: one without pending records stopped reading, and gets no report from
             // the disk.
-            self.shared.0.all(|reports| reports.wakeups().notify());
+            self.shared_reports
+                .0
+                .for_each_group(|reports| reports.wakeups().notify());
         }
         remaining_bytes
     }
@@ -347,95 +359,95 @@ impl Disk for GroupDisk {
         if append.count() == 0 {
             return;
         }
-        self.note(append.last(), append.bytes.len() + splices.bytes());
-        lock(&self.common().disk).append_spliced(append, splices);
+        self.add_to_backlog(append.last(), append.bytes.len() + splices.bytes());
+        lock(&self.inner().disk).append_spliced(append, splices);
     }
 
     fn write_anew(&mut self, append: Append) -> bool {
-        let (last, bytes) = (append.last(), append.bytes.len());
-        let is_taken = lock(&self.common().disk).write_anew(append);
-        if is_taken {
-            self.note(last, bytes);
+        let (last_lsn, bytes) = (append.last(), append.bytes.len());
+        let is_accepted = lock(&self.inner().disk).write_anew(append);
+        if is_accepted {
+            self.add_to_backlog(last_lsn, bytes);
         }
-        is_taken
+        is_accepted
     }
 
     fn release(&mut self, group: GroupId, before: Lsn) {
-        lock(&self.common().disk).release(group, before);
+        lock(&self.inner().disk).release(group, before);
     }
 
     fn backlog(&self) -> usize {
-        let mut unwritten = self.unwritten.borrow_mut();
-        let written = unwritten.forget(self.reports.durable());
-        match self.settle(written) {
-            all if all > WAITING_MAX => all,
-            _ => unwritten.bytes,
+        let mut backlog = self.backlog.borrow_mut();
+        let written_bytes = backlog.remove_durable(self.reports.durable());
+        match self.reduce_total_backlog(written_bytes) {
+            total_bytes if total_bytes > TOTAL_BACKLOG_BYTES_MAX => total_bytes,
+            _ => backlog.bytes,
         }
     }
 
     fn keeps(&self) -> bool {
-        self.common().keeps
+        self.inner().is_persistent
     }
 
     fn reader(&self) -> Option<Arc<dyn RecordReader>> {
-        lock(&self.common().disk).reader()
+        lock(&self.inner().disk).reader()
     }
 
     fn free(&self) -> Option<u64> {
-        lock(&self.common().disk).free()
+        lock(&self.inner().disk).free()
     }
 
     fn buffer(&mut self) -> Vec<u8> {
-        lock(&self.common().disk).buffer()
+        lock(&self.inner().disk).buffer()
     }
 
     fn reclaim(&self, group: GroupId) -> Option<Lsn> {
-        lock(&self.common().disk).reclaim(group)
+        lock(&self.inner().disk).reclaim(group)
     }
 
     fn syncs(&self) -> Option<u64> {
-        lock(&self.common().disk).syncs()
+        lock(&self.inner().disk).syncs()
     }
 
     fn is_shared(&self) -> bool {
-        let groups = self.shared.0.reports.read();
+        let groups = self.shared_reports.0.reports.read();
         groups.unwrap_or_else(PoisonError::into_inner).len() > 1
     }
 
     fn length(&self) -> Option<u64> {
-        lock(&self.common().disk).length()
+        lock(&self.inner().disk).length()
     }
 
     fn usage(&self) -> Option<LogUsage> {
-        lock(&self.common().disk).usage()
+        lock(&self.inner().disk).usage()
     }
 
     fn forbid_downgrade(&mut self) {
-        lock(&self.common().disk).forbid_downgrade();
+        lock(&self.inner().disk).forbid_downgrade();
     }
 }
 
 impl Drop for GroupDisk {
     fn drop(&mut self) {
-        let is_shared = self.common.as_ref().map(Arc::strong_count) > Some(1);
+        let is_shared = self.inner.as_ref().map(Arc::strong_count) > Some(1);
         if is_shared {
-            self.reports.wait_until_written(self.last);
+            self.reports.wait_until_written(self.last_lsn);
         }
-        let remaining_bytes = self.unwritten.get_mut().bytes;
-        self.settle(remaining_bytes);
-        if self.last > Lsn::ZERO {
-            lock(&self.common().last_lsns).insert(self.group, self.last);
+        let remaining_bytes = self.backlog.get_mut().bytes;
+        self.reduce_total_backlog(remaining_bytes);
+        if self.last_lsn > Lsn::ZERO {
+            lock(&self.inner().last_lsns).insert(self.group, self.last_lsn);
         }
-        if is_shared && self.last > Lsn::ZERO {
-            let mut unwritten = lock(&self.shared.0.unwritten);
-            match self.reports.durable() < self.last {
-                true => unwritten.insert(self.group, self.last),
-                false => unwritten.remove(&self.group),
+        if is_shared && self.last_lsn > Lsn::ZERO {
+            let mut unwritten_lsns = lock(&self.shared_reports.0.unwritten_lsns);
+            match self.reports.durable() < self.last_lsn {
+                true => unwritten_lsns.insert(self.group, self.last_lsn),
+                false => unwritten_lsns.remove(&self.group),
             };
         }
         // The last handle closes the disk, whose final reports must still reach this group.
-        self.common.take();
-        self.shared.leave(self.group);
+        self.inner.take();
+        self.shared_reports.unregister(self.group);
     }
 }
 

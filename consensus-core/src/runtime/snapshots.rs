@@ -39,10 +39,10 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
     fn rests_on(&self, id: SnapshotId);
 
     /// Deletes whatever is no longer needed, because the disk lacks room for the next snapshot. The
-    /// log durably refers to `current`.
+    /// log durably refers to `current_snapshot`.
     #[doc(hidden)]
-    fn free_space(&self, current: Option<SnapshotId>) {
-        let _ = current;
+    fn free_space(&self, current_snapshot: Option<SnapshotId>) {
+        let _ = current_snapshot;
     }
 }
 
@@ -54,13 +54,13 @@ pub struct SnapshotReports(Arc<ReportsInner>);
 #[derive(Default)]
 struct ReportsInner {
     reports: Mutex<Vec<SnapshotReport>>,
-    waiting: AtomicBool,
+    has_pending_work: AtomicBool,
     /// Whether a snapshot of the current state has been requested.
-    is_wanted: AtomicBool,
+    is_snapshot_requested: AtomicBool,
     /// Whether the log is too long and needs compaction.
-    is_due: AtomicBool,
+    is_compaction_requested: AtomicBool,
     /// The size of the newest known snapshot in bytes, or zero if there is none.
-    size: AtomicU64,
+    snapshot_bytes: AtomicU64,
     /// A new snapshot interval, in bytes of commands, that the service has not received yet.
     new_interval: Mutex<Option<usize>>,
     /// The disk space that the service needs to compact the log.
@@ -78,7 +78,7 @@ impl SnapshotReports {
     /// Passes a report to the service. Reports are delivered in order. Never blocks.
     pub fn tell(&self, report: SnapshotReport) {
         if let SnapshotReport::Kept(manifest) = &report {
-            self.note_size(manifest.size);
+            self.set_snapshot_size(manifest.size);
         }
         lock(&self.0.reports).push(report);
         self.wake();
@@ -87,22 +87,22 @@ impl SnapshotReports {
     /// Asks the service for a snapshot of its current state, for a backup. The keeper learns the
     /// result.
     pub fn request_snapshot(&self) {
-        self.0.is_wanted.store(true, SeqCst);
+        self.0.is_snapshot_requested.store(true, SeqCst);
         self.wake();
     }
 
     /// Asks the service to compact the log.
-    pub(super) fn shorten_log(&self) {
-        self.0.is_due.store(true, SeqCst);
+    pub(super) fn request_compaction(&self) {
+        self.0.is_compaction_requested.store(true, SeqCst);
         self.wake();
     }
 
     /// Records the size of the snapshot that was last stored or restored.
-    pub(super) fn note_size(&self, bytes: u64) {
-        self.0.size.store(bytes, SeqCst);
+    pub(super) fn set_snapshot_size(&self, bytes: u64) {
+        self.0.snapshot_bytes.store(bytes, SeqCst);
     }
 
-    pub(super) fn note_compaction(&self, compaction: Option<Compaction>) {
+    pub(super) fn set_compaction(&self, compaction: Option<Compaction>) {
         *lock(&self.0.compaction) = compaction;
     }
 
@@ -110,18 +110,18 @@ impl SnapshotReports {
         *lock(&self.0.compaction)
     }
 
-    pub(super) fn size(&self) -> u64 {
-        self.0.size.load(SeqCst)
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        self.0.snapshot_bytes.load(SeqCst)
     }
 
     /// Asks the service to take a snapshot after every `bytes` of commands from now on.
-    pub(super) fn take_each(&self, bytes: usize) {
+    pub(super) fn set_snapshot_interval(&self, bytes: usize) {
         *lock(&self.0.new_interval) = Some(bytes);
         self.wake();
     }
 
     fn wake(&self) {
-        self.0.waiting.store(true, SeqCst);
+        self.0.has_pending_work.store(true, SeqCst);
         if let Some(wakeups) = self.0.wakeups.get() {
             wakeups.notify();
         }
@@ -133,8 +133,8 @@ impl SnapshotReports {
     }
 
     #[inline]
-    fn take(&self) -> Vec<SnapshotReport> {
-        if !self.0.waiting.swap(false, SeqCst) {
+    fn take_reports(&self) -> Vec<SnapshotReport> {
+        if !self.0.has_pending_work.swap(false, SeqCst) {
             return Vec::new();
         }
         mem::take(&mut lock(&self.0.reports))
@@ -159,27 +159,27 @@ impl fmt::Debug for Snapshots {
 impl Snapshots {
     #[inline]
     pub(super) fn is_waiting(&self) -> bool {
-        self.reports.0.waiting.load(SeqCst)
+        self.reports.0.has_pending_work.load(SeqCst)
     }
 
     #[inline]
-    pub(super) fn take(&self) -> Vec<SnapshotReport> {
-        self.reports.take()
+    pub(super) fn take_reports(&self) -> Vec<SnapshotReport> {
+        self.reports.take_reports()
     }
 
     /// The new snapshot interval in bytes of commands, if it has changed since the last call.
-    pub(super) fn take_changed(&self) -> Option<usize> {
+    pub(super) fn take_new_interval(&self) -> Option<usize> {
         lock(&self.reports.0.new_interval).take()
     }
 
     /// Whether a snapshot has been requested since the last call.
-    pub(super) fn take_wanted(&self) -> bool {
-        self.reports.0.is_wanted.swap(false, SeqCst)
+    pub(super) fn take_snapshot_request(&self) -> bool {
+        self.reports.0.is_snapshot_requested.swap(false, SeqCst)
     }
 
     /// Whether log compaction has been requested since the last call.
-    pub(super) fn take_due(&self) -> bool {
-        self.reports.0.is_due.swap(false, SeqCst)
+    pub(super) fn take_compaction_request(&self) -> bool {
+        self.reports.0.is_compaction_requested.swap(false, SeqCst)
     }
 }
 
@@ -191,7 +191,7 @@ pub(super) struct SnapshotDependency {
     snapshot: Option<SnapshotId>,
     /// The node's position when the snapshot was first seen. The snapshot's record and all earlier
     /// events are at or before it.
-    since: Position,
+    first_seen_position: Position,
     is_reported: bool,
 }
 
@@ -203,21 +203,25 @@ pub(super) struct Position {
 }
 
 impl SnapshotDependency {
-    /// `current` is the protocol's current snapshot, and `last` its current position. `done` is the
+    /// `current_snapshot` is the protocol's current snapshot, and `produced_position` its current position. `completed_position` is the
     /// position that is durable and that the service has handled. Returns the snapshot, once, when
     /// older ones may be deleted.
     pub(super) fn update(
         &mut self,
-        current: Option<SnapshotId>,
-        last: Position,
-        done: Position,
+        current_snapshot: Option<SnapshotId>,
+        produced_position: Position,
+        completed_position: Position,
     ) -> Option<SnapshotId> {
         // Finish the pending snapshot first. If each newer one replaced it, a service that always
         // lags would keep any from being reported.
-        if self.snapshot != current && !self.is_waiting() {
-            (self.snapshot, self.since, self.is_reported) = (current, last, false);
+        if self.snapshot != current_snapshot && !self.is_waiting() {
+            (self.snapshot, self.first_seen_position, self.is_reported) =
+                (current_snapshot, produced_position, false);
         }
-        if self.is_reported || done.record < self.since.record || done.events < self.since.events {
+        if self.is_reported
+            || completed_position.record < self.first_seen_position.record
+            || completed_position.events < self.first_seen_position.events
+        {
             return None;
         }
         self.is_reported = true;
@@ -235,32 +239,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_is_rested_on_once_its_record_is_durable_and_all_events_before_are_handled() {
-        let reached_at = |record, events| Position {
+    fn a_snapshot_is_reported_once_its_record_is_durable_and_earlier_events_are_handled() {
+        let position = |record, events| Position {
             record: Lsn(record),
             events,
         };
         let mut snapshot_dependency = SnapshotDependency::default();
         let id = Some(SnapshotId(7));
         assert_eq!(
-            snapshot_dependency.update(None, reached_at(3, 0), reached_at(3, 0)),
+            snapshot_dependency.update(None, position(3, 0), position(3, 0)),
             None
         );
         assert_eq!(
-            snapshot_dependency.update(id, reached_at(5, 2), reached_at(4, 2)),
+            snapshot_dependency.update(id, position(5, 2), position(4, 2)),
             None
         );
         assert_eq!(
-            snapshot_dependency.update(id, reached_at(9, 4), reached_at(5, 1)),
+            snapshot_dependency.update(id, position(9, 4), position(5, 1)),
             None
         );
         assert!(snapshot_dependency.is_waiting());
         assert_eq!(
-            snapshot_dependency.update(id, reached_at(9, 4), reached_at(5, 2)),
+            snapshot_dependency.update(id, position(9, 4), position(5, 2)),
             id
         );
         assert_eq!(
-            snapshot_dependency.update(id, reached_at(9, 4), reached_at(9, 4)),
+            snapshot_dependency.update(id, position(9, 4), position(9, 4)),
             None
         );
         assert!(!snapshot_dependency.is_waiting());
@@ -269,15 +273,19 @@ mod tests {
     /// The service is always two events behind, and each next snapshot exists before it has caught
     /// up.
     #[test]
-    fn old_snapshots_go_while_the_service_lags() {
+    fn old_snapshots_are_released_while_the_service_lags() {
         let mut snapshot_dependency = SnapshotDependency::default();
-        let warnings = (1..=10).filter_map(|lsn| {
-            let reached = |events| Position {
+        let reported_snapshots = (1..=10).filter_map(|lsn| {
+            let position = |events| Position {
                 record: Lsn(lsn),
                 events,
             };
-            snapshot_dependency.update(Some(SnapshotId(lsn.into())), reached(lsn + 2), reached(lsn))
+            snapshot_dependency.update(
+                Some(SnapshotId(lsn.into())),
+                position(lsn + 2),
+                position(lsn),
+            )
         });
-        assert_eq!(warnings.count(), 3);
+        assert_eq!(reported_snapshots.count(), 3);
     }
 }

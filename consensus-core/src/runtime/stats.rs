@@ -1,7 +1,7 @@
 //! A node's status and counters, which can be read without waiting for the node.
 
 use super::{
-    catch_up::{CatchUp, Lag},
+    catch_up::{Lag, LagTracker},
     clock::Clock,
     event_count::lock,
     reports::Reports,
@@ -20,7 +20,7 @@ macro_rules! counters {
         /// updated with `Count::add_shared`.
         #[derive(Debug, Default)]
         pub(super) struct Counters {
-            $(pub(super) $name: Count,)*
+            $(pub(super) $name: Counter,)*
             /// Whether the protocol is quiesced, that is, not [awake](crate::Algorithm::is_awake).
             is_resting: AtomicBool,
             pub(super) waits: WaitTimes,
@@ -141,11 +141,11 @@ pub(super) struct WaitTimes {
     /// Set before the node runs.
     pub(super) sources: OnceLock<(Clock, Reports)>,
     /// The oldest forced write in flight, and the LSN of its last record.
-    pub(super) disk: WaitingSince,
-    pub(super) disk_lsn: Count,
-    pub(super) in_doubt: WaitingSince,
-    pub(super) unconfirmed: WaitingSince,
-    pub(super) catch_up: Mutex<CatchUp>,
+    pub(super) disk_write_since: WaitingSince,
+    pub(super) disk_lsn: Counter,
+    pub(super) in_doubt_since: WaitingSince,
+    pub(super) unconfirmed_since: WaitingSince,
+    pub(super) catch_up: Mutex<LagTracker>,
 }
 
 impl WaitTimes {
@@ -153,10 +153,10 @@ impl WaitTimes {
         if let Some((clock, reports)) = self.sources.get() {
             // The node may not have taken the disk's report yet.
             if reports.durable().0 < self.disk_lsn.get() {
-                counts.disk_waiting_ns = self.disk.nanoseconds(*clock);
+                counts.disk_waiting_ns = self.disk_write_since.elapsed_nanos(*clock);
             }
-            counts.in_doubt_ns = self.in_doubt.nanoseconds(*clock);
-            counts.unconfirmed_ns = self.unconfirmed.nanoseconds(*clock);
+            counts.in_doubt_ns = self.in_doubt_since.elapsed_nanos(*clock);
+            counts.unconfirmed_ns = self.unconfirmed_since.elapsed_nanos(*clock);
         }
         counts
     }
@@ -171,7 +171,7 @@ impl Counters {
 
 /// The start of a wait in nanoseconds plus one, or zero while nothing waits.
 #[derive(Debug, Default)]
-pub(super) struct WaitingSince(Count);
+pub(super) struct WaitingSince(Counter);
 
 impl WaitingSince {
     #[inline]
@@ -180,7 +180,7 @@ impl WaitingSince {
             .set(since.map_or(0, |since| since.as_nanos().saturating_add(1)));
     }
 
-    fn nanoseconds(&self, clock: Clock) -> u64 {
+    fn elapsed_nanos(&self, clock: Clock) -> u64 {
         let since = self.0.get().checked_sub(1);
         since.map_or(0, |since| clock.now().as_nanos().saturating_sub(since))
     }
@@ -188,24 +188,24 @@ impl WaitingSince {
 
 /// A counter that normally has a single writer.
 #[derive(Debug, Default)]
-pub(super) struct Count(AtomicU64);
+pub(super) struct Counter(AtomicU64);
 
-impl Count {
+impl Counter {
     /// Adds `amount`. Only the counter's single writer may call this.
     #[inline]
     pub(super) fn add(&self, amount: u64) {
         self.0.store(self.0.load(Relaxed) + amount, Relaxed);
     }
 
-    /// Sets the counter to `span`, in nanoseconds. Only its single writer may call this.
-    pub(super) fn set_span(&self, span: Duration) {
-        self.set(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
+    /// Sets the counter to `duration`, in nanoseconds. Only its single writer may call this.
+    pub(super) fn set_duration(&self, duration: Duration) {
+        self.set(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Adds `span`, in nanoseconds. Only the counter's single writer may call this.
+    /// Adds `duration`, in nanoseconds. Only the counter's single writer may call this.
     #[inline]
-    pub(super) fn span(&self, span: Duration) {
-        self.add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
+    pub(super) fn add_duration(&self, duration: Duration) {
+        self.add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
     #[inline]

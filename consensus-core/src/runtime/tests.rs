@@ -23,11 +23,11 @@ mod restore;
 mod slow_service;
 
 /// Waits in real time, because the paused clock does not advance while a thread works.
-async fn until(description: &str, condition: impl Fn() -> bool) {
-    let since = std::time::Instant::now();
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let started_at = std::time::Instant::now();
     while !condition() {
         assert!(
-            since.elapsed() < Duration::from_secs(60),
+            started_at.elapsed() < Duration::from_secs(60),
             "never: {description}"
         );
         tokio::task::yield_now().await;
@@ -42,7 +42,7 @@ fn call(node: &Running<Toy>, text: &str) -> super::Reply {
     node.handle().call(ClientId(1), Sequence(1), body(text))
 }
 
-fn three(options: &Options) -> Vec<Running<Toy>> {
+fn start_three_nodes(options: &Options) -> Vec<Running<Toy>> {
     cluster::<Toy>(3, &Blocker::default(), options).expect("starts")
 }
 
@@ -54,7 +54,7 @@ fn separate_task_options() -> Options {
 }
 
 async fn every_call_of_many_clients_completes(options: Options) {
-    let nodes = three(&options);
+    let nodes = start_three_nodes(&options);
     let mut clients = JoinSet::new();
     for client in 0..20_u64 {
         let handle = nodes[client as usize % 3].handle().clone();
@@ -72,7 +72,7 @@ async fn every_call_of_many_clients_completes(options: Options) {
         client.expect("every response is correct");
     }
     for node in &nodes {
-        until_open(node, 0).await;
+        wait_for_open_calls(node, 0).await;
     }
     let responses = nodes.iter().map(|node| node.counts().answers);
     assert_eq!(responses.sum::<u64>(), 1000);
@@ -109,7 +109,7 @@ async fn every_call_completes_on_several_threads() {
 #[tokio::test(start_paused = true)]
 async fn lost_messages_are_sent_again() {
     // An inbox with two messages per lane drops most messages of fifty concurrent calls.
-    let nodes = three(&Options {
+    let nodes = start_three_nodes(&Options {
         inbox_messages: 2,
         ..Options::default()
     });
@@ -123,7 +123,7 @@ async fn lost_messages_are_sent_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_responds_busy() {
-    let nodes = three(&Options {
+    let nodes = start_three_nodes(&Options {
         calls_queued: 2,
         ..Options::default()
     });
@@ -141,8 +141,8 @@ async fn a_full_queue_responds_busy() {
 
 /// Otherwise callers that retry immediately would starve the node on a single thread.
 #[tokio::test(start_paused = true)]
-async fn a_rejected_caller_waits_for_room_until_the_queue_is_emptied() {
-    let nodes = three(&Options {
+async fn a_rejected_caller_waits_for_capacity_until_the_queue_is_drained() {
+    let nodes = start_three_nodes(&Options {
         calls_bytes: 100,
         ..Options::default()
     });
@@ -182,7 +182,7 @@ async fn options_with_which_a_node_would_do_nothing_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn more_open_calls_than_allowed_are_rejected_as_busy() {
-    let nodes = three(&Options {
+    let nodes = start_three_nodes(&Options {
         calls_open: 1,
         ..Options::default()
     });
@@ -192,72 +192,75 @@ async fn more_open_calls_than_allowed_are_rejected_as_busy() {
 }
 
 /// A service on its own thread updates the counter shortly after it responds.
-async fn until_open(node: &Running<Toy>, calls: u64) {
+async fn wait_for_open_calls(node: &Running<Toy>, calls: u64) {
     let are_open = || node.counts().calls_open == calls;
-    until("the open calls are counted", are_open).await;
+    wait_until("the open calls are counted", are_open).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_reply_abandons_the_call() {
     for options in [Options::default(), separate_task_options()] {
-        let nodes = three(&options);
+        let nodes = start_three_nodes(&options);
         let reply = call(&nodes[0], "later");
         // Until the service has seen it.
         assert_eq!(call(&nodes[0], "after").await, Answer::Done(body("after")));
-        until_open(&nodes[0], 1).await;
+        wait_for_open_calls(&nodes[0], 1).await;
         drop(reply);
         assert_eq!(call(&nodes[0], "after").await, Answer::Done(body("after")));
-        until_open(&nodes[0], 0).await;
+        wait_for_open_calls(&nodes[0], 0).await;
     }
     // A call that is dropped before the service sees it never arrives. A service on its own thread
     // may already have seen it.
-    let nodes = three(&Options::default());
+    let nodes = start_three_nodes(&Options::default());
     drop(call(&nodes[0], "panic"));
     assert_eq!(call(&nodes[0], "after").await, Answer::Done(body("after")));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_is_woken_at_its_moment() {
+async fn a_service_is_woken_at_its_deadline() {
     for options in [Options::default(), separate_task_options()] {
-        let nodes = three(&options);
-        let before = tokio::time::Instant::now();
+        let nodes = start_three_nodes(&options);
+        let started_at = tokio::time::Instant::now();
         assert_eq!(call(&nodes[0], "later").await, Answer::Done(body("later")));
-        let waited = before.elapsed();
-        assert!(waited >= Duration::from_secs(1), "{waited:?}");
-        assert!(waited < Duration::from_millis(1010), "{waited:?}");
+        let elapsed = started_at.elapsed();
+        assert!(elapsed >= Duration::from_secs(1), "{elapsed:?}");
+        assert!(elapsed < Duration::from_millis(1010), "{elapsed:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_node_sleeps() {
-    let nodes = three(&Options::default());
+    let nodes = start_three_nodes(&Options::default());
     assert_eq!(call(&nodes[0], "on").await, Answer::Done(body("on")));
-    let worked = || nodes.iter().map(|node| node.counts().batches).sum::<u64>();
+    let total_batches = || nodes.iter().map(|node| node.counts().batches).sum::<u64>();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let before = worked();
+    let batches_before = total_batches();
     assert!(
         nodes[0].status().last > Lsn::ZERO,
         "its last status is shown"
     );
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(worked(), before);
+    assert_eq!(total_batches(), batches_before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_open_calls_and_then_reports_unknown() {
     for options in [Options::default(), separate_task_options()] {
-        let mut nodes = three(&options);
+        let mut nodes = start_three_nodes(&options);
         for node in nodes.drain(1..) {
             node.shutdown().await.expect("stops in order");
         }
         let node = nodes.remove(0);
-        let open = call(&node, "no majority is left");
+        let open_call = call(&node, "no majority is left");
         // Wait until the call is open, because a queued call would be rejected.
-        until_open(&node, 1).await;
+        wait_for_open_calls(&node, 1).await;
         let handle = node.handle().clone();
-        let stopped = tokio::spawn(node.shutdown());
-        assert_eq!(open.await, Answer::Unknown);
-        stopped.await.expect("no panic").expect("stops in order");
+        let shutdown_task = tokio::spawn(node.shutdown());
+        assert_eq!(open_call.await, Answer::Unknown);
+        shutdown_task
+            .await
+            .expect("no panic")
+            .expect("stops in order");
         let late_call = handle.call(ClientId(1), Sequence(2), body("late"));
         assert_eq!(late_call.await, Answer::Refused(Refusal::ShuttingDown));
     }
@@ -266,9 +269,9 @@ async fn shutdown_waits_for_open_calls_and_then_reports_unknown() {
 #[tokio::test(start_paused = true)]
 async fn a_panic_of_the_service_stops_its_node_and_no_other() {
     for options in [Options::default(), separate_task_options()] {
-        let mut nodes = three(&options);
-        let panic = call(&nodes[0], "panic");
-        assert_eq!(panic.await, Answer::Unknown);
+        let mut nodes = start_three_nodes(&options);
+        let panicking_call = call(&nodes[0], "panic");
+        assert_eq!(panicking_call.await, Answer::Unknown);
         let error = nodes[0].wait().await.expect_err("must not go on");
         assert!(matches!(error, NodeError::Panicked { .. }), "{error}");
         let late_call = call(&nodes[0], "late").await;
@@ -297,16 +300,16 @@ async fn a_blocked_service_does_not_delay_agreement() {
     let mut nodes = cluster::<Toy>(3, &blocker, &separate_task_options()).expect("starts");
     // Two are left, so that the blocked one is needed for a majority.
     nodes.remove(2).shutdown().await.expect("stops in order");
-    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
-    let blocked = call(&nodes[0], "block");
-    until("it is called", || nodes[0].counts().calls > 0).await;
+    let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
+    let blocked_call = call(&nodes[0], "block");
+    wait_until("it is called", || nodes[0].counts().calls > 0).await;
     assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
     // Operators can see the hang. Keep calling, because an idle node publishes no status.
     while nodes[0].counts().service_busy_ns == 0 {
         assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
     }
-    drop(closed);
-    assert_eq!(blocked.await, Answer::Done(body("block")));
+    drop(blocker_guard);
+    assert_eq!(blocked_call.await, Answer::Done(body("block")));
     while nodes[0].counts().service_busy_ns > 0 {
         assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
     }
@@ -321,18 +324,22 @@ async fn a_service_that_does_not_return_does_not_block_shutdown() {
     let blocker = Blocker::default();
     let mut nodes = cluster::<Toy>(1, &blocker, &separate_task_options()).expect("starts");
     let node = nodes.remove(0);
-    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut blocked = Box::pin(call(&node, "block"));
-    until("it is called", || node.counts().calls > 0).await;
-    let stopped = tokio::spawn(node.shutdown());
+    let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut blocked_call = Box::pin(call(&node, "block"));
+    wait_until("it is called", || node.counts().calls > 0).await;
+    let shutdown_task = tokio::spawn(node.shutdown());
     // The paused clock does not advance by itself while a thread works.
     for _ in 0..60 {
         tokio::time::advance(Duration::from_secs(1)).await;
     }
-    let poll_once =
-        core::future::poll_fn(|context| core::task::Poll::Ready(blocked.as_mut().poll(context)));
+    let poll_once = core::future::poll_fn(|context| {
+        core::task::Poll::Ready(blocked_call.as_mut().poll(context))
+    });
     assert_eq!(poll_once.await, core::task::Poll::Ready(Answer::Unknown));
-    let error = stopped.await.expect("no panic").expect_err("it hangs");
+    let error = shutdown_task
+        .await
+        .expect("no panic")
+        .expect_err("it hangs");
     assert!(matches!(error, NodeError::Hangs { .. }), "{error}");
-    drop(closed);
+    drop(blocker_guard);
 }

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 /// The interval between two samples of the transport's round trips.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A path's round trip is the minimum over the last one to two windows of this length.
-const WINDOW: Duration = Duration::from_millis(500);
+const ROUND_TRIP_WINDOW: Duration = Duration::from_millis(500);
 /// The longest round trip to which timeouts adapt. An unbounded queue must not delay the failover
 /// from a dead leader forever.
 pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
@@ -44,78 +44,78 @@ const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// The recent round trips to one peer, as smoothed by the transport.
 #[derive(Clone, Copy, Debug)]
-struct Path {
+struct PeerPath {
     peer: NodeId,
     /// The minimum of the current window, which started at `started_at`, and of the previous
     /// window.
-    shortest: [Duration; 2],
+    window_minimums: [Duration; 2],
     started_at: Time,
 }
 
-impl Path {
+impl PeerPath {
     const fn new(peer: NodeId, now: Time, round_trip: Duration) -> Self {
         Self {
             peer,
-            shortest: [round_trip; 2],
+            window_minimums: [round_trip; 2],
             started_at: now,
         }
     }
 
     fn measure(&mut self, now: Time, round_trip: Duration) {
-        if now.since(self.started_at) >= 2 * WINDOW {
+        if now.since(self.started_at) >= 2 * ROUND_TRIP_WINDOW {
             *self = Self::new(self.peer, now, round_trip);
-        } else if now.since(self.started_at) >= WINDOW {
-            self.shortest = [round_trip, self.shortest[0]];
+        } else if now.since(self.started_at) >= ROUND_TRIP_WINDOW {
+            self.window_minimums = [round_trip, self.window_minimums[0]];
             self.started_at = now;
         } else {
-            self.shortest[0] = self.shortest[0].min(round_trip);
+            self.window_minimums[0] = self.window_minimums[0].min(round_trip);
         }
     }
 
     fn round_trip(&self) -> Duration {
-        self.shortest[0].min(self.shortest[1])
+        self.window_minimums[0].min(self.window_minimums[1])
     }
 }
 
 /// A warning that a timeout is too short for the measured round trip.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct TooShort {
+pub(super) struct TimeoutWarning {
     pub(super) timeouts: Timeouts,
     pub(super) peer: NodeId,
     pub(super) round_trip: Duration,
     /// The time of the two disk writes, or zero if the timeouts already allow for it.
-    pub(super) writes: Duration,
+    pub(super) disk_write_time: Duration,
 }
 
-impl core::fmt::Display for TooShort {
+impl core::fmt::Display for TimeoutWarning {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let Self {
             timeouts,
             peer,
             round_trip,
-            writes,
+            disk_write_time,
         } = self;
         let (option, value) = (timeouts.option(), timeouts.value());
         // Round up to a value that an operator would write.
-        let rounded = |span: Duration, to: u64| {
-            let steps = (span.as_millis() as u64).div_ceil(to);
-            Duration::from_millis(steps * to)
+        let round_up = |span: Duration, step_ms: u64| {
+            let steps = (span.as_millis() as u64).div_ceil(step_ms);
+            Duration::from_millis(steps * step_ms)
         };
-        let needed = rounded(timeouts.needed(*round_trip + *writes), 50);
-        let round_trip = rounded(*round_trip, 1);
+        let needed_timeout = round_up(timeouts.needed(*round_trip + *disk_write_time), 50);
+        let round_trip = round_up(*round_trip, 1);
         write!(
             f,
             "{option} {value:?} is too short for a round trip of {round_trip:?} to node {peer}"
         )?;
-        if writes.as_millis() > 0 {
-            let writes = rounded(*writes, 1);
-            write!(f, " and disk writes of {writes:?}")?;
+        if disk_write_time.as_millis() > 0 {
+            let disk_write_time = round_up(*disk_write_time, 1);
+            write!(f, " and disk writes of {disk_write_time:?}")?;
         }
         f.write_str(": ")?;
         if timeouts.are_stretched() {
             write!(f, "it adapts only up to {ROUND_TRIP_MAX:?}; ")?;
         }
-        write!(f, "set it to {needed:?} or more")
+        write!(f, "set it to {needed_timeout:?} or more")
     }
 }
 
@@ -123,64 +123,64 @@ impl core::fmt::Display for TooShort {
 #[derive(Debug)]
 pub(super) struct TimeoutScaler {
     /// `None` if the protocol's timeouts must not be adjusted.
-    pace: Option<ConfiguredTimeouts>,
+    configured_timeouts: Option<ConfiguredTimeouts>,
     initial_members: Members,
-    group: watch::Receiver<Option<Arc<Group>>>,
+    membership: watch::Receiver<Option<Arc<Group>>>,
     /// `None` if the group is the only one on its node, or is not a replicated log.
-    pub(super) shared_load: Option<AwakeRegistration>,
-    paths: Vec<Path>,
-    due: Time,
-    factor: f64,
+    pub(super) awake_registration: Option<AwakeRegistration>,
+    paths: Vec<PeerPath>,
+    next_sample_at: Time,
+    timeout_factor: f64,
     /// The factor by which the number of awake groups lengthens heartbeat periods.
     period_factor: f64,
     /// The round trip to which the timeouts are currently adapted.
     round_trip: Duration,
     /// The durations of the last two syncs, newest first.
-    syncs: [Duration; 2],
+    recent_sync_times: [Duration; 2],
     /// When the last sync completed.
-    synced: Time,
+    last_sync_at: Time,
     /// Since when the round trip has been too long.
-    too_long: Option<Time>,
-    warned: bool,
+    too_slow_since: Option<Time>,
+    has_warned: bool,
 }
 
 impl TimeoutScaler {
     pub(super) const fn new(
-        pace: Option<ConfiguredTimeouts>,
+        configured_timeouts: Option<ConfiguredTimeouts>,
         initial_members: Members,
-        group: watch::Receiver<Option<Arc<Group>>>,
+        membership: watch::Receiver<Option<Arc<Group>>>,
     ) -> Self {
         Self {
-            pace,
+            configured_timeouts,
             initial_members,
-            group,
-            shared_load: None,
+            membership,
+            awake_registration: None,
             paths: Vec::new(),
-            due: Time::ZERO,
-            factor: 1.0,
+            next_sample_at: Time::ZERO,
+            timeout_factor: 1.0,
             period_factor: 1.0,
             round_trip: Duration::ZERO,
-            syncs: [Duration::ZERO; 2],
-            synced: Time::ZERO,
-            too_long: None,
-            warned: false,
+            recent_sync_times: [Duration::ZERO; 2],
+            last_sync_at: Time::ZERO,
+            too_slow_since: None,
+            has_warned: false,
         }
     }
 
-    /// Records a completed sync. `written` is when the newest forced write that it covers was
+    /// Records a completed sync. `written_at` is when the newest forced write that it covers was
     /// submitted. The time that this write spent waiting for the previous sync is excluded, or one
     /// slow sync would look like two.
     #[inline]
-    pub(super) fn on_synced(&mut self, now: Time, written: Time) {
-        let sync_time = now.since(written.max(self.synced));
-        (self.syncs, self.synced) = ([sync_time, self.syncs[0]], now);
+    pub(super) fn on_synced(&mut self, now: Time, written_at: Time) {
+        let sync_time = now.since(written_at.max(self.last_sync_at));
+        (self.recent_sync_times, self.last_sync_at) = ([sync_time, self.recent_sync_times[0]], now);
     }
 
     /// Records whether the group is awake. Called after each batch.
     #[inline]
     pub(super) fn set_awake(&mut self, is_awake: bool) {
-        if let Some(shared_load) = &mut self.shared_load {
-            shared_load.set_awake(is_awake);
+        if let Some(awake_registration) = &mut self.awake_registration {
+            awake_registration.set_awake(is_awake);
             if !is_awake {
                 self.period_factor = 1.0;
             }
@@ -190,7 +190,7 @@ impl TimeoutScaler {
     /// Whether the next sample is due.
     #[inline]
     pub(super) fn is_due(&self, now: Time) -> bool {
-        self.due <= now && self.pace.is_some()
+        self.next_sample_at <= now && self.configured_timeouts.is_some()
     }
 
     /// Updates the factors from the transport's round trips to all connected peers. Returns a
@@ -198,73 +198,79 @@ impl TimeoutScaler {
     pub(super) fn measure(
         &mut self,
         now: Time,
-        measured: &[(NodeId, Duration)],
-    ) -> Option<TooShort> {
-        self.due = now + SAMPLE_INTERVAL;
-        let pace = self.pace.as_mut()?;
-        if pace.poll_change(now) {
+        round_trips: &[(NodeId, Duration)],
+    ) -> Option<TimeoutWarning> {
+        self.next_sample_at = now + SAMPLE_INTERVAL;
+        let configured_timeouts = self.configured_timeouts.as_mut()?;
+        if configured_timeouts.poll_change(now) {
             // The new value may be too short as well.
-            (self.too_long, self.warned) = (None, false);
+            (self.too_slow_since, self.has_warned) = (None, false);
         }
-        let timeouts = pace.timeouts();
-        let shared_load = self.shared_load.as_mut();
-        let queue = shared_load.map_or(Duration::ZERO, |shared_load| shared_load.queue(now));
-        let factor =
-            |round_trip: Duration| timeouts.stretch((round_trip + queue).min(ROUND_TRIP_MAX));
-        self.factor = factor(self.round_trip);
+        let timeouts = configured_timeouts.timeouts();
+        let awake_registration = self.awake_registration.as_mut();
+        let queueing_delay = awake_registration.map_or(Duration::ZERO, |awake_registration| {
+            awake_registration.queueing_delay(now)
+        });
+        let timeout_factor = |round_trip: Duration| {
+            timeouts.stretch((round_trip + queueing_delay).min(ROUND_TRIP_MAX))
+        };
+        self.timeout_factor = timeout_factor(self.round_trip);
         // Raise the period gradually, because the other members may notice the load later. A group
         // that one request has woken must also quiesce again soon, or the many awake groups would
         // keep each other awake.
-        self.period_factor = factor(Duration::ZERO).min(2.0 * self.period_factor);
+        self.period_factor = timeout_factor(Duration::ZERO).min(2.0 * self.period_factor);
         self.paths
-            .retain(|path| measured.iter().any(|(peer, _)| *peer == path.peer));
-        for (peer, round_trip) in measured {
+            .retain(|path| round_trips.iter().any(|(peer, _)| *peer == path.peer));
+        for (peer, round_trip) in round_trips {
             match self.paths.iter_mut().find(|path| path.peer == *peer) {
                 Some(path) => path.measure(now, *round_trip),
-                None => self.paths.push(Path::new(*peer, now, *round_trip)),
+                None => self.paths.push(PeerPath::new(*peer, now, *round_trip)),
             }
         }
         // If no voter is connected, the last known value is the best estimate.
-        let slowest = self.slowest()?;
-        let (peer, round_trip) = (slowest.peer, slowest.round_trip());
+        let slowest_path = self.slowest_voter_path()?;
+        let (peer, round_trip) = (slowest_path.peer, slowest_path.round_trip());
         let max_round_trip = timeouts.round_trip_max();
-        let counts = timeouts.wait_for_disks() && now.since(self.synced) < SYNC_SAMPLE_TTL;
-        let writes = match 2 * self.syncs[0].min(self.syncs[1]) {
-            writes if counts && writes > max_round_trip => writes,
+        let includes_disk_time =
+            timeouts.wait_for_disks() && now.since(self.last_sync_at) < SYNC_SAMPLE_TTL;
+        let disk_write_time = match 2 * self.recent_sync_times[0].min(self.recent_sync_times[1]) {
+            disk_write_time if includes_disk_time && disk_write_time > max_round_trip => {
+                disk_write_time
+            }
             _ => Duration::ZERO,
         };
-        let answered_within = round_trip + writes.saturating_sub(max_round_trip);
-        self.round_trip = answered_within.min(ROUND_TRIP_MAX);
-        self.factor = factor(self.round_trip);
-        let tolerated = match timeouts.are_stretched() {
+        let response_time = round_trip + disk_write_time.saturating_sub(max_round_trip);
+        self.round_trip = response_time.min(ROUND_TRIP_MAX);
+        self.timeout_factor = timeout_factor(self.round_trip);
+        let tolerated_round_trip = match timeouts.are_stretched() {
             true => timeouts.round_trip_max().max(ROUND_TRIP_MAX),
             false => timeouts.round_trip_max(),
         };
-        if answered_within <= tolerated {
-            self.too_long = None;
+        if response_time <= tolerated_round_trip {
+            self.too_slow_since = None;
             return None;
         }
-        let since = *self.too_long.get_or_insert(now);
-        if self.warned || now.since(since) < WARN_AFTER {
+        let since = *self.too_slow_since.get_or_insert(now);
+        if self.has_warned || now.since(since) < WARN_AFTER {
             return None;
         }
-        self.warned = true;
-        Some(TooShort {
+        self.has_warned = true;
+        Some(TimeoutWarning {
             timeouts,
             peer,
             round_trip,
-            writes,
+            disk_write_time,
         })
     }
 
     /// The slowest path to a voter. Learners take no part in decisions.
-    fn slowest(&self) -> Option<&Path> {
-        let group = self.group.borrow();
-        let votes = |peer| match &*group {
-            Some(group) => group.is_voter(peer),
+    fn slowest_voter_path(&self) -> Option<&PeerPath> {
+        let membership = self.membership.borrow();
+        let is_voter = |peer| match &*membership {
+            Some(membership) => membership.is_voter(peer),
             None => self.initial_members.contains(peer),
         };
-        let voters = self.paths.iter().filter(|path| votes(path.peer));
+        let voters = self.paths.iter().filter(|path| is_voter(path.peer));
         voters.max_by_key(|path| path.round_trip())
     }
 
@@ -276,30 +282,33 @@ impl TimeoutScaler {
 
     /// Scales a timeout by the operator's setting and the measured round trip.
     #[inline]
-    pub(super) fn scale_timeout(&self, wait: Duration) -> Duration {
-        let pace = self
-            .pace
+    pub(super) fn scale_timeout(&self, delay: Duration) -> Duration {
+        let configured_timeouts = self
+            .configured_timeouts
             .as_ref()
             .map_or(1.0, ConfiguredTimeouts::timeout_factor);
-        times(wait, pace * self.factor)
+        scale_duration(delay, configured_timeouts * self.timeout_factor)
     }
 
     /// Scales a period that other nodes rely on, such as the heartbeat interval. It exceeds the
     /// protocol's own value only if many groups are awake.
     #[inline]
-    pub(super) fn of_period(&self, period: Duration) -> Duration {
-        let pace = self.pace.as_ref().map_or(1.0, ConfiguredTimeouts::periods);
-        times(period, pace * self.period_factor)
+    pub(super) fn scale_period(&self, period: Duration) -> Duration {
+        let configured_timeouts = self
+            .configured_timeouts
+            .as_ref()
+            .map_or(1.0, ConfiguredTimeouts::period_factor);
+        scale_duration(period, configured_timeouts * self.period_factor)
     }
 }
 
-/// Multiplies `wait` by `factor`, without any rounding error if the factor is 1.
+/// Multiplies `delay` by `factor`, without any rounding error if the factor is 1.
 #[inline]
-fn times(wait: Duration, factor: f64) -> Duration {
+fn scale_duration(delay: Duration, factor: f64) -> Duration {
     if factor == 1.0 {
-        wait
+        delay
     } else {
-        wait.mul_f64(factor)
+        delay.mul_f64(factor)
     }
 }
 
@@ -312,45 +321,49 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    const ELECTION: Timeouts = Timeouts::fixed("election_timeout", ms(150), ms(50));
-    const NEAR: (NodeId, Duration) = (NodeId(2), ms(1));
+    const ELECTION_TIMEOUTS: Timeouts = Timeouts::fixed("election_timeout", ms(150), ms(50));
+    const NEAR_PEER: (NodeId, Duration) = (NodeId(2), ms(1));
 
     fn new_scaler(timeouts: Timeouts) -> TimeoutScaler {
         let initial_members = Members::new([1, 2, 3].map(NodeId)).expect("three members");
-        let pace = ConfiguredTimeouts::new(timeouts, watch::channel(timeouts).1);
-        TimeoutScaler::new(Some(pace), initial_members, watch::channel(None).1)
+        let configured_timeouts = ConfiguredTimeouts::new(timeouts, watch::channel(timeouts).1);
+        TimeoutScaler::new(
+            Some(configured_timeouts),
+            initial_members,
+            watch::channel(None).1,
+        )
     }
 
     /// Samples `round_trip` to node 3 for `span`, at a node's usual interval. Returns the
     /// warnings.
-    fn pass(
+    fn sample_for(
         scaler: &mut TimeoutScaler,
         now: &mut Time,
         span: Duration,
         round_trip: Duration,
-    ) -> Vec<TooShort> {
+    ) -> Vec<TimeoutWarning> {
         let end = *now + span;
-        let mut notices = Vec::new();
+        let mut warnings = Vec::new();
         while *now < end {
             assert!(scaler.is_due(*now));
-            notices.extend(scaler.measure(*now, &[NEAR, (NodeId(3), round_trip)]));
+            warnings.extend(scaler.measure(*now, &[NEAR_PEER, (NodeId(3), round_trip)]));
             *now = *now + SAMPLE_INTERVAL;
         }
-        notices
+        warnings
     }
 
     #[test]
     fn the_slowest_voter_counts_from_the_first_measurement_on() {
-        let mut scaler = new_scaler(ELECTION.stretched_when(true));
+        let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
-        scaler.measure(Time::ZERO, &[NEAR]);
+        scaler.measure(Time::ZERO, &[NEAR_PEER]);
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
         // Node 9 is not a member, so its round trip does not count.
-        let measured = [NEAR, (NodeId(3), ms(600)), (NodeId(9), ms(900))];
-        scaler.measure(Time::ZERO, &measured);
+        let round_trips = [NEAR_PEER, (NodeId(3), ms(600)), (NodeId(9), ms(900))];
+        scaler.measure(Time::ZERO, &round_trips);
         assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800));
         // Node 3 has failed, so the timeouts need not allow for it.
-        scaler.measure(Time::ZERO, &[NEAR]);
+        scaler.measure(Time::ZERO, &[NEAR_PEER]);
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
         // No peer is connected any more.
         scaler.measure(Time::ZERO, &[(NodeId(3), ms(600))]);
@@ -359,62 +372,75 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_stretches_nothing_and_a_longer_way_does_within_a_second() {
-        let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
-        pass(&mut scaler, &mut now, ms(3_000), ms(2));
-        pass(&mut scaler, &mut now, ms(400), ms(600));
+    fn a_burst_scales_no_timeout_but_a_slower_path_does_within_a_second() {
+        let (mut scaler, mut now) = (
+            new_scaler(ELECTION_TIMEOUTS.stretched_when(true)),
+            Time::ZERO,
+        );
+        sample_for(&mut scaler, &mut now, ms(3_000), ms(2));
+        sample_for(&mut scaler, &mut now, ms(400), ms(600));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150), "a burst");
-        pass(&mut scaler, &mut now, ms(1_000), ms(2));
-        pass(&mut scaler, &mut now, ms(1_100), ms(600));
+        sample_for(&mut scaler, &mut now, ms(1_000), ms(2));
+        sample_for(&mut scaler, &mut now, ms(1_100), ms(600));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800), "another way");
-        pass(&mut scaler, &mut now, ms(100), ms(2));
+        sample_for(&mut scaler, &mut now, ms(100), ms(2));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150), "short again");
     }
 
     /// A quiesced leader sets no timers and samples no round trips. It used to step down at the
     /// next request.
     #[test]
-    fn a_way_that_has_become_longer_at_rest_counts_when_the_group_wakes() {
-        let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
-        pass(&mut scaler, &mut now, ms(3_000), ms(10));
+    fn a_path_that_slowed_during_quiescence_counts_when_the_group_wakes() {
+        let (mut scaler, mut now) = (
+            new_scaler(ELECTION_TIMEOUTS.stretched_when(true)),
+            Time::ZERO,
+        );
+        sample_for(&mut scaler, &mut now, ms(3_000), ms(10));
         now = now + Duration::from_secs(3_600);
-        pass(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(600));
+        sample_for(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(600));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800));
     }
 
     #[test]
-    fn slow_syncs_count_where_signs_of_life_wait_for_them() {
-        let timeouts = ELECTION.stretched_when(true);
-        for (timeouts, slow) in [(timeouts, ms(150)), (timeouts.behind_disks(), ms(1_050))] {
+    fn slow_syncs_scale_timeouts_if_heartbeats_wait_for_the_disk() {
+        let timeouts = ELECTION_TIMEOUTS.stretched_when(true);
+        for (timeouts, slow_disk_timeout) in
+            [(timeouts, ms(150)), (timeouts.behind_disks(), ms(1_050))]
+        {
             let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
             // The last case is a disk of ordinary speed.
-            for (sync, wait) in [(200, ms(150)), (200, slow), (300, slow), (40, ms(150))] {
-                let written = now;
-                now = now + ms(sync);
-                scaler.on_synced(now, written);
+            for (sync_ms, delay) in [
+                (200, ms(150)),
+                (200, slow_disk_timeout),
+                (300, slow_disk_timeout),
+                (40, ms(150)),
+            ] {
+                let written_at = now;
+                now = now + ms(sync_ms);
+                scaler.on_synced(now, written_at);
                 scaler.measure(now, &[(NodeId(2), Duration::ZERO)]);
                 assert_eq!(
                     scaler.scale_timeout(ms(150)),
-                    wait,
-                    "{timeouts:?} after {sync} ms"
+                    delay,
+                    "{timeouts:?} after {sync_ms} ms"
                 );
             }
         }
     }
 
     #[test]
-    fn what_waited_behind_one_slow_sync_stretches_nothing() {
-        let mut scaler = new_scaler(ELECTION.stretched_when(true).behind_disks());
+    fn writes_queued_behind_one_slow_sync_scale_no_timeout() {
+        let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true).behind_disks());
         let at = |span| Time::ZERO + ms(span);
         scaler.on_synced(at(500), at(0));
         scaler.on_synced(at(505), at(10));
-        scaler.measure(at(505), &[NEAR]);
+        scaler.measure(at(505), &[NEAR_PEER]);
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
     }
 
     #[test]
     fn an_idle_node_forgets_that_its_disk_was_slow() {
-        let mut scaler = new_scaler(ELECTION.stretched_when(true).behind_disks());
+        let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true).behind_disks());
         let (at, round_trips) = (|span| Time::ZERO + ms(span), [(NodeId(2), Duration::ZERO)]);
         scaler.on_synced(at(200), at(0));
         scaler.on_synced(at(400), at(200));
@@ -425,17 +451,17 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_that_is_too_short_for_the_disk_is_named_with_it() {
-        let (mut scaler, mut now) = (new_scaler(ELECTION.behind_disks()), Time::ZERO);
+    fn the_short_timeout_warning_includes_the_disk_write_time() {
+        let (mut scaler, mut now) = (new_scaler(ELECTION_TIMEOUTS.behind_disks()), Time::ZERO);
         for _ in 0..2 {
-            let written = now;
+            let written_at = now;
             now = now + ms(200);
-            scaler.on_synced(now, written);
+            scaler.on_synced(now, written_at);
         }
-        let notices = pass(&mut scaler, &mut now, ms(10_000), ms(2));
-        let notices: Vec<_> = notices.iter().map(ToString::to_string).collect();
+        let warnings = sample_for(&mut scaler, &mut now, ms(10_000), ms(2));
+        let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
         assert_eq!(
-            notices,
+            warnings,
             [
                 "election_timeout 150ms is too short for a round trip of 2ms to node 3 and disk writes of 400ms: set it to 1.25s or more"
             ]
@@ -444,58 +470,67 @@ mod tests {
 
     /// Without this, 10,000 groups that started together took a minute to elect their leaders.
     #[test]
-    fn many_groups_that_are_awake_stretch_default_timeouts_and_heartbeats() {
+    fn many_awake_groups_scale_default_timeouts_and_heartbeats() {
         let scaled_timeouts =
-            |scaler: &TimeoutScaler| (scaler.scale_timeout(ms(150)), scaler.of_period(ms(50)));
+            |scaler: &TimeoutScaler| (scaler.scale_timeout(ms(150)), scaler.scale_period(ms(50)));
         let unscaled = (ms(150), ms(50));
-        for (timeouts, crowded) in [
-            (ELECTION.stretched_when(true), (ms(3_000), ms(1_000))),
-            (ELECTION, unscaled),
+        for (timeouts, expected_under_load) in [
+            (
+                ELECTION_TIMEOUTS.stretched_when(true),
+                (ms(3_000), ms(1_000)),
+            ),
+            (ELECTION_TIMEOUTS, unscaled),
         ] {
             let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
-            let all = AwakeGroups::default();
-            scaler.shared_load = Some(all.enter());
-            let mut others: Vec<_> = (0..5_000).map(|_| all.enter()).collect();
+            let awake_groups = AwakeGroups::default();
+            scaler.awake_registration = Some(awake_groups.register());
+            let mut other_groups: Vec<_> = (0..5_000).map(|_| awake_groups.register()).collect();
             // This must hold before any peer is connected, or all groups would send their first
             // attempts as soon as one is.
             scaler.measure(now, &[]);
-            assert_eq!(scaler.scale_timeout(ms(150)), crowded.0);
+            assert_eq!(scaler.scale_timeout(ms(150)), expected_under_load.0);
             now = now + SAMPLE_INTERVAL;
-            let notices = pass(&mut scaler, &mut now, ms(5_000), ms(1));
-            assert!(notices.is_empty(), "no link is too slow");
-            assert_eq!(scaled_timeouts(&scaler).1, crowded.1);
+            let warnings = sample_for(&mut scaler, &mut now, ms(5_000), ms(1));
+            assert!(warnings.is_empty(), "no link is too slow");
+            assert_eq!(scaled_timeouts(&scaler).1, expected_under_load.1);
             // After quiescence, the first heartbeats are sent promptly.
             scaler.set_awake(false);
             scaler.set_awake(true);
-            pass(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(1));
-            assert_eq!(scaled_timeouts(&scaler).1, crowded.1.min(ms(100)));
-            others.truncate(200);
-            pass(&mut scaler, &mut now, ms(5_000), ms(1));
+            sample_for(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(1));
+            assert_eq!(
+                scaled_timeouts(&scaler).1,
+                expected_under_load.1.min(ms(100))
+            );
+            other_groups.truncate(200);
+            sample_for(&mut scaler, &mut now, ms(5_000), ms(1));
             assert_eq!(scaled_timeouts(&scaler), unscaled);
         }
     }
 
     #[test]
-    fn a_queue_stretches_no_further_than_a_bound() {
-        let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
-        let notices = pass(&mut scaler, &mut now, ms(5_000), ms(30_000));
+    fn timeout_scaling_is_capped() {
+        let (mut scaler, mut now) = (
+            new_scaler(ELECTION_TIMEOUTS.stretched_when(true)),
+            Time::ZERO,
+        );
+        let warnings = sample_for(&mut scaler, &mut now, ms(5_000), ms(30_000));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(6_000));
-        assert_eq!(notices.len(), 1);
+        assert_eq!(warnings.len(), 1);
     }
 
     #[test]
-    fn a_timeout_that_somebody_has_set_is_kept_and_named_once_when_it_is_too_short() {
-        let (mut scaler, mut now) = (new_scaler(ELECTION), Time::ZERO);
-        let notices = pass(&mut scaler, &mut now, ms(10_000), ms(600));
+    fn an_explicit_timeout_is_not_scaled_and_warns_once_if_too_short() {
+        let (mut scaler, mut now) = (new_scaler(ELECTION_TIMEOUTS), Time::ZERO);
+        let warnings = sample_for(&mut scaler, &mut now, ms(10_000), ms(600));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
-        let notices: Vec<_> = notices.iter().map(ToString::to_string).collect();
+        let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
         assert_eq!(
-            notices,
+            warnings,
             [
                 "election_timeout 150ms is too short for a round trip of 600ms to node 3: set it to 1.8s or more"
             ]
         );
-        let later_notices = pass(&mut scaler, &mut now, ms(10_000), ms(40));
-        assert!(later_notices.is_empty());
+        let later_warnings = sample_for(&mut scaler, &mut now, ms(10_000), ms(40));
+        assert!(later_warnings.is_empty());
     }
 }

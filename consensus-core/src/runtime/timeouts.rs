@@ -8,7 +8,7 @@
 //!
 //! - A *longer* timeout takes effect immediately. Heartbeats do not become less frequent than at
 //!   the start, for the sake of nodes that still have the shorter timeout.
-//! - A *shorter* timeout takes effect after [`SHORTENS_AFTER`], but the more frequent heartbeats
+//! - A *shorter* timeout takes effect after [`SHORTER_TIMEOUT_DELAY`], but the more frequent heartbeats
 //!   start immediately. The leader may be changed last, and its followers must not time out before
 //!   then.
 
@@ -18,7 +18,7 @@ use core::time::Duration;
 use tokio::sync::watch;
 
 /// The time that an operator has to change all nodes of a group without causing an election.
-const SHORTENS_AFTER: Duration = Duration::from_secs(10);
+const SHORTER_TIMEOUT_DELAY: Duration = Duration::from_secs(10);
 
 /// Why the timeouts of a running node could not be changed. The previous ones stay in effect.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub enum Leases {
 pub(super) struct TimeoutUpdater {
     node: NodeId,
     initial_members: Members,
-    requested: Option<watch::Sender<Timeouts>>,
+    timeouts_tx: Option<watch::Sender<Timeouts>>,
 }
 
 impl TimeoutUpdater {
@@ -75,18 +75,18 @@ impl TimeoutUpdater {
     ) -> (Self, Option<ConfiguredTimeouts>) {
         let timeouts = A::timeouts(options);
         let sender = timeouts.map(watch::Sender::new);
-        let pace = timeouts.zip(sender.as_ref());
-        let pace =
-            pace.map(|(timeouts, sender)| ConfiguredTimeouts::new(timeouts, sender.subscribe()));
+        let configured_timeouts = timeouts.zip(sender.as_ref());
+        let configured_timeouts = configured_timeouts
+            .map(|(timeouts, sender)| ConfiguredTimeouts::new(timeouts, sender.subscribe()));
         // In other contracts, timeouts matter for safety: three-phase commit requires them to be
         // equal on all nodes.
         let may_change = A::CONTRACT == Contract::ReplicatedLog;
         let timeout_updater = Self {
             node,
             initial_members,
-            requested: sender.filter(|_| may_change),
+            timeouts_tx: sender.filter(|_| may_change),
         };
-        (timeout_updater, pace)
+        (timeout_updater, configured_timeouts)
     }
 
     pub(super) fn set<A: Algorithm>(
@@ -95,28 +95,28 @@ impl TimeoutUpdater {
         leases: Leases,
     ) -> Result<(), TimeoutsError> {
         A::config(options, &self.initial_members, self.node).map_err(TimeoutsError::Config)?;
-        let (Some(sender), Some(requested)) = (&self.requested, A::timeouts(options)) else {
+        let (Some(sender), Some(timeouts_tx)) = (&self.timeouts_tx, A::timeouts(options)) else {
             return Err(TimeoutsError::Fixed(A::NAME));
         };
-        let mut rejected = Ok(());
-        sender.send_if_modified(|now| {
-            if requested.value() < now.value() && leases == Leases::Possible {
-                rejected = Err(TimeoutsError::Shorter {
-                    option: now.option(),
-                    now: now.value(),
-                    wanted: requested.value(),
+        let mut result = Ok(());
+        sender.send_if_modified(|current_timeouts| {
+            if timeouts_tx.value() < current_timeouts.value() && leases == Leases::Possible {
+                result = Err(TimeoutsError::Shorter {
+                    option: current_timeouts.option(),
+                    now: current_timeouts.value(),
+                    wanted: timeouts_tx.value(),
                 });
                 return false;
             }
-            *now = requested;
+            *current_timeouts = timeouts_tx;
             true
         });
-        rejected
+        result
     }
 
     /// Subscribes to the most recently set timeouts. `None` if they cannot be changed.
     pub(super) fn watch(&self) -> Option<watch::Receiver<Timeouts>> {
-        self.requested.as_ref().map(watch::Sender::subscribe)
+        self.timeouts_tx.as_ref().map(watch::Sender::subscribe)
     }
 }
 
@@ -124,53 +124,57 @@ impl TimeoutUpdater {
 #[derive(Debug)]
 pub(super) struct ConfiguredTimeouts {
     /// The timeout with which the protocol was started.
-    started: Duration,
-    requested: watch::Receiver<Timeouts>,
+    initial_timeout: Duration,
+    timeouts_rx: watch::Receiver<Timeouts>,
     /// The timeouts in effect.
     timeouts: Timeouts,
     /// When pending shorter timeouts take effect.
     shorten_at: Option<Time>,
     timeout_factor: f64,
-    periods: f64,
+    period_factor: f64,
 }
 
 impl ConfiguredTimeouts {
-    pub(super) const fn new(started: Timeouts, requested: watch::Receiver<Timeouts>) -> Self {
+    pub(super) const fn new(
+        initial_timeout: Timeouts,
+        timeouts_rx: watch::Receiver<Timeouts>,
+    ) -> Self {
         Self {
-            started: started.value(),
-            requested,
-            timeouts: started,
+            initial_timeout: initial_timeout.value(),
+            timeouts_rx,
+            timeouts: initial_timeout,
             shorten_at: None,
             timeout_factor: 1.0,
-            periods: 1.0,
+            period_factor: 1.0,
         }
     }
 
     /// Checks for a change. Returns whether different timeouts have taken effect.
     pub(super) fn poll_change(&mut self, now: Time) -> bool {
-        let requested = *self.requested.borrow();
-        if requested == self.timeouts {
+        let timeouts_rx = *self.timeouts_rx.borrow();
+        if timeouts_rx == self.timeouts {
             self.shorten_at = None;
-            self.periods = self.timeout_factor.min(1.0);
+            self.period_factor = self.timeout_factor.min(1.0);
             return false;
         }
-        let pace = self.ratio_of(requested);
-        self.periods = pace.min(self.timeout_factor).min(1.0);
-        if pace < self.timeout_factor && now < *self.shorten_at.get_or_insert(now + SHORTENS_AFTER)
+        let new_factor = self.ratio_of(timeouts_rx);
+        self.period_factor = new_factor.min(self.timeout_factor).min(1.0);
+        if new_factor < self.timeout_factor
+            && now < *self.shorten_at.get_or_insert(now + SHORTER_TIMEOUT_DELAY)
         {
             return false;
         }
-        (self.timeouts, self.timeout_factor, self.shorten_at) = (requested, pace, None);
-        self.periods = pace.min(1.0);
+        (self.timeouts, self.timeout_factor, self.shorten_at) = (timeouts_rx, new_factor, None);
+        self.period_factor = new_factor.min(1.0);
         true
     }
 
     /// The ratio of `timeouts` to those with which the protocol was started.
     fn ratio_of(&self, timeouts: Timeouts) -> f64 {
-        if self.started.is_zero() || timeouts.value() == self.started {
+        if self.initial_timeout.is_zero() || timeouts.value() == self.initial_timeout {
             return 1.0;
         }
-        timeouts.value().as_secs_f64() / self.started.as_secs_f64()
+        timeouts.value().as_secs_f64() / self.initial_timeout.as_secs_f64()
     }
 
     /// The timeouts in effect.
@@ -184,8 +188,8 @@ impl ConfiguredTimeouts {
     }
 
     /// The factor for periods that other nodes rely on, such as the heartbeat interval. At most 1.
-    pub(super) const fn periods(&self) -> f64 {
-        self.periods
+    pub(super) const fn period_factor(&self) -> f64 {
+        self.period_factor
     }
 }
 
@@ -197,62 +201,77 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    const fn set(to: u64) -> Timeouts {
-        Timeouts::fixed("election_timeout", ms(to), ms(to / 3))
+    const fn set(timeout_ms: u64) -> Timeouts {
+        Timeouts::fixed("election_timeout", ms(timeout_ms), ms(timeout_ms / 3))
     }
 
-    fn running(started: u64) -> (watch::Sender<Timeouts>, ConfiguredTimeouts) {
-        let sender = watch::Sender::new(set(started));
-        let pace = ConfiguredTimeouts::new(set(started), sender.subscribe());
-        (sender, pace)
+    fn start_with_timeout(initial_ms: u64) -> (watch::Sender<Timeouts>, ConfiguredTimeouts) {
+        let sender = watch::Sender::new(set(initial_ms));
+        let configured_timeouts = ConfiguredTimeouts::new(set(initial_ms), sender.subscribe());
+        (sender, configured_timeouts)
     }
 
     #[test]
     fn a_longer_timeout_is_in_force_immediately_and_heartbeats_stay_as_frequent() {
-        let (operator, mut pace) = running(150);
-        assert!(!pace.poll_change(Time::ZERO));
-        operator.send_replace(set(600));
-        assert!(pace.poll_change(Time::ZERO));
-        assert_eq!((pace.timeout_factor(), pace.periods()), (4.0, 1.0));
-        assert!(!pace.poll_change(Time::ZERO));
-        assert_eq!((pace.timeout_factor(), pace.periods()), (4.0, 1.0));
+        let (timeouts_tx, mut timeouts) = start_with_timeout(150);
+        assert!(!timeouts.poll_change(Time::ZERO));
+        timeouts_tx.send_replace(set(600));
+        assert!(timeouts.poll_change(Time::ZERO));
+        assert_eq!(
+            (timeouts.timeout_factor(), timeouts.period_factor()),
+            (4.0, 1.0)
+        );
+        assert!(!timeouts.poll_change(Time::ZERO));
+        assert_eq!(
+            (timeouts.timeout_factor(), timeouts.period_factor()),
+            (4.0, 1.0)
+        );
     }
 
     #[test]
     fn a_shorter_timeout_waits_for_the_other_nodes_and_heartbeats_do_not() {
-        let (operator, mut pace) = running(600);
-        operator.send_replace(set(150));
-        assert!(!pace.poll_change(Time::ZERO));
-        assert_eq!((pace.timeout_factor(), pace.periods()), (1.0, 0.25));
-        assert!(!pace.poll_change(Time::ZERO + SHORTENS_AFTER / 2));
-        assert!(pace.poll_change(Time::ZERO + SHORTENS_AFTER));
-        assert_eq!((pace.timeout_factor(), pace.periods()), (0.25, 0.25));
+        let (timeouts_tx, mut timeouts) = start_with_timeout(600);
+        timeouts_tx.send_replace(set(150));
+        assert!(!timeouts.poll_change(Time::ZERO));
+        assert_eq!(
+            (timeouts.timeout_factor(), timeouts.period_factor()),
+            (1.0, 0.25)
+        );
+        assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY / 2));
+        assert!(timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
+        assert_eq!(
+            (timeouts.timeout_factor(), timeouts.period_factor()),
+            (0.25, 0.25)
+        );
     }
 
     #[test]
-    fn a_shorter_timeout_that_is_taken_back_never_comes_into_force() {
-        let (operator, mut pace) = running(600);
-        operator.send_replace(set(150));
-        pace.poll_change(Time::ZERO);
-        operator.send_replace(set(600));
-        assert!(!pace.poll_change(Time::ZERO + SHORTENS_AFTER));
-        assert_eq!((pace.timeout_factor(), pace.periods()), (1.0, 1.0));
+    fn a_reverted_shorter_timeout_never_takes_effect() {
+        let (timeouts_tx, mut timeouts) = start_with_timeout(600);
+        timeouts_tx.send_replace(set(150));
+        timeouts.poll_change(Time::ZERO);
+        timeouts_tx.send_replace(set(600));
+        assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
+        assert_eq!(
+            (timeouts.timeout_factor(), timeouts.period_factor()),
+            (1.0, 1.0)
+        );
         // The delay starts over.
-        operator.send_replace(set(300));
-        assert!(!pace.poll_change(Time::ZERO + SHORTENS_AFTER));
-        assert!(pace.poll_change(Time::ZERO + 2 * SHORTENS_AFTER));
-        assert_eq!(pace.timeout_factor(), 0.5);
+        timeouts_tx.send_replace(set(300));
+        assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
+        assert!(timeouts.poll_change(Time::ZERO + 2 * SHORTER_TIMEOUT_DELAY));
+        assert_eq!(timeouts.timeout_factor(), 0.5);
     }
 
     #[test]
-    fn defaults_come_back_as_they_were() {
-        let (operator, mut pace) = running(150);
-        for (to, factor) in [(450, 3.0), (150, 1.0)] {
-            operator.send_replace(set(to));
-            pace.poll_change(Time::ZERO);
-            pace.poll_change(Time::ZERO + SHORTENS_AFTER);
-            assert_eq!(pace.timeout_factor(), factor);
-            assert_eq!(pace.timeouts().value(), ms(to));
+    fn restoring_the_initial_timeout_resets_the_factor() {
+        let (timeouts_tx, mut timeouts) = start_with_timeout(150);
+        for (timeout_ms, factor) in [(450, 3.0), (150, 1.0)] {
+            timeouts_tx.send_replace(set(timeout_ms));
+            timeouts.poll_change(Time::ZERO);
+            timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY);
+            assert_eq!(timeouts.timeout_factor(), factor);
+            assert_eq!(timeouts.timeouts().value(), ms(timeout_ms));
         }
     }
 }

@@ -39,27 +39,27 @@ pub(super) struct Resend;
 pub(super) struct Toy {
     members: Members,
     node: NodeId,
-    next: u64,
-    stored: u64,
-    waiting: BTreeMap<u64, (CallId, Tally)>,
+    last_number: u64,
+    stored_count: u64,
+    pending_calls: BTreeMap<u64, (CallId, Tally)>,
     own_writes: Unsynced<u64>,
 }
 
 /// An event for which no service is woken. No call has this number.
-pub(super) const CAN_WAIT: CallId = CallId(u64::MAX);
+pub(super) const DEFERRABLE_EVENT: CallId = CallId(u64::MAX);
 
 const RESEND_TIMEOUT: RangeInclusive<Duration> =
     Duration::from_millis(20)..=Duration::from_millis(40);
 
 impl Toy {
-    fn count(&mut self, node: NodeId, number: u64, effects: &mut Effects<Self>) {
-        let Some((call, tally)) = self.waiting.get_mut(&number) else {
+    fn record_ack(&mut self, node: NodeId, number: u64, effects: &mut Effects<Self>) {
+        let Some((call, tally)) = self.pending_calls.get_mut(&number) else {
             return;
         };
         tally.add(&self.members, node);
         if tally.count() >= majority(self.members.count()) {
             effects.emit(*call);
-            self.waiting.remove(&number);
+            self.pending_calls.remove(&number);
         }
     }
 
@@ -90,9 +90,9 @@ impl Protocol for Toy {
         Ok(Self {
             members,
             node,
-            next: u64::from(node.0) << 48 | u64::from(boot.0) << 32,
-            stored: records.len() as u64,
-            waiting: BTreeMap::new(),
+            last_number: u64::from(node.0) << 48 | u64::from(boot.0) << 32,
+            stored_count: records.len() as u64,
+            pending_calls: BTreeMap::new(),
             own_writes: Unsynced::new(records.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn)),
         })
     }
@@ -100,10 +100,10 @@ impl Protocol for Toy {
     fn handle(&mut self, _now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             Input::Request(call) => {
-                self.next += 1;
-                let number = self.next;
-                self.stored += 1;
-                self.waiting.insert(number, (call, Tally::default()));
+                self.last_number += 1;
+                let number = self.last_number;
+                self.stored_count += 1;
+                self.pending_calls.insert(number, (call, Tally::default()));
                 let lsn = effects.persist(Record::Stored { number });
                 self.own_writes.push(lsn, number);
                 self.broadcast(number, effects);
@@ -111,23 +111,23 @@ impl Protocol for Toy {
             }
             Input::Receive { from, message } => match message {
                 Message::Store { number } => {
-                    self.stored += 1;
+                    self.stored_count += 1;
                     effects.persist(Record::Stored { number });
                     effects.send(from, Message::Stored { number });
                 }
-                Message::Stored { number } => self.count(from, number, effects),
+                Message::Stored { number } => self.record_ack(from, number, effects),
             },
             Input::Durable(lsn) => {
-                let own_durable: Vec<_> = self.own_writes.settle(lsn).collect();
-                for number in own_durable {
-                    self.count(self.node, number, effects);
+                let durable_numbers: Vec<_> = self.own_writes.settle(lsn).collect();
+                for number in durable_numbers {
+                    self.record_ack(self.node, number, effects);
                 }
             }
             Input::Timer(Resend) => {
-                for number in self.waiting.keys() {
+                for number in self.pending_calls.keys() {
                     self.broadcast(*number, effects);
                 }
-                if !self.waiting.is_empty() {
+                if !self.pending_calls.is_empty() {
                     effects.set_timer(Resend, RESEND_TIMEOUT);
                 }
             }
@@ -138,7 +138,7 @@ impl Protocol for Toy {
     fn flush(&mut self, _now: Time, _effects: &mut Effects<Self>) {}
 
     fn status(&self) -> u64 {
-        self.stored
+        self.stored_count
     }
 }
 
@@ -164,9 +164,9 @@ impl Algorithm for Toy {
     }
 
     fn needs_disk(&self) -> bool {
-        let needed = majority(self.members.count());
-        let is_next = |(_, tally): &(CallId, Tally)| tally.count() + 1 >= needed;
-        self.waiting.is_empty() || self.waiting.values().any(is_next)
+        let quorum_size = majority(self.members.count());
+        let lacks_one_ack = |(_, tally): &(CallId, Tally)| tally.count() + 1 >= quorum_size;
+        self.pending_calls.is_empty() || self.pending_calls.values().any(lacks_one_ack)
     }
 
     fn draw(_: &Members, _: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Blocker {
@@ -174,7 +174,7 @@ impl Algorithm for Toy {
     }
 
     fn can_wait(event: &CallId) -> bool {
-        *event == CAN_WAIT
+        *event == DEFERRABLE_EVENT
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -195,8 +195,8 @@ pub(super) type Blocker = Arc<Mutex<()>>;
 #[derive(Default)]
 pub(super) struct Echo {
     blocker: Blocker,
-    open: BTreeMap<CallId, Bytes>,
-    deferred: Option<(Time, CallId)>,
+    open_calls: BTreeMap<CallId, Bytes>,
+    deferred_call: Option<(Time, CallId)>,
 }
 
 impl Service<Toy> for Echo {
@@ -207,7 +207,7 @@ impl Service<Toy> for Echo {
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<Toy>) {
         match &call.body[..] {
             b"panic" => panic!("the service was asked to panic"),
-            b"later" => self.deferred = Some((now + Duration::from_secs(1), call.id)),
+            b"later" => self.deferred_call = Some((now + Duration::from_secs(1), call.id)),
             b"block" => {
                 drop(self.blocker.lock());
                 out.answer(call.id, Answer::Done(call.body));
@@ -215,14 +215,14 @@ impl Service<Toy> for Echo {
             b"" => out.answer(call.id, Answer::Refused(Refusal::Malformed)),
             b"busy" => out.answer(call.id, Answer::Refused(Refusal::Busy)),
             _ => {
-                self.open.insert(call.id, call.body);
+                self.open_calls.insert(call.id, call.body);
                 out.requests.push(call.id);
             }
         }
     }
 
     fn event(&mut self, _: Time, event: CallId, out: &mut Outbox<Toy>) {
-        if let Some(body) = self.open.remove(&event) {
+        if let Some(body) = self.open_calls.remove(&event) {
             if body == b"wait"[..] {
                 drop(self.blocker.lock());
             }
@@ -231,18 +231,20 @@ impl Service<Toy> for Echo {
     }
 
     fn next_wake(&self) -> Option<Time> {
-        self.deferred.map(|(deadline, _)| deadline)
+        self.deferred_call.map(|(deadline, _)| deadline)
     }
 
     fn wake(&mut self, _: Time, out: &mut Outbox<Toy>) {
-        if let Some((_, call)) = self.deferred.take() {
+        if let Some((_, call)) = self.deferred_call.take() {
             out.answer(call, Answer::Done(Bytes::from_static(b"later")));
         }
     }
 
     fn abandon(&mut self, _: Time, id: CallId, _: &mut Outbox<Toy>) {
-        self.open.remove(&id);
-        self.deferred = self.deferred.filter(|(_, deferred_id)| *deferred_id != id);
+        self.open_calls.remove(&id);
+        self.deferred_call = self
+            .deferred_call
+            .filter(|(_, deferred_id)| *deferred_id != id);
     }
 }
 

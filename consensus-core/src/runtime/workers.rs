@@ -7,14 +7,14 @@ use std::sync::Mutex;
 use tokio::runtime::{Handle, Id};
 
 /// The runtime of each service that runs on tokio's worker threads.
-static SERVICES: Mutex<Vec<Id>> = Mutex::new(Vec::new());
+static PERMIT_RUNTIMES: Mutex<Vec<Id>> = Mutex::new(Vec::new());
 
 /// A service's permit to run on its runtime's worker threads. Released on drop.
 pub(super) struct WorkerPermit(Id);
 
 impl WorkerPermit {
     /// Returns `None` if services could then occupy all worker threads.
-    pub(super) fn enter() -> Option<Self> {
+    pub(super) fn try_acquire() -> Option<Self> {
         let runtime = Handle::current();
         let threads = match crate::platform::simulated() {
             // A simulation has one thread, but must run the code of machines with more.
@@ -26,9 +26,9 @@ impl WorkerPermit {
             None => runtime.metrics().num_workers(),
         };
         let id = runtime.id();
-        let mut services = lock(&SERVICES);
-        let others = services.iter().filter(|other| **other == id).count();
-        if others + 1 >= threads {
+        let mut services = lock(&PERMIT_RUNTIMES);
+        let permits_held = services.iter().filter(|other| **other == id).count();
+        if permits_held + 1 >= threads {
             return None;
         }
         services.push(id);
@@ -38,9 +38,9 @@ impl WorkerPermit {
 
 impl Drop for WorkerPermit {
     fn drop(&mut self) {
-        let mut services = lock(&SERVICES);
-        if let Some(free_worker) = services.iter().position(|id| *id == self.0) {
-            services.swap_remove(free_worker);
+        let mut services = lock(&PERMIT_RUNTIMES);
+        if let Some(position) = services.iter().position(|id| *id == self.0) {
+            services.swap_remove(position);
         }
     }
 }

@@ -7,7 +7,7 @@ use super::{
     external::{Ask, Told},
     in_doubt::OperatorRequests,
     locks::LockPolicy,
-    waiting::Waiting,
+    waiting::PendingCalls,
 };
 use crate::{
     NodeId, Protocol, Sequence, Time, Token,
@@ -70,9 +70,9 @@ impl Limits {
 pub struct CommitService {
     coordinator: Option<NodeId>,
     bank: Bank,
-    waiting: Waiting,
+    pending_calls: PendingCalls,
     blocked: BTreeMap<Transaction, Vec<NodeId>>,
-    operator: OperatorRequests,
+    operator_requests: OperatorRequests,
     /// The bank's output. Empty between events.
     votes: Votes,
     /// The limits from which the service was created, if any.
@@ -86,9 +86,9 @@ impl CommitService {
         Self {
             coordinator,
             bank,
-            waiting: Waiting::new(calls_max),
+            pending_calls: PendingCalls::new(calls_max),
             blocked: BTreeMap::new(),
-            operator: OperatorRequests::new(),
+            operator_requests: OperatorRequests::new(),
             votes: Votes::new(),
             limits: None,
         }
@@ -110,7 +110,7 @@ impl CommitService {
     /// The transactions whose heuristic decision was wrong, each with its true outcome.
     #[must_use]
     pub const fn damaged(&self) -> &BTreeMap<Transaction, atomic_commit::Outcome> {
-        &self.operator.damaged
+        &self.operator_requests.heuristic_damage
     }
 
     fn begin<P: Protocol<Request = Request>>(
@@ -119,20 +119,20 @@ impl CommitService {
         work: Vec<(NodeId, Bytes)>,
         out: &mut Outbox<P>,
     ) {
-        let Some(token) = self.waiting.enter(id, &work) else {
+        let Some(token) = self.pending_calls.try_insert(id, &work) else {
             return out.answer(id, Answer::Refused(Refusal::Busy));
         };
         out.requests.push(Request::Begin { token, work });
     }
 
-    fn vote<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
+    fn submit_votes<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
         for (transaction, vote) in self.votes.drain(..) {
             out.requests.push(Request::Vote { transaction, vote });
         }
     }
 
     /// Reports to the protocol that the resource has applied an outcome.
-    fn done<P: Protocol<Request = Request>>(
+    fn report_applied<P: Protocol<Request = Request>>(
         &mut self,
         transaction: Transaction,
         out: &mut Outbox<P>,
@@ -145,7 +145,7 @@ impl CommitService {
         if let Some(state) = self.bank.checkpoint() {
             out.requests.push(Request::Checkpoint { state });
         }
-        self.vote(out);
+        self.submit_votes(out);
     }
 
     fn on_ended<P: Protocol>(
@@ -156,7 +156,7 @@ impl CommitService {
         reason: AbortReason,
         out: &mut Outbox<P>,
     ) {
-        let Some(id) = self.waiting.end(token) else {
+        let Some(id) = self.pending_calls.complete(token) else {
             return;
         };
         // These also respond to `Ask::Inquire`: `Told` encodes both outcomes in the same way.
@@ -193,12 +193,12 @@ where
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
         if call.sequence == Sequence(0) {
             // Transactions have their own IDs, so there is no session to open.
-            let opened = Bytes::from_static(REMEMBERS_NO_CALLS);
-            return out.answer(call.id, Answer::Done(opened));
+            let session_response = Bytes::from_static(REMEMBERS_NO_CALLS);
+            return out.answer(call.id, Answer::Done(session_response));
         }
         match Operation::decode(call.body.clone()) {
             Ok(Operation::Transfer { age, updates, note }) => {
-                self.begin(call.id, Work::split(age, updates, &note), out);
+                self.begin(call.id, Work::encode_per_node(age, updates, &note), out);
             }
             Ok(Operation::Audit {}) => {
                 let (changed, prepared) = self.bank.holdings();
@@ -212,10 +212,13 @@ where
             }
             // No request of an operator is also a valid operation.
             Err(_) => match Ask::decode(call.body) {
-                Ok(request) => {
-                    self.operator
-                        .handle(call.id, &request, &mut self.waiting, |_, _| false, out)
-                }
+                Ok(request) => self.operator_requests.handle(
+                    call.id,
+                    &request,
+                    &mut self.pending_calls,
+                    |_, _| false,
+                    out,
+                ),
                 Err(_) => out.answer(call.id, Answer::Refused(Refusal::Malformed)),
             },
         }
@@ -225,23 +228,23 @@ where
         match event {
             Event::Started { token, transaction } => {
                 // The client may have abandoned the call before its transaction had an ID.
-                if !self.waiting.started(token, transaction) {
+                if !self.pending_calls.on_started(token, transaction) {
                     out.requests.push(Request::Abort { transaction });
                 }
             }
             Event::Prepare { transaction, work } => {
                 self.bank.prepare(transaction, work, &mut self.votes);
-                self.vote(out);
+                self.submit_votes(out);
             }
             Event::Restore { state } => self.bank.restore(state),
             Event::Recovered { transaction, redo } => self.bank.recovered(transaction, redo),
             Event::Commit { transaction, redo } => {
                 self.bank.commit(transaction, redo, &mut self.votes);
-                self.done(transaction, out);
+                self.report_applied(transaction, out);
             }
             Event::Abort { transaction } => {
                 self.bank.abort(transaction, &mut self.votes);
-                self.done(transaction, out);
+                self.report_applied(transaction, out);
             }
             Event::Ended {
                 token,
@@ -252,7 +255,8 @@ where
                 self.on_ended(token, transaction, outcome, reason, out);
             }
             Event::Rejected { token, reason } => {
-                self.waiting.reject(token, reason, self.coordinator, out);
+                self.pending_calls
+                    .reject(token, reason, self.coordinator, out);
             }
             Event::Blocked {
                 transaction,
@@ -263,10 +267,12 @@ where
             Event::Damage {
                 transaction, truth, ..
             } => {
-                self.operator.damaged.insert(transaction, truth);
+                self.operator_requests
+                    .heuristic_damage
+                    .insert(transaction, truth);
             }
             Event::Forgotten { token, transaction } => {
-                if let Some(id) = self.waiting.end(token) {
+                if let Some(id) = self.pending_calls.complete(token) {
                     out.answer(id, Answer::Done(encode(&Told::Forgotten { transaction })));
                 }
             }
@@ -274,8 +280,13 @@ where
                 token,
                 transactions,
             } => {
-                self.operator
-                    .on_listed(token, transactions, Vec::new(), &mut self.waiting, out);
+                self.operator_requests.on_in_doubt_list(
+                    token,
+                    transactions,
+                    Vec::new(),
+                    &mut self.pending_calls,
+                    out,
+                );
             }
         }
     }
@@ -283,8 +294,8 @@ where
     /// Aborts the transaction unless it is already decided. Its client is no longer waiting, so
     /// there is no reason to hold its locks.
     fn abandon(&mut self, _now: Time, id: CallId, out: &mut Outbox<P>) {
-        self.operator.abandon(id);
-        if let Some(transaction) = self.waiting.leave(id) {
+        self.operator_requests.abandon(id);
+        if let Some(transaction) = self.pending_calls.abandon(id) {
             out.requests.push(Request::Abort { transaction });
         }
     }

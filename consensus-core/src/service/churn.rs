@@ -23,28 +23,28 @@ pub struct Churn {
 const ABSENT_NODE: NodeId = NodeId(999);
 
 impl Churn {
-    /// The request that is due after entry `applied`, if any.
-    pub(crate) fn request(
+    /// The request that is due after entry `applied_index`, if any.
+    pub(crate) fn due_request(
         self,
-        applied: u64,
+        applied_index: u64,
         members: &Membership,
         token: impl FnOnce() -> Token,
     ) -> Option<Request> {
-        if self.every == 0 || !applied.is_multiple_of(self.every) {
+        if self.every == 0 || !applied_index.is_multiple_of(self.every) {
             return None;
         }
-        let turn = applied / self.every;
+        let turn = applied_index / self.every;
         if turn.is_multiple_of(3) {
             // Alternate between the most up-to-date follower and each voter in turn.
-            let place = (turn / 6) as usize % members.voters.len().max(1);
-            let named = members.voters.get(place).map(|member| member.node);
-            let to = named.filter(|_| turn.is_multiple_of(2));
+            let voter_index = (turn / 6) as usize % members.voters.len().max(1);
+            let target_voter = members.voters.get(voter_index).map(|member| member.node);
+            let to = target_voter.filter(|_| turn.is_multiple_of(2));
             return Some(Request::TransferLeadership { token: token(), to });
         }
         let changes = if self.voters {
-            Self::voters(turn, members)?
+            Self::voter_changes(turn, members)?
         } else {
-            Self::learners(turn, members)
+            Self::learner_changes(turn, members)
         };
         Some(Request::ChangeMembers {
             token: token(),
@@ -52,9 +52,9 @@ impl Churn {
         })
     }
 
-    fn learners(turn: u64, members: &Membership) -> Vec<MemberChange> {
-        let there = members.learners.iter().any(|m| m.node == ABSENT_NODE);
-        vec![match (turn % 2, there) {
+    fn learner_changes(turn: u64, members: &Membership) -> Vec<MemberChange> {
+        let has_absent_learner = members.learners.iter().any(|m| m.node == ABSENT_NODE);
+        vec![match (turn % 2, has_absent_learner) {
             (0, false) => MemberChange::AddLearner(Member {
                 node: ABSENT_NODE,
                 disk: DiskId::default(),
@@ -73,21 +73,22 @@ impl Churn {
 
     /// Every second turn may change several voters in one request: it demotes two voters or
     /// promotes all learners.
-    fn voters(turn: u64, members: &Membership) -> Option<Vec<MemberChange>> {
+    fn voter_changes(turn: u64, members: &Membership) -> Option<Vec<MemberChange>> {
         let voters = &members.voters;
-        let at = |offset: u64| voters.get(((turn + offset) % voters.len().max(1) as u64) as usize);
-        let comes = members
+        let voter_at =
+            |offset: u64| voters.get(((turn + offset) % voters.len().max(1) as u64) as usize);
+        let promotions = members
             .learners
             .iter()
             .map(|m| MemberChange::Promote(m.node));
         match turn % 4 {
-            0 if voters.len() > 1 => Some(vec![MemberChange::Demote(at(0)?.node)]),
+            0 if voters.len() > 1 => Some(vec![MemberChange::Demote(voter_at(0)?.node)]),
             1 if voters.len() > 2 => Some(vec![
-                MemberChange::Demote(at(0)?.node),
-                MemberChange::Demote(at(1)?.node),
+                MemberChange::Demote(voter_at(0)?.node),
+                MemberChange::Demote(voter_at(1)?.node),
             ]),
-            2 => comes.take(1).map(|change| vec![change]).next(),
-            _ => Some(comes.collect()).filter(|changes: &Vec<_>| !changes.is_empty()),
+            2 => promotions.take(1).map(|change| vec![change]).next(),
+            _ => Some(promotions.collect()).filter(|changes: &Vec<_>| !changes.is_empty()),
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
     atomic_commit::{REMEMBERS_NO_CALLS, abort_text},
     in_doubt::OperatorRequests,
-    waiting::Waiting,
+    waiting::PendingCalls,
 };
 use crate::{
     NodeId, Protocol, Sequence, Time, Token, codec,
@@ -194,11 +194,11 @@ codec! {
 pub struct ExternalService<R> {
     coordinator: Option<NodeId>,
     resource: R,
-    waiting: Waiting,
+    pending_calls: PendingCalls,
     resource_requests: Vec<Request>,
-    done: usize,
+    outcomes_since_checkpoint: usize,
     checkpoint_every: usize,
-    operator: OperatorRequests,
+    operator_requests: OperatorRequests,
 }
 
 impl<R: Resource> ExternalService<R> {
@@ -218,11 +218,11 @@ impl<R: Resource> ExternalService<R> {
         Self {
             coordinator,
             resource,
-            waiting: Waiting::new(calls_max),
+            pending_calls: PendingCalls::new(calls_max),
             resource_requests: Vec::new(),
-            done: 0,
+            outcomes_since_checkpoint: 0,
             checkpoint_every,
-            operator: OperatorRequests::new(),
+            operator_requests: OperatorRequests::new(),
         }
     }
 
@@ -239,11 +239,11 @@ impl<R: Resource> ExternalService<R> {
         }
         self.resource.take(&mut self.resource_requests);
         for request in self.resource_requests.drain(..) {
-            self.done += usize::from(matches!(request, Request::Done { .. }));
+            self.outcomes_since_checkpoint += usize::from(matches!(request, Request::Done { .. }));
             out.requests.push(request);
         }
-        if self.done >= self.checkpoint_every {
-            self.done = 0;
+        if self.outcomes_since_checkpoint >= self.checkpoint_every {
+            self.outcomes_since_checkpoint = 0;
             // The resource stores its own state. The checkpoint only records that the outcomes it
             // has reported are durable.
             let state = self.resource.checkpoint();
@@ -259,18 +259,22 @@ impl<R: Resource> ExternalService<R> {
     ) {
         let Ask::Begin { work } = request else {
             let settle = |transaction, outcome| self.resource.settle(transaction, outcome);
-            return self
-                .operator
-                .handle(id, &request, &mut self.waiting, settle, out);
+            return self.operator_requests.handle(
+                id,
+                &request,
+                &mut self.pending_calls,
+                settle,
+                out,
+            );
         };
-        match self.waiting.enter(id, &work) {
+        match self.pending_calls.try_insert(id, &work) {
             Some(token) => out.requests.push(Request::Begin { token, work }),
             None => out.answer(id, Answer::Refused(Refusal::Busy)),
         }
     }
 
     fn respond<P: Protocol>(&mut self, token: Token, response: &Told, out: &mut Outbox<P>) {
-        if let Some(id) = self.waiting.end(token) {
+        if let Some(id) = self.pending_calls.complete(token) {
             out.answer(id, Answer::Done(encode(response)));
         }
     }
@@ -294,8 +298,8 @@ where
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
         if call.sequence == Sequence(0) {
             // Transactions have their own IDs, so there is no session to open.
-            let opened = Bytes::from_static(REMEMBERS_NO_CALLS);
-            return out.answer(call.id, Answer::Done(opened));
+            let session_response = Bytes::from_static(REMEMBERS_NO_CALLS);
+            return out.answer(call.id, Answer::Done(session_response));
         }
         match Ask::decode(call.body) {
             Ok(request) => self.handle_request(call.id, request, out),
@@ -314,7 +318,7 @@ where
             }
             Event::Started { token, transaction } => {
                 // The client may have abandoned the call before its transaction had an ID.
-                if !self.waiting.started(token, transaction) {
+                if !self.pending_calls.on_started(token, transaction) {
                     out.requests.push(Request::Abort { transaction });
                 }
             }
@@ -340,18 +344,27 @@ where
                 token,
                 transactions,
             } => {
-                let (unsettled, waiting) = (self.resource.unsettled(), &mut self.waiting);
-                self.operator
-                    .on_listed(token, transactions, unsettled, waiting, out);
+                let (unsettled, pending_calls) =
+                    (self.resource.unsettled(), &mut self.pending_calls);
+                self.operator_requests.on_in_doubt_list(
+                    token,
+                    transactions,
+                    unsettled,
+                    pending_calls,
+                    out,
+                );
             }
             Event::Rejected { token, reason } => {
-                self.waiting.reject(token, reason, self.coordinator, out);
+                self.pending_calls
+                    .reject(token, reason, self.coordinator, out);
             }
             // Redelivered after every restart until it is acknowledged.
             Event::Damage {
                 transaction, truth, ..
             } => {
-                self.operator.damaged.insert(transaction, truth);
+                self.operator_requests
+                    .heuristic_damage
+                    .insert(transaction, truth);
             }
             // Clients see blocked transactions through `ListInDoubt`, and operators through the
             // protocol's status.
@@ -361,7 +374,9 @@ where
     }
 
     fn unsettled(&self) -> usize {
-        self.operator.to_settle(self.resource.unsettled()).len()
+        self.operator_requests
+            .transactions_to_settle(self.resource.unsettled())
+            .len()
     }
 
     fn next_wake(&self) -> Option<Time> {
@@ -375,8 +390,8 @@ where
     /// Aborts the transaction unless it is already decided. Its client is no longer waiting, so
     /// there is no reason to hold its locks.
     fn abandon(&mut self, _now: Time, id: CallId, out: &mut Outbox<P>) {
-        self.operator.abandon(id);
-        if let Some(transaction) = self.waiting.leave(id) {
+        self.operator_requests.abandon(id);
+        if let Some(transaction) = self.pending_calls.abandon(id) {
             out.requests.push(Request::Abort { transaction });
         }
     }

@@ -4,7 +4,7 @@
 use super::{
     Answer, CallId, Outbox, Refusal,
     external::{Ask, Told},
-    waiting::Waiting,
+    waiting::PendingCalls,
 };
 use crate::{
     NodeId, Protocol, Token,
@@ -16,17 +16,17 @@ use alloc::{collections::BTreeMap, vec::Vec};
 #[derive(Debug)]
 pub(super) struct OperatorRequests {
     /// Wrong heuristic decisions, with the true outcome, until an operator acknowledges them.
-    pub(super) damaged: BTreeMap<Transaction, Outcome>,
+    pub(super) heuristic_damage: BTreeMap<Transaction, Outcome>,
     /// Decisions that the protocol may not have handled yet. They do not count towards the limit of
-    /// [`Waiting`], because such a request may be needed to end an overload.
-    decisions: BTreeMap<Token, CallId>,
+    /// [`PendingCalls`], because such a request may be needed to end an overload.
+    pending_decisions: BTreeMap<Token, CallId>,
 }
 
 impl OperatorRequests {
     pub(super) const fn new() -> Self {
         Self {
-            damaged: BTreeMap::new(),
-            decisions: BTreeMap::new(),
+            heuristic_damage: BTreeMap::new(),
+            pending_decisions: BTreeMap::new(),
         }
     }
 
@@ -36,14 +36,14 @@ impl OperatorRequests {
         &mut self,
         id: CallId,
         request: &Ask,
-        waiting: &mut Waiting,
+        pending_calls: &mut PendingCalls,
         settle: impl FnOnce(Transaction, Outcome) -> bool,
         out: &mut Outbox<P>,
     ) {
         let request = match *request {
             Ask::Begin { .. } => return out.answer(id, Answer::Refused(Refusal::Malformed)),
             Ask::Inquire { .. } | Ask::ListInDoubt {} => {
-                let Some(token) = waiting.enter(id, &[]) else {
+                let Some(token) = pending_calls.try_insert(id, &[]) else {
                     return out.answer(id, Answer::Refused(Refusal::Busy));
                 };
                 return out.requests.push(match *request {
@@ -58,8 +58,8 @@ impl OperatorRequests {
                 let is_settled = settle(transaction, outcome);
                 // Only the true outcome acknowledges damage. The wrong decision may just be a retry
                 // after a lost response, which does not show that an operator has seen the damage.
-                if self.damaged.get(&transaction) == Some(&outcome) {
-                    self.damaged.remove(&transaction);
+                if self.heuristic_damage.get(&transaction) == Some(&outcome) {
+                    self.heuristic_damage.remove(&transaction);
                     Request::AcknowledgeDamage { transaction }
                 } else if is_settled {
                     return out.answer(id, Answer::Done(encode(&Told::Heard {})));
@@ -71,45 +71,48 @@ impl OperatorRequests {
                 }
             }
             Ask::AcknowledgeDamage { transaction } => {
-                self.damaged.remove(&transaction);
+                self.heuristic_damage.remove(&transaction);
                 Request::AcknowledgeDamage { transaction }
             }
         };
         // The protocol does not respond to these requests, so follow up with `ListInDoubt` as a
         // barrier: its response is held until all earlier forced records are durable. Responding
         // sooner would confirm a decision that a crash, or the true outcome, could still undo.
-        let token = waiting.new_token();
-        self.decisions.insert(token, id);
+        let token = pending_calls.new_token();
+        self.pending_decisions.insert(token, id);
         out.requests.push(request);
         out.requests.push(Request::ListInDoubt { token });
     }
 
     /// Handles the protocol's list of in-doubt transactions. `unsettled` is the resource's list.
-    pub(super) fn on_listed<P: Protocol>(
+    pub(super) fn on_in_doubt_list<P: Protocol>(
         &mut self,
         token: Token,
         mut transactions: Vec<(Transaction, Vec<NodeId>)>,
         unsettled: Vec<Transaction>,
-        waiting: &mut Waiting,
+        pending_calls: &mut PendingCalls,
         out: &mut Outbox<P>,
     ) {
-        if let Some(id) = self.decisions.remove(&token) {
+        if let Some(id) = self.pending_decisions.remove(&token) {
             out.answer(id, Answer::Done(encode(&Told::Heard {})));
-        } else if let Some(id) = waiting.end(token) {
-            let to_settle = self.to_settle(unsettled).into_iter();
+        } else if let Some(id) = pending_calls.complete(token) {
+            let to_settle = self.transactions_to_settle(unsettled).into_iter();
             transactions.extend(to_settle.map(|transaction| (transaction, Vec::new())));
             out.answer(id, Answer::Done(encode(&Told::InDoubt { transactions })));
         }
     }
 
     /// The transactions that need an operator's attention, given those that the resource lists.
-    pub(super) fn to_settle(&self, mut unsettled: Vec<Transaction>) -> Vec<Transaction> {
-        unsettled.retain(|transaction| !self.damaged.contains_key(transaction));
-        unsettled.extend(self.damaged.keys());
+    pub(super) fn transactions_to_settle(
+        &self,
+        mut unsettled: Vec<Transaction>,
+    ) -> Vec<Transaction> {
+        unsettled.retain(|transaction| !self.heuristic_damage.contains_key(transaction));
+        unsettled.extend(self.heuristic_damage.keys());
         unsettled
     }
 
     pub(super) fn abandon(&mut self, id: CallId) {
-        self.decisions.retain(|_, call| *call != id);
+        self.pending_decisions.retain(|_, call| *call != id);
     }
 }

@@ -27,12 +27,12 @@ pub enum Manage {
 impl Manage {
     /// Encodes the result of a transfer.
     pub(crate) fn encode_leader(leader: NodeId) -> Bytes {
-        done(leader)
+        encode_result(leader)
     }
 
     /// Encodes the result of a membership change.
-    pub(crate) fn changed_by(entry: Index) -> Bytes {
-        done(entry)
+    pub(crate) fn encode_change_index(entry: Index) -> Bytes {
+        encode_result(entry)
     }
 }
 
@@ -52,8 +52,8 @@ impl Group {
     /// Finds a voter or a learner. Ignores the outgoing voters of a joint membership.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
-        let all = self.members.voters.iter().chain(&self.members.learners);
-        all.into_iter().find(|member| member.node == node)
+        let all_members = self.members.voters.iter().chain(&self.members.learners);
+        all_members.into_iter().find(|member| member.node == node)
     }
 
     /// Whether a node votes.
@@ -80,22 +80,22 @@ impl Group {
 
 /// An operator's pending request.
 #[derive(Debug)]
-struct Pending {
+struct PendingRequest {
     id: CallId,
     token: Token,
     request: Manage,
     /// The newest membership at the time of the request.
-    since: Index,
+    base_index: Index,
 }
 
 /// Executes an operator's requests one at a time, and tracks the membership.
 #[derive(Debug, Default)]
-pub(super) struct Manager {
+pub(super) struct MembershipManager {
     group: Group,
-    pending: Option<Pending>,
+    pending: Option<PendingRequest>,
 }
 
-impl Manager {
+impl MembershipManager {
     /// Whether the membership is settled, so that applying an entry need not check it.
     #[inline]
     pub(super) const fn is_settled(&self) -> bool {
@@ -119,20 +119,20 @@ impl Manager {
             },
             Manage::Transfer(to) => Request::TransferLeadership { token, to: *to },
         });
-        self.pending = Some(Pending {
+        self.pending = Some(PendingRequest {
             id,
             token,
             request,
-            since: self.group.index,
+            base_index: self.group.index,
         });
     }
 
     /// The protocol reports a new membership.
-    pub(super) fn members<P: Protocol>(
+    pub(super) fn on_members_changed<P: Protocol>(
         &mut self,
         index: Index,
         members: Membership,
-        applied: Index,
+        applied_index: Index,
         out: &mut Outbox<P>,
     ) {
         self.group = Group {
@@ -141,56 +141,59 @@ impl Manager {
             is_settled: false,
         };
         out.group = Some(Box::new(self.group.clone()));
-        self.applied(applied, out);
+        self.on_applied(applied_index, out);
     }
 
-    /// The state machine has applied everything up to `applied`.
-    pub(super) fn applied<P: Protocol>(&mut self, applied: Index, out: &mut Outbox<P>) {
+    /// The state machine has applied everything up to `applied_index`.
+    pub(super) fn on_applied<P: Protocol>(&mut self, applied_index: Index, out: &mut Outbox<P>) {
         let group = &mut self.group;
-        if group.is_settled || applied < group.index || !group.members.outgoing.is_empty() {
+        if group.is_settled || applied_index < group.index || !group.members.outgoing.is_empty() {
             return;
         }
         group.is_settled = true;
         out.group = Some(Box::new(group.clone()));
-        let shown = self.pending.take_if(|pending| match &pending.request {
+        let completed_request = self.pending.take_if(|pending| match &pending.request {
             Manage::Change(changes) => {
                 let mut changes = changes.iter();
-                group.index > pending.since && changes.all(|change| group.reflects(change))
+                group.index > pending.base_index && changes.all(|change| group.reflects(change))
             }
             Manage::Transfer(_) => false,
         });
-        if let Some(pending) = shown {
-            out.answer(pending.id, Answer::Done(Manage::changed_by(group.index)));
+        if let Some(pending) = completed_request {
+            out.answer(
+                pending.id,
+                Answer::Done(Manage::encode_change_index(group.index)),
+            );
         }
     }
 
-    /// Whether the pending change is committed and has removed the vote of `me`. Such a leader
+    /// Whether the pending change is committed and has removed the vote of `local_node`. Such a leader
     /// steps down before the other nodes have all the entries that its response promises.
-    fn has_lost_vote(&self, me: NodeId, applied: Index) -> bool {
+    fn has_lost_vote(&self, local_node: NodeId, applied_index: Index) -> bool {
         let group = &self.group;
-        let is_committed = |since| group.index > since && applied >= group.index;
+        let is_committed = |base_index| group.index > base_index && applied_index >= group.index;
         let mut pending = self.pending.iter();
-        pending.any(|pending| is_committed(pending.since)) && !group.is_voter(me)
+        pending.any(|pending| is_committed(pending.base_index)) && !group.is_voter(local_node)
     }
 
-    /// Handles a leader change at node `me`, which has applied the entries up to `applied`.
+    /// Handles a leader change at node `local_node`, which has applied the entries up to `applied_index`.
     pub(super) fn on_leader_change<P: Protocol>(
         &mut self,
         leader: Option<NodeId>,
-        (me, applied): (NodeId, Index),
+        (local_node, applied_index): (NodeId, Index),
         out: &mut Outbox<P>,
     ) {
         let Some(pending) = &self.pending else {
             return;
         };
         let response = match (&pending.request, leader) {
-            (Manage::Change(_), _) if leader == Some(me) => return,
-            (Manage::Change(_), _) if self.has_lost_vote(me, applied) => return,
+            (Manage::Change(_), _) if leader == Some(local_node) => return,
+            (Manage::Change(_), _) if self.has_lost_vote(local_node, applied_index) => return,
             // The change's entry may or may not survive.
             (Manage::Change(_), _) => Answer::Unknown,
             (Manage::Transfer(_), None) => return,
             (Manage::Transfer(to), Some(leader)) => {
-                if *to == Some(leader) || (to.is_none() && leader != me) {
+                if *to == Some(leader) || (to.is_none() && leader != local_node) {
                     Answer::Done(Manage::encode_leader(leader))
                 } else {
                     Answer::Refused(Refusal::TransferFailed)
@@ -203,7 +206,7 @@ impl Manager {
 
     /// Handles a rejection by the protocol. Returns false if `token` belongs to another kind of
     /// request.
-    pub(super) fn rejected<P: Protocol>(
+    pub(super) fn on_rejected<P: Protocol>(
         &mut self,
         token: Token,
         reason: &Reason,
@@ -212,7 +215,7 @@ impl Manager {
         let Some(pending) = self.pending.take_if(|pending| pending.token == token) else {
             return false;
         };
-        let refusal = match reason {
+        let rejection = match reason {
             Reason::NotLeader { hint } => Refusal::NotLeader(*hint),
             Reason::Busy => Refusal::Busy,
             Reason::ChangePending { .. } => Refusal::ChangePending,
@@ -220,7 +223,7 @@ impl Manager {
             Reason::Impossible => Refusal::Impossible,
             Reason::TransferFailed => Refusal::TransferFailed,
         };
-        out.answer(pending.id, Answer::Refused(refusal));
+        out.answer(pending.id, Answer::Refused(rejection));
         true
     }
 
@@ -230,7 +233,7 @@ impl Manager {
     }
 }
 
-fn done(result: impl Field) -> Bytes {
+fn encode_result(result: impl Field) -> Bytes {
     let mut bytes = Vec::new();
     result.put(&mut bytes);
     bytes.into()

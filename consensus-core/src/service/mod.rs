@@ -40,12 +40,12 @@ use core::task::Waker;
 
 /// Maximum total size of a service's pending calls. Equals the default limit of a replicated log's
 /// leader.
-const OPEN_BYTES_MAX: usize = 64 << 20;
+const PENDING_BYTES_MAX: usize = 64 << 20;
 
-/// Whether a call of `bytes` must be rejected as busy while `open` bytes are pending. A call that
+/// Whether a call of `bytes` must be rejected as busy while `pending_bytes` bytes are pending. A call that
 /// exceeds the limit on its own is accepted if nothing else is pending.
-pub(crate) const fn is_too_much(bytes: usize, open: usize) -> bool {
-    bytes > 0 && open > 0 && open + bytes > OPEN_BYTES_MAX
+pub(crate) const fn exceeds_pending_bytes(bytes: usize, pending_bytes: usize) -> bool {
+    bytes > 0 && pending_bytes > 0 && pending_bytes + bytes > PENDING_BYTES_MAX
 }
 
 /// Correlates a response with its call, within one incarnation of a node.

@@ -43,7 +43,7 @@ mod tests;
 
 pub use envelope::{Envelope, Identity};
 
-use super::{Answer, Call, CallId, Outbox, Refusal, Service, is_too_much};
+use super::{Answer, Call, CallId, Outbox, Refusal, Service, exceeds_pending_bytes};
 use crate::{
     NodeId, Protocol, Sequence, Time, Token,
     contract::register::{Event, Instance, Key, Reason, Request, Version},
@@ -55,11 +55,11 @@ use bytes::Bytes;
 use cache::{Cache, Lookup};
 use core::time::Duration;
 use envelope::ProposalOutcome;
-use queue::{Job, Kind, Queue, Running, Step};
+use queue::{InFlightRequest, Job, JobKind, Queue, RequestKind};
 
 /// A put proposes no further version after this long. Its client has probably abandoned it, and may
 /// have written a newer value through another node.
-const PUT_WITHIN: Duration = Duration::from_secs(10);
+const PUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits of a [`RegisterService`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -95,14 +95,14 @@ impl Default for Limits {
 pub struct RegisterService {
     node: NodeId,
     limits: Limits,
-    tokens: u64,
+    last_token: u64,
     queues: HashedMap<Key, Queue>,
     /// The key of each request in flight.
-    running: HashedMap<Token, Key>,
+    keys_by_token: HashedMap<Token, Key>,
     /// For each pending call, its key and the size of the value that it would write.
     calls: HashedMap<CallId, (Key, usize)>,
     /// The sum of those sizes.
-    bytes: usize,
+    pending_bytes: usize,
     cache: Cache,
 }
 
@@ -130,11 +130,11 @@ impl RegisterService {
         Self {
             node,
             limits,
-            tokens: 0,
+            last_token: 0,
             queues: HashedMap::new(),
-            running: HashedMap::new(),
+            keys_by_token: HashedMap::new(),
             calls: HashedMap::new(),
-            bytes: 0,
+            pending_bytes: 0,
             cache: Cache::new(limits.cached_keys_max),
         }
     }
@@ -145,83 +145,87 @@ impl RegisterService {
         self.calls.len()
     }
 
-    fn take(&mut self, call: Call, sink: &mut Sink<'_>) {
+    fn handle_call(&mut self, call: Call, sink: &mut Sink<'_>) {
         if call.sequence == Sequence(0) {
             // Registers have no sessions. Saying so keeps a client from resending a write, which
             // could execute it twice.
-            let opened = Bytes::from_static(super::atomic_commit::REMEMBERS_NO_CALLS);
-            return sink.responses.push((call.id, Answer::Done(opened)));
+            let session_response = Bytes::from_static(super::atomic_commit::REMEMBERS_NO_CALLS);
+            return sink
+                .responses
+                .push((call.id, Answer::Done(session_response)));
         }
-        let mut refuse = |refusal| sink.responses.push((call.id, Answer::Refused(refusal)));
+        let mut reject = |refusal| sink.responses.push((call.id, Answer::Refused(refusal)));
         let (key, kind) = match kv::decode(call.body) {
-            Err(_) => return refuse(Refusal::Malformed),
+            Err(_) => return reject(Refusal::Malformed),
             Ok(Operation::WhoLeads {}) => {
                 let node = NodeId(0); // Registers have no leader.
                 let outcome = kv::encode(&Outcome::Leader { node });
                 return sink.responses.push((call.id, Answer::Done(outcome)));
             }
-            Ok(Operation::Get { key }) => (key, Kind::Get),
-            Ok(Operation::Put { key, value }) => (key, Kind::Put { value }),
+            Ok(Operation::Get { key }) => (key, JobKind::Get),
+            Ok(Operation::Put { key, value }) => (key, JobKind::Put { value }),
             Ok(Operation::CompareAndSet {
                 key,
                 expected,
                 value,
-            }) => (key, Kind::CompareAndSet { expected, value }),
+            }) => (key, JobKind::CompareAndSet { expected, value }),
         };
-        let bytes = kind.value().len();
-        if bytes > self.limits.value_bytes_max {
-            return refuse(Refusal::TooLarge);
+        let pending_bytes = kind.value().len();
+        if pending_bytes > self.limits.value_bytes_max {
+            return reject(Refusal::TooLarge);
         }
-        if is_too_much(bytes, self.bytes) || self.calls.len() >= self.limits.calls_max {
-            return refuse(Refusal::Busy);
+        if exceeds_pending_bytes(pending_bytes, self.pending_bytes)
+            || self.calls.len() >= self.limits.calls_max
+        {
+            return reject(Refusal::Busy);
         }
         let identity = Identity {
             client: call.client,
             sequence: call.sequence,
         };
-        self.calls.insert(call.id, (key.clone(), bytes));
-        self.bytes += bytes;
+        self.calls.insert(call.id, (key.clone(), pending_bytes));
+        self.pending_bytes += pending_bytes;
         let job = Job {
             id: call.id,
             identity,
             kind,
-            since: sink.now,
+            arrived_at: sink.now,
             is_proposed: false,
-            unresolved: None,
+            unresolved_version: None,
         };
         // A key has a queue only while a request is in flight.
         match self.queues.get_mut(&key) {
-            Some(queue) => queue.waiting.push_back(job),
-            None => self.start(&key, job, sink),
+            Some(queue) => queue.waiting_jobs.push_back(job),
+            None => self.start_job(&key, job, sink),
         }
     }
 
     /// Starts the first queued call on `key`, unless one is already running.
-    fn run(&mut self, key: &Key, sink: &mut Sink<'_>) {
+    fn start_next_job(&mut self, key: &Key, sink: &mut Sink<'_>) {
         // Loop, because some calls complete immediately.
         while let Some(queue) = self.queues.get_mut(key)
-            && queue.running.is_none()
+            && queue.in_flight.is_none()
         {
-            let Some(job) = queue.waiting.pop_front() else {
+            let Some(job) = queue.waiting_jobs.pop_front() else {
                 self.queues.remove(key);
                 return;
             };
-            self.start(key, job, sink);
+            self.start_job(key, job, sink);
         }
     }
 
     /// Starts a call on a key that has no request in flight.
-    fn start(&mut self, key: &Key, job: Job, sink: &mut Sink<'_>) {
+    fn start_job(&mut self, key: &Key, job: Job, sink: &mut Sink<'_>) {
         match &job.kind {
-            Kind::Get => {
+            JobKind::Get => {
                 let mut jobs = alloc::vec![job];
                 if let Some(queue) = self.queues.get_mut(key) {
-                    jobs.extend(queue.further_gets());
+                    jobs.extend(queue.take_leading_gets());
                 }
                 self.read(key, jobs, sink);
             }
-            Kind::Put { .. } => self.put(key, job, sink),
-            Kind::CompareAndSet { expected, .. } => {
+            JobKind::Put { .. } => self.put(key, job, sink),
+            JobKind::CompareAndSet { expected, .. } => {
                 let expected = *expected;
                 // Any node may propose version 1. A later version requires the previous value,
                 // including its list of earlier writes.
@@ -236,76 +240,82 @@ impl RegisterService {
 
     /// Proposes the version after the newest known one.
     fn put(&mut self, key: &Key, job: Job, sink: &mut Sink<'_>) {
-        let newest = match self.cache.lookup(key) {
+        let newest_version = match self.cache.lookup(key) {
             // An earlier attempt by the client wrote this value through another node. Read to check
             // that it is still the newest.
             Lookup::Known(_, value)
-                if Envelope::executes(value, (job.identity, job.kind.value())) =>
+                if Envelope::is_write_of(value, (job.identity, job.kind.value())) =>
             {
                 None
             }
-            Lookup::Known(newest, _) => Some(newest),
+            Lookup::Known(newest_version, _) => Some(newest_version),
             Lookup::Forgotten => None,
             Lookup::New => Some(Version::ZERO),
         };
-        let Some(newest) = newest else {
+        let Some(newest_version) = newest_version else {
             return self.read(key, alloc::vec![job], sink);
         };
-        if sink.now.since(job.since) > PUT_WITHIN {
+        if sink.now.since(job.arrived_at) > PUT_TIMEOUT {
             let response = match job.is_proposed {
                 true => Answer::Unknown,
                 false => Answer::Refused(Refusal::Busy),
             };
             return self.respond(job.id, response, sink);
         }
-        self.propose(key, job, newest.next(), sink);
+        self.propose(key, job, newest_version.next(), sink);
     }
 
-    fn request(&mut self, key: &Key, running: Running, request: Request, sink: &mut Sink<'_>) {
-        self.running.insert(running.token, key.clone());
+    fn submit_request(
+        &mut self,
+        key: &Key,
+        keys_by_token: InFlightRequest,
+        request: Request,
+        sink: &mut Sink<'_>,
+    ) {
+        self.keys_by_token.insert(keys_by_token.token, key.clone());
         self.queues
             .get_or_insert_with(key, || (key.clone(), Queue::default()))
-            .running = Some(running);
+            .in_flight = Some(keys_by_token);
         sink.requests.push(request);
     }
 
-    fn token(&mut self) -> Token {
-        self.tokens += 1;
-        Token(self.tokens)
+    fn next_token(&mut self) -> Token {
+        self.last_token += 1;
+        Token(self.last_token)
     }
 
     fn read(&mut self, key: &Key, jobs: Vec<Job>, sink: &mut Sink<'_>) {
-        let token = self.token();
-        let running = Running {
+        let token = self.next_token();
+        let keys_by_token = InFlightRequest {
             token,
             jobs,
-            step: Step::Reading,
+            kind: RequestKind::Reading,
         };
         let key_read = key.clone();
         let request = Request::Read {
             token,
             key: key_read,
         };
-        self.request(key, running, request, sink);
+        self.submit_request(key, keys_by_token, request, sink);
     }
 
     /// Proposes `version`. The previous version must be cached or zero.
     fn propose(&mut self, key: &Key, mut job: Job, version: Version, sink: &mut Sink<'_>) {
         job.is_proposed = true;
-        let token = self.token();
-        let before = self.cache.value(key, version.previous());
-        let envelope = Envelope::after(
+        let token = self.next_token();
+        let previous_value = self.cache.value(key, version.previous());
+        let envelope = Envelope::for_write_after(
             version.previous(),
-            before,
+            previous_value,
             self.node,
             job.identity,
             job.kind.value().clone(),
             self.limits.history,
         );
-        let running = Running {
+        let keys_by_token = InFlightRequest {
             token,
             jobs: alloc::vec![job],
-            step: Step::Proposing,
+            kind: RequestKind::Proposing,
         };
         let request = Request::Propose {
             token,
@@ -315,36 +325,36 @@ impl RegisterService {
             },
             value: envelope.to_bytes(),
         };
-        self.request(key, running, request, sink);
+        self.submit_request(key, keys_by_token, request, sink);
     }
 
     /// Removes and returns the request in flight with this `token`.
-    fn finish(&mut self, token: Token) -> Option<(Key, Running)> {
-        let key = self.running.remove(&token)?;
-        let running = self.queues.get_mut(&key)?.running.take()?;
-        Some((key, running))
+    fn take_in_flight(&mut self, token: Token) -> Option<(Key, InFlightRequest)> {
+        let key = self.keys_by_token.remove(&token)?;
+        let keys_by_token = self.queues.get_mut(&key)?.in_flight.take()?;
+        Some((key, keys_by_token))
     }
 
     /// Stops tracking a completed or abandoned call. Returns its key.
-    fn forget(&mut self, id: CallId) -> Option<Key> {
-        let (key, bytes) = self.calls.remove(&id)?;
-        self.bytes -= bytes;
+    fn remove_call(&mut self, id: CallId) -> Option<Key> {
+        let (key, pending_bytes) = self.calls.remove(&id)?;
+        self.pending_bytes -= pending_bytes;
         Some(key)
     }
 
     fn respond(&mut self, id: CallId, response: Answer, sink: &mut Sink<'_>) {
-        if self.forget(id).is_some() {
+        if self.remove_call(id).is_some() {
             sink.responses.push((id, response));
         }
     }
 
-    fn done(&mut self, id: CallId, outcome: &Outcome, sink: &mut Sink<'_>) {
+    fn respond_with_outcome(&mut self, id: CallId, outcome: &Outcome, sink: &mut Sink<'_>) {
         self.respond(id, Answer::Done(kv::encode(outcome)), sink);
     }
 
-    fn written(&mut self, id: CallId, version: Version, sink: &mut Sink<'_>) {
+    fn respond_written(&mut self, id: CallId, version: Version, sink: &mut Sink<'_>) {
         let position = version.0;
-        self.done(id, &Outcome::Written { position, version }, sink);
+        self.respond_with_outcome(id, &Outcome::Written { position, version }, sink);
     }
 
     fn on_event(&mut self, event: Event, sink: &mut Sink<'_>) {
@@ -360,12 +370,12 @@ impl RegisterService {
                 version,
                 value,
             } => {
-                self.cache.learn(&key, version, &value);
-                if let Some((key, running)) = self.finish(token) {
-                    for job in running.jobs {
-                        self.on_newest(&key, job, version, &value, sink);
+                self.cache.update(&key, version, &value);
+                if let Some((key, keys_by_token)) = self.take_in_flight(token) {
+                    for job in keys_by_token.jobs {
+                        self.on_read_result(&key, job, version, &value, sink);
                     }
-                    self.run(&key, sink);
+                    self.start_next_job(&key, sink);
                 }
             }
             Event::Superseded {
@@ -374,36 +384,40 @@ impl RegisterService {
                 offered,
                 ..
             } => {
-                self.cache.forget(&instance.key);
-                if let Some((key, mut running)) = self.finish(token) {
-                    for job in &mut running.jobs {
-                        job.unresolved = offered.then_some(instance.version).or(job.unresolved);
+                self.cache.invalidate(&instance.key);
+                if let Some((key, mut keys_by_token)) = self.take_in_flight(token) {
+                    for job in &mut keys_by_token.jobs {
+                        job.unresolved_version = offered
+                            .then_some(instance.version)
+                            .or(job.unresolved_version);
                     }
-                    self.read(&key, running.jobs, sink);
+                    self.read(&key, keys_by_token.jobs, sink);
                 }
             }
-            Event::Undecided { token } => self.give_up(token, |_, _| Answer::Unknown, sink),
+            Event::Undecided { token } => self.fail_request(token, |_, _| Answer::Unknown, sink),
             Event::Rejected { token, reason } => {
-                let response = |job: &Job, _: Step| match reason {
-                    Reason::Busy if job.unresolved.is_none() => Answer::Refused(Refusal::Busy),
+                let response = |job: &Job, _: RequestKind| match reason {
+                    Reason::Busy if job.unresolved_version.is_none() => {
+                        Answer::Refused(Refusal::Busy)
+                    }
                     _ => Answer::Unknown,
                 };
-                self.give_up(token, response, sink);
+                self.fail_request(token, response, sink);
             }
         }
     }
 
-    fn give_up(
+    fn fail_request(
         &mut self,
         token: Token,
-        response: impl Fn(&Job, Step) -> Answer,
+        response: impl Fn(&Job, RequestKind) -> Answer,
         sink: &mut Sink<'_>,
     ) {
-        if let Some((key, running)) = self.finish(token) {
-            for job in running.jobs {
-                self.respond(job.id, response(&job, running.step), sink);
+        if let Some((key, keys_by_token)) = self.take_in_flight(token) {
+            for job in keys_by_token.jobs {
+                self.respond(job.id, response(&job, keys_by_token.kind), sink);
             }
-            self.run(&key, sink);
+            self.start_next_job(&key, sink);
         }
     }
 
@@ -416,34 +430,34 @@ impl RegisterService {
     ) {
         // The protocol keeps the newest chosen value anyway, so share its buffer.
         self.cache
-            .learn_with(&instance.key, instance.version, || value.clone());
-        let Some((key, running)) = token.and_then(|token| self.finish(token)) else {
+            .update_with(&instance.key, instance.version, || value.clone());
+        let Some((key, keys_by_token)) = token.and_then(|token| self.take_in_flight(token)) else {
             return;
         };
-        for job in running.jobs {
+        for job in keys_by_token.jobs {
             // A put proposes version 1 without a read, so an equal write of another node may be of
             // any age. `put` checks that it is still the newest.
             let may_be_old = instance.version == Version(1)
-                && matches!(job.kind, Kind::Put { .. })
+                && matches!(job.kind, JobKind::Put { .. })
                 && Envelope::writer(&value) != Some(self.node);
-            if !may_be_old && Envelope::executes(&value, (job.identity, job.kind.value())) {
-                self.written(job.id, instance.version, sink);
+            if !may_be_old && Envelope::is_write_of(&value, (job.identity, job.kind.value())) {
+                self.respond_written(job.id, instance.version, sink);
                 continue;
             }
             match job.kind {
                 // Try the next version, or a later one if the cache has advanced meanwhile.
-                Kind::Put { .. } => self.put(&key, job, sink),
-                Kind::CompareAndSet { .. } | Kind::Get => {
+                JobKind::Put { .. } => self.put(&key, job, sink),
+                JobKind::CompareAndSet { .. } | JobKind::Get => {
                     self.read(&key, alloc::vec![job], sink);
                 }
             }
         }
-        self.run(&key, sink);
+        self.start_next_job(&key, sink);
     }
 
     /// Handles a linearizable read that returned `version`: completes the job or makes its next
     /// proposal.
-    fn on_newest(
+    fn on_read_result(
         &mut self,
         key: &Key,
         mut job: Job,
@@ -451,76 +465,84 @@ impl RegisterService {
         value: &Bytes,
         sink: &mut Sink<'_>,
     ) {
-        if let Some(tried) = job.unresolved.take() {
-            match Envelope::proposal_outcome(value, version, tried, job.identity, Some(self.node)) {
-                ProposalOutcome::Won => return self.written(job.id, tried, sink),
-                ProposalOutcome::Lost => {}
-                ProposalOutcome::Forgotten => return self.respond(job.id, Answer::Unknown, sink),
+        if let Some(proposed_version) = job.unresolved_version.take() {
+            match Envelope::proposal_outcome(
+                value,
+                version,
+                proposed_version,
+                job.identity,
+                Some(self.node),
+            ) {
+                ProposalOutcome::Chosen => {
+                    return self.respond_written(job.id, proposed_version, sink);
+                }
+                ProposalOutcome::NotChosen => {}
+                ProposalOutcome::Unknown => return self.respond(job.id, Answer::Unknown, sink),
             }
         }
         let position = version.0;
         match &job.kind {
-            Kind::Get => {
+            JobKind::Get => {
                 let value = Envelope::payload(value);
                 let outcome = Outcome::Value {
                     position,
                     version,
                     value,
                 };
-                self.done(job.id, &outcome, sink);
+                self.respond_with_outcome(job.id, &outcome, sink);
             }
-            Kind::CompareAndSet {
+            JobKind::CompareAndSet {
                 expected,
                 value: own_value,
             } if *expected != version => {
                 // A call that is retried after a late or lost response may find its own write. The
                 // addition is checked because the client may have passed the maximum version.
                 let target_version = expected.0.checked_add(1).map(Version);
-                let is_own = |target_version| {
+                let is_own_write = |target_version| {
                     let is_newest = version == target_version;
                     Envelope::proposal_outcome(value, version, target_version, job.identity, None)
-                        == ProposalOutcome::Won
+                        == ProposalOutcome::Chosen
                         && (!is_newest || Envelope::payload(value) == *own_value)
                 };
                 if let Some(target_version) =
-                    target_version.filter(|target_version| is_own(*target_version))
+                    target_version.filter(|target_version| is_own_write(*target_version))
                 {
-                    return self.written(job.id, target_version, sink);
+                    return self.respond_written(job.id, target_version, sink);
                 }
-                self.done(job.id, &Outcome::Mismatch { position, version }, sink);
+                self.respond_with_outcome(job.id, &Outcome::Mismatch { position, version }, sink);
             }
-            Kind::Put { value: own_value } => {
-                self.cache.learn(key, version, value);
-                if Envelope::executes(value, (job.identity, own_value)) {
-                    return self.written(job.id, version, sink);
+            JobKind::Put { value: own_value } => {
+                self.cache.update(key, version, value);
+                if Envelope::is_write_of(value, (job.identity, own_value)) {
+                    return self.respond_written(job.id, version, sink);
                 }
                 self.put(key, job, sink);
             }
-            Kind::CompareAndSet { .. } => {
-                self.cache.learn(key, version, value);
+            JobKind::CompareAndSet { .. } => {
+                self.cache.update(key, version, value);
                 self.propose(key, job, version.next(), sink);
             }
         }
     }
 
-    fn leave(&mut self, id: CallId, sink: &mut Sink<'_>) {
-        let Some(key) = self.forget(id) else {
+    fn abandon_call(&mut self, id: CallId, sink: &mut Sink<'_>) {
+        let Some(key) = self.remove_call(id) else {
             return;
         };
         let Some(queue) = self.queues.get_mut(&key) else {
             return;
         };
-        queue.waiting.retain(|job| job.id != id);
-        if let Some(running) = &mut queue.running {
-            running.jobs.retain(|job| job.id != id);
-            if running.jobs.is_empty() {
-                let token = running.token;
-                queue.running = None;
-                self.running.remove(&token);
+        queue.waiting_jobs.retain(|job| job.id != id);
+        if let Some(keys_by_token) = &mut queue.in_flight {
+            keys_by_token.jobs.retain(|job| job.id != id);
+            if keys_by_token.jobs.is_empty() {
+                let token = keys_by_token.token;
+                queue.in_flight = None;
+                self.keys_by_token.remove(&token);
                 sink.requests.push(Request::Cancel { token });
             }
         }
-        self.run(&key, sink);
+        self.start_next_job(&key, sink);
     }
 }
 
@@ -544,7 +566,7 @@ where
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
-        self.take(call, &mut Sink::new(out, now));
+        self.handle_call(call, &mut Sink::new(out, now));
     }
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
@@ -552,6 +574,6 @@ where
     }
 
     fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {
-        self.leave(id, &mut Sink::new(out, now));
+        self.abandon_call(id, &mut Sink::new(out, now));
     }
 }

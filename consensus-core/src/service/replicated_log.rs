@@ -19,7 +19,7 @@ pub use saving::application_of_snapshot;
 
 use super::{
     Answer, Applying, Call, CallId, Chunks, Compaction, Manage, Outbox, Refusal, Service,
-    SnapshotOrder, SnapshotReport, checksum::Checker, manage::Manager,
+    SnapshotOrder, SnapshotReport, checksum::Checker, manage::MembershipManager,
 };
 use crate::{
     ClientId, Epoch, Index, NodeId, Protocol, Sequence, StateMachine, Time, Token,
@@ -35,16 +35,16 @@ use alloc::{
 use bytes::Bytes;
 use calls::AppendedProposal;
 use checkpoint::Checkpoints;
-use in_flight::InFlight;
-use results::Results;
+use in_flight::InFlightCalls;
+use results::ResultBuffer;
 use session::Sessions;
-use stored::Stored;
+use stored::StoredState;
 
 /// Splits a command in the log into its client, sequence number and body. Returns `None` if the
 /// bytes are not a valid command.
 #[must_use]
 pub fn asked(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
-    envelope::open(command)
+    envelope::decode(command)
 }
 
 /// A replicated state machine on one node, for any protocol that implements the contract.
@@ -61,11 +61,11 @@ pub struct LogService<S> {
     node: NodeId,
     machine: S,
     /// How far the state machine had applied when it was passed to this service or last restored.
-    stored: Stored,
+    stored_state: StoredState,
     /// The last command of the state that this node found when it started, which the log must
     /// reach. Zero once a snapshot has replaced that state.
     applied_at_start: Index,
-    /// Set once `stored` has turned out to describe another log.
+    /// Set once `stored_state` has turned out to describe another log.
     failure: Option<String>,
     sessions: Sessions,
     limits: Limits,
@@ -73,22 +73,22 @@ pub struct LogService<S> {
     /// The command that the state machine is applying.
     applying: Option<Applying>,
     /// The last command of the state machine's current batch.
-    unbatched: Option<Applying>,
+    last_in_batch: Option<Applying>,
     /// The epoch of the last applied entry. `members` is the membership as of that entry.
     epoch: Epoch,
     members: Membership,
     /// Bytes of commands applied since the last snapshot. `None` while a snapshot is being written.
-    unsaved: Option<usize>,
-    /// The size of the last snapshot, which determines a second threshold for `unsaved`.
-    saved_bytes: u64,
+    bytes_since_snapshot: Option<usize>,
+    /// The size of the last snapshot, which determines a second threshold for `bytes_since_snapshot`.
+    last_snapshot_bytes: u64,
     /// Bytes of the applied commands that the last stored snapshot does not cover.
     growth_bytes: u64,
     /// The part of `growth_bytes` that the snapshot being written covers.
-    frozen_growth_bytes: u64,
+    growth_bytes_in_snapshot: u64,
     /// Whether a snapshot has been requested and is to be taken as soon as possible.
-    is_wanted: bool,
+    is_snapshot_requested: bool,
     /// Whether the requested snapshot must hold the state, so that a checkpoint is not enough.
-    wants_full: bool,
+    needs_full_snapshot: bool,
     checkpoints: Checkpoints,
     checker: Option<Arc<dyn Checker>>,
     /// Whether the current or the next snapshot was requested in order to compact the log.
@@ -98,69 +98,69 @@ pub struct LogService<S> {
     newest_epoch: Epoch,
     next_token: u64,
     /// Proposals passed to the protocol whose index is not yet known.
-    proposed: BTreeMap<Token, Vec<CallId>>,
+    pending_proposals: BTreeMap<Token, Vec<CallId>>,
     /// The number of commands in the newest proposal, and their size in bytes.
-    gathered: (usize, usize),
+    last_proposal_size: (usize, usize),
     /// Proposals with a known index, in log order.
-    placed: VecDeque<AppendedProposal>,
-    in_flight: InFlight,
+    appended_proposals: VecDeque<AppendedProposal>,
+    in_flight: InFlightCalls,
     /// Reads whose read index is not yet known.
-    reading: BTreeMap<Token, Vec<(CallId, Bytes)>>,
+    unconfirmed_reads: BTreeMap<Token, Vec<(CallId, Bytes)>>,
     /// Reads that are waiting for their read index to be applied.
-    ready: BTreeMap<Index, Vec<(CallId, Bytes)>>,
-    waiting: usize,
+    confirmed_reads: BTreeMap<Index, Vec<(CallId, Bytes)>>,
+    pending_call_count: usize,
     /// The newest known membership, and the operator's pending request.
-    manager: Manager,
+    manager: MembershipManager,
     /// The result of the command that was applied last.
-    result: Vec<u8>,
-    results: Results,
+    last_result: Vec<u8>,
+    result_buffer: ResultBuffer,
 }
 
 impl<S: StateMachine + 'static> LogService<S> {
     /// Creates the service of `node`. `machine` must be empty or report its
     /// [last applied index](StateMachine::applied). It is given only the commands after that index.
     pub fn new(node: NodeId, machine: S, limits: Limits) -> Self {
-        let mut stored = Stored::default();
-        stored.resume(machine.applied());
+        let mut stored_state = StoredState::default();
+        stored_state.set_applied_index(machine.applied());
         Self {
             node,
             machine,
-            applied_at_start: stored.through(),
-            stored,
+            applied_at_start: stored_state.applied_index(),
+            stored_state,
             failure: None,
             sessions: Sessions::new(limits.sessions_max),
             limits,
             applied: Index::ZERO,
             applying: None,
-            unbatched: None,
+            last_in_batch: None,
             epoch: Epoch::ZERO,
             members: Membership {
                 voters: Vec::new(),
                 outgoing: Vec::new(),
                 learners: Vec::new(),
             },
-            unsaved: Some(0),
-            saved_bytes: 0,
+            bytes_since_snapshot: Some(0),
+            last_snapshot_bytes: 0,
             growth_bytes: 0,
-            frozen_growth_bytes: 0,
-            is_wanted: false,
-            wants_full: false,
+            growth_bytes_in_snapshot: 0,
+            is_snapshot_requested: false,
+            needs_full_snapshot: false,
             checkpoints: Checkpoints::default(),
             checker: None,
             is_compacting: false,
             leader: None,
             newest_epoch: Epoch::ZERO,
             next_token: 0,
-            proposed: BTreeMap::new(),
-            gathered: (1, 0),
-            placed: VecDeque::new(),
-            in_flight: InFlight::default(),
-            reading: BTreeMap::new(),
-            ready: BTreeMap::new(),
-            waiting: 0,
-            manager: Manager::default(),
-            result: Vec::new(),
-            results: Results::default(),
+            pending_proposals: BTreeMap::new(),
+            last_proposal_size: (1, 0),
+            appended_proposals: VecDeque::new(),
+            in_flight: InFlightCalls::default(),
+            unconfirmed_reads: BTreeMap::new(),
+            confirmed_reads: BTreeMap::new(),
+            pending_call_count: 0,
+            manager: MembershipManager::default(),
+            last_result: Vec::new(),
+            result_buffer: ResultBuffer::default(),
         }
     }
 
@@ -199,13 +199,13 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.sessions = Sessions::new(sessions_max);
     }
 
-    fn token(&mut self) -> Token {
+    fn new_token(&mut self) -> Token {
         self.next_token += 1;
         Token(self.next_token)
     }
 
     fn respond<P: Protocol>(&mut self, id: CallId, response: Answer, out: &mut Outbox<P>) {
-        self.waiting = self.waiting.saturating_sub(1);
+        self.pending_call_count = self.pending_call_count.saturating_sub(1);
         out.answer(id, response);
     }
 
@@ -239,9 +239,9 @@ where
     }
 
     fn only_reads(&self, call: &Call) -> bool {
-        let reads = || self.consult(|machine| machine.is_read(&call.body));
+        let is_query = || self.consult(|machine| machine.is_read(&call.body));
         // A query on which the application panics counts as a read; `call` rejects it.
-        call.sequence != Sequence(0) && reads().unwrap_or(true)
+        call.sequence != Sequence(0) && is_query().unwrap_or(true)
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
@@ -249,16 +249,16 @@ where
             return out.answer(call.id, Answer::Refused(Refusal::TooLarge));
         }
         let is_read = |machine: &S| call.sequence != Sequence(0) && machine.is_read(&call.body);
-        let Some(reads) = self.consult(is_read) else {
+        let Some(is_query) = self.consult(is_read) else {
             return out.answer(call.id, Answer::Refused(Refusal::Malformed));
         };
         if let Some(leader) = self.leader
             && leader != self.node
-            && !(reads && self.limits.reads_anywhere)
+            && !(is_query && self.limits.reads_anywhere)
         {
             return out.answer(call.id, Answer::Refused(Refusal::NotLeader(Some(leader))));
         }
-        if self.waiting >= self.limits.calls_max {
+        if self.pending_call_count >= self.limits.calls_max {
             // A deposed leader in a partition holds its calls until it hears from the other nodes.
             // Meanwhile, send new clients to look for the new leader.
             let refusal = self
@@ -277,8 +277,8 @@ where
             Some(Some(response)) => return out.answer(call.id, response),
             None => return out.answer(call.id, Answer::Refused(Refusal::Malformed)),
         }
-        self.waiting += 1;
-        if reads {
+        self.pending_call_count += 1;
+        if is_query {
             self.read(call, out);
         } else if !self.in_flight.attach_or_insert(now, &call) {
             self.propose(&call, out);
@@ -299,10 +299,10 @@ where
             Event::ReadReady { token, index } => {
                 // A read index covers everything that was committed before this node started.
                 if index < self.applied_at_start {
-                    self.fail_as_ahead(index);
-                } else if let Some(reads) = self.reading.remove(&token) {
-                    self.ready.entry(index).or_default().extend(reads);
-                    self.respond_to_ready(out);
+                    self.fail_state_ahead_of_log(index);
+                } else if let Some(reads) = self.unconfirmed_reads.remove(&token) {
+                    self.confirmed_reads.entry(index).or_default().extend(reads);
+                    self.serve_ready_reads(out);
                 }
             }
             Event::LeaderChanged { leader, epoch } => {
@@ -320,7 +320,7 @@ where
                 token: Some(token),
                 reason,
             } => {
-                if !self.manager.rejected(token, &reason, out) {
+                if !self.manager.on_rejected(token, &reason, out) {
                     self.reject(token, &reason, out);
                 }
             }
@@ -330,7 +330,8 @@ where
                 if index == Index::ZERO {
                     self.members = (*members).clone();
                 }
-                self.manager.members(index, *members, self.applied, out);
+                self.manager
+                    .on_members_changed(index, *members, self.applied, out);
             }
             Event::SendSnapshot { manifest, .. } if manifest.id.is_checkpoint() => {
                 self.replace_checkpoint(now, manifest.index, out);
@@ -351,14 +352,14 @@ where
 
     fn manage(&mut self, _now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
         // A node may request leadership for itself if its protocol allows that.
-        let to_us = request == Manage::Transfer(Some(self.node));
-        if self.leader != Some(self.node) && !to_us {
+        let is_transfer_to_self = request == Manage::Transfer(Some(self.node));
+        if self.leader != Some(self.node) && !is_transfer_to_self {
             return out.answer(id, Answer::Refused(Refusal::NotLeader(self.leader)));
         }
-        if to_us && self.leader == Some(self.node) {
+        if is_transfer_to_self && self.leader == Some(self.node) {
             return out.answer(id, Answer::Done(Manage::encode_leader(self.node)));
         }
-        let token = self.token();
+        let token = self.new_token();
         self.manager.submit(id, token, request, out);
     }
 
@@ -379,28 +380,28 @@ where
     }
 
     fn keep_snapshot(&mut self, _now: Time, out: &mut Outbox<P>) {
-        self.request_full(out);
+        self.request_full_snapshot(out);
     }
 
     fn shorten_log(&mut self, _now: Time, out: &mut Outbox<P>) {
         // The driver repeats the request while a large snapshot is being written. Do not write the
         // snapshot twice.
-        let is_in_progress = self.unsaved.is_none() && self.is_compacting;
+        let is_in_progress = self.bytes_since_snapshot.is_none() && self.is_compacting;
         if self.limits.snapshot_bytes > 0 && !is_in_progress {
             self.is_compacting = true;
-            self.request(out);
+            self.request_snapshot(out);
         }
     }
 
     fn compaction(&self) -> Option<Compaction> {
-        let (state_bytes, growth_bytes) = match self.checkpoints.bytes {
+        let (state_bytes, growth_bytes) = match self.checkpoints.last_checkpoint_bytes {
             Some(bytes) => (bytes, 0),
-            None => (self.saved_bytes, self.growth_bytes),
+            None => (self.last_snapshot_bytes, self.growth_bytes),
         };
         (self.limits.snapshot_bytes > 0).then_some(Compaction::Snapshot {
             state_bytes,
             growth_bytes,
-            is_running: self.unsaved.is_none(),
+            is_running: self.bytes_since_snapshot.is_none(),
         })
     }
 
@@ -421,8 +422,8 @@ where
                     manifest.index,
                     self.applied
                 );
-                self.growth_bytes -= core::mem::take(&mut self.frozen_growth_bytes);
-                self.saved_bytes = manifest.size;
+                self.growth_bytes -= core::mem::take(&mut self.growth_bytes_in_snapshot);
+                self.last_snapshot_bytes = manifest.size;
                 self.on_save_finished(out);
                 out.requests
                     .push(Request::SnapshotTaken(Box::new(manifest)));
@@ -452,12 +453,12 @@ where
                     manifest.index,
                     self.applied
                 );
-                let restored = self.restore(chunks, out);
+                let restore_result = self.restore(chunks, out);
                 if self.failure.is_some() {
                     return;
                 }
-                if let Err(wrong) = restored {
-                    panic!("the snapshot at {} is damaged: {wrong}", manifest.index);
+                if let Err(reason) = restore_result {
+                    panic!("the snapshot at {} is damaged: {reason}", manifest.index);
                 }
                 assert!(
                     self.applied == manifest.index,
@@ -465,10 +466,10 @@ where
                     manifest.index,
                     self.applied
                 );
-                self.saved_bytes = manifest.size;
-                (self.growth_bytes, self.frozen_growth_bytes) = (0, 0);
+                self.last_snapshot_bytes = manifest.size;
+                (self.growth_bytes, self.growth_bytes_in_snapshot) = (0, 0);
                 (self.epoch, self.members) = (manifest.epoch, manifest.newest().1.clone());
-                self.manager.applied(self.applied, out);
+                self.manager.on_applied(self.applied, out);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Tracks the clients that are waiting for the outcome of a transaction.
 
-use super::{Answer, CallId, Outbox, Refusal, is_too_much};
+use super::{Answer, CallId, Outbox, Refusal, exceeds_pending_bytes};
 use crate::{
     NodeId, Protocol, Token,
     contract::atomic_commit::{COORDINATOR_MOVED, Reason, Transaction},
@@ -18,8 +18,8 @@ struct PendingCall {
 
 /// The pending calls by token, and the transaction that each has begun.
 #[derive(Debug)]
-pub(super) struct Waiting {
-    limit: usize,
+pub(super) struct PendingCalls {
+    calls_max: usize,
     next_token: u64,
     calls: SequenceMap<u64, PendingCall>,
     /// The sum of their sizes. Abandoned calls are not counted, because a coordinator that moves to
@@ -27,11 +27,11 @@ pub(super) struct Waiting {
     bytes: usize,
 }
 
-impl Waiting {
-    /// Allows at most `limit` pending calls.
-    pub(super) const fn new(limit: usize) -> Self {
+impl PendingCalls {
+    /// Allows at most `calls_max` pending calls.
+    pub(super) const fn new(calls_max: usize) -> Self {
         Self {
-            limit,
+            calls_max,
             next_token: 0,
             calls: SequenceMap::new(),
             bytes: 0,
@@ -40,9 +40,9 @@ impl Waiting {
 
     /// Adds a call, with the work of the transaction that it begins, if any. Returns `None` if that
     /// would exceed the limit on calls or bytes.
-    pub(super) fn enter(&mut self, id: CallId, work: &[(NodeId, Bytes)]) -> Option<Token> {
+    pub(super) fn try_insert(&mut self, id: CallId, work: &[(NodeId, Bytes)]) -> Option<Token> {
         let bytes: usize = work.iter().map(|(_, work)| work.len()).sum();
-        if is_too_much(bytes, self.bytes) || self.calls.len() >= self.limit {
+        if exceeds_pending_bytes(bytes, self.bytes) || self.calls.len() >= self.calls_max {
             return None;
         }
         let token = self.new_token();
@@ -65,7 +65,7 @@ impl Waiting {
     }
 
     /// Records the ID of the call's transaction. Returns whether the client is still waiting.
-    pub(super) fn started(&mut self, token: Token, transaction: Transaction) -> bool {
+    pub(super) fn on_started(&mut self, token: Token, transaction: Transaction) -> bool {
         let Some(call) = self.calls.get_mut(&token.0) else {
             return false;
         };
@@ -74,8 +74,8 @@ impl Waiting {
     }
 
     /// Removes the call and returns its ID, if the client is still waiting.
-    pub(super) fn end(&mut self, token: Token) -> Option<CallId> {
-        self.forget(token).map(|call| call.id)
+    pub(super) fn complete(&mut self, token: Token) -> Option<CallId> {
+        self.remove(token).map(|call| call.id)
     }
 
     /// Rejects the call, if the client is still waiting. `coordinator` is the cluster's fixed
@@ -97,23 +97,23 @@ impl Waiting {
             }
             return;
         }
-        let refusal = match reason {
+        let rejection = match reason {
             Reason::Busy => Refusal::Busy,
             Reason::BadParticipants => Refusal::Malformed,
             Reason::NotCoordinator { hint } => Refusal::NotLeader(hint.or(coordinator)),
         };
-        if let Some(id) = self.end(token) {
-            out.answer(id, Answer::Refused(refusal));
+        if let Some(id) = self.complete(token) {
+            out.answer(id, Answer::Refused(rejection));
         }
     }
 
     /// Removes a call that its client has abandoned. Returns the transaction that it began, if any.
-    pub(super) fn leave(&mut self, id: CallId) -> Option<Transaction> {
+    pub(super) fn abandon(&mut self, id: CallId) -> Option<Transaction> {
         let token = *self.calls.iter().find(|(_, call)| call.id == id)?.0;
-        self.forget(Token(token))?.transaction
+        self.remove(Token(token))?.transaction
     }
 
-    fn forget(&mut self, token: Token) -> Option<PendingCall> {
+    fn remove(&mut self, token: Token) -> Option<PendingCall> {
         let call = self.calls.remove(&token.0)?;
         self.bytes -= call.bytes;
         Some(call)

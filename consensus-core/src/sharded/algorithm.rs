@@ -13,7 +13,7 @@ use crate::{
     majority,
     protocol::algorithm::Description,
     replicated,
-    replicated::{LogAlgorithm, config::part_within, host::Host},
+    replicated::{LogAlgorithm, config::cap_snapshot_part, host::Host},
 };
 use alloc::{format, string::String, vec::Vec};
 use core::ops::RangeInclusive;
@@ -67,7 +67,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         // Invalid options are reported by `config`.
         let placement = options.placement(members, node).ok();
         let service =
-            StoreService::new(options.shards, options.store, boot).managing(placement, node);
+            StoreService::new(options.shards, options.store, boot).with_placement(placement, node);
         #[cfg(feature = "faults")]
         let service = service.with_fault(options.fault);
         service
@@ -102,13 +102,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     fn draw_for_node(
-        cluster: &Options<G, C>,
+        cluster_options: &Options<G, C>,
         rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Options<G, C> {
         Options {
-            group: G::draw_for_node(&cluster.group, rng),
+            group: G::draw_for_node(&cluster_options.group, rng),
             compact_every: rng(1..=60) as usize,
-            ..cluster.clone()
+            ..cluster_options.clone()
         }
     }
 
@@ -133,7 +133,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     fn set_own_disk(&mut self, disk: OwnDisk) {
-        self.share_own_disk(disk);
+        self.set_disk_of_replicas(disk);
     }
 
     fn rosters(&self) -> Vec<Roster> {
@@ -157,13 +157,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         let Ok(placement) = options.placement(members, node) else {
             return Vec::new();
         };
-        let remote = placement
+        let remote_shards = placement
             .groups()
             .filter(|(_, group)| !group.contains(node));
         let dependency = |(shard, group): (NodeId, &Members)| {
             Dependency::majority(&format!("a majority of shard {shard}"), group.iter())
         };
-        remote.map(dependency).collect()
+        remote_shards.map(dependency).collect()
     }
 
     fn cluster_settings(options: &Options<G, C>) -> Vec<(&'static str, String)> {
@@ -189,7 +189,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
                 read_bytes_max,
                 ..options.store
             },
-            snapshot_part: part_within(options.snapshot_part, message_bytes),
+            snapshot_part: cap_snapshot_part(options.snapshot_part, message_bytes),
             ..options
         }
     }
@@ -206,8 +206,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     fn timeouts(options: &Options<G, C>) -> Option<Timeouts> {
-        let group = G::timeouts(&options.group)?;
-        Some(group.and(C::timeouts(&options.commit)?))
+        let group_timeouts = G::timeouts(&options.group)?;
+        Some(group_timeouts.and(C::timeouts(&options.commit)?))
     }
 
     fn is_stretched(timer: Self::Timer) -> bool {
@@ -232,8 +232,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     /// The unresolved transactions of the shards that are hosted here.
     fn unresolved(&self) -> Option<Unresolved> {
         let hosts = self.shards.values();
-        let nodes = hosts.filter_map(|host| host.protocol.hosted_node()?.unresolved());
-        Some(nodes.fold(Unresolved::default(), Unresolved::and))
+        let per_shard = hosts.filter_map(|host| host.protocol.hosted_node()?.unresolved());
+        Some(per_shard.fold(Unresolved::default(), Unresolved::and))
     }
 
     fn warning(&self) -> Option<String> {
@@ -245,7 +245,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     /// no known leader.
     fn leader(&self) -> Option<NodeId> {
         let mut leaders = self.shards.values().map(|shard| shard.protocol.leader);
-        let first = leaders.next()?;
-        leaders.all(|leader| leader.is_some()).then_some(first)?
+        let first_leader = leaders.next()?;
+        leaders
+            .all(|leader| leader.is_some())
+            .then_some(first_leader)?
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     CommitAlgorithm,
     placement::Placement,
-    store::{ITEM_BYTES, Limits},
+    store::{Limits, REPLY_OVERHEAD_BYTES},
 };
 use crate::{
     Members, NodeId, Protocol, Timeouts,
@@ -54,7 +54,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Default for Options<G, C> {
             commit: Default::default(),
             store: Limits::default(),
             reclaim_every: 16_384,
-            compact_every: crate::replicated::COMPACT_EVERY,
+            compact_every: crate::replicated::COMPACT_EVERY_DEFAULT,
             snapshot_part: 1 << 20,
             #[cfg(feature = "faults")]
             fault: None,
@@ -108,26 +108,28 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
     /// # Errors
     /// A message for the operator if the options are invalid for these members.
     pub fn new(options: &Options<G, C>, members: &Members, node: NodeId) -> Result<Self, String> {
-        let positive = [
+        let nonzero_options = [
             ("shards", usize::from(options.shards)),
             ("reclaim_every", options.reclaim_every),
             ("compact_every", options.compact_every),
             ("snapshot_part", options.snapshot_part),
             ("checkpoint_every", options.store.checkpoint_every),
         ];
-        if let Some((name, _)) = positive.iter().find(|(_, number)| *number == 0) {
+        if let Some((name, _)) = nonzero_options.iter().find(|(_, number)| *number == 0) {
             return Err(format!("{name} must be more than zero"));
         }
-        if options.store.read_bytes_max <= ITEM_BYTES {
-            return Err(format!("read_bytes_max must be more than {ITEM_BYTES}"));
+        if options.store.read_bytes_max <= REPLY_OVERHEAD_BYTES {
+            return Err(format!(
+                "read_bytes_max must be more than {REPLY_OVERHEAD_BYTES}"
+            ));
         }
         let placement = options.placement(members, node)?;
         let shards = &placement.shards;
-        let commit = C::coordinated_by_all(options.commit.clone());
+        let commit_options = C::coordinated_by_all(options.commit.clone());
         let (mut hosts, mut groups) = (SortedMap::new(), SortedMap::new());
         for (shard, group) in placement.groups() {
-            let first = group.iter().next().unwrap_or(node);
-            groups.insert(shard, G::config(&options.group, group, first)?);
+            let first_replica = group.iter().next().unwrap_or(node);
+            groups.insert(shard, G::config(&options.group, group, first_replica)?);
             if group.contains(node) {
                 // Omit a readmitted machine from its own initial members, or its blank replica
                 // would campaign.
@@ -140,11 +142,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
                     node,
                     // The host would treat a busy rejection as a loss of leadership.
                     group: G::never_busy(G::config(&options.group, &group, node)?),
-                    hosted: C::config(&commit, shards, shard)?,
+                    hosted: C::config(&commit_options, shards, shard)?,
                     reclaim_every: options.reclaim_every,
                     compact_every: options.compact_every,
-                    snapshot_part: options.snapshot_part,
-                    unproven: options.is_unproven(),
+                    snapshot_part_bytes: options.snapshot_part,
+                    skips_leadership_proof: options.is_unproven(),
                 };
                 hosts.insert(shard, host);
             }
@@ -153,24 +155,24 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
             node,
             hosts,
             groups,
-            commit: C::config(&commit, shards, NodeId(1))?,
+            commit: C::config(&commit_options, shards, NodeId(1))?,
             timeouts: G::timeouts(&options.group),
             placement,
         })
     }
 
     /// The number of shards.
-    pub(super) fn shards(&self) -> u32 {
+    pub(super) fn shard_count(&self) -> u32 {
         self.placement.shards.count() as u32
     }
 
     /// The machine to which this one transfers `shard`. It varies by shard, because idle groups
     /// would otherwise all choose the same machine.
-    pub(super) fn successor(&self, shard: NodeId) -> Option<NodeId> {
+    pub(super) fn transfer_target(&self, shard: NodeId) -> Option<NodeId> {
         let machines = self.placement.machines_of(shard);
-        let others: Vec<_> = machines.filter(|machine| *machine != self.node).collect();
-        let position = usize::from(shard.0).checked_rem(others.len())?;
-        Some(others[position])
+        let other_machines: Vec<_> = machines.filter(|machine| *machine != self.node).collect();
+        let position = usize::from(shard.0).checked_rem(other_machines.len())?;
+        Some(other_machines[position])
     }
 }
 

@@ -18,7 +18,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         }
     }
 
-    pub(super) fn share_own_disk(&mut self, mut disk: OwnDisk) {
+    pub(super) fn set_disk_of_replicas(&mut self, mut disk: OwnDisk) {
         // A change of all shards returns the sum of their indexes, which cannot be compared with
         // any single log.
         if !disk.is_initial() && disk.unnamed_from().is_some() {
@@ -39,7 +39,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let Some(disk) = self.unresolved_disk else {
             return;
         };
-        let (mut sum, mut are_unnamed) = (0, true);
+        let (mut index_sum, mut all_lack_disk_id) = (0, true);
         for host in self.shards.values() {
             let Some((members, index, _)) = host.protocol.members() else {
                 return;
@@ -49,10 +49,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 self.unresolved_disk = None;
                 return;
             }
-            are_unnamed &= listed_disk == Some(DiskId::default());
-            sum += index.0;
+            all_lack_disk_id &= listed_disk == Some(DiskId::default());
+            index_sum += index.0;
         }
-        if !are_unnamed || Some(Index(sum)) < disk.unnamed_from() {
+        if !all_lack_disk_id || Some(Index(index_sum)) < disk.unnamed_from() {
             return;
         }
         self.unresolved_disk = None;
@@ -64,13 +64,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     }
 
     pub(super) fn shard_rosters(&self) -> Vec<Roster> {
-        let mut all = Vec::new();
+        let mut rosters = Vec::new();
         for (shard, host) in &self.shards {
             for mut roster in host.protocol.replica().rosters() {
                 roster.log = shard.0;
-                all.push(roster);
+                rosters.push(roster);
             }
         }
-        all
+        rosters
     }
 }

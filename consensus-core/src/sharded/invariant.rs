@@ -6,7 +6,7 @@ use crate::{
     Invariants, NodeId, Protocol, Violation,
     replicated::{
         self, LogAlgorithm,
-        invariant::{HostInvariants, Names},
+        invariant::{HostInvariants, PropertyNames},
     },
     sorted::SortedMap,
 };
@@ -30,15 +30,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Clone for ShardedInvariants<G, C> {
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> ShardedInvariants<G, C> {
-    fn count(&mut self) {
+    fn update_check_counts(&mut self) {
         self.check_counts.clear();
-        self.check_counts.resize(Names::<G, C>::ALL.len(), 0);
+        self.check_counts
+            .resize(PropertyNames::<G, C>::ALL.len(), 0);
         for shard in self.shards.values() {
-            let (shard_counts, group) = (shard.check_counts, shard.group.judged());
-            let group_offset = self.check_counts.len() - group.len();
+            let (shard_counts, group_counts) = (shard.check_counts, shard.group.judged());
+            let group_offset = self.check_counts.len() - group_counts.len();
             let shard_counts = (0..).zip(shard_counts.iter());
-            let all = shard_counts.chain((group_offset..).zip(group));
-            for (property_index, count) in all {
+            let indexed_counts = shard_counts.chain((group_offset..).zip(group_counts));
+            for (property_index, count) in indexed_counts {
                 self.check_counts[property_index] += count;
             }
         }
@@ -49,18 +50,18 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> ShardedInvariants<G, C> {
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedInvariants<G, C> {
-    const PROPERTIES: &'static [&'static str] = Names::<G, C>::ALL;
+    const PROPERTIES: &'static [&'static str] = PropertyNames::<G, C>::ALL;
 
     fn new(config: &Config<G, C>) -> Self {
         let groups = config.groups.iter();
         let shards = groups.map(|(shard, group)| (*shard, HostInvariants::new(group, *shard)));
-        let mut new = Self {
+        let mut invariants = Self {
             shards: shards.collect(),
             commit: C::Invariants::new(&config.commit),
             check_counts: Vec::new(),
         };
-        new.count();
-        new
+        invariants.update_check_counts();
+        invariants
     }
 
     fn durable(
@@ -114,7 +115,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
                 invariants.stepped(node, &host.protocol, &mut self.commit)?;
             }
         }
-        self.count();
+        self.update_check_counts();
         Ok(())
     }
 

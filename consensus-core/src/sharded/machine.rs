@@ -1,7 +1,7 @@
 //! One machine: its shard replicas, and the commit-protocol nodes that it hosts.
 
 use super::{
-    CommitAlgorithm, Config, Event, Message, Record, Request, pinning::Pinning,
+    CommitAlgorithm, Config, Event, Message, Record, Request, pinning::PinnedLogTracker,
     relay::Reachability, route::Route,
 };
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     replicated::{
         self, LogAlgorithm,
         host::Host,
-        inner::{Inner, OuterMapping, Outgoing},
+        inner::{NestedProtocol, OuterMapping, OutgoingMessages},
     },
     service::Group,
     sorted::SortedMap,
@@ -27,21 +27,21 @@ pub(super) const NO_RECORD: Early = Early::Authority(Lsn::ZERO);
 #[derive(Clone)]
 pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) config: Config<G, C>,
-    pub(super) shards: SortedMap<NodeId, Inner<Host<G, C>>>,
+    pub(super) shards: SortedMap<NodeId, NestedProtocol<Host<G, C>>>,
     /// The hosted incarnation of each shard's node, as last reported to the application.
-    pub(super) hosting: SortedMap<NodeId, Boot>,
+    pub(super) hosted_incarnations: SortedMap<NodeId, Boot>,
     /// The newest incarnation of each shard's node on any machine, as last reported.
-    incarnations: SortedMap<NodeId, Boot>,
+    reported_incarnations: SortedMap<NodeId, Boot>,
     /// Each shard's membership index and whether it is settled, as last reported.
-    members: SortedMap<NodeId, (Index, bool)>,
+    reported_memberships: SortedMap<NodeId, (Index, bool)>,
     pub(super) routes: SortedMap<NodeId, Route>,
     /// How messages travel to the other machines.
     pub(super) reachability: SortedMap<NodeId, Reachability>,
-    pinning: Pinning,
-    /// The factor by which the groups' timeouts are scaled: see [`Self::update_stretch`].
+    pinning: PinnedLogTracker,
+    /// The factor by which the groups' timeouts are scaled: see [`Self::update_timeout_factor`].
     timeout_factor: f64,
     /// The application waits for this machine to transfer all its leaderships.
-    hands_over: bool,
+    is_transfer_pending: bool,
     /// The disk of a readmitted machine, while its replicas may have been added without a disk ID.
     pub(super) unresolved_disk: Option<OwnDisk>,
 }
@@ -50,7 +50,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> fmt::Debug for Sharded<G, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sharded")
             .field("node", &self.config.node)
-            .field("hosting", &self.hosting)
+            .field("hosting", &self.hosted_incarnations)
             .finish_non_exhaustive()
     }
 }
@@ -83,7 +83,7 @@ pub struct ShardStatus<G, C> {
 /// Tags the records and timers of a replica with its shard.
 struct ShardTag {
     shard: NodeId,
-    shards: u32,
+    shard_count: u32,
     timeout_factor: f64,
 }
 
@@ -92,10 +92,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> OuterMapping<Host<G, C>, Sharded<G, C>
         &self,
         record: replicated::Record<G::Record, C::Record>,
     ) -> Record<G::Record, C::Record> {
-        let Self { shard, shards, .. } = *self;
+        let Self {
+            shard, shard_count, ..
+        } = *self;
         Record {
             shard,
-            shards,
+            shards: shard_count,
             record,
         }
     }
@@ -134,17 +136,17 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
     ) -> Result<Self, RecoverError> {
-        let mut recovered: SortedMap<NodeId, Vec<_>> = SortedMap::new();
-        let (mut last, mut pinning) = (Lsn::ZERO, Pinning::default());
+        let mut records_by_shard: SortedMap<NodeId, Vec<_>> = SortedMap::new();
+        let (mut last_lsn, mut pinning) = (Lsn::ZERO, PinnedLogTracker::default());
         for (lsn, record) in records {
-            pinning.count::<G, _>(lsn, &record);
+            pinning.count_record::<G, _>(lsn, &record);
             let Record {
                 shard,
                 shards,
                 record,
             } = record;
-            last = lsn;
-            if shards != config.shards() {
+            last_lsn = lsn;
+            if shards != config.shard_count() {
                 let reason = "the cluster was created with another number of shards, which decides where each key \
                     is stored: set the original number";
                 return Err(RecoverError { lsn, reason });
@@ -153,24 +155,27 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 let reason = "it belongs to a shard that has no replica on this machine";
                 return Err(RecoverError { lsn, reason });
             }
-            recovered.entry(shard).or_default().push((lsn, record));
+            records_by_shard
+                .entry(shard)
+                .or_default()
+                .push((lsn, record));
         }
         let shards = config.hosts.iter().map(|(shard, host)| {
-            let records = recovered.remove(shard).unwrap_or_default();
-            let host = Host::recover_until(host.clone(), boot, records, last)?;
-            Ok((*shard, Inner::new(host, last)))
+            let records = records_by_shard.remove(shard).unwrap_or_default();
+            let host = Host::recover_until(host.clone(), boot, records, last_lsn)?;
+            Ok((*shard, NestedProtocol::new(host, last_lsn)))
         });
         Ok(Self {
             shards: shards.collect::<Result<_, RecoverError>>()?,
             config,
-            hosting: SortedMap::new(),
-            incarnations: SortedMap::new(),
-            members: SortedMap::new(),
+            hosted_incarnations: SortedMap::new(),
+            reported_incarnations: SortedMap::new(),
+            reported_memberships: SortedMap::new(),
             routes: SortedMap::new(),
             reachability: SortedMap::new(),
             pinning,
             timeout_factor: 1.0,
-            hands_over: false,
+            is_transfer_pending: false,
             unresolved_disk: None,
         })
     }
@@ -181,14 +186,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         match input {
             Input::Start => self.step_all_shards(now, &Input::Start, effects),
             Input::Receive { from, message } => self.receive(now, from, message, effects),
-            Input::Request(request) => self.request(now, request, effects),
+            Input::Request(request) => self.handle_request(now, request, effects),
             Input::Timer(Timer { shard, timer }) => {
-                self.shard(now, shard, Input::Timer(timer), effects);
+                self.step_shard(now, shard, Input::Timer(timer), effects);
             }
             Input::Durable(lsn) => {
                 self.pinning.count_sync();
                 for host in self.shards.values_mut() {
-                    host.effects.durable = lsn;
+                    host.effects.durable_lsn = lsn;
                 }
                 self.step_all_shards(now, &Input::Durable(lsn), effects);
             }
@@ -201,49 +206,55 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
 
     #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (mut released, mut cursor) = (None, 0);
+        let (mut released_before, mut cursor) = (None, 0);
         while let Some(shard) = self.next_shard(&mut cursor) {
             let tag = self.tag(shard);
             let Some(host) = self.shards.get_mut(&shard) else {
                 continue;
             };
             host.flush(now, &tag, effects);
-            let (run, host_released) = (host.protocol.hosted_run(), host.released);
-            let (host_boot, _) = host.protocol.host;
-            released =
-                Some(released.map_or(host_released, |released: Lsn| released.min(host_released)));
+            let (incarnation, host_released) =
+                (host.protocol.hosted_incarnation(), host.released_before);
+            let (latest_incarnation, _) = host.protocol.latest_incarnation;
+            released_before = Some(
+                released_before.map_or(host_released, |released_before: Lsn| {
+                    released_before.min(host_released)
+                }),
+            );
             self.report_members(shard, effects);
-            self.report_run(shard, run, effects);
+            self.report_incarnation(shard, incarnation, effects);
             if self
-                .incarnations
-                .insert(shard, host_boot)
+                .reported_incarnations
+                .insert(shard, latest_incarnation)
                 .unwrap_or(Boot(0))
-                != host_boot
+                != latest_incarnation
             {
                 effects.emit_early(Event::Begun { shard }, NO_RECORD);
             }
-            self.spread(now, shard, effects);
+            self.forward_shard_output(now, shard, effects);
         }
-        if let Some(released) = released.filter(|released| *released > Lsn::ZERO) {
-            effects.release(released);
+        if let Some(released_before) =
+            released_before.filter(|released_before| *released_before > Lsn::ZERO)
+        {
+            effects.release(released_before);
         }
-        let first = effects.last.0 + 1 - effects.records.len() as u64;
-        for (record, lsn) in effects.records.iter().zip(first..) {
-            self.pinning.count::<G, _>(Lsn(lsn), record);
+        let first_lsn = effects.last_lsn.0 + 1 - effects.records.len() as u64;
+        for (record, lsn) in effects.records.iter().zip(first_lsn..) {
+            self.pinning.count_record::<G, _>(Lsn(lsn), record);
         }
-        self.update_stretch();
+        self.update_timeout_factor();
         self.resolve_own_disk();
         let mut hosts = self.shards.values();
-        if self.hands_over && !hosts.any(|host| host.protocol.hands_over) {
-            self.hands_over = false;
-            let leader = self.leader_elsewhere();
+        if self.is_transfer_pending && !hosts.any(|host| host.protocol.is_transfer_pending) {
+            self.is_transfer_pending = false;
+            let leader = self.remote_leader();
             effects.emit_early(Event::HandedOver { leader }, NO_RECORD);
         }
     }
 
-    fn may_rest(&mut self, after: u8) {
+    fn may_rest(&mut self, idle_heartbeats: u8) {
         for host in self.shards.values_mut() {
-            host.protocol.may_rest(after);
+            host.protocol.may_rest(idle_heartbeats);
         }
     }
 
@@ -253,11 +264,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
-    /// The status of each local shard, with `group` and `node` applied to its replica and its node.
+    /// The status of each local shard, with `describe_group` and `describe_node` applied to its replica and its node.
     pub(super) fn build_status<S, N>(
         &self,
-        group: impl Fn(&G) -> S,
-        node: impl Fn(&C) -> N,
+        describe_group: impl Fn(&G) -> S,
+        describe_node: impl Fn(&C) -> N,
     ) -> Vec<ShardStatus<S, N>> {
         let hosts = self
             .shards
@@ -265,10 +276,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             .map(|(shard, host)| (shard, &host.protocol));
         let status = hosts.map(|(shard, host)| ShardStatus {
             shard: *shard,
-            group: group(host.replica()),
-            run: host.host.0,
-            node: host.hosted_node().map(&node),
-            records: host.records(),
+            group: describe_group(host.replica()),
+            run: host.latest_incarnation.0,
+            node: host.hosted_node().map(&describe_node),
+            records: host.record_count(),
         });
         status.collect()
     }
@@ -276,7 +287,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
 
 // Inputs and outputs of the local shards.
 impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
-    pub(super) fn shard(
+    pub(super) fn step_shard(
         &mut self,
         now: Time,
         shard: NodeId,
@@ -286,14 +297,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let tag = self.tag(shard);
         if let Some(host) = self.shards.get_mut(&shard) {
             host.handle(now, input, &tag, effects);
-            self.spread(now, shard, effects);
+            self.forward_shard_output(now, shard, effects);
         }
     }
 
     fn tag(&self, shard: NodeId) -> ShardTag {
         ShardTag {
             shard,
-            shards: self.config.shards(),
+            shard_count: self.config.shard_count(),
             timeout_factor: self.timeout_factor,
         }
     }
@@ -301,12 +312,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     /// Scales default timeouts so that they outlast the recovery of the largest shard. A machine
     /// sends no heartbeats for any shard while it recovers one. With shorter timeouts, every new
     /// leader would be deposed before it could serve.
-    fn update_stretch(&mut self) {
+    fn update_timeout_factor(&mut self) {
         let hosts = self.shards.values();
-        let pause = hosts.map(|host| host.protocol.recovery_time()).max();
-        if let (Some(timeouts), Some(pause)) = (self.config.timeouts, pause) {
+        let recovery_time = hosts.map(|host| host.protocol.recovery_time()).max();
+        if let (Some(timeouts), Some(recovery_time)) = (self.config.timeouts, recovery_time) {
             // Timeouts tolerate a silence of three round trips.
-            self.timeout_factor = timeouts.stretch(pause / 3);
+            self.timeout_factor = timeouts.stretch(recovery_time / 3);
         }
     }
 
@@ -318,7 +329,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     ) {
         let mut cursor = 0;
         while let Some(shard) = self.next_shard(&mut cursor) {
-            self.shard(now, shard, input.clone(), effects);
+            self.step_shard(now, shard, input.clone(), effects);
         }
     }
 
@@ -330,17 +341,19 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
 
     fn reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
         let hosts = self.shards.values();
-        let total = hosts.map(|host| host.protocol.snapshot_bytes()).sum();
-        let shards = self.shards.len();
+        let total_bytes = hosts.map(|host| host.protocol.snapshot_bytes()).sum();
+        let shard_count = self.shards.len();
         for (shard, host) in &mut self.shards {
             let bytes = host.protocol.snapshot_bytes();
-            host.protocol.may_rewrite = self.pinning.justifies(*shard, bytes, shards, total);
+            host.protocol.may_rewrite_snapshot =
+                self.pinning
+                    .justifies_snapshot(*shard, bytes, shard_count, total_bytes);
         }
         self.step_all_shards(now, &Input::Reclaim(before), effects);
     }
 
     /// The leader of the first local shard that has one. `None` if this machine leads any shard.
-    fn leader_elsewhere(&self) -> Option<NodeId> {
+    fn remote_leader(&self) -> Option<NodeId> {
         let leaders = self.shards.values().filter_map(|host| host.protocol.leader);
         let mut leaders = leaders.peekable();
         let first = leaders.peek().copied();
@@ -348,7 +361,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     }
 
     /// Forwards the messages and events of a shard's replica and node.
-    fn spread(&mut self, now: Time, shard: NodeId, effects: &mut Effects<Self>) {
+    fn forward_shard_output(&mut self, now: Time, shard: NodeId, effects: &mut Effects<Self>) {
         let Some(host) = self.shards.get_mut(&shard) else {
             return;
         };
@@ -356,9 +369,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         if !host.has_messages() {
             return;
         }
-        let mut outgoing = Outgoing::default();
+        let mut outgoing = OutgoingMessages::default();
         host.swap_messages(&mut outgoing);
-        outgoing.post(effects, |to, message, send| match message {
+        outgoing.forward_messages(effects, |to, message, send| match message {
             // The shard's node addresses shards, which must be resolved to machines.
             replicated::Message::FromHosted { run, message } if to != shard => {
                 let from = shard;
@@ -368,7 +381,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                     to,
                     message,
                 };
-                self.address_node(now, to, &message, send);
+                self.route_to_shard(now, to, &message, send);
             }
             replicated::Message::FromHosted { .. } => {}
             message => send(to, Message::Replica { shard, message }),
@@ -380,12 +393,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
 
     fn report_members(&mut self, shard: NodeId, effects: &mut Effects<Self>) {
         let host = self.shards.get(&shard);
-        if let Some((members, index, is_settled)) = host.and_then(|host| host.protocol.members())
-            && self.members.insert(shard, (index, is_settled)) != Some((index, is_settled))
+        if let Some((reported_memberships, index, is_settled)) =
+            host.and_then(|host| host.protocol.members())
+            && self.reported_memberships.insert(shard, (index, is_settled))
+                != Some((index, is_settled))
         {
             let group = Box::new(Group {
                 index,
-                members: members.clone(),
+                members: reported_memberships.clone(),
                 is_settled,
             });
             effects.emit_early(Event::Members { shard, group }, NO_RECORD);
@@ -393,18 +408,29 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     }
 
     /// Notifies the application when a shard's node starts or stops running here.
-    fn report_run(&mut self, shard: NodeId, run: Option<Boot>, effects: &mut Effects<Self>) {
-        let before = match run {
-            Some(run) => self.hosting.insert(shard, run),
-            None => self.hosting.remove(&shard),
+    fn report_incarnation(
+        &mut self,
+        shard: NodeId,
+        incarnation: Option<Boot>,
+        effects: &mut Effects<Self>,
+    ) {
+        let previous_incarnation = match incarnation {
+            Some(incarnation) => self.hosted_incarnations.insert(shard, incarnation),
+            None => self.hosted_incarnations.remove(&shard),
         };
-        if before == run {
+        if previous_incarnation == incarnation {
             return;
         }
-        effects.emit_early(Event::Hosting { shard, run }, NO_RECORD);
+        effects.emit_early(
+            Event::Hosting {
+                shard,
+                run: incarnation,
+            },
+            NO_RECORD,
+        );
     }
 
-    fn request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
+    fn handle_request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
         match request {
             Request::Node {
                 shard,
@@ -413,15 +439,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             } => {
                 // Drop requests from the resource of an earlier incarnation.
                 if let Some(host) = self.shards.get_mut(&shard)
-                    && host.protocol.hosted_run() == Some(run)
+                    && host.protocol.hosted_incarnation() == Some(run)
                 {
-                    host.protocol.hosted(now, Input::Request(request));
+                    host.protocol.step_hosted(now, Input::Request(request));
                 }
             }
             Request::HandOver => {
-                self.hands_over = true;
+                self.is_transfer_pending = true;
                 for (shard, host) in &mut self.shards {
-                    host.protocol.hand_over(self.config.successor(*shard));
+                    host.protocol
+                        .transfer_leadership(self.config.transfer_target(*shard));
                 }
             }
             Request::ChangeMembers {
@@ -434,7 +461,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 }
             }
             Request::Ask { shard, id, body } => {
-                let run = self.route(shard).0.run;
+                let run = self.route(shard).0.incarnation;
                 let message = Message::Ask {
                     shard,
                     run,
@@ -442,7 +469,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                     body,
                 };
                 let send = &mut |to, message| effects.send_early(to, message, NO_RECORD);
-                self.address_node(now, shard, &message, send);
+                self.route_to_shard(now, shard, &message, send);
             }
             Request::Answer {
                 to,
@@ -450,7 +477,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 id,
                 body,
             } => {
-                let Some(run) = self.hosting.get(&shard).copied() else {
+                let Some(run) = self.hosted_incarnations.get(&shard).copied() else {
                     return;
                 };
                 let body = Some(body);

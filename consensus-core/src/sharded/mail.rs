@@ -14,32 +14,35 @@ use bytes::Bytes;
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     /// Addresses a message to another machine, and to the relay if one is needed.
-    fn address(
+    fn route_to_machine(
         &self,
         now: Time,
         machine: NodeId,
         message: <Self as Protocol>::Message,
         send: &mut Sink<'_, Self>,
     ) {
-        let reached = self.reachability.get(&machine);
-        if let Some(relay) = reached.and_then(|reached| reached.relay(now)) {
-            send(relay, self.relayed(now, Some(machine), message.clone()));
+        let reachability = self.reachability.get(&machine);
+        if let Some(relay) = reachability.and_then(|reachability| reachability.relay(now)) {
+            send(
+                relay,
+                self.wrap_for_relay(now, Some(machine), message.clone()),
+            );
         }
         send(machine, message);
     }
 
-    fn relayed(
+    fn wrap_for_relay(
         &self,
         now: Time,
         to: Option<NodeId>,
         message: <Self as Protocol>::Message,
     ) -> <Self as Protocol>::Message {
-        let reached = to.and_then(|to| self.reachability.get(&to));
+        let reachability = to.and_then(|to| self.reachability.get(&to));
         Message::Relayed {
             from: self.config.node,
             to,
             // A message has no addressee only if earlier ones got no reply.
-            is_deaf: reached.is_none_or(|reached| reached.is_silent(now)),
+            is_deaf: reachability.is_none_or(|reachability| reachability.is_silent(now)),
             message: Box::new(message),
         }
     }
@@ -48,14 +51,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     pub(super) fn route(&mut self, shard: NodeId) -> (&mut Route, Option<NodeId>) {
         let local_replica = self.shards.get(&shard).map(|host| &host.protocol);
         let route = self.routes.entry(shard).or_default();
-        if let Some((run, machine)) = local_replica.map(|host| host.host) {
-            route.set_host(run, machine);
+        if let Some((incarnation, machine)) = local_replica.map(|host| host.latest_incarnation) {
+            route.set_host(incarnation, machine);
         }
         (route, local_replica.and_then(|host| host.leader))
     }
 
     /// Addresses a message to the node of `shard`, wherever that may run.
-    pub(super) fn address_node(
+    pub(super) fn route_to_shard(
         &mut self,
         now: Time,
         shard: NodeId,
@@ -74,9 +77,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let route = *route;
         for machine in self.config.placement.machines_of(shard) {
             match route.delivery(now, machine, leader) {
-                Delivery::Direct => self.address(now, machine, message.clone(), send),
-                Delivery::Relayed => send(machine, self.relayed(now, None, message.clone())),
-                Delivery::Closed => {}
+                Delivery::Direct => self.route_to_machine(now, machine, message.clone(), send),
+                Delivery::Relayed => send(machine, self.wrap_for_relay(now, None, message.clone())),
+                Delivery::Skipped => {}
             }
         }
     }
@@ -99,7 +102,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             message,
         } = message
         else {
-            return self.take(now, machine, message, effects);
+            return self.handle_message(now, machine, message, effects);
         };
         let shard = match &*message {
             Message::Ask { shard, .. } | Message::Answer { shard, .. } => *shard,
@@ -112,17 +115,17 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             .get(&shard)
             .and_then(|host| host.protocol.leader);
         let to = match to {
-            None if self.hosting.contains_key(&shard) => Some(self.config.node),
+            None if self.hosted_incarnations.contains_key(&shard) => Some(self.config.node),
             None => leader,
             to => to,
         };
         if to == Some(self.config.node) {
-            let reached = self.reachability.entry(from).or_default();
+            let reachability = self.reachability.entry(from).or_default();
             if from != machine {
-                reached.relayed(now, machine, is_deaf);
+                reachability.on_relayed_message(now, machine, is_deaf);
             }
-            self.take(now, from, *message, effects);
-        } else if let Some(next) = to.filter(|to| from == machine && *to != from) {
+            self.handle_message(now, from, *message, effects);
+        } else if let Some(next_hop) = to.filter(|to| from == machine && *to != from) {
             // Relay only once, or machines that disagree about the leader would forward it forever.
             let message = Message::Relayed {
                 from,
@@ -130,12 +133,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 is_deaf,
                 message,
             };
-            effects.send_early(next, message, NO_RECORD);
+            effects.send_early(next_hop, message, NO_RECORD);
         }
     }
 
     /// Handles a message from `machine` that is addressed to this one.
-    fn take(
+    fn handle_message(
         &mut self,
         now: Time,
         machine: NodeId,
@@ -146,7 +149,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             Message::Relayed { .. } => {}
             Message::Replica { shard, message } => {
                 let from = machine;
-                self.shard(now, shard, Input::Receive { from, message }, effects);
+                self.step_shard(now, shard, Input::Receive { from, message }, effects);
             }
             Message::Node {
                 from,
@@ -163,7 +166,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                     .or_default()
                     .on_message(run, machine);
                 let message = replicated::Message::ToHosted(message);
-                self.shard(now, to, Input::Receive { from, message }, effects);
+                self.step_shard(now, to, Input::Receive { from, message }, effects);
             }
             Message::Ask {
                 shard,
@@ -197,10 +200,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         body: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        let Some(hosted) = self.hosting.get(&shard).copied() else {
+        let Some(hosted_incarnation) = self.hosted_incarnations.get(&shard).copied() else {
             return;
         };
-        if run == hosted {
+        if run == hosted_incarnation {
             let from = machine;
             let event = Event::Asked {
                 from,
@@ -209,8 +212,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 body,
             };
             effects.emit_early(event, NO_RECORD);
-        } else if run < hosted {
-            let (run, body) = (hosted, None);
+        } else if run < hosted_incarnation {
+            let (run, body) = (hosted_incarnation, None);
             let message = Message::Answer {
                 shard,
                 run,
@@ -229,6 +232,6 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         effects: &mut Effects<Self>,
     ) {
         let send = &mut |to, message| effects.send_early(to, message, NO_RECORD);
-        self.address(now, machine, message, send);
+        self.route_to_machine(now, machine, message, send);
     }
 }

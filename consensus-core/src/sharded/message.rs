@@ -76,7 +76,7 @@ pub struct Record<G, C> {
 
 const VERSION: u8 = 1;
 /// The first byte of a relayed message.
-const RELAYED: u8 = 5;
+const KIND_RELAYED: u8 = 5;
 
 impl<G: Wire, C: Wire> Wire for Message<G, C> {
     const VERSION: u8 = VERSION;
@@ -162,7 +162,7 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                 is_deaf,
                 message,
             } => {
-                out.push(RELAYED);
+                out.push(KIND_RELAYED);
                 from.put(out);
                 to.put(out);
                 is_deaf.put(out);
@@ -204,12 +204,16 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                 input.finish("Answer")?;
                 Ok(message)
             }
-            RELAYED => {
+            KIND_RELAYED => {
                 let (from, to) = (Field::take(&mut input)?, Field::take(&mut input)?);
                 let is_deaf = Field::take(&mut input)?;
                 let message = input.rest();
                 // Reject nesting, with which a peer could cause unbounded recursion.
-                if let Some(kind) = message.first().copied().filter(|kind| *kind == RELAYED) {
+                if let Some(kind) = message
+                    .first()
+                    .copied()
+                    .filter(|kind| *kind == KIND_RELAYED)
+                {
                     let what = "a relayed Message";
                     return Err(DecodeError::UnknownKind { kind, what });
                 }

@@ -9,34 +9,39 @@ use crate::{Algorithm, Lsn, NodeId, log::Run, replicated, sorted::SortedMap};
 
 /// The multiple. Evenly loaded shards log about 2.5 times their data between two checkpoints, and so
 /// stay below it.
-const GROWTH: u64 = 3;
+const LOG_GROWTH_FACTOR: u64 = 3;
 /// The padding of a disk write, which is most of the log at a low rate.
-const SYNC_BYTES: u64 = 512;
+const SYNC_PADDING_BYTES: u64 = 512;
 
 /// An estimate of how much the machine has logged since each shard's last snapshot.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pinning {
+pub(super) struct PinnedLogTracker {
     /// The last record that was counted.
-    counted: Lsn,
-    logged: u64,
-    /// The value of `logged` at each shard's last snapshot.
-    snapshots: SortedMap<NodeId, u64>,
+    last_counted_lsn: Lsn,
+    logged_bytes: u64,
+    /// The value of `logged_bytes` at each shard's last snapshot.
+    logged_bytes_at_snapshot: SortedMap<NodeId, u64>,
 }
 
-impl Pinning {
+impl PinnedLogTracker {
     /// Counts the record at `lsn`, unless that was done before.
-    pub(super) fn count<G: Algorithm, C>(&mut self, lsn: Lsn, record: &Record<G::Record, C>) {
-        if lsn <= self.counted {
+    pub(super) fn count_record<G: Algorithm, C>(
+        &mut self,
+        lsn: Lsn,
+        record: &Record<G::Record, C>,
+    ) {
+        if lsn <= self.last_counted_lsn {
             return;
         }
-        self.counted = lsn;
+        self.last_counted_lsn = lsn;
         match &record.record {
             replicated::Record::Group(record) => {
-                self.logged += G::entries(record).map_or(0, Run::payload_bytes) as u64;
+                self.logged_bytes += G::entries(record).map_or(0, Run::payload_bytes) as u64;
             }
             replicated::Record::Snapshot { state, .. } => {
-                self.logged += state.len() as u64;
-                self.snapshots.insert(record.shard, self.logged);
+                self.logged_bytes += state.len() as u64;
+                self.logged_bytes_at_snapshot
+                    .insert(record.shard, self.logged_bytes);
             }
             replicated::Record::Own(_) => {}
         }
@@ -44,21 +49,26 @@ impl Pinning {
 
     /// Counts a completed disk write.
     pub(super) const fn count_sync(&mut self) {
-        self.logged += SYNC_BYTES;
+        self.logged_bytes += SYNC_PADDING_BYTES;
     }
 
     /// Whether `shard` pins enough of the log to justify a snapshot of `bytes`. The machine has
-    /// `shards` replicas, whose snapshots would take `total` bytes.
-    pub(super) fn justifies(
+    /// `shard_count` replicas, whose snapshots would take `total_bytes` bytes.
+    pub(super) fn justifies_snapshot(
         &self,
         shard: NodeId,
         bytes: usize,
-        shards: usize,
-        total: usize,
+        shard_count: usize,
+        total_bytes: usize,
     ) -> bool {
-        let pinned = self.logged - self.snapshots.get(&shard).copied().unwrap_or(0);
+        let pinned_bytes = self.logged_bytes
+            - self
+                .logged_bytes_at_snapshot
+                .get(&shard)
+                .copied()
+                .unwrap_or(0);
         // Every shard may pay for the same stretch of log, so each is charged for all of them.
-        let cost = total.min(bytes.saturating_mul(shards));
-        pinned / GROWTH >= cost as u64
+        let cost = total_bytes.min(bytes.saturating_mul(shard_count));
+        pinned_bytes / LOG_GROWTH_FACTOR >= cost as u64
     }
 }

@@ -26,19 +26,21 @@ impl Placement {
     ) -> Result<Self, String> {
         let machines = Members::new(members.others(node).chain([node]));
         let machines = machines.map_err(|e| e.to_string())?;
-        let all = machines.count();
-        let count = replicas.unwrap_or(all);
-        if count == 0 || count > all {
-            return Err(format!("replicas = {count}: there are {all} machines"));
+        let machine_count = machines.count();
+        let replica_count = replicas.unwrap_or(machine_count);
+        if replica_count == 0 || replica_count > machine_count {
+            return Err(format!(
+                "replicas = {replica_count}: there are {machine_count} machines"
+            ));
         }
         let shards = Members::new((1..=shards).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
         let mut replicas = SortedMap::new();
         for shard in shards.iter() {
-            // Round robin: the replicas of shard n are on `count` consecutive machines, starting at
+            // Round robin: the replicas of shard n are on `replica_count` consecutive machines, starting at
             // the n-th and wrapping around.
-            let first = usize::from(shard.0 - 1) % all;
+            let first_machine_index = usize::from(shard.0 - 1) % machine_count;
             let group = machines.iter().chain(machines.iter());
-            let group = Members::new(group.skip(first).take(count));
+            let group = Members::new(group.skip(first_machine_index).take(replica_count));
             replicas.insert(shard, group.map_err(|e| e.to_string())?);
         }
         Ok(Self {

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 /// The direct link to a machine is considered down after this long without a reply, or without a
 /// direct message while relayed ones arrive.
-pub(super) const SILENCE: Duration = Duration::from_millis(500);
+pub(super) const LINK_SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a peer's request for relaying stays valid. The peer can renew it only when it has
 /// something to send.
 const RELAY_REQUEST_TTL: Duration = Duration::from_secs(10);
@@ -18,10 +18,10 @@ const RELAY_REQUEST_TTL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Reachability {
     /// When the last direct message from the peer arrived.
-    last_heard: Option<Time>,
+    last_direct_at: Option<Time>,
     /// Since when the peer's messages have arrived only through a relay, and through which.
     /// Complete silence proves nothing, because quiesced groups send no messages.
-    indirect: Option<(Time, NodeId)>,
+    relay_only_since: Option<(Time, NodeId)>,
     /// When the peer last reported that it receives no direct messages, and through which relay.
     relay_request: Option<(Time, NodeId)>,
 }
@@ -30,45 +30,48 @@ impl Reachability {
     /// Whether the peer's messages no longer arrive directly. Allows for a relayed message
     /// overtaking its direct copy.
     pub(super) fn is_silent(&self, now: Time) -> bool {
-        self.indirect
-            .is_some_and(|(since, _)| now.since(since) > SILENCE)
+        self.relay_only_since
+            .is_some_and(|(since, _)| now.since(since) > LINK_SILENCE_TIMEOUT)
     }
 
     /// Records a direct message from the peer.
     pub(super) fn on_direct_message(&mut self, now: Time) {
-        (self.last_heard, self.indirect) = (Some(now), None);
+        (self.last_direct_at, self.relay_only_since) = (Some(now), None);
     }
 
-    /// Records a message that arrived through `relay`. `is_deaf`: the peer reports that it receives
+    /// Records a message that arrived through `relay`. `peer_needs_relay`: the peer reports that it receives
     /// no direct messages.
     ///
     /// A relay that neither side needs is not renewed. Otherwise each side would keep the other
     /// relaying forever.
-    pub(super) fn relayed(&mut self, now: Time, relay: NodeId, is_deaf: bool) {
+    pub(super) fn on_relayed_message(&mut self, now: Time, relay: NodeId, peer_needs_relay: bool) {
         if self
-            .last_heard
-            .is_none_or(|last_heard| now.since(last_heard) > SILENCE)
+            .last_direct_at
+            .is_none_or(|last_direct_at| now.since(last_direct_at) > LINK_SILENCE_TIMEOUT)
         {
-            let since = match self.indirect {
-                // The peer has already tried for `SILENCE`, and nothing arrived directly. Mark the
+            let since = match self.relay_only_since {
+                // The peer has already tried for `LINK_SILENCE_TIMEOUT`, and nothing arrived directly. Mark the
                 // link as down now, so that the reply says so and the peer's next message gets
                 // through.
-                _ if is_deaf => self.last_heard.unwrap_or(Time::ZERO),
+                _ if peer_needs_relay => self.last_direct_at.unwrap_or(Time::ZERO),
                 Some((since, _)) => since,
                 None => now,
             };
-            self.indirect = Some((since, relay));
+            self.relay_only_since = Some((since, relay));
         }
-        if is_deaf {
+        if peer_needs_relay {
             self.relay_request = Some((now, relay));
         }
     }
 
     /// The relay through which a copy of each message is sent while either direction is down.
     pub(super) fn relay(&self, now: Time) -> Option<NodeId> {
-        let requests = self.relay_request;
-        let requests = requests.filter(|(since, _)| now.since(*since) <= RELAY_REQUEST_TTL);
-        self.indirect.or(requests).map(|(_, relay)| relay)
+        let relay_request = self.relay_request;
+        let relay_request =
+            relay_request.filter(|(since, _)| now.since(*since) <= RELAY_REQUEST_TTL);
+        self.relay_only_since
+            .or(relay_request)
+            .map(|(_, relay)| relay)
     }
 }
 
@@ -83,57 +86,57 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_is_used_for_as_long_as_one_side_hears_nothing() {
-        let mut reached = Reachability::default();
-        reached.on_direct_message(at(0));
-        assert_eq!(reached.relay(at(0)), None);
+    fn a_relay_is_used_while_either_direction_is_down() {
+        let mut reachability = Reachability::default();
+        reachability.on_direct_message(at(0));
+        assert_eq!(reachability.relay(at(0)), None);
         // The peer reports that it receives nothing, but its own messages arrive.
-        reached.relayed(at(10), RELAY, true);
-        reached.on_direct_message(at(20));
-        assert_eq!(reached.relay(at(20)), Some(RELAY));
+        reachability.on_relayed_message(at(10), RELAY, true);
+        reachability.on_direct_message(at(20));
+        assert_eq!(reachability.relay(at(20)), Some(RELAY));
         // The link has recovered: the peer no longer asks for the relay.
-        reached.relayed(at(400), RELAY, false);
-        reached.on_direct_message(at(10_011));
-        assert_eq!(reached.relay(at(10_011)), None);
+        reachability.on_relayed_message(at(400), RELAY, false);
+        reachability.on_direct_message(at(10_011));
+        assert_eq!(reachability.relay(at(10_011)), None);
         // Nothing arrives directly.
-        reached.relayed(at(12_000), RELAY, false);
-        assert_eq!(reached.relay(at(99_000)), Some(RELAY));
-        reached.on_direct_message(at(99_001));
-        assert_eq!(reached.relay(at(99_001)), None);
+        reachability.on_relayed_message(at(12_000), RELAY, false);
+        assert_eq!(reachability.relay(at(99_000)), Some(RELAY));
+        reachability.on_direct_message(at(99_001));
+        assert_eq!(reachability.relay(at(99_001)), None);
     }
 
     /// By the time the first relayed message arrives, the peer has tried the direct link for
-    /// `SILENCE`.
+    /// `LINK_SILENCE_TIMEOUT`.
     #[test]
-    fn a_machine_whose_requests_go_unheard_learns_immediately_that_its_link_is_cut() {
-        for last_heard in [None, Some(at(2_000))] {
-            let mut reached = Reachability {
-                last_heard,
+    fn a_relay_request_marks_a_silent_link_as_down_immediately() {
+        for last_direct_at in [None, Some(at(2_000))] {
+            let mut reachability = Reachability {
+                last_direct_at,
                 ..Reachability::default()
             };
-            reached.relayed(at(3_000), RELAY, false);
-            assert!(!reached.is_silent(at(3_000)), "it may have come first");
-            reached.relayed(at(3_001), RELAY, true);
-            assert!(reached.is_silent(at(3_001)));
-            reached.on_direct_message(at(3_002));
-            assert!(!reached.is_silent(at(3_002)));
+            reachability.on_relayed_message(at(3_000), RELAY, false);
+            assert!(!reachability.is_silent(at(3_000)), "it may have come first");
+            reachability.on_relayed_message(at(3_001), RELAY, true);
+            assert!(reachability.is_silent(at(3_001)));
+            reachability.on_direct_message(at(3_002));
+            assert!(!reachability.is_silent(at(3_002)));
         }
     }
 
     /// Nothing is sent between transactions, so no heartbeat shows that the link is up.
     #[test]
-    fn machines_that_talk_now_and_then_soon_need_no_relay() {
+    fn relaying_stops_between_machines_with_sporadic_traffic() {
         let mut machines = [Reachability::default(); 2];
         for machine in &mut machines {
             machine.on_direct_message(at(0));
-            machine.relayed(at(1), RELAY, true);
+            machine.on_relayed_message(at(1), RELAY, true);
         }
         for round in 1..=5 {
             let now = at(round * 3_000);
             for (from, to) in [(0, 1), (1, 0)] {
-                let is_deaf = machines[from].is_silent(now);
+                let peer_needs_relay = machines[from].is_silent(now);
                 if let Some(relay) = machines[from].relay(now) {
-                    machines[to].relayed(now, relay, is_deaf);
+                    machines[to].on_relayed_message(now, relay, peer_needs_relay);
                 }
                 // On a high-latency link, the direct copy arrives second.
                 machines[to].on_direct_message(now);

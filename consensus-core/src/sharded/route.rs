@@ -1,6 +1,6 @@
 //! One machine's knowledge of which machine hosts each shard's commit-protocol node.
 
-use super::relay::SILENCE;
+use super::relay::LINK_SILENCE_TIMEOUT;
 use crate::{Boot, NodeId, Time};
 use core::time::Duration;
 
@@ -17,10 +17,10 @@ pub(super) fn transfer_time(bytes: usize) -> Duration {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Route {
     /// The newest known incarnation of the node. `host` is the machine that runs it.
-    pub(super) run: Boot,
+    pub(super) incarnation: Boot,
     host: Option<NodeId>,
     /// When the first and the latest unanswered message were sent, plus their transfer time.
-    unanswered: Option<(Time, Time)>,
+    unanswered_send_times: Option<(Time, Time)>,
 }
 
 /// How a message for a shard's node is sent to one of the shard's replicas.
@@ -31,20 +31,20 @@ pub(super) enum Delivery {
     /// That machine forwards the message unless it runs the node itself.
     Relayed,
     /// The message is not sent to that machine.
-    Closed,
+    Skipped,
 }
 
 impl Route {
     /// Records that a message from the shard's node has arrived from `machine`.
-    pub(super) fn on_message(&mut self, run: Boot, machine: NodeId) {
-        self.set_host(run, Some(machine));
-        self.unanswered = None;
+    pub(super) fn on_message(&mut self, incarnation: Boot, machine: NodeId) {
+        self.set_host(incarnation, Some(machine));
+        self.unanswered_send_times = None;
     }
 
-    /// Records the host of incarnation `run`, as read from the group's log.
-    pub(super) fn set_host(&mut self, run: Boot, machine: Option<NodeId>) {
-        if run >= self.run && machine.is_some() {
-            (self.run, self.host) = (run, machine);
+    /// Records the host of incarnation `incarnation`, as read from the group's log.
+    pub(super) fn set_host(&mut self, incarnation: Boot, machine: Option<NodeId>) {
+        if incarnation >= self.incarnation && machine.is_some() {
+            (self.incarnation, self.host) = (incarnation, machine);
         }
     }
 
@@ -55,23 +55,27 @@ impl Route {
     /// replica is asked to forward the message.
     pub(super) fn delivery(&self, now: Time, machine: NodeId, leader: Option<NodeId>) -> Delivery {
         let is_silent = self
-            .unanswered
-            .is_some_and(|(since, _)| now.since(since) > SILENCE);
+            .unanswered_send_times
+            .is_some_and(|(first_sent_at, _)| now.since(first_sent_at) > LINK_SILENCE_TIMEOUT);
         let is_known = self.host.is_some() || leader.is_some();
         match Some(machine) == self.host || Some(machine) == leader {
             _ if is_silent => Delivery::Relayed,
             true => Delivery::Direct,
             false if !is_known => Delivery::Direct,
-            false => Delivery::Closed,
+            false => Delivery::Skipped,
         }
     }
 
     /// Records that a message of `bytes` is sent.
     pub(super) fn on_sent(&mut self, now: Time, bytes: usize) {
-        let before = self.unanswered;
-        let before = before.filter(|(_, newest)| now.since(*newest) < RETRY_GAP_MAX);
+        let previous_send_times = self.unanswered_send_times;
+        let previous_send_times = previous_send_times
+            .filter(|(_, last_sent_at)| now.since(*last_sent_at) < RETRY_GAP_MAX);
         // No reply can be expected while the message is still in transit.
         let now = now + transfer_time(bytes);
-        self.unanswered = Some((before.map_or(now, |(since, _)| since), now));
+        self.unanswered_send_times = Some((
+            previous_send_times.map_or(now, |(first_sent_at, _)| first_sent_at),
+            now,
+        ));
     }
 }

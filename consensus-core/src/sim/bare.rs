@@ -6,12 +6,12 @@ use crate::{Algorithm, Boot, Input, Lsn, Members, NodeId, Outlet, Protocol, Step
 use alloc::{vec, vec::Vec};
 use core::{fmt, mem};
 
-struct Out<P: Protocol> {
+struct BufferedOutlet<P: Protocol> {
     messages: Vec<(NodeId, P::Message)>,
     events: Vec<P::Event>,
 }
 
-impl<P: Protocol> Outlet<P::Message, P::Event> for Out<P> {
+impl<P: Protocol> Outlet<P::Message, P::Event> for BufferedOutlet<P> {
     fn message(&mut self, to: NodeId, message: P::Message) {
         self.messages.push((to, message));
     }
@@ -25,20 +25,20 @@ struct Node<P: Protocol> {
     protocol: P,
     stepper: Stepper<P>,
     inbox: Vec<Input<P>>,
-    out: Out<P>,
+    out: BufferedOutlet<P>,
 }
 
 impl<P: Protocol> Node<P> {
     /// Handles all queued inputs as one batch. The disk's completion starts the next batch.
-    fn batch(&mut self) {
+    fn process_batch(&mut self) {
         let inputs = self.inbox.drain(..);
         self.stepper
             .step(&mut self.protocol, Time::ZERO, inputs, &mut self.out);
         self.stepper.take_timers().for_each(drop);
-        let (last, _, records) = self.stepper.take_records();
+        let (last_lsn, _, records) = self.stepper.take_records();
         records.for_each(drop);
-        if last > self.stepper.durable() {
-            self.inbox.push(Input::Durable(last));
+        if last_lsn > self.stepper.durable() {
+            self.inbox.push(Input::Durable(last_lsn));
         }
     }
 }
@@ -66,7 +66,7 @@ impl<A: Algorithm> Bare<A> {
                 protocol: A::recover(config, Boot(1), []).expect("an empty disk"),
                 stepper: Stepper::new(Lsn::ZERO),
                 inbox: vec![Input::Start],
-                out: Out {
+                out: BufferedOutlet {
                     messages: Vec::new(),
                     events: Vec::new(),
                 },
@@ -103,7 +103,7 @@ impl<P: Protocol> Bare<P> {
         while self.0.iter().any(|node| !node.inbox.is_empty()) {
             for node_index in 0..self.0.len() {
                 let (node, id) = (&mut self.0[node_index], NodeId(node_index as u16 + 1));
-                node.batch();
+                node.process_batch();
                 let events = node.out.events.drain(..);
                 let requests = events.filter_map(|event| application(id, event));
                 node.inbox.extend(requests.map(Input::Request));

@@ -133,11 +133,14 @@ mod tests {
     #[test]
     fn draws_stay_in_their_range_and_reach_its_ends() {
         let mut rng = Chance::new(1, 1);
-        let mut seen = [0u32; 4];
+        let mut counts = [0u32; 4];
         for _ in 0..4_000 {
-            seen[(rng.within(3..=6) - 3) as usize] += 1;
+            counts[(rng.within(3..=6) - 3) as usize] += 1;
         }
-        assert!(seen.iter().all(|n| (800..1_200).contains(n)), "{seen:?}");
+        assert!(
+            counts.iter().all(|n| (800..1_200).contains(n)),
+            "{counts:?}"
+        );
         assert_eq!(rng.within(7..=7), 7);
         assert_eq!(rng.below(0), 0);
     }
@@ -151,14 +154,14 @@ mod tests {
 
     #[test]
     fn every_purpose_has_a_stream_of_its_own() {
-        let first = |seed, purpose| Chance::new(seed, purpose).bits();
-        assert_eq!(first(1, 2), first(1, 2));
-        assert_ne!(first(1, 2), first(1, 3));
-        assert_ne!(first(1, 2), first(2, 2));
+        let first_draw = |seed, purpose| Chance::new(seed, purpose).bits();
+        assert_eq!(first_draw(1, 2), first_draw(1, 2));
+        assert_ne!(first_draw(1, 2), first_draw(1, 3));
+        assert_ne!(first_draw(1, 2), first_draw(2, 2));
     }
 
     #[test]
-    fn the_hash_sees_order_and_length() {
+    fn the_hash_depends_on_order_and_length() {
         let hash_of = |writes: &[&[u8]]| {
             let mut hash = TraceHash::default();
             writes.iter().for_each(|bytes| hash.write(bytes));

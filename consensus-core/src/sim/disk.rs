@@ -27,14 +27,14 @@ pub enum Keep {
 
 /// The numbers of unsynced records that a crash kept and lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Loss {
+pub(crate) struct CrashLoss {
     pub(crate) kept: u64,
     pub(crate) lost: u64,
 }
 
 /// A stored snapshot.
 #[derive(Clone, Debug)]
-pub(crate) struct File {
+pub(crate) struct SnapshotFile {
     pub(crate) manifest: Manifest,
     pub(crate) chunks: Vec<Bytes>,
 }
@@ -43,26 +43,26 @@ pub(crate) struct File {
 /// their type depends on the algorithm.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
-    first: u64,
-    last: u64,
+    first_lsn: u64,
+    last_lsn: u64,
     /// The last durable record. Invariant: first − 1 ≤ synced ≤ asked ≤ last.
-    synced: u64,
+    synced_lsn: u64,
     /// The last record that a pending sync covers.
     sync_target: u64,
     /// The newest record that messages or events wait for.
-    forced: u64,
+    forced_lsn: u64,
     /// The last record that the invariants have seen.
-    pub(crate) reported: u64,
+    pub(crate) reported_lsn: u64,
     /// The number of pending syncs.
-    pub(crate) outstanding: u32,
+    pub(crate) syncs_in_flight: u32,
     /// There is no space: no sync starts.
-    pub(crate) full: bool,
+    pub(crate) is_full: bool,
     /// The next sync fails.
-    pub(crate) fails: bool,
+    pub(crate) fails_next_sync: bool,
     /// Extra latency of every sync, in nanoseconds.
     pub(crate) extra_latency: u64,
     /// Complete snapshots, oldest first.
-    pub(crate) files: VecDeque<File>,
+    pub(crate) snapshots: VecDeque<SnapshotFile>,
     /// The fault that has made this disk permanently unusable.
     pub(crate) damage: Option<FaultKind>,
 }
@@ -70,191 +70,196 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new() -> Self {
         Self {
-            first: 1,
-            last: 0,
-            synced: 0,
+            first_lsn: 1,
+            last_lsn: 0,
+            synced_lsn: 0,
             sync_target: 0,
-            forced: 0,
-            reported: 0,
-            outstanding: 0,
-            full: false,
-            fails: false,
+            forced_lsn: 0,
+            reported_lsn: 0,
+            syncs_in_flight: 0,
+            is_full: false,
+            fails_next_sync: false,
             extra_latency: 0,
-            files: VecDeque::new(),
+            snapshots: VecDeque::new(),
             damage: None,
         }
     }
 
-    /// Discards all records and snapshots, but not the machine's faults. With `keeps_numbers`, LSNs
+    /// Discards all records and snapshots, but not the machine's faults. With `keeps_lsns`, LSNs
     /// continue, as in a log that other groups share.
-    pub(crate) fn erase(&mut self, keeps_numbers: bool) {
-        let last = if keeps_numbers { self.last } else { 0 };
+    pub(crate) fn erase(&mut self, keeps_lsns: bool) {
+        let last_lsn = if keeps_lsns { self.last_lsn } else { 0 };
         *self = Self {
-            first: last + 1,
-            last,
-            synced: last,
-            sync_target: last,
-            forced: last,
-            reported: last,
-            full: self.full,
+            first_lsn: last_lsn + 1,
+            last_lsn,
+            synced_lsn: last_lsn,
+            sync_target: last_lsn,
+            forced_lsn: last_lsn,
+            reported_lsn: last_lsn,
+            is_full: self.is_full,
             extra_latency: self.extra_latency,
             ..Self::new()
         };
     }
 
     /// Makes the records of a restored log durable, and stores its snapshot.
-    pub(crate) fn seed(&mut self, snapshot: File) {
-        self.cover(self.last());
-        self.keep_file(snapshot);
+    pub(crate) fn finish_restore(&mut self, snapshot: SnapshotFile) {
+        self.mark_synced(self.last_lsn());
+        self.store_snapshot(snapshot);
     }
 
-    pub(crate) fn last(&self) -> Lsn {
-        Lsn(self.last)
+    pub(crate) fn last_lsn(&self) -> Lsn {
+        Lsn(self.last_lsn)
     }
 
-    pub(crate) fn synced(&self) -> Lsn {
-        Lsn(self.synced)
+    pub(crate) fn synced_lsn(&self) -> Lsn {
+        Lsn(self.synced_lsn)
     }
 
     /// The number of records that a crash may lose.
-    pub(crate) fn pending(&self) -> u64 {
-        self.last - self.synced
+    pub(crate) fn unsynced_count(&self) -> u64 {
+        self.last_lsn - self.synced_lsn
     }
 
-    pub(crate) fn first(&self) -> Lsn {
-        Lsn(self.first)
+    pub(crate) fn first_lsn(&self) -> Lsn {
+        Lsn(self.first_lsn)
     }
 
-    pub(crate) fn retained(&self) -> usize {
-        (self.last + 1 - self.first) as usize
+    pub(crate) fn retained_count(&self) -> usize {
+        (self.last_lsn + 1 - self.first_lsn) as usize
     }
 
     /// Returns the LSN of the new record.
     pub(crate) fn append(&mut self) -> Lsn {
-        self.last += 1;
-        self.last()
+        self.last_lsn += 1;
+        self.last_lsn()
     }
 
     pub(crate) fn force(&mut self, upto: Lsn) {
-        self.forced = upto.0;
+        self.forced_lsn = upto.0;
     }
 
     /// Whether output waits for records that no pending sync covers.
     pub(crate) fn needs_sync(&self) -> bool {
-        self.forced > self.sync_target && !self.full
+        self.forced_lsn > self.sync_target && !self.is_full
     }
 
     /// Whether there are records that no pending sync covers.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.last > self.sync_target && !self.full
+        self.last_lsn > self.sync_target && !self.is_full
     }
 
     /// Starts a sync of everything written so far.
     pub(crate) fn start_sync(&mut self) -> Lsn {
-        self.sync_target = self.last;
-        self.outstanding += 1;
+        self.sync_target = self.last_lsn;
+        self.syncs_in_flight += 1;
         Lsn(self.sync_target)
     }
 
     /// Starts a sync of only the records up to `upto`, as if later ones were written while it ran.
     pub(crate) fn start_sync_up_to(&mut self, upto: Lsn) -> Lsn {
-        self.sync_target = upto.0.clamp(self.sync_target, self.last);
-        self.outstanding += 1;
+        self.sync_target = upto.0.clamp(self.sync_target, self.last_lsn);
+        self.syncs_in_flight += 1;
         Lsn(self.sync_target)
     }
 
     /// Ends a sync. Returns whether it made any record durable.
     pub(crate) fn end_sync(&mut self, upto: Lsn) -> bool {
-        self.outstanding -= 1;
-        let has_advanced = upto.0 > self.synced;
-        self.synced = self.synced.max(upto.0);
+        self.syncs_in_flight -= 1;
+        let has_advanced = upto.0 > self.synced_lsn;
+        self.synced_lsn = self.synced_lsn.max(upto.0);
         has_advanced
     }
 
     /// A sync that another group asked for has covered the records up to `upto`.
-    pub(crate) fn cover(&mut self, upto: Lsn) {
+    pub(crate) fn mark_synced(&mut self, upto: Lsn) {
         self.sync_target = self.sync_target.max(upto.0);
-        self.synced = self.synced.max(upto.0);
+        self.synced_lsn = self.synced_lsn.max(upto.0);
     }
 
     /// The oldest durable record that the invariants have not seen.
-    pub(crate) fn unreported(&mut self) -> Option<Lsn> {
-        if self.reported >= self.synced {
+    pub(crate) fn next_unreported(&mut self) -> Option<Lsn> {
+        if self.reported_lsn >= self.synced_lsn {
             return None;
         }
-        self.reported = (self.reported + 1).max(self.first);
-        (self.reported <= self.last).then_some(Lsn(self.reported))
+        self.reported_lsn = (self.reported_lsn + 1).max(self.first_lsn);
+        (self.reported_lsn <= self.last_lsn).then_some(Lsn(self.reported_lsn))
     }
 
-    /// Deletes whole segments, of `segment` records each, that precede `before`.
-    pub(crate) fn release(&mut self, before: Lsn, segment: u64) {
+    /// Deletes whole segments, of `segment_records` records each, that precede `before`.
+    pub(crate) fn release(&mut self, before: Lsn, segment_records: u64) {
         // Never release beyond the synced LSN: the gate holds a release until then.
-        let before = before.0.min(self.synced + 1);
-        while self.first + segment <= before {
-            self.first += segment;
+        let before = before.0.min(self.synced_lsn + 1);
+        while self.first_lsn + segment_records <= before {
+            self.first_lsn += segment_records;
         }
     }
 
     /// Stores a complete, durable snapshot. Old ones are dropped, because only the newest that a
     /// record names is ever read.
-    pub(crate) fn keep_file(&mut self, file: File) {
-        self.files
+    pub(crate) fn store_snapshot(&mut self, file: SnapshotFile) {
+        self.snapshots
             .retain(|existing| existing.manifest.id != file.manifest.id);
-        self.files.push_back(file);
-        if self.files.len() > 8 {
-            self.files.pop_front();
+        self.snapshots.push_back(file);
+        if self.snapshots.len() > 8 {
+            self.snapshots.pop_front();
         }
     }
 
-    pub(crate) fn file(&self, id: SnapshotId) -> Option<&File> {
-        self.files.iter().find(|file| file.manifest.id == id)
+    pub(crate) fn find_snapshot(&self, id: SnapshotId) -> Option<&SnapshotFile> {
+        self.snapshots.iter().find(|file| file.manifest.id == id)
     }
 
-    pub(crate) fn draw_loss(&self, rng: &mut Chance, lost: bool, torn: bool) -> Keep {
-        let pending = self.pending();
+    pub(crate) fn draw_loss(&self, rng: &mut Chance, may_lose: bool, may_tear: bool) -> Keep {
+        let unsynced_count = self.unsynced_count();
         // Most crashes lose or tear the pending writes.
         match rng.below(10) {
             0 => Keep::All,
-            1..=3 if torn && pending > 1 => Keep::Torn(rng.within(1..=pending - 1)),
-            _ if lost => Keep::Synced,
-            _ if torn => Keep::Torn(rng.below(pending + 1)),
+            1..=3 if may_tear && unsynced_count > 1 => {
+                Keep::Torn(rng.within(1..=unsynced_count - 1))
+            }
+            _ if may_lose => Keep::Synced,
+            _ if may_tear => Keep::Torn(rng.below(unsynced_count + 1)),
             _ => Keep::All,
         }
     }
 
     /// A crash of the process.
-    pub(crate) fn crash(&mut self, keep: Keep) -> Loss {
-        let pending = self.pending();
+    pub(crate) fn crash(&mut self, keep: Keep) -> CrashLoss {
+        let unsynced_count = self.unsynced_count();
         let kept_records = match keep {
             Keep::Synced => 0,
-            Keep::All => pending,
-            Keep::Torn(kept_records) => kept_records.min(pending),
+            Keep::All => unsynced_count,
+            Keep::Torn(kept_records) => kept_records.min(unsynced_count),
         };
-        let lost = pending - kept_records;
+        let lost = unsynced_count - kept_records;
 
-        self.last -= lost;
+        self.last_lsn -= lost;
         // A restart syncs all recovered records before anything depends on them.
-        self.synced = self.last;
-        self.sync_target = self.last;
-        self.forced = self.last;
-        self.outstanding = 0;
-        self.fails = false;
-        Loss {
+        self.synced_lsn = self.last_lsn;
+        self.sync_target = self.last_lsn;
+        self.forced_lsn = self.last_lsn;
+        self.syncs_in_flight = 0;
+        self.fails_next_sync = false;
+        CrashLoss {
             kept: kept_records,
             lost,
         }
     }
 
     /// The records in `range` that are durable and have not been deleted.
-    pub(crate) fn readable(&self, range: RangeInclusive<Lsn>) -> impl Iterator<Item = Lsn> + use<> {
-        (range.start().0.max(self.first)..=range.end().0.min(self.synced)).map(Lsn)
+    pub(crate) fn readable_lsns(
+        &self,
+        range: RangeInclusive<Lsn>,
+    ) -> impl Iterator<Item = Lsn> + use<> {
+        (range.start().0.max(self.first_lsn)..=range.end().0.min(self.synced_lsn)).map(Lsn)
     }
 }
 
 /// The records on a [`Disk`].
 pub(crate) struct Records<R> {
     /// The LSN of the oldest record.
-    first: u64,
+    first_lsn: u64,
     records: VecDeque<R>,
 }
 
@@ -262,14 +267,14 @@ impl<R> Index<Lsn> for Records<R> {
     type Output = R;
 
     fn index(&self, lsn: Lsn) -> &R {
-        &self.records[(lsn.0 - self.first) as usize]
+        &self.records[(lsn.0 - self.first_lsn) as usize]
     }
 }
 
 impl<R> Records<R> {
     pub(crate) const fn new() -> Self {
         Self {
-            first: 1,
+            first_lsn: 1,
             records: VecDeque::new(),
         }
     }
@@ -281,23 +286,23 @@ impl<R> Records<R> {
 
     /// Drops the records that `disk` has released, lost or erased.
     pub(crate) fn trim(&mut self, disk: &Disk) {
-        let released = disk.first.saturating_sub(self.first) as usize;
+        let released = disk.first_lsn.saturating_sub(self.first_lsn) as usize;
         self.records.drain(..released.min(self.records.len()));
-        self.records.truncate(disk.retained());
-        self.first = disk.first;
+        self.records.truncate(disk.retained_count());
+        self.first_lsn = disk.first_lsn;
         assert_eq!(
             self.records.len(),
-            disk.retained(),
+            disk.retained_count(),
             "a record was not stored"
         );
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Lsn, &R)> + '_ {
-        let first = self.first;
+        let first_lsn = self.first_lsn;
         self.records
             .iter()
             .enumerate()
-            .map(move |(i, record)| (Lsn(first + i as u64), record))
+            .map(move |(i, record)| (Lsn(first_lsn + i as u64), record))
     }
 }
 
@@ -335,30 +340,33 @@ mod tests {
             (Keep::All, 5),
         ] {
             let mut disk = disk(5, 3);
-            assert_eq!(disk.pending(), 2);
+            assert_eq!(disk.unsynced_count(), 2);
             disk.crash(keep);
             assert_eq!(
                 surviving_records(&disk, 5),
                 (1..=surviving).collect::<Vec<_>>()
             );
-            assert_eq!((disk.last(), disk.pending()), (Lsn(surviving), 0));
+            assert_eq!(
+                (disk.last_lsn(), disk.unsynced_count()),
+                (Lsn(surviving), 0)
+            );
         }
     }
 
     #[test]
-    fn whole_segments_are_forgotten_and_nothing_unsynced() {
+    fn only_whole_synced_segments_are_released() {
         let mut disk = disk(10, 7);
         disk.release(Lsn(6), 2);
-        assert_eq!(disk.first(), Lsn(5));
+        assert_eq!(disk.first_lsn(), Lsn(5));
         disk.release(Lsn(10), 1);
-        assert_eq!(disk.first(), Lsn(8));
+        assert_eq!(disk.first_lsn(), Lsn(8));
         assert_eq!(surviving_records(&disk, 10), [8, 9, 10]);
         disk.erase(false);
         assert!(surviving_records(&disk, 10).is_empty());
     }
 
     #[test]
-    fn the_next_sync_covers_all_that_came_while_one_was_running() {
+    fn the_next_sync_covers_records_appended_during_the_previous_sync() {
         let mut disk = Disk::new();
         disk.append();
         disk.force(Lsn(1));
@@ -368,7 +376,7 @@ mod tests {
         disk.force(Lsn(3));
         assert!(disk.needs_sync());
         assert!(disk.end_sync(first));
-        assert_eq!((disk.start_sync(), disk.synced()), (Lsn(3), Lsn(1)));
+        assert_eq!((disk.start_sync(), disk.synced_lsn()), (Lsn(3), Lsn(1)));
         assert!(!disk.needs_sync());
     }
 }

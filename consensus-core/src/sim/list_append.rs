@@ -17,8 +17,8 @@ use alloc::{
 };
 use bytes::Bytes;
 
-const LISTS: u64 = 5;
-const ACCOUNTS: u64 = 5;
+const LIST_COUNT: u64 = 5;
+const ACCOUNT_COUNT: u64 = 5;
 
 /// The workload of [`Sharded`](crate::sharded::Sharded): transfers between accounts on all shards,
 /// list appends, and atomic reads of all keys.
@@ -27,55 +27,61 @@ const ACCOUNTS: u64 = 5;
 /// transactions took effect. The account `total` holds the sum of all deposits.
 #[derive(Debug, Default)]
 pub struct ListAppend {
-    newest: u64,
+    last_transaction: u64,
     entries: SortedMap<u64, Entry>,
     /// Each client's pending transaction number and, for a read, its keys.
     pending: SortedMap<u32, (u64, Option<Vec<Bytes>>)>,
     /// The lists that each client last read, with their versions.
-    seen: SortedMap<u32, Vec<(u64, Item)>>,
-    snapshots: u64,
-    broken: Option<Violation>,
+    last_read_lists: SortedMap<u32, Vec<(u64, Item)>>,
+    audit_count: u64,
+    violation: Option<Violation>,
 }
 
-fn list(number: u64) -> Bytes {
+fn list_key(number: u64) -> Bytes {
     format!("list {number}").into()
 }
 
-fn account(number: u64) -> Bytes {
+fn account_key(number: u64) -> Bytes {
     format!("account {number}").into()
 }
 
-fn total() -> Bytes {
+fn total_key() -> Bytes {
     Bytes::from_static(b"total")
 }
 
 /// All keys: the lists, the accounts and the total.
 fn all_keys() -> Vec<Bytes> {
-    let accounts = (0..ACCOUNTS).map(account);
-    (0..LISTS)
-        .map(list)
+    let accounts = (0..ACCOUNT_COUNT).map(account_key);
+    (0..LIST_COUNT)
+        .map(list_key)
         .chain(accounts)
-        .chain([total()])
+        .chain([total_key()])
         .collect()
 }
 
-fn elements(value: Option<&Bytes>) -> Vec<u64> {
+fn decode_elements(value: Option<&Bytes>) -> Vec<u64> {
     let bytes = value.map(|value| &value[..]).unwrap_or_default();
     let (numbers, _) = bytes.as_chunks::<8>();
     numbers.iter().map(|n| u64::from_le_bytes(*n)).collect()
 }
 
-fn number(value: Option<&Bytes>) -> i64 {
+fn parse_balance(value: Option<&Bytes>) -> i64 {
     let text = value.map_or("0".into(), |value| String::from_utf8_lossy(value));
     text.parse().expect("accounts hold numbers")
 }
 
 impl ListAppend {
-    fn begin(&mut self, client: u32, now: Time, reads: Option<Vec<Bytes>>) -> &mut Entry {
-        self.newest += 1;
-        self.pending.insert(client, (self.newest, reads));
-        self.entries.entry(self.newest).or_insert(Entry {
-            element: self.newest,
+    fn record_invocation(
+        &mut self,
+        client: u32,
+        now: Time,
+        read_keys: Option<Vec<Bytes>>,
+    ) -> &mut Entry {
+        self.last_transaction += 1;
+        self.pending
+            .insert(client, (self.last_transaction, read_keys));
+        self.entries.entry(self.last_transaction).or_insert(Entry {
+            element: self.last_transaction,
             invoked: now,
             returned: None,
             appended: Vec::new(),
@@ -83,20 +89,20 @@ impl ListAppend {
         })
     }
 
-    fn read(&mut self, client: u32, now: Time, keys: Vec<Bytes>) -> Bytes {
-        self.begin(client, now, Some(keys.clone()));
+    fn begin_read(&mut self, client: u32, now: Time, keys: Vec<Bytes>) -> Bytes {
+        self.record_invocation(client, now, Some(keys.clone()));
         encode(&Operation::Read { keys })
     }
 
     /// Checks that a read of all keys is consistent: the accounts must sum to the total.
     fn audit(&mut self, items: &[Item]) {
-        let value = |item: &Item| number(item.value.as_ref());
-        let accounts = &items[LISTS as usize..];
-        let sum: i64 = accounts[..ACCOUNTS as usize].iter().map(value).sum();
-        let total = value(&accounts[ACCOUNTS as usize]);
-        self.snapshots += 1;
+        let value = |item: &Item| parse_balance(item.value.as_ref());
+        let accounts = &items[LIST_COUNT as usize..];
+        let sum: i64 = accounts[..ACCOUNT_COUNT as usize].iter().map(value).sum();
+        let total = value(&accounts[ACCOUNT_COUNT as usize]);
+        self.audit_count += 1;
         if sum != total {
-            self.broken.get_or_insert(Violation {
+            self.violation.get_or_insert(Violation {
                 property: "conserved_totals",
                 detail: format!("accounts hold {sum} together, and {total} was paid in"),
             });
@@ -108,35 +114,36 @@ impl Workload for ListAppend {
     fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
         let percentile = rng.below(100);
         if percentile < 25 {
-            return self.read(client, now, all_keys());
+            return self.begin_read(client, now, all_keys());
         }
         if percentile < 40 {
-            let first = rng.below(LISTS);
-            let keys = (0..=rng.below(2)).map(|offset| list((first + offset) % LISTS));
-            return self.read(client, now, keys.collect());
+            let first_list = rng.below(LIST_COUNT);
+            let keys =
+                (0..=rng.below(2)).map(|offset| list_key((first_list + offset) % LIST_COUNT));
+            return self.begin_read(client, now, keys.collect());
         }
         let mut steps = Vec::new();
-        let mut read = Vec::new();
+        let mut read_lists = Vec::new();
         if percentile < 60 {
             // Make the transaction conditional on keys that the client has read.
-            for (key, item) in self.seen.remove(&client).unwrap_or_default() {
+            for (key, item) in self.last_read_lists.remove(&client).unwrap_or_default() {
                 let version = item.version;
-                let elements = elements(item.value.as_ref());
-                read.push((key, elements));
+                let elements = decode_elements(item.value.as_ref());
+                read_lists.push((key, elements));
                 steps.push(Step::Expect {
-                    key: list(key),
+                    key: list_key(key),
                     version,
                 });
             }
         }
         let amount = rng.within(1..=5) as i64;
-        let from = rng.below(ACCOUNTS);
+        let from = rng.below(ACCOUNT_COUNT);
         let (debit, credit) = match rng.one_in(1, 3) {
-            true => (account(from), total()),
-            false => (account(from), account((from + 1) % ACCOUNTS)),
+            true => (account_key(from), total_key()),
+            false => (account_key(from), account_key((from + 1) % ACCOUNT_COUNT)),
         };
         // A deposit increases both its account and the total.
-        let sign = if credit == total() { 1 } else { -1 };
+        let sign = if credit == total_key() { 1 } else { -1 };
         steps.push(Step::Add {
             key: debit,
             amount: sign * amount,
@@ -145,13 +152,15 @@ impl Workload for ListAppend {
             key: credit,
             amount,
         });
-        let first = rng.below(LISTS);
-        let appended: Vec<u64> = (0..=rng.below(3)).map(|n| (first + n) % LISTS).collect();
-        let entry = self.begin(client, now, None);
-        (entry.appended, entry.read) = (appended.clone(), read);
+        let first_list = rng.below(LIST_COUNT);
+        let appended_lists: Vec<u64> = (0..=rng.below(3))
+            .map(|n| (first_list + n) % LIST_COUNT)
+            .collect();
+        let entry = self.record_invocation(client, now, None);
+        (entry.appended, entry.read) = (appended_lists.clone(), read_lists);
         let value = Bytes::copy_from_slice(&entry.element.to_le_bytes());
-        steps.extend(appended.iter().map(|key| Step::Append {
-            key: list(*key),
+        steps.extend(appended_lists.iter().map(|key| Step::Append {
+            key: list_key(*key),
             value: value.clone(),
         }));
         if rng.one_in(1, 2) {
@@ -179,16 +188,16 @@ impl Workload for ListAppend {
             (Some(Outcome::Values { items }), Some(keys)) => {
                 entry.returned = Some(now);
                 let lists = keys.iter().zip(&items).filter_map(|(key, item)| {
-                    let list = (0..LISTS).find(|number| list(*number) == *key)?;
+                    let list = (0..LIST_COUNT).find(|number| list_key(*number) == *key)?;
                     Some((list, item.clone()))
                 });
                 let lists: Vec<_> = lists.collect();
                 let read = lists.iter();
-                let read = read.map(|(key, item)| (*key, elements(item.value.as_ref())));
+                let read = read.map(|(key, item)| (*key, decode_elements(item.value.as_ref())));
                 entry.read = read.collect();
-                let seen = lists.into_iter().take(2).collect();
-                self.seen.insert(client, seen);
-                if keys.len() > LISTS as usize {
+                let last_read_lists = lists.into_iter().take(2).collect();
+                self.last_read_lists.insert(client, last_read_lists);
+                if keys.len() > LIST_COUNT as usize {
                     self.audit(&items);
                 }
             }
@@ -204,12 +213,12 @@ impl Workload for ListAppend {
     }
 
     fn ask(&mut self, client: u32, now: Time, _: Bytes) {
-        self.begin(client, now, Some(all_keys()));
+        self.record_invocation(client, now, Some(all_keys()));
     }
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
-        if let Some(broken) = &self.broken {
-            return Err(broken.clone());
+        if let Some(violation) = &self.violation {
+            return Err(violation.clone());
         }
         let entries: Vec<Entry> = self.entries.values().cloned().collect();
         let count = serializable::check(&entries).map_err(|error| Violation {
@@ -218,7 +227,7 @@ impl Workload for ListAppend {
         })?;
         Ok(vec![
             ("strict_serializability", count as u64),
-            ("conserved_totals", self.snapshots),
+            ("conserved_totals", self.audit_count),
         ])
     }
 }

@@ -23,7 +23,7 @@ pub fn hold<A: Algorithm>(
     for seed in seeds {
         let outcome = run_with::<A>(seed, settings, adjust, None);
         if let Some(violation) = &outcome.violation {
-            let replay_hint = how_to_replay::<A>(&outcome, settings, adjust);
+            let replay_hint = replay_instructions::<A>(&outcome, settings, adjust);
             panic!("{violation}\n{}\n{replay_hint}", outcome.drawn);
         }
         sum.add(&outcome);
@@ -62,9 +62,9 @@ pub(super) fn check_reports(
     let (mut sum, mut all_tasks) = (RunReport::default(), Vec::new());
     for (tasks, RunReport { outcome, operated }) in reports {
         if let Some(violation) = &outcome.violation {
-            let (seed, drawn) = (outcome.seed, &outcome.drawn);
+            let (seed, drawn_config) = (outcome.seed, &outcome.drawn);
             panic!(
-                "seed {seed}: {violation}\n{drawn}\nreplay with the seeds {seed}..{}",
+                "seed {seed}: {violation}\n{drawn_config}\nreplay with the seeds {seed}..{}",
                 seed.saturating_add(1)
             );
         }
@@ -72,24 +72,34 @@ pub(super) fn check_reports(
         sum.operated.add(&operated);
         all_tasks.push(tasks);
     }
-    let (count, done) = (all_tasks.len() as u64, &sum.operated);
-    println!("{count} seeds: {:?}, {done:?}", sum.outcome.checks);
+    let (seed_count, operator_counts) = (all_tasks.len() as u64, &sum.operated);
+    println!(
+        "{seed_count} seeds: {:?}, {operator_counts:?}",
+        sum.outcome.checks
+    );
     all_tasks.dedup();
     for tasks in all_tasks.into_iter().flatten() {
         let is_enough = match tasks {
-            OperatorTasks::All => 10 * done.quorum_lost <= count,
+            OperatorTasks::All => 10 * operator_counts.quorum_lost <= seed_count,
             OperatorTasks::ReplaceNodes => {
-                done.added.min(done.removed).min(done.transferred) > count / 3
+                operator_counts
+                    .added
+                    .min(operator_counts.removed)
+                    .min(operator_counts.transferred)
+                    > seed_count / 3
             }
-            OperatorTasks::ReplaceDisks => done.readmitted > count / 3,
+            OperatorTasks::ReplaceDisks => operator_counts.readmitted > seed_count / 3,
         };
-        assert!(is_enough, "{count} seeds have tested too little: {done:?}");
+        assert!(
+            is_enough,
+            "{seed_count} seeds have tested too little: {operator_counts:?}"
+        );
     }
     sum
 }
 
 /// The name of a type as a test would write it.
-fn name_of<A>() -> &'static str {
+fn short_type_name<A>() -> &'static str {
     let path = type_name::<A>();
     match path.contains('<') {
         true => path,
@@ -99,7 +109,7 @@ fn name_of<A>() -> &'static str {
 
 /// The call that replays a seed, and the command if there is one. No command can change the time
 /// limits or the drawn options.
-fn how_to_replay<A: Algorithm>(
+fn replay_instructions<A: Algorithm>(
     outcome: &Outcome,
     settings: &Settings,
     adjust: &dyn Fn(&mut A::Options),
@@ -107,16 +117,17 @@ fn how_to_replay<A: Algorithm>(
     let seed = outcome.seed;
     let members = Members::new((1..=outcome.nodes as u16).map(NodeId));
     let is_adjusted = members.is_ok_and(|members| {
-        let drawn = draw_options::<A>(seed, &members);
-        let mut adjusted = drawn.clone();
-        adjust(&mut adjusted);
-        format!("{adjusted:?}") != format!("{drawn:?}")
+        let drawn_options = draw_options::<A>(seed, &members);
+        let mut adjusted_options = drawn_options.clone();
+        adjust(&mut adjusted_options);
+        format!("{adjusted_options:?}") != format!("{drawn_options:?}")
     });
     let defaults = Settings::default();
-    let has_limits = (settings.safety, settings.liveness) != (defaults.safety, defaults.liveness);
-    let name = name_of::<A>();
+    let has_custom_limits =
+        (settings.safety, settings.liveness) != (defaults.safety, defaults.liveness);
+    let name = short_type_name::<A>();
     let call = format!("run_with::<{name}>({seed}, &settings, &adjust, None)");
-    if is_adjusted || has_limits {
+    if is_adjusted || has_custom_limits {
         return format!(
             "this test changes the drawn options or the time limits, which no command does; replay with its settings \
              and its `adjust`: {call}"
@@ -176,10 +187,10 @@ impl Outcome {
             "too few kinds of fault were injected: {:?}",
             self.faults
         );
-        let answered = self.operations - self.unknown;
+        let completed_count = self.operations - self.unknown;
         assert!(
-            answered > operations,
-            "too few operations completed: {answered}"
+            completed_count > operations,
+            "too few operations completed: {completed_count}"
         );
     }
 

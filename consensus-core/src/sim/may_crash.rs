@@ -31,18 +31,18 @@ struct Crash;
 /// The crash unwinds like a panic, so destructors run. An open transaction's destructor must roll
 /// it back.
 pub fn may_crash() {
-    let crashes = CHANCE.with_borrow_mut(|rng| {
+    let should_crash = CHANCE.with_borrow_mut(|rng| {
         let rng = rng.as_mut();
         rng.is_some_and(|rng| rng.one_in(1, CRASH_ONE_IN))
     });
-    if crashes {
+    if should_crash {
         resume_unwind(Box::new(Crash));
     }
 }
 
 /// Runs a node's work. Returns false if the node crashed during it.
 #[inline]
-pub(super) fn survives(rng: &mut Option<Chance>, work: impl FnOnce()) -> bool {
+pub(super) fn run_with_crashes(rng: &mut Option<Chance>, work: impl FnOnce()) -> bool {
     if rng.is_none() {
         work();
         return true;
@@ -58,11 +58,11 @@ pub(super) fn survives(rng: &mut Option<Chance>, work: impl FnOnce()) -> bool {
 }
 
 /// Runs `work` with [`may_crash`] disabled.
-pub(super) fn undisturbed<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn without_crashes<T>(work: impl FnOnce() -> T) -> T {
     let rng = CHANCE.take();
-    let done = work();
+    let result = work();
     CHANCE.set(rng);
-    done
+    result
 }
 
 #[cfg(test)]
@@ -73,12 +73,12 @@ mod tests {
     fn only_a_simulated_node_crashes() {
         (0..10 * CRASH_ONE_IN).for_each(|_| may_crash());
         let mut rng = None;
-        assert!(survives(&mut rng, may_crash));
+        assert!(run_with_crashes(&mut rng, may_crash));
         rng = Some(Chance::new(1, 1));
         let work = || (0..100 * CRASH_ONE_IN).for_each(|_| may_crash());
-        assert!(!survives(&mut rng, work));
+        assert!(!run_with_crashes(&mut rng, work));
         assert!(rng.is_some());
-        assert!(survives(&mut rng, || undisturbed(work)));
+        assert!(run_with_crashes(&mut rng, || without_crashes(work)));
         assert!(rng.is_some());
         (0..10 * CRASH_ONE_IN).for_each(|_| may_crash());
     }

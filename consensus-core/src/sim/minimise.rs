@@ -36,23 +36,23 @@ impl Minimal {
 #[must_use]
 pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
     let defaults = Settings::default();
-    let mut line = format!("cargo xtask sim --algorithm {algorithm} --seed {seed}");
+    let mut command = format!("cargo xtask sim --algorithm {algorithm} --seed {seed}");
     if let Some(nodes) = settings.nodes {
-        line.push_str(&format!(" --nodes {nodes}"));
+        command.push_str(&format!(" --nodes {nodes}"));
     }
     if settings.operations != defaults.operations {
-        line.push_str(&format!(" --operations {}", settings.operations));
+        command.push_str(&format!(" --operations {}", settings.operations));
     }
     if settings.faults != KINDS {
-        let words: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();
-        let words = if words.is_empty() {
+        let fault_names: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();
+        let fault_names = if fault_names.is_empty() {
             String::from("none")
         } else {
-            words.join(",")
+            fault_names.join(",")
         };
-        line.push_str(&format!(" --faults {words}"));
+        command.push_str(&format!(" --faults {fault_names}"));
     }
-    line
+    command
 }
 
 /// Shrinks a failing run. `rerun` reruns the same seed with different settings. Each fault kind has
@@ -61,34 +61,34 @@ pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
 /// Returns `None` if the run does not fail with `settings`.
 #[must_use]
 pub fn minimise(settings: &Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> Option<Minimal> {
-    let mut best = Shrinker {
+    let mut shrinker = Shrinker {
         settings: Settings {
             trace: false,
             ..settings.clone()
         },
         outcome: rerun(settings),
         property: "",
-        tried: 1,
+        attempts: 1,
     };
-    best.property = best.outcome.violation.as_ref()?.property;
+    shrinker.property = shrinker.outcome.violation.as_ref()?.property;
     // Start from the fault kinds that this run actually drew. A subset of the default list would
     // count as an explicit request, and enable kinds outside the algorithm's assumptions.
-    if let Some(drawn) = best.outcome.drawn_faults() {
-        best.settings.faults = drawn;
+    if let Some(drawn_faults) = shrinker.outcome.drawn_faults() {
+        shrinker.settings.faults = drawn_faults;
     }
-    best.faults(rerun);
-    best.operations(rerun);
-    best.nodes(rerun);
-    best.faults(rerun);
+    shrinker.shrink_faults(rerun);
+    shrinker.shrink_operations(rerun);
+    shrinker.shrink_nodes(rerun);
+    shrinker.shrink_faults(rerun);
     let settings = Settings {
         trace: true,
-        ..best.settings
+        ..shrinker.settings
     };
     let outcome = rerun(&settings);
     Some(Minimal {
         settings,
         outcome,
-        tried: best.tried + 1,
+        tried: shrinker.attempts + 1,
     })
 }
 
@@ -96,34 +96,34 @@ struct Shrinker {
     settings: Settings,
     outcome: Outcome,
     property: &'static str,
-    tried: u32,
+    attempts: u32,
 }
 
 impl Shrinker {
-    /// Adopts `smaller` if it violates the same property in no more events.
-    fn try_smaller(&mut self, smaller: Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> bool {
-        self.tried += 1;
-        let outcome = rerun(&smaller);
-        let breaks = outcome
+    /// Adopts `candidate` if it violates the same property in no more events.
+    fn try_smaller(&mut self, candidate: Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> bool {
+        self.attempts += 1;
+        let outcome = rerun(&candidate);
+        let violated_property = outcome
             .violation
             .as_ref()
             .map(|violation| violation.property);
-        if breaks != Some(self.property) || outcome.events > self.outcome.events {
+        if violated_property != Some(self.property) || outcome.events > self.outcome.events {
             return false;
         }
-        self.settings = smaller;
+        self.settings = candidate;
         self.outcome = outcome;
         true
     }
 
     /// Removes fault kinds in halves first, down to one at a time.
-    fn faults(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
-        let mut piece = self.settings.faults.len().div_ceil(2);
-        while piece > 0 {
+    fn shrink_faults(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
+        let mut chunk_len = self.settings.faults.len().div_ceil(2);
+        while chunk_len > 0 {
             let mut position = 0;
             while position < self.settings.faults.len() {
                 let mut faults: Vec<FaultKind> = self.settings.faults.clone();
-                faults.drain(position..(position + piece).min(faults.len()));
+                faults.drain(position..(position + chunk_len).min(faults.len()));
                 if !self.try_smaller(
                     Settings {
                         faults,
@@ -131,14 +131,14 @@ impl Shrinker {
                     },
                     rerun,
                 ) {
-                    position += piece;
+                    position += chunk_len;
                 }
             }
-            piece /= 2;
+            chunk_len /= 2;
         }
     }
 
-    fn operations(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
+    fn shrink_operations(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
         let (mut low, mut high) = (0, self.settings.operations);
         while low + 1 < high {
             let operations = low + (high - low) / 2;
@@ -156,7 +156,7 @@ impl Shrinker {
         }
     }
 
-    fn nodes(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
+    fn shrink_nodes(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
         for nodes in 2..self.outcome.nodes {
             if self.try_smaller(
                 Settings {

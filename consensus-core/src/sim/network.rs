@@ -8,11 +8,11 @@ use alloc::{vec, vec::Vec};
 #[derive(Clone, Debug, Default)]
 struct Link {
     /// The number of active faults that close the link.
-    closed: u16,
+    close_count: u16,
     /// No message arrives before this time.
-    clogged: u64,
+    clogged_until: u64,
     /// Arrival time of the last message sent, to preserve order.
-    latest: u64,
+    last_arrival_at: u64,
     /// Extra delay of every message on this link.
     extra_delay: u64,
 }
@@ -74,7 +74,7 @@ pub(crate) struct Delivery {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FaultCounts {
     pub(crate) dropped: u64,
-    pub(crate) doubled: u64,
+    pub(crate) duplicated: u64,
     pub(crate) reordered: u64,
     pub(crate) delayed: u64,
     pub(crate) blocked: u64,
@@ -82,22 +82,22 @@ pub(crate) struct FaultCounts {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
-    count: usize,
+    node_count: usize,
     links: Vec<Link>,
     pub(crate) config: NetworkConfig,
     /// Links between these nodes are immune to faults. They form the core of the liveness phase.
-    pub(crate) protected: Vec<bool>,
+    pub(crate) is_protected: Vec<bool>,
     pub(crate) fault_counts: FaultCounts,
     rng: Chance,
 }
 
 impl Network {
-    pub(crate) fn new(count: usize, config: NetworkConfig, rng: Chance) -> Self {
+    pub(crate) fn new(node_count: usize, config: NetworkConfig, rng: Chance) -> Self {
         Self {
-            count,
-            links: vec![Link::default(); count * count],
+            node_count,
+            links: vec![Link::default(); node_count * node_count],
             config,
-            protected: vec![false; count],
+            is_protected: vec![false; node_count],
             fault_counts: FaultCounts::default(),
             rng,
         }
@@ -105,46 +105,46 @@ impl Network {
 
     /// Closes the link from `from` to `to`. Calls nest.
     pub(crate) fn close(&mut self, from: usize, to: usize) {
-        self.links[from * self.count + to].closed += 1;
+        self.links[from * self.node_count + to].close_count += 1;
     }
 
     /// Undoes one [`close`](Self::close).
     pub(crate) fn open(&mut self, from: usize, to: usize) {
-        let link = &mut self.links[from * self.count + to];
-        link.closed = link.closed.saturating_sub(1);
+        let link = &mut self.links[from * self.node_count + to];
+        link.close_count = link.close_count.saturating_sub(1);
     }
 
     pub(crate) fn clog(&mut self, from: usize, to: usize, until: u64) {
-        let link = &mut self.links[from * self.count + to];
-        link.clogged = link.clogged.max(until);
+        let link = &mut self.links[from * self.node_count + to];
+        link.clogged_until = link.clogged_until.max(until);
     }
 
     /// Adds `extra_delay` to the delay of every message on this link.
-    pub(crate) fn lengthen(&mut self, from: usize, to: usize, extra_delay: u64) {
-        self.links[from * self.count + to].extra_delay = extra_delay;
+    pub(crate) fn set_extra_delay(&mut self, from: usize, to: usize, extra_delay: u64) {
+        self.links[from * self.node_count + to].extra_delay = extra_delay;
     }
 
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
-        self.links[from * self.count + to].closed == 0
+        self.links[from * self.node_count + to].close_count == 0
     }
 
     /// Copies the faults of `other`, whose messages share the same links.
-    pub(crate) fn follow(&mut self, other: &Self) {
+    pub(crate) fn copy_faults_from(&mut self, other: &Self) {
         self.config.clone_from(&other.config);
         for (link, other) in self.links.iter_mut().zip(&other.links) {
-            (link.closed, link.clogged) = (other.closed, other.clogged);
+            (link.close_count, link.clogged_until) = (other.close_count, other.clogged_until);
         }
     }
 
     /// Opens every link among `core` and protects it from network faults.
     pub(crate) fn protect(&mut self, core: &[usize]) {
         for &from in core {
-            self.protected[from] = true;
+            self.is_protected[from] = true;
             for &to in core {
-                let link = &mut self.links[from * self.count + to];
-                let longer = link.extra_delay;
+                let link = &mut self.links[from * self.node_count + to];
+                let extra_delay = link.extra_delay;
                 *link = Link {
-                    extra_delay: longer,
+                    extra_delay,
                     ..Link::default()
                 };
             }
@@ -159,13 +159,13 @@ impl Network {
         to: usize,
         kind: &'static str,
     ) -> Delivery {
-        let link = &mut self.links[from * self.count + to];
-        if link.closed > 0 {
+        let link = &mut self.links[from * self.node_count + to];
+        if link.close_count > 0 {
             self.fault_counts.blocked += 1;
             return Delivery::default();
         }
         let config = &self.config;
-        let is_protected = self.protected[from] && self.protected[to];
+        let is_protected = self.is_protected[from] && self.is_protected[to];
         // One random value decides all faults, using 16 bits for each.
         let bits = if is_protected {
             u64::MAX
@@ -186,21 +186,21 @@ impl Network {
         } else {
             self.rng.below(2 * config.jitter)
         };
-        let slower = if is_protected { 1 } else { config.slower };
-        let mut arrives_at = now + (config.least + link.extra_delay + jitter) * slower;
-        if slower > 1 || link.clogged > arrives_at {
+        let delay_factor = if is_protected { 1 } else { config.slower };
+        let mut arrives_at = now + (config.least + link.extra_delay + jitter) * delay_factor;
+        if delay_factor > 1 || link.clogged_until > arrives_at {
             self.fault_counts.delayed += 1;
-            arrives_at = arrives_at.max(link.clogged);
+            arrives_at = arrives_at.max(link.clogged_until);
         }
         if hit(config.reorder, 1) {
             self.fault_counts.reordered += 1;
             arrives_at += self.rng.exponential(4 * (config.least + config.jitter));
         } else if config.ordered {
-            arrives_at = arrives_at.max(link.latest);
-            link.latest = arrives_at;
+            arrives_at = arrives_at.max(link.last_arrival_at);
+            link.last_arrival_at = arrives_at;
         }
         let duplicate_at = hit(config.dup, 2).then(|| {
-            self.fault_counts.doubled += 1;
+            self.fault_counts.duplicated += 1;
             arrives_at + self.rng.exponential(config.echo)
         });
         Delivery {
@@ -246,23 +246,23 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_kept_and_spare_other_kinds_and_the_core() {
+    fn the_drop_rate_applies_only_to_its_kind_and_to_unprotected_links() {
         let drop = Rate(250_000);
         let mut network = network(NetworkConfig {
             drop,
             only: Some("X"),
             ..NetworkConfig::constant(7)
         });
-        let lost = |network: &mut Network, to, kind| {
+        let count_lost = |network: &mut Network, to, kind| {
             (0..10_000)
                 .filter(|_| network.route(0, 0, to, kind).arrives_at.is_none())
                 .count()
         };
-        assert!((2_300..2_700).contains(&lost(&mut network, 1, "X")));
-        assert_eq!(lost(&mut network, 1, "Y"), 0);
+        assert!((2_300..2_700).contains(&count_lost(&mut network, 1, "X")));
+        assert_eq!(count_lost(&mut network, 1, "Y"), 0);
         network.protect(&[0, 1]);
-        assert_eq!(lost(&mut network, 1, "X"), 0);
-        assert!(lost(&mut network, 2, "X") > 0);
+        assert_eq!(count_lost(&mut network, 1, "X"), 0);
+        assert!(count_lost(&mut network, 2, "X") > 0);
     }
 
     #[test]
@@ -273,14 +273,14 @@ mod tests {
             ..NetworkConfig::constant(7)
         };
         let mut network = network(config);
-        let mut latest = 0;
+        let mut last_arrival_at = 0;
         for now in 0..1_000 {
             let arrives_at = network
                 .route(now, 0, 1, "X")
                 .arrives_at
                 .expect("nothing is lost");
-            assert!(arrives_at >= latest);
-            latest = arrives_at;
+            assert!(arrives_at >= last_arrival_at);
+            last_arrival_at = arrives_at;
         }
     }
 }

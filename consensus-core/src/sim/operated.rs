@@ -2,9 +2,9 @@
 
 use super::{
     chance::Chance,
-    operator::{Duties, NodeKind, Operator},
+    operator::{AllowedActions, NodeKind, Operator},
     options::OperatorTasks,
-    phases::Clients,
+    phases::ClientConfig,
     run::Settings,
     subject::{Subject, WorldPlan},
     world::{AnyWorld, BootstrapDisks, DriverBug, Identities, purpose},
@@ -13,41 +13,44 @@ use crate::{Contract, fault::FaultKind};
 use alloc::{boxed::Box, string::String, vec::Vec};
 use core::time::Duration;
 
-const MILLI: u64 = 1_000_000;
+const NANOS_PER_MS: u64 = 1_000_000;
 /// The longest mean interval between operations, over all clients.
-const SLOWEST_PACE: u64 = 60 * MILLI;
+const OPERATION_INTERVAL_MAX: u64 = 60 * NANOS_PER_MS;
 
 /// The operator keeps nodes down, so a seed with many faults may serve few clients. Its safety phase
 /// ends when the operations would have been served at the slowest pace.
-pub(super) fn shortened(settings: &Settings) -> Settings {
-    let paced = Duration::from_nanos(settings.operations.saturating_mul(SLOWEST_PACE));
+pub(super) fn shorten_safety_phase(settings: &Settings) -> Settings {
+    let workload_duration =
+        Duration::from_nanos(settings.operations.saturating_mul(OPERATION_INTERVAL_MAX));
     Settings {
-        safety: settings.safety.min(paced.max(Duration::from_secs(1))),
+        safety: settings
+            .safety
+            .min(workload_duration.max(Duration::from_secs(1))),
         ..settings.clone()
     }
 }
 
 /// The operator's part of a run's configuration.
-pub(super) struct Operation {
-    duties: Duties,
-    planted: Option<DriverBug>,
+pub(super) struct OperatorConfig {
+    duties: AllowedActions,
+    driver_bug: Option<DriverBug>,
 }
 
-impl Operation {
+impl OperatorConfig {
     pub(super) fn new(
         tasks: OperatorTasks,
         settings: &Settings,
-        planted: Option<DriverBug>,
+        driver_bug: Option<DriverBug>,
     ) -> Self {
-        let mixes = tasks == OperatorTasks::All;
-        let injects = |kind| mixes && settings.faults.contains(&kind);
-        let duties = Duties {
+        let mixes_procedures = tasks == OperatorTasks::All;
+        let injects = |kind| mixes_procedures && settings.faults.contains(&kind);
+        let duties = AllowedActions {
             changes_members: tasks != OperatorTasks::ReplaceDisks,
             loses_disks: tasks == OperatorTasks::ReplaceDisks || injects(FaultKind::Wipe),
             holds_nodes: injects(FaultKind::Kill),
-            mixes_procedures: mixes,
+            mixes_procedures,
         };
-        Self { duties, planted }
+        Self { duties, driver_bug }
     }
 
     /// The numbers of initial members and of all nodes. `default_count` is that of a run without an
@@ -60,17 +63,17 @@ impl Operation {
         default_count: usize,
     ) -> (usize, usize) {
         let mut rng = Chance::new(seed, purpose::OPERATED_NODES);
-        let drawn = [1, 1, 2, 3, 3, 3, 4, 5, 5, 6, 7][rng.below(11) as usize];
-        let initial = match settings.nodes {
-            None if self.duties.mixes_procedures => drawn,
+        let drawn_count = [1, 1, 2, 3, 3, 3, 4, 5, 5, 6, 7][rng.below(11) as usize];
+        let initial_count = match settings.nodes {
+            None if self.duties.mixes_procedures => drawn_count,
             _ => default_count,
         };
         let may_grow = self.duties.changes_members && contract == Contract::ReplicatedLog;
-        let spare = match may_grow {
+        let spare_count = match may_grow {
             true => rng.within(2..=5) as usize,
             false => 0,
         };
-        (initial, initial + spare)
+        (initial_count, initial_count + spare_count)
     }
 
     /// Randomly enables quiescence for this seed, even if the test has not asked for it.
@@ -90,7 +93,8 @@ impl Operation {
     ) -> Result<(Box<dyn AnyWorld + 'a>, Operator), String> {
         let (seed, initial_members) = (plan.seed, plan.initial_members);
         let mut rng = Chance::new(seed, purpose::OPERATED_WORLD);
-        let mut world = subject.world(plan, self.duties.mixes_procedures.then_some(&mut rng))?;
+        let mut world =
+            subject.create_world(plan, self.duties.mixes_procedures.then_some(&mut rng))?;
         let bootstrap = match rng.below(3) {
             // Without rosters, a node cannot tell its peers that its disk is blank.
             _ if !world.has_rosters => BootstrapDisks::Recorded,
@@ -98,7 +102,7 @@ impl Operation {
             1 => BootstrapDisks::Learned,
             _ => BootstrapDisks::Unknown,
         };
-        let mut identities = Identities::new(bootstrap, self.planted);
+        let mut identities = Identities::new(bootstrap, self.driver_bug);
         let is_initial: Vec<_> = world
             .members
             .iter()
@@ -113,16 +117,17 @@ impl Operation {
             _ => NodeKind::Shards,
         };
         for (node, is_initial) in world.nodes.iter_mut().zip(is_initial) {
-            node.is_held = !is_initial && kind == NodeKind::Single;
+            node.is_held_down = !is_initial && kind == NodeKind::Single;
         }
         Ok((world, Operator::draw(seed, kind, self.duties)))
     }
 
     /// Slows the clients down, so that their operations last for a long history of changes.
-    pub(super) fn pace(&self, seed: u64, clients: &mut Clients) {
+    pub(super) fn slow_down_clients(&self, seed: u64, clients: &mut ClientConfig) {
         let mut rng = Chance::new(seed, purpose::OPERATED_PACE);
         if self.duties.mixes_procedures {
-            clients.think_time = clients.count as u64 * rng.within(10 * MILLI..=SLOWEST_PACE);
+            clients.think_time =
+                clients.count as u64 * rng.within(10 * NANOS_PER_MS..=OPERATION_INTERVAL_MAX);
         }
     }
 }

@@ -3,16 +3,16 @@
 use super::{
     DriverBug, Operated, Outcome, Settings, Watch, Workload, World,
     groups::run_hosts,
-    operated::{Operation, shortened},
-    run::{refuse, run_subject},
-    subject::Typed,
+    operated::{OperatorConfig, shorten_safety_phase},
+    run::{configuration_failure, run_subject},
+    subject::TypedSubject,
 };
 use crate::{Algorithm, GroupId, NodeId};
 use alloc::{boxed::Box, rc::Rc};
 use core::{cell::RefCell, fmt};
 
 type Adjustment<'a, O> = Box<dyn Fn(&mut O) + 'a>;
-pub(super) type MakeWatch<'a, A> = Box<dyn FnMut(GroupId) -> Watch<A> + 'a>;
+pub(super) type WatchFactory<'a, A> = Box<dyn FnMut(GroupId) -> Watch<A> + 'a>;
 
 /// The work of an operator during a run. [`Outcome::nodes`] then counts all nodes, members or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ pub struct RunOptions<'a, A: Algorithm> {
     settings: Settings,
     adjust: Adjustment<'a, A::Options>,
     groups: Option<u16>,
-    pub(super) watch: Option<MakeWatch<'a, A>>,
+    pub(super) watch: Option<WatchFactory<'a, A>>,
     pub(super) workload: Option<Box<dyn Workload>>,
     pub(super) quiescence: Option<fn(&mut A)>,
     pub(super) prepare: Option<fn(&mut A)>,
@@ -94,9 +94,9 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
     /// Calls `watch` after every change of a replica's protocol, disk or process, with its group, that
     /// group's world, and its node.
     pub fn with_watch(mut self, watch: impl FnMut(GroupId, &World<A>, NodeId) + 'static) -> Self {
-        let shared = Rc::new(RefCell::new(watch));
+        let shared_watch = Rc::new(RefCell::new(watch));
         self.watch = Some(Box::new(move |group| {
-            let watch = Rc::clone(&shared);
+            let watch = Rc::clone(&shared_watch);
             Box::new(move |world, node| watch.borrow_mut()(group, world, node))
         }));
         self
@@ -144,7 +144,7 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
     }
 
     /// Why one of the options would have no effect.
-    fn conflict(&self) -> Option<&'static str> {
+    fn find_conflict(&self) -> Option<&'static str> {
         if self.groups.is_some() && (self.workload.is_some() || self.quiescence.is_some()) {
             return Some("a run with groups draws its own workload and quiescence");
         }
@@ -169,28 +169,28 @@ pub struct RunReport {
 /// `configuration`.
 #[must_use]
 pub fn simulate<A: Algorithm>(seed: u64, options: RunOptions<'_, A>) -> RunReport {
-    let conflict = options.conflict();
-    let operation = options
+    let conflict = options.find_conflict();
+    let operator_config = options
         .operator
-        .map(|tasks| Operation::new(tasks, &options.settings, options.driver_bug));
+        .map(|tasks| OperatorConfig::new(tasks, &options.settings, options.driver_bug));
     let settings = match options.operator {
-        Some(OperatorTasks::All) => shortened(&options.settings),
+        Some(OperatorTasks::All) => shorten_safety_phase(&options.settings),
         _ => options.settings,
     };
-    let mut subject = Typed::<A>::new(&*options.adjust);
-    (subject.prepare, subject.plant) = (options.quiescence, options.prepare);
+    let mut subject = TypedSubject::<A>::new(&*options.adjust);
+    (subject.enable_quiescence, subject.before_start) = (options.quiescence, options.prepare);
     subject.watch = options.watch;
-    let (subject, operation) = (&mut subject, operation.as_ref());
+    let (subject, operator_config) = (&mut subject, operator_config.as_ref());
     let (outcome, operated) = match (conflict, options.groups) {
-        (Some(conflict), _) => refuse(
+        (Some(conflict), _) => configuration_failure(
             Outcome {
                 seed,
                 ..Outcome::default()
             },
             &conflict,
         ),
-        (None, Some(groups)) => run_hosts(seed, &settings, groups, subject, operation),
-        (None, None) => run_subject(seed, &settings, subject, options.workload, operation),
+        (None, Some(groups)) => run_hosts(seed, &settings, groups, subject, operator_config),
+        (None, None) => run_subject(seed, &settings, subject, options.workload, operator_config),
     };
     RunReport { outcome, operated }
 }

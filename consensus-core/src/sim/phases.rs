@@ -21,13 +21,13 @@ use alloc::{boxed::Box, format, string::String, vec::Vec};
 use bytes::Bytes;
 use core::time::Duration;
 
-const MILLI: u64 = 1_000_000;
+const NANOS_PER_MS: u64 = 1_000_000;
 
 /// Operations that the healed core must complete for every client.
 const REQUIRED_OPERATIONS: u64 = 3;
 
 /// Replaces the client number in the IDs of an operator's requests.
-const OPERATOR: u64 = 0xffff;
+const OPERATOR_CLIENT: u64 = 0xffff;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Phase {
@@ -38,11 +38,11 @@ pub(super) enum Phase {
     Closing,
     /// The clients are served, and lagging members catch up. Only in runs with an operator.
     CatchingUp,
-    Over,
+    Finished,
 }
 
 /// The number of clients and their behaviour; times in nanoseconds.
-pub(crate) struct Clients {
+pub(crate) struct ClientConfig {
     pub(crate) count: usize,
     /// Mean pause between a response and the next operation.
     pub(crate) think_time: u64,
@@ -53,81 +53,81 @@ pub(crate) struct Clients {
 #[derive(Default)]
 struct Client {
     /// The pending call and its node.
-    call: Option<(CallId, usize)>,
+    pending_call: Option<(CallId, usize)>,
     /// The sequence of its newest call; zero while its session is being opened.
     sequence: u64,
     /// The body of that call.
     body: Bytes,
     /// The client is retrying that call, because an earlier attempt may have been executed, or
     /// still may be.
-    repeats: bool,
+    is_retrying: bool,
     /// It has a session, or the contract needs none.
-    opened: bool,
+    is_session_open: bool,
     /// The node that it calls next.
     node_index: usize,
     /// Operations completed in the liveness phase.
-    done: u64,
+    completed_operations: u64,
     /// Consecutive rejections. Each doubles the retry delay.
-    refused: u32,
+    consecutive_rejections: u32,
 }
 
 /// A call that a node of the healed core has received.
 struct ReceivedCall {
     id: CallId,
     node_index: usize,
-    only_reads: bool,
+    is_read_only: bool,
     response: Option<Answer>,
     /// A later call of the same kind that the node had completed when this call's client gave up.
     overtaken_by: Option<CallId>,
 }
 
-pub(crate) struct Phases<'a> {
+pub(crate) struct PhaseRunner<'a> {
     pub(crate) world: Box<dyn AnyWorld + 'a>,
     pub(crate) faults: Faults,
     /// Active in the safety phase.
     pub(super) operator: Option<Operator>,
     workload: Box<dyn Workload>,
     clients: Vec<Client>,
-    behaviour: Clients,
+    client_config: ClientConfig,
     rng: Chance,
     /// Decides which calls are retried, in seeds whose clients retry.
-    repeating: Option<Chance>,
+    retry_rng: Option<Chance>,
     /// Operations that may still begin in the safety phase.
     operations_left: u64,
     pub(super) phase: Phase,
     /// The minimum size of the core.
-    needed: usize,
+    core_size_min: usize,
     /// The healed nodes that clients call in the liveness phase.
     core: Vec<usize>,
     /// All healed nodes, in a run with an operator.
-    healed: Vec<usize>,
+    healed_nodes: Vec<usize>,
     /// False once the nodes with intact disks are not a quorum.
-    owes_progress: bool,
+    must_make_progress: bool,
     /// The committed index that every running member of each log has to reach.
-    targets: Vec<(u16, Index)>,
+    catch_up_targets: Vec<(u16, Index)>,
     /// A request for the runner of all groups on these machines.
     pub(super) machine_request: Option<MachineRequest>,
     /// The closing operations that the first client has yet to request, each with its node.
-    closing: Vec<(usize, Bytes)>,
+    closing_calls: Vec<(usize, Bytes)>,
     /// Clients may retry calls, and nodes must respond to every call. True for a replicated log if
     /// the workload allows it.
     has_sessions: bool,
     /// The calls to which nodes of the core must respond, in order.
-    received: Vec<ReceivedCall>,
-    pub(crate) answered: u64,
-    pub(crate) unknown: u64,
+    received_calls: Vec<ReceivedCall>,
+    pub(crate) finished_count: u64,
+    pub(crate) unknown_count: u64,
     /// Why the service permanently rejected an operation.
-    refused: Option<Refusal>,
-    calls: u32,
+    permanent_refusal: Option<Refusal>,
+    call_count: u32,
 }
 
-impl<'a> Phases<'a> {
+impl<'a> PhaseRunner<'a> {
     pub(crate) fn new(
         world: Box<dyn AnyWorld + 'a>,
         faults: Faults,
         workload: Box<dyn Workload>,
-        behaviour: Clients,
-        needed: usize,
+        client_config: ClientConfig,
+        core_size_min: usize,
     ) -> Self {
         let needs_session = world.contract == Contract::ReplicatedLog;
         Self {
@@ -135,30 +135,30 @@ impl<'a> Phases<'a> {
             faults,
             operator: None,
             workload,
-            clients: (0..behaviour.count)
+            clients: (0..client_config.count)
                 .map(|_| Client {
-                    opened: !needs_session,
+                    is_session_open: !needs_session,
                     ..Client::default()
                 })
                 .collect(),
-            behaviour,
+            client_config,
             rng: Chance::new(0, purpose::WORKLOAD),
-            repeating: None,
+            retry_rng: None,
             operations_left: 0,
             phase: Phase::Safety,
-            needed,
+            core_size_min,
             core: Vec::new(),
-            healed: Vec::new(),
-            owes_progress: true,
-            targets: Vec::new(),
+            healed_nodes: Vec::new(),
+            must_make_progress: true,
+            catch_up_targets: Vec::new(),
             machine_request: None,
-            closing: Vec::new(),
+            closing_calls: Vec::new(),
             has_sessions: false,
-            received: Vec::new(),
-            answered: 0,
-            unknown: 0,
-            refused: None,
-            calls: 0,
+            received_calls: Vec::new(),
+            finished_count: 0,
+            unknown_count: 0,
+            permanent_refusal: None,
+            call_count: 0,
         }
     }
 
@@ -169,17 +169,17 @@ impl<'a> Phases<'a> {
         settings: &Settings,
     ) -> Result<Vec<(&'static str, u64)>, Violation> {
         self.begin(seed, settings)?;
-        self.until(Phase::Lingering)?;
+        self.run_until(Phase::Lingering)?;
         if !self.faults.min_linger.is_zero() && self.phase < Phase::Liveness {
-            self.deadline(self.faults.min_linger, 1);
-            self.until(Phase::Liveness)?;
+            self.set_deadline(self.faults.min_linger, 1);
+            self.run_until(Phase::Liveness)?;
         }
         let core = match self.operator {
-            Some(_) => choose_core(seed, self.intact(), &|core| self.has_quorums(core)),
+            Some(_) => choose_core(seed, self.intact_nodes(), &|core| self.has_quorums(core)),
             None => self.draw_core(seed),
         };
         self.begin_liveness(core, settings)?;
-        self.until(Phase::Over)?;
+        self.run_until(Phase::Finished)?;
         self.check_run(settings)
     }
 
@@ -188,22 +188,22 @@ impl<'a> Phases<'a> {
         self.rng = Chance::new(seed, purpose::WORKLOAD);
         self.has_sessions =
             self.world.contract == Contract::ReplicatedLog && self.workload.may_repeat();
-        let mut repeating = Chance::new(seed, purpose::REPEAT);
-        if self.has_sessions && repeating.one_in(1, 2) {
-            self.repeating = Some(repeating);
+        let mut retry_rng = Chance::new(seed, purpose::RETRY);
+        if self.has_sessions && retry_rng.one_in(1, 2) {
+            self.retry_rng = Some(retry_rng);
         }
         self.operations_left = settings.operations;
         for node_index in 0..self.world.nodes.len() {
             self.world.start(node_index)?;
         }
-        self.faults.begin(&mut *self.world);
-        self.operate_later();
+        self.faults.schedule_first_faults(&mut *self.world);
+        self.schedule_operator();
         for client in 0..self.clients.len() {
             self.clients[client].node_index =
                 self.rng.below(self.world.nodes.len() as u64) as usize;
-            self.schedule_client(client, MILLI);
+            self.schedule_client(client, NANOS_PER_MS);
         }
-        self.deadline(settings.safety, 1);
+        self.set_deadline(settings.safety, 1);
         Ok(())
     }
 
@@ -218,7 +218,7 @@ impl<'a> Phases<'a> {
             Some(_) => self.heal_only(core)?,
             None => self.heal(core)?,
         }
-        self.deadline(settings.liveness, 2);
+        self.set_deadline(settings.liveness, 2);
         Ok(())
     }
 
@@ -227,14 +227,16 @@ impl<'a> Phases<'a> {
         &mut self,
         settings: &Settings,
     ) -> Result<Vec<(&'static str, u64)>, Violation> {
-        let is_served = self.closing.is_empty()
+        let is_served = self.closing_calls.is_empty()
             && self
                 .clients
                 .iter()
-                .all(|client| client.done >= REQUIRED_OPERATIONS);
-        if !is_served && self.owes_progress {
-            let stuck = || self.stuck(settings.liveness);
-            return Err(self.refused.map_or_else(stuck, permanent_rejection));
+                .all(|client| client.completed_operations >= REQUIRED_OPERATIONS);
+        if !is_served && self.must_make_progress {
+            let liveness_violation = || self.liveness_violation(settings.liveness);
+            return Err(self
+                .permanent_refusal
+                .map_or_else(liveness_violation, permanent_rejection));
         }
         let mut checks = self.workload.judge()?;
         checks.extend(self.check_members()?);
@@ -246,77 +248,82 @@ impl<'a> Phases<'a> {
         }
         checks.push((
             "liveness",
-            self.clients.iter().map(|client| client.done).sum(),
+            self.clients
+                .iter()
+                .map(|client| client.completed_operations)
+                .sum(),
         ));
         Ok(checks)
     }
 
-    fn deadline(&mut self, after: Duration, deadline_id: u32) {
-        let due_at = self.world.now() + after;
+    fn set_deadline(&mut self, delay: Duration, deadline_id: u32) {
+        let due_at = self.world.now() + delay;
         self.world
-            .call_at(due_at, Callback::Deadline(deadline_id).word());
+            .call_at(due_at, Callback::Deadline(deadline_id).encode());
     }
 
-    fn until(&mut self, phase: Phase) -> Result<(), Violation> {
+    fn run_until(&mut self, phase: Phase) -> Result<(), Violation> {
         while self.phase < phase {
             match self.world.step()? {
                 Step::Idle => break,
-                step => self.follow(step)?,
+                step => self.handle_step(step)?,
             }
         }
         Ok(())
     }
 
     /// Handles the result of a step of the world.
-    pub(super) fn follow(&mut self, step: Step) -> Result<(), Violation> {
+    pub(super) fn handle_step(&mut self, step: Step) -> Result<(), Violation> {
         if let Step::Called(word) = step {
-            self.called(Callback::read(word))?;
+            self.on_callback(Callback::decode(word))?;
         }
         self.react()
     }
 
     /// Lets faults and clients react to what the nodes have done.
     pub(super) fn react(&mut self) -> Result<(), Violation> {
-        while let Some((node_index, kind)) = self.world.stopped.pop() {
-            self.faults.stopped(&mut *self.world, node_index, kind);
+        while let Some((node_index, kind)) = self.world.stopped_nodes.pop() {
+            self.faults
+                .on_node_stopped(&mut *self.world, node_index, kind);
         }
-        while let Some(node_index) = self.world.trapped.pop() {
-            self.faults.trapped(&mut *self.world, node_index)?;
+        while let Some(node_index) = self.world.nodes_to_crash.pop() {
+            self.faults.fire_armed_crash(&mut *self.world, node_index)?;
         }
-        while let Some(node_index) = self.world.shortened.pop() {
-            self.faults.shortened(&mut *self.world, node_index)?;
+        while let Some(node_index) = self.world.truncated_nodes.pop() {
+            self.faults.on_log_truncated(&mut *self.world, node_index)?;
         }
         while let Some(node_index) = self
             .world
             .identities
             .as_mut()
-            .and_then(|identities| identities.replaying.pop())
+            .and_then(|identities| identities.replaying_nodes.pop())
         {
-            self.faults.replays(&mut *self.world, node_index);
+            self.faults
+                .on_old_membership_replayed(&mut *self.world, node_index);
         }
         self.handle_responses()
     }
 
-    fn called(&mut self, callback: Callback) -> Result<(), Violation> {
+    fn on_callback(&mut self, callback: Callback) -> Result<(), Violation> {
         match callback {
             Callback::Inject(source) => self.faults.inject(&mut *self.world, source),
-            Callback::End(repair_index) => self.faults.on_healed(&mut *self.world, repair_index),
+            Callback::Heal(repair_index) => self.faults.on_healed(&mut *self.world, repair_index),
             Callback::Client(client) => self.send_call(client as usize),
-            Callback::Timeout(client, call) => self.timeout(client as usize, call),
-            Callback::Operator => self.operate(),
+            Callback::Timeout(client, call) => self.on_timeout(client as usize, call),
+            Callback::Operator => self.run_operator_turn(),
             Callback::Deadline(1) => {
                 self.phase = self.phase.max(Phase::Liveness);
                 Ok(())
             }
             Callback::Deadline(_) => {
-                self.phase = Phase::Over;
+                self.phase = Phase::Finished;
                 Ok(())
             }
         }
     }
 
     /// The nodes whose disks are not damaged.
-    pub(super) fn intact(&self) -> Vec<usize> {
+    pub(super) fn intact_nodes(&self) -> Vec<usize> {
         let node_indexes = 0..self.world.nodes.len();
         node_indexes
             .filter(|node_index| self.world.nodes[*node_index].disk.damage.is_none())
@@ -326,17 +333,17 @@ impl<'a> Phases<'a> {
     /// Picks a core that could make progress, in a run without an operator.
     pub(super) fn draw_core(&self, seed: u64) -> Vec<usize> {
         let mut rng = Chance::new(seed, purpose::CORE);
-        let (needed, mut intact) = (self.needed, self.intact());
+        let (core_size_min, mut intact_nodes) = (self.core_size_min, self.intact_nodes());
         let size = if rng.one_in(1, 2) {
-            needed
+            core_size_min
         } else {
-            intact.len()
+            intact_nodes.len()
         };
-        while intact.len() > size.max(needed) {
-            intact.swap_remove(rng.below(intact.len() as u64) as usize);
+        while intact_nodes.len() > size.max(core_size_min) {
+            intact_nodes.swap_remove(rng.below(intact_nodes.len() as u64) as usize);
         }
-        intact.sort_unstable();
-        intact
+        intact_nodes.sort_unstable();
+        intact_nodes
     }
 
     /// Heals `core`, and leaves all other faults in place forever.
@@ -345,15 +352,15 @@ impl<'a> Phases<'a> {
             .iter()
             .map(|p| super::trace::name(self.world.nodes[*p].id))
             .collect();
-        self.world.note(None, || {
+        self.world.trace_event(None, || {
             super::trace::What::Note(format!("liveness: {} are healed", names.join(" ")))
         });
         self.core = core;
         self.faults.freeze(&mut *self.world, &self.core)?;
         for client in 0..self.clients.len() {
             self.clients[client].node_index = self.pick_node();
-            if self.clients[client].call.is_none() {
-                self.schedule_client(client, MILLI);
+            if self.clients[client].pending_call.is_none() {
+                self.schedule_client(client, NANOS_PER_MS);
             }
         }
         Ok(())
@@ -362,7 +369,10 @@ impl<'a> Phases<'a> {
     /// Checks that no node left a call without a response while it completed a later one. Returns
     /// the number of calls.
     fn check_responses(&self) -> Result<u64, Violation> {
-        let mut unanswered = self.received.iter().filter(|call| call.response.is_none());
+        let mut unanswered = self
+            .received_calls
+            .iter()
+            .filter(|call| call.response.is_none());
         let overtaken = unanswered.find_map(|call| Some((call, call.overtaken_by?)));
         if let Some((call, later_call)) = overtaken {
             let detail = format!(
@@ -378,38 +388,38 @@ impl<'a> Phases<'a> {
                 detail,
             });
         }
-        Ok(self.received.len() as u64)
+        Ok(self.received_calls.len() as u64)
     }
 
     /// Records whether a call was overtaken when its client gives up. A long wait alone is legal: a
     /// deposed leader learns a command's outcome only when another command takes its index. Reads
     /// take no index, so a call is compared only with calls of its own kind. Later events prove
     /// nothing, because a service may forget an abandoned call.
-    fn gives_up(&mut self, id: CallId) {
-        let Some(number) = self.received.iter().rposition(|call| call.id == id) else {
+    fn on_call_abandoned(&mut self, id: CallId) {
+        let Some(position) = self.received_calls.iter().rposition(|call| call.id == id) else {
             return;
         };
-        let call = &self.received[number];
-        let shows_it = |later_call: &&ReceivedCall| {
-            (later_call.node_index, later_call.only_reads) == (call.node_index, call.only_reads)
+        let call = &self.received_calls[position];
+        let overtakes = |later_call: &&ReceivedCall| {
+            (later_call.node_index, later_call.is_read_only) == (call.node_index, call.is_read_only)
                 && matches!(later_call.response, Some(Answer::Done(_)))
         };
-        let later_call = self.received[number + 1..].iter().find(shows_it);
-        self.received[number].overtaken_by = later_call.map(|later_call| later_call.id);
+        let later_call = self.received_calls[position + 1..].iter().find(overtakes);
+        self.received_calls[position].overtaken_by = later_call.map(|later_call| later_call.id);
     }
 
-    fn stuck(&self, limit: Duration) -> Violation {
-        let waiting = self
+    fn liveness_violation(&self, limit: Duration) -> Violation {
+        let waiting_clients = self
             .clients
             .iter()
             .enumerate()
-            .filter(|(_, client)| client.done < REQUIRED_OPERATIONS);
-        let waiting: Vec<_> = waiting
+            .filter(|(_, client)| client.completed_operations < REQUIRED_OPERATIONS);
+        let waiting_clients: Vec<_> = waiting_clients
             .map(|(i, client)| {
                 format!(
                     "client {i} at node {} has completed {}",
                     client.node_index + 1,
-                    client.done
+                    client.completed_operations
                 )
             })
             .collect();
@@ -421,12 +431,12 @@ impl<'a> Phases<'a> {
         let detail = format!(
             "the healed core of nodes {} did not complete its operations within {limit:?}: {} (each client needs {REQUIRED_OPERATIONS}), {} closing operations are left",
             core.join(", "),
-            if waiting.is_empty() {
+            if waiting_clients.is_empty() {
                 String::from("all clients are served")
             } else {
-                waiting.join(", ")
+                waiting_clients.join(", ")
             },
-            self.closing.len()
+            self.closing_calls.len()
         );
         Violation {
             property: "liveness",

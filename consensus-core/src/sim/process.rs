@@ -20,31 +20,31 @@ pub(crate) struct Process<A: Algorithm> {
     pub(crate) outbox: Outbox<A>,
     pub(crate) inbox: Vec<Input<A>>,
     /// The newest durable record. A later one replaces it, as [`Input::Durable`] allows.
-    pub(crate) durable: Option<Lsn>,
+    pub(crate) pending_durable_lsn: Option<Lsn>,
 }
 
 impl<A: Algorithm> Process<A> {
-    pub(crate) fn new(protocol: A, service: Option<A::Service>, last: Lsn) -> Self {
+    pub(crate) fn new(protocol: A, service: Option<A::Service>, last_lsn: Lsn) -> Self {
         Self {
             protocol,
-            stepper: Stepper::new(last),
+            stepper: Stepper::new(last_lsn),
             timers: Timers::default(),
             service,
             outbox: Outbox::default(),
             inbox: Vec::new(),
-            durable: None,
+            pending_durable_lsn: None,
         }
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        self.durable.is_some() || !self.inbox.is_empty()
+        self.pending_durable_lsn.is_some() || !self.inbox.is_empty()
     }
 
     /// Runs one batch. The caller handles its records and events.
     #[inline]
-    pub(crate) fn batch(&mut self, now: Time, out: &mut Output<A>) {
-        let durable = self.durable.take().map(Input::Durable);
-        let inputs = durable.into_iter().chain(self.inbox.drain(..));
+    pub(crate) fn run_batch(&mut self, now: Time, out: &mut Output<A>) {
+        let pending_durable_lsn = self.pending_durable_lsn.take().map(Input::Durable);
+        let inputs = pending_durable_lsn.into_iter().chain(self.inbox.drain(..));
         self.stepper.step(&mut self.protocol, now, inputs, out);
     }
 }
@@ -53,7 +53,7 @@ impl<A: Algorithm> Process<A> {
 pub(crate) struct Output<A: Protocol> {
     pub(crate) messages: Vec<(NodeId, A::Message, Option<Early>)>,
     pub(crate) events: Vec<A::Event>,
-    pub(crate) release: Option<Lsn>,
+    pub(crate) release_before: Option<Lsn>,
 }
 
 impl<A: Protocol> Default for Output<A> {
@@ -61,7 +61,7 @@ impl<A: Protocol> Default for Output<A> {
         Self {
             messages: Vec::new(),
             events: Vec::new(),
-            release: None,
+            release_before: None,
         }
     }
 }
@@ -80,59 +80,59 @@ impl<A: Protocol> Outlet<A::Message, A::Event> for Output<A> {
         self.events.push(event);
     }
     fn release(&mut self, before: Lsn) {
-        self.release = self.release.max(Some(before));
+        self.release_before = self.release_before.max(Some(before));
     }
 }
 
 /// A clock that may run too fast or too slow. Starts at zero with its process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    world: u64,
-    local: u64,
+    world_base: u64,
+    local_base: u64,
     /// Local nanoseconds per million nanoseconds of world time.
     rate: u64,
 }
 
 impl Clock {
-    pub(crate) const RATE: u64 = 1_000_000;
+    pub(crate) const NORMAL_RATE: u64 = 1_000_000;
 
-    pub(crate) const fn started(world: u64) -> Self {
+    pub(crate) const fn starting_at(world_base: u64) -> Self {
         Self {
-            world,
-            local: 0,
-            rate: Self::RATE,
+            world_base,
+            local_base: 0,
+            rate: Self::NORMAL_RATE,
         }
     }
 
     /// A clock that shows the world's time.
-    pub(crate) const fn world() -> Self {
+    pub(crate) const fn synchronized() -> Self {
         Self {
-            world: 0,
-            local: 0,
-            rate: Self::RATE,
+            world_base: 0,
+            local_base: 0,
+            rate: Self::NORMAL_RATE,
         }
     }
 
     #[inline]
-    pub(crate) fn read(&self, world: u64) -> Time {
-        let passed = world - self.world;
-        if self.rate == Self::RATE {
-            return Time::from_nanos(self.local + passed);
+    pub(crate) fn read(&self, world_base: u64) -> Time {
+        let elapsed = world_base - self.world_base;
+        if self.rate == Self::NORMAL_RATE {
+            return Time::from_nanos(self.local_base + elapsed);
         }
-        let passed = u128::from(passed) * u128::from(self.rate) / u128::from(Self::RATE);
-        Time::from_nanos(self.local + passed as u64)
+        let elapsed = u128::from(elapsed) * u128::from(self.rate) / u128::from(Self::NORMAL_RATE);
+        Time::from_nanos(self.local_base + elapsed as u64)
     }
 
-    /// The world's time when this clock shows `local`, or just after.
+    /// The world's time when this clock shows `local_base`, or just after.
     #[inline]
-    pub(crate) fn world_time(&self, local: Time) -> u64 {
-        let remaining = local.as_nanos().saturating_sub(self.local);
-        if self.rate == Self::RATE {
-            return self.world.saturating_add(remaining);
+    pub(crate) fn world_time(&self, local_base: Time) -> u64 {
+        let remaining = local_base.as_nanos().saturating_sub(self.local_base);
+        if self.rate == Self::NORMAL_RATE {
+            return self.world_base.saturating_add(remaining);
         }
         let remaining =
-            (u128::from(remaining) * u128::from(Self::RATE)).div_ceil(u128::from(self.rate));
-        self.world
+            (u128::from(remaining) * u128::from(Self::NORMAL_RATE)).div_ceil(u128::from(self.rate));
+        self.world_base
             .saturating_add(u64::try_from(remaining).unwrap_or(u64::MAX))
     }
 
@@ -142,10 +142,10 @@ impl Clock {
     }
 
     /// Changes the clock's rate from now on.
-    pub(crate) fn skew(&mut self, world: u64, rate: u64) {
+    pub(crate) fn set_rate(&mut self, world_base: u64, rate: u64) {
         *self = Self {
-            world,
-            local: self.read(world).as_nanos(),
+            world_base,
+            local_base: self.read(world_base).as_nanos(),
             rate,
         };
     }
@@ -160,25 +160,25 @@ pub(crate) struct Node {
     pub(crate) boot: Boot,
     pub(crate) disk: Disk,
     /// An operator keeps the node down.
-    pub(crate) is_held: bool,
+    pub(crate) is_held_down: bool,
     pub(crate) clock: Clock,
     /// How many pause faults are active.
-    pub(crate) paused: u32,
+    pub(crate) pause_depth: u32,
     /// Extra delay before every batch, in nanoseconds.
-    pub(crate) slow: u64,
+    pub(crate) processing_delay: u64,
     /// Incremented by every start and crash, which invalidates earlier scheduled events.
     pub(crate) incarnation: u32,
     /// The world's time at which the node's timers are checked next.
-    pub(crate) armed: u64,
+    pub(crate) next_wake_at: u64,
     /// A batch is scheduled.
-    pub(crate) due: bool,
+    pub(crate) is_batch_scheduled: bool,
     /// A sync of records that no output waits for is scheduled.
-    pub(crate) lazy: bool,
+    pub(crate) is_lazy_sync_scheduled: bool,
     /// The node crashes after this many more batches that leave records unsynced; zero disables
     /// this.
-    pub(crate) trap: u32,
+    pub(crate) batches_until_crash: u32,
     /// Completed syncs, for measurements and for pacing reclaim requests.
-    pub(crate) syncs: u64,
+    pub(crate) sync_count: u64,
 }
 
 impl Node {
@@ -188,21 +188,21 @@ impl Node {
             is_up: false,
             boot: Boot(0),
             disk: Disk::new(),
-            is_held: false,
-            clock: Clock::world(),
-            paused: 0,
-            slow: 0,
+            is_held_down: false,
+            clock: Clock::synchronized(),
+            pause_depth: 0,
+            processing_delay: 0,
             incarnation: 0,
-            armed: u64::MAX,
-            due: false,
-            lazy: false,
-            trap: 0,
-            syncs: 0,
+            next_wake_at: u64::MAX,
+            is_batch_scheduled: false,
+            is_lazy_sync_scheduled: false,
+            batches_until_crash: 0,
+            sync_count: 0,
         }
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.is_up && self.paused == 0
+        self.is_up && self.pause_depth == 0
     }
 }
 
@@ -213,8 +213,8 @@ mod tests {
     #[test]
     fn skewed_clock_converts_back_to_the_requested_time() {
         for rate in [950_000, 1_000_000, 1_050_001, 3] {
-            let mut clock = Clock::started(1_000);
-            clock.skew(5_000, rate);
+            let mut clock = Clock::starting_at(1_000);
+            clock.set_rate(5_000, rate);
             assert_eq!(clock.read(5_000), Time::from_nanos(4_000));
             for local in [4_000, 4_001, 5_123, 1_000_000] {
                 let global_time = clock.world_time(Time::from_nanos(local));

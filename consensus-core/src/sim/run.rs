@@ -5,10 +5,10 @@ use super::{
     chance::Chance,
     faults::{Faults, KINDS},
     network::NetworkConfig,
-    operated::Operation,
+    operated::OperatorConfig,
     operator::{Operated, Operator},
     options::{RunOptions, simulate},
-    phases::{Clients, Phases},
+    phases::{ClientConfig, PhaseRunner},
     subject::{Subject, WorldPlan},
     trace::TraceEvent,
     transfers::Transfers,
@@ -23,7 +23,7 @@ use alloc::{boxed::Box, collections::BTreeMap, format, string::String, vec::Vec}
 use core::{any::Any, time::Duration};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-const MILLI: u64 = 1_000_000;
+const NANOS_PER_MS: u64 = 1_000_000;
 
 /// The settings of a run, apart from the seed.
 #[derive(Clone, Debug)]
@@ -110,48 +110,50 @@ pub fn run_with<A: Algorithm>(
     simulate(seed, options).outcome
 }
 
-/// Runs one seed. With `operation`, the run has an operator.
+/// Runs one seed. With `operator_config`, the run has an operator.
 pub(super) fn run_subject(
     seed: u64,
     settings: &Settings,
     subject: &mut dyn Subject<'_>,
     workload: Option<Box<dyn Workload>>,
-    operation: Option<&Operation>,
+    operator_config: Option<&OperatorConfig>,
 ) -> (Outcome, Operated) {
-    let (mut shape, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
-    let default_count = draw_nodes(&mut shape, settings);
-    let (count, all) = operation.map_or((default_count, default_count), |operation| {
-        operation.draw_nodes(seed, settings, contract, default_count)
-    });
-    let world_config = draw_world(&mut shape);
+    let (mut shape_rng, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
+    let default_count = draw_node_count(&mut shape_rng, settings);
+    let (initial_count, node_count) = operator_config
+        .map_or((default_count, default_count), |operator_config| {
+            operator_config.draw_nodes(seed, settings, contract, default_count)
+        });
+    let world_config = draw_world(&mut shape_rng);
     let mut outcome = Outcome {
         seed,
-        nodes: all,
+        nodes: node_count,
         ..Outcome::default()
     };
-    let (initial_members, members) =
-        match first_nodes(count).and_then(|initial| Ok((initial, first_nodes(all)?))) {
-            Ok(member_sets) => member_sets,
-            Err(e) => return refuse(outcome, &e),
-        };
-    let drawn = subject.draw(seed, &initial_members);
-    let needed = match workload {
-        // Only the operator knows which disks the group can afford to lose.
-        _ if operation.is_some() => all,
-        // Transfers concern all nodes, and in the end each has to report its accounts.
-        None if contract == Contract::AtomicCommit => count,
-        _ => subject.needed(&initial_members),
+    let (initial_members, members) = match first_nodes(initial_count)
+        .and_then(|initial| Ok((initial, first_nodes(node_count)?)))
+    {
+        Ok(member_sets) => member_sets,
+        Err(e) => return configuration_failure(outcome, &e),
     };
-    let budget = all.saturating_sub(needed);
-    let outside = drawn.excluded_faults;
-    let mut faults = draw_faults(seed, settings, outside, budget);
-    faults.prolong(outside, drawn.harmful_after);
-    outcome.drawn = describe(&drawn.options, &world_config, &faults);
+    let drawn_config = subject.draw(seed, &initial_members);
+    let nodes_needed = match workload {
+        // Only the operator knows which disks the group can afford to lose.
+        _ if operator_config.is_some() => node_count,
+        // Transfers concern all nodes, and in the end each has to report its accounts.
+        None if contract == Contract::AtomicCommit => initial_count,
+        _ => subject.nodes_needed(&initial_members),
+    };
+    let damage_budget = node_count.saturating_sub(nodes_needed);
+    let excluded_faults = drawn_config.excluded_faults;
+    let mut faults = draw_faults(seed, settings, excluded_faults, damage_budget);
+    faults.prolong(excluded_faults, drawn_config.harmful_after);
+    outcome.drawn = describe_config(&drawn_config.options, &world_config, &faults);
     let workload = workload.unwrap_or_else(|| match contract {
-        Contract::Register | Contract::ReplicatedLog => Box::new(KeyValue::draw(&mut shape)),
+        Contract::Register | Contract::ReplicatedLog => Box::new(KeyValue::draw(&mut shape_rng)),
         Contract::AtomicCommit => {
             let nodes: Vec<NodeId> = members.iter().collect();
-            Box::new(Transfers::draw(&nodes, &mut shape))
+            Box::new(Transfers::draw(&nodes, &mut shape_rng))
         }
     });
     let has_test_service = subject.has_test_service();
@@ -162,25 +164,31 @@ pub(super) fn run_subject(
         config: world_config,
         group: None,
     };
-    let (mut world, operator) = match set_up(subject, plan, operation) {
+    let (mut world, operator) = match set_up(subject, plan, operator_config) {
         Ok(member_sets) => member_sets,
-        Err(e) => return refuse(outcome, &e),
+        Err(e) => return configuration_failure(outcome, &e),
     };
-    world.crash_damage = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
+    world.crash_damage = (
+        faults.is_enabled(FaultKind::Lost),
+        faults.is_enabled(FaultKind::Torn),
+    );
     world.trace = settings.trace.then(Vec::new);
     // A crash at a point that the state machine under test marks counts as a kill.
-    if has_test_service && faults.is_on(FaultKind::Kill) {
-        world.crashes = Some(Chance::new(seed, purpose::CRASH));
+    if has_test_service && faults.is_enabled(FaultKind::Kill) {
+        world.crash_rng = Some(Chance::new(seed, purpose::CRASH));
     }
-    let mut clients = draw_clients(&mut shape);
-    if let Some(operation) = operation {
-        operation.pace(seed, &mut clients);
-        if let (Some(timeouts), Some(after)) = (&drawn.timeouts, operation.draw_quiescence(seed)) {
-            world.quiesce_after = Some(after);
+    let mut clients = draw_clients(&mut shape_rng);
+    if let Some(operator_config) = operator_config {
+        operator_config.slow_down_clients(seed, &mut clients);
+        if let (Some(timeouts), Some(quiesce_after)) = (
+            &drawn_config.timeouts,
+            operator_config.draw_quiescence(seed),
+        ) {
+            world.quiesce_after = Some(quiesce_after);
             world.start_probes(timeouts);
         }
     }
-    let mut run = Phases::new(world, faults, workload, clients, needed);
+    let mut run = PhaseRunner::new(world, faults, workload, clients, nodes_needed);
     run.operator = operator;
     let result = catch_unwind(AssertUnwindSafe(|| run.run_all(seed, settings)));
     outcome.violation = match result {
@@ -189,36 +197,40 @@ pub(super) fn run_subject(
             None
         }
         Ok(Err(violation)) => Some(violation),
-        Err(panic) => Some(violation_of(panic)),
+        Err(panic) => Some(violation_from_panic(panic)),
     };
-    run.faults.collect(&*run.world);
-    outcome.count(&run);
+    run.faults.collect_counts(&*run.world);
+    outcome.collect_counts(&run);
     outcome.trace_hash = run.world.trace_hash();
-    outcome.faults = run.faults.fired;
-    let excused = outcome.faults.keys().any(|kind| outside.contains(kind));
-    if excused {
-        let expected = |violation: &mut Violation| subject.expected().contains(&violation.property);
-        outcome.expected = outcome.violation.take_if(expected);
+    outcome.faults = run.faults.injected_counts;
+    let is_outside_fault_model = outcome
+        .faults
+        .keys()
+        .any(|kind| excluded_faults.contains(kind));
+    if is_outside_fault_model {
+        let is_expected =
+            |violation: &mut Violation| subject.expected_violations().contains(&violation.property);
+        outcome.expected = outcome.violation.take_if(is_expected);
     }
     outcome.trace = run.world.trace.take().unwrap_or_default();
     (
         outcome,
         run.operator
-            .map(|operator| operator.done)
+            .map(|operator| operator.counts)
             .unwrap_or_default(),
     )
 }
 
-/// Creates a world, and its operator if there is an `operation`.
+/// Creates a world, and its operator if there is an `operator_config`.
 pub(super) fn set_up<'a>(
     subject: &mut dyn Subject<'a>,
     plan: WorldPlan<'_>,
-    operation: Option<&Operation>,
+    operator_config: Option<&OperatorConfig>,
 ) -> Result<(Box<dyn AnyWorld + 'a>, Option<Operator>), String> {
-    let Some(operation) = operation else {
-        return Ok((subject.world(plan, None)?, None));
+    let Some(operator_config) = operator_config else {
+        return Ok((subject.create_world(plan, None)?, None));
     };
-    let (world, operator) = operation.set_up(subject, plan)?;
+    let (world, operator) = operator_config.set_up(subject, plan)?;
     Ok((world, Some(operator)))
 }
 
@@ -227,47 +239,50 @@ pub(super) fn first_nodes(count: usize) -> Result<Members, QuorumError> {
     Members::new((1..=count as u16).map(NodeId))
 }
 
-pub(super) fn draw_nodes(shape: &mut Chance, settings: &Settings) -> usize {
-    let drawn = *[3, 3, 3, 5, 5, 4, 7]
-        .get(shape.below(7) as usize)
+pub(super) fn draw_node_count(shape_rng: &mut Chance, settings: &Settings) -> usize {
+    let drawn_count = *[3, 3, 3, 5, 5, 4, 7]
+        .get(shape_rng.below(7) as usize)
         .unwrap_or(&3);
-    settings.nodes.unwrap_or(drawn).max(1)
+    settings.nodes.unwrap_or(drawn_count).max(1)
 }
 
-/// Kinds `outside` the algorithm's fault model are injected only if requested by name.
+/// Kinds `excluded_faults` the algorithm's fault model are injected only if requested by name.
 pub(super) fn draw_faults(
     seed: u64,
     settings: &Settings,
-    outside: &[FaultKind],
-    budget: usize,
+    excluded_faults: &[FaultKind],
+    damage_budget: usize,
 ) -> Faults {
     let mut kinds = settings.faults.clone();
     if kinds == KINDS {
-        kinds.retain(|kind| !outside.contains(kind));
+        kinds.retain(|kind| !excluded_faults.contains(kind));
     }
-    Faults::draw(seed, &kinds, budget)
+    Faults::draw(seed, &kinds, damage_budget)
 }
 
-pub(super) fn draw_clients(shape: &mut Chance) -> Clients {
-    Clients {
-        count: 1 + shape.below(8) as usize,
-        think_time: shape.within(0..=40 * MILLI),
-        timeout: shape.within(100 * MILLI..=2_000 * MILLI),
+pub(super) fn draw_clients(shape_rng: &mut Chance) -> ClientConfig {
+    ClientConfig {
+        count: 1 + shape_rng.below(8) as usize,
+        think_time: shape_rng.within(0..=40 * NANOS_PER_MS),
+        timeout: shape_rng.within(100 * NANOS_PER_MS..=2_000 * NANOS_PER_MS),
     }
 }
 
 /// The text of [`Outcome::drawn`].
-pub(super) fn describe(options: &str, world: &WorldConfig, faults: &Faults) -> String {
-    format!("{options} {world:?}{FAULTS}{:?}", faults.kinds())
+pub(super) fn describe_config(options: &str, world: &WorldConfig, faults: &Faults) -> String {
+    format!(
+        "{options} {world:?}{FAULTS_LABEL}{:?}",
+        faults.enabled_kinds()
+    )
 }
 
-pub(super) fn violation_of(panic: Box<dyn Any + Send>) -> Violation {
+pub(super) fn violation_from_panic(panic: Box<dyn Any + Send>) -> Violation {
     match panic.downcast::<Violation>() {
         // Raised by a state machine test: an application cannot return a violation.
         Ok(violation) => *violation,
         Err(panic) => Violation {
             property: "panic",
-            detail: message(panic.as_ref()),
+            detail: panic_text(panic.as_ref()),
         },
     }
 }
@@ -279,36 +294,39 @@ pub(super) fn draw_options<A: Algorithm>(seed: u64, members: &Members) -> A::Opt
 }
 
 /// Precedes the kinds of fault in [`Outcome::drawn`].
-const FAULTS: &str = " faults ";
+const FAULTS_LABEL: &str = " faults ";
 
 impl Outcome {
     /// Sets the counts of a run that has ended.
-    pub(super) fn count(&mut self, run: &Phases<'_>) {
-        let (properties, check_counts) = run.world.checks();
+    pub(super) fn collect_counts(&mut self, run: &PhaseRunner<'_>) {
+        let (properties, check_counts) = run.world.invariant_checks();
         self.checks
             .extend(properties.iter().copied().zip(check_counts.iter().copied()));
-        if run.world.reads_back > 0 {
+        if run.world.read_back_count > 0 {
             self.checks
-                .insert("evicted entries are on disk", run.world.reads_back);
+                .insert("evicted entries are on disk", run.world.read_back_count);
         }
-        self.events = run.world.events;
+        self.events = run.world.event_count;
         self.snapshots = run.world.counts.snapshots;
-        self.operations = run.answered;
-        self.unknown = run.unknown;
+        self.operations = run.finished_count;
+        self.unknown = run.unknown_count;
     }
 
     /// The kinds of fault that the seed drew out of those allowed. None when the run never began.
     pub(super) fn drawn_faults(&self) -> Option<Vec<FaultKind>> {
         // Parsed from text, because a new field would break code that lists all fields of this
         // type.
-        let (_, list) = self.drawn.rsplit_once(FAULTS)?;
-        let words: Vec<&str> = list.trim_matches(['[', ']']).split(", ").collect();
-        let is_drawn = |kind: &&FaultKind| words.contains(&&*format!("{kind:?}"));
+        let (_, list) = self.drawn.rsplit_once(FAULTS_LABEL)?;
+        let fault_names: Vec<&str> = list.trim_matches(['[', ']']).split(", ").collect();
+        let is_drawn = |kind: &&FaultKind| fault_names.contains(&&*format!("{kind:?}"));
         Some(KINDS.iter().filter(is_drawn).copied().collect())
     }
 }
 
-pub(super) fn refuse(outcome: Outcome, reason: &dyn core::fmt::Display) -> (Outcome, Operated) {
+pub(super) fn configuration_failure(
+    outcome: Outcome,
+    reason: &dyn core::fmt::Display,
+) -> (Outcome, Operated) {
     let violation = Violation {
         property: "configuration",
         detail: format!("{reason}"),
@@ -320,53 +338,53 @@ pub(super) fn refuse(outcome: Outcome, reason: &dyn core::fmt::Display) -> (Outc
     (outcome, Operated::default())
 }
 
-pub(super) fn message(panic: &(dyn Any + Send)) -> String {
+pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied())
         .unwrap_or("no panic message")
         .into()
 }
 
-pub(super) fn draw_world(shape: &mut Chance) -> WorldConfig {
-    let mut up_to = |min: u64, max: u64| {
+pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
+    let mut log_uniform = |min: u64, max: u64| {
         // Roughly log-uniform, so that small values are as likely as large ones.
         let doublings = (max / min.max(1)).max(1).ilog2();
-        let high = min << shape.below(u64::from(doublings) + 1);
-        shape.within(min..=high.max(min))
+        let high = min << shape_rng.below(u64::from(doublings) + 1);
+        shape_rng.within(min..=high.max(min))
     };
-    let min_latency = up_to(20_000, 4 * MILLI);
-    let jitter = up_to(10_000, 8 * MILLI);
-    let sync_least = up_to(10_000, 4 * MILLI);
-    let sync_jitter = up_to(10_000, 4 * MILLI);
-    let sync_depth = up_to(1, 4) as u32;
-    let segment = up_to(1, 32);
+    let min_latency = log_uniform(20_000, 4 * NANOS_PER_MS);
+    let jitter = log_uniform(10_000, 8 * NANOS_PER_MS);
+    let sync_least = log_uniform(10_000, 4 * NANOS_PER_MS);
+    let sync_jitter = log_uniform(10_000, 4 * NANOS_PER_MS);
+    let sync_depth = log_uniform(1, 4) as u32;
+    let segment = log_uniform(1, 32);
     WorldConfig {
         weather: NetworkConfig {
             least: min_latency,
             jitter,
-            tailed: shape.one_in(1, 2),
-            ordered: shape.one_in(1, 2),
+            tailed: shape_rng.one_in(1, 2),
+            ordered: shape_rng.one_in(1, 2),
             drop: Rate(0),
             only: None,
             dup: Rate(0),
-            echo: MILLI,
+            echo: NANOS_PER_MS,
             reorder: Rate(0),
             slower: 1,
         },
         sync_least,
         sync_jitter,
         sync_depth,
-        gather: if shape.one_in(1, 2) {
-            shape.within(1_000..=MILLI)
+        gather: if shape_rng.one_in(1, 2) {
+            shape_rng.within(1_000..=NANOS_PER_MS)
         } else {
             0
         },
         segment,
-        reclaim: if shape.one_in(1, 2) {
-            4 << shape.below(6)
+        reclaim: if shape_rng.one_in(1, 2) {
+            4 << shape_rng.below(6)
         } else {
             0
         },
-        wire: shape.one_in(1, 8),
+        wire: shape_rng.one_in(1, 8),
     }
 }

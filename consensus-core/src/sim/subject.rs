@@ -3,11 +3,11 @@
 
 use super::{
     chance::Chance,
-    guarantees::Guarantees,
-    options::MakeWatch,
+    guarantees::GuaranteeChecker,
+    options::WatchFactory,
     process::ServiceFactory,
     run::draw_options,
-    world::{AnyWorld, Hooked, World, WorldConfig},
+    world::{AnyWorld, HookedWorld, World, WorldConfig},
 };
 use crate::{Algorithm, Contract, GroupId, Members, Timeouts, fault::FaultKind};
 use alloc::{boxed::Box, format, string::String, vec::Vec};
@@ -42,7 +42,7 @@ pub(super) trait Subject<'a> {
     fn contract(&self) -> Contract;
 
     /// [`Algorithm::EXPECTED`].
-    fn expected(&self) -> &'static [&'static str];
+    fn expected_violations(&self) -> &'static [&'static str];
 
     /// Whether a test's service takes the place of the algorithm's own.
     fn has_test_service(&self) -> bool;
@@ -51,52 +51,52 @@ pub(super) trait Subject<'a> {
     fn draw(&mut self, seed: u64, initial_members: &Members) -> DrawnOptions;
 
     /// [`Algorithm::needed`].
-    fn needed(&self, members: &Members) -> usize;
+    fn nodes_needed(&self, members: &Members) -> usize;
 
-    /// A world whose nodes are all down. With `mixing`, each node draws its own options from it.
+    /// A world whose nodes are all down. With `node_options_rng`, each node draws its own options from it.
     ///
     /// # Errors
     /// If the options are invalid for the initial members.
-    fn world(
+    fn create_world(
         &mut self,
         plan: WorldPlan<'_>,
-        mixing: Option<&mut Chance>,
+        node_options_rng: Option<&mut Chance>,
     ) -> Result<Box<dyn AnyWorld + 'a>, String>;
 }
 
 /// The [`Subject`] for the algorithm `A`.
-pub(super) struct Typed<'a, A: Algorithm> {
+pub(super) struct TypedSubject<'a, A: Algorithm> {
     options: A::Options,
     /// Changes the options that the seed has drawn.
     adjust: &'a dyn Fn(&mut A::Options),
     pub(super) service_factory: Option<ServiceFactory<A>>,
     /// If set, hosts send liveness probes, and each protocol is passed to this function.
-    pub(super) prepare: Option<fn(&mut A)>,
+    pub(super) enable_quiescence: Option<fn(&mut A)>,
     /// Is called with each protocol before its start, without liveness probes.
-    pub(super) plant: Option<fn(&mut A)>,
+    pub(super) before_start: Option<fn(&mut A)>,
     /// Returns the observer of a group's world.
-    pub(super) watch: Option<MakeWatch<'a, A>>,
+    pub(super) watch: Option<WatchFactory<'a, A>>,
 }
 
-impl<'a, A: Algorithm> Typed<'a, A> {
+impl<'a, A: Algorithm> TypedSubject<'a, A> {
     pub(super) fn new(adjust: &'a dyn Fn(&mut A::Options)) -> Self {
         Self {
             options: A::Options::default(),
             adjust,
             service_factory: None,
-            prepare: None,
-            plant: None,
+            enable_quiescence: None,
+            before_start: None,
             watch: None,
         }
     }
 }
 
-impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
+impl<'a, A: Algorithm + 'a> Subject<'a> for TypedSubject<'a, A> {
     fn contract(&self) -> Contract {
         A::CONTRACT
     }
 
-    fn expected(&self) -> &'static [&'static str] {
+    fn expected_violations(&self) -> &'static [&'static str] {
         A::EXPECTED
     }
 
@@ -115,36 +115,36 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
         }
     }
 
-    fn needed(&self, members: &Members) -> usize {
+    fn nodes_needed(&self, members: &Members) -> usize {
         A::needed(&self.options, members)
     }
 
-    fn world(
+    fn create_world(
         &mut self,
         plan: WorldPlan<'_>,
-        mixing: Option<&mut Chance>,
+        node_options_rng: Option<&mut Chance>,
     ) -> Result<Box<dyn AnyWorld + 'a>, String> {
-        let (count, options) = (plan.members.count(), self.options.clone());
+        let (node_count, options) = (plan.members.count(), self.options.clone());
         let nodes = (plan.seed, plan.members);
         let mut world =
             World::with_initial_members(plan.initial_members, nodes, options, plan.config)?;
         world.env.shares_machines = plan.group.is_some();
-        world.env.guarantees = Some(Guarantees::default());
-        world.plant = self.plant;
-        if let Some(prepare) = self.prepare {
-            world.host(prepare);
+        world.env.guarantees = Some(GuaranteeChecker::default());
+        world.before_start = self.before_start;
+        if let Some(enable_quiescence) = self.enable_quiescence {
+            world.host(enable_quiescence);
         }
-        if let Some(rng) = mixing {
-            let mut all = Vec::new();
-            for _ in 0..count {
+        if let Some(rng) = node_options_rng {
+            let mut options_by_node = Vec::new();
+            for _ in 0..node_count {
                 let mut node_options =
                     A::draw_for_node(&self.options, &mut |range| rng.within(range));
                 (self.adjust)(&mut node_options);
-                all.push(node_options);
+                options_by_node.push(node_options);
             }
-            world.set_node_options(all)?;
+            world.set_node_options(options_by_node)?;
         }
-        let mut world = Box::new(Hooked::new(world));
+        let mut world = Box::new(HookedWorld::new(world));
         world.hooks.service_factory = self.service_factory.take();
         let group = plan.group.unwrap_or_default();
         world.hooks.watch = self.watch.as_mut().map(|watch| watch(group));

@@ -18,12 +18,12 @@ use alloc::{
 };
 use core::fmt::Write as _;
 
-const MARGIN: i64 = 330;
-const COLUMN: i64 = 250;
-const ROW: i64 = 19;
-const TOP: i64 = 112;
+const LEFT_MARGIN: i64 = 330;
+const COLUMN_WIDTH: i64 = 250;
+const ROW_HEIGHT: i64 = 19;
+const TOP_MARGIN: i64 = 112;
 /// Space for the text to the right of the last line.
-const RIGHT: i64 = 110;
+const RIGHT_MARGIN: i64 = 110;
 /// Maximum characters in a label.
 const LABEL_CHARS_MAX: usize = 36;
 
@@ -42,24 +42,24 @@ text{font:11px ui-sans-serif,system-ui,sans-serif;fill:#222}\
 .crash{stroke:#c0392b;stroke-width:2.4}.bad{fill:#c0392b;font-weight:600}.asked{fill:#2459a6;font-weight:600}";
 
 /// A self-contained SVG document.
-pub(crate) fn draw(title: &str, nodes: u16, events: &[TraceEvent]) -> String {
+pub(crate) fn draw(title: &str, node_count: u16, events: &[TraceEvent]) -> String {
     // The first start of a node is not shown.
     let is_shown =
         |event: &&TraceEvent| !matches!(event.what, What::Restarted { boot, .. } if boot.0 <= 1);
     let events: Vec<TraceEvent> = events.iter().filter(is_shown).cloned().collect();
-    let mut picture = Picture::new(nodes, &events);
-    picture.draw_lifelines();
+    let mut diagram = Diagram::new(node_count, &events);
+    diagram.draw_lifelines();
     for (row, event) in events.iter().enumerate() {
-        picture.row(row, event);
+        diagram.draw_row(row, event);
     }
-    picture.finish(title)
+    diagram.finish(title)
 }
 
-struct Picture<'a> {
-    nodes: u16,
+struct Diagram<'a> {
+    node_count: u16,
     events: &'a [TraceEvent],
     /// The row and sender of each message.
-    sent: SortedMap<u64, (usize, NodeId)>,
+    send_positions: SortedMap<u64, (usize, NodeId)>,
     /// Messages that were delivered or lost.
     finished_messages: SortedSet<u64>,
     lines: String,
@@ -68,11 +68,11 @@ struct Picture<'a> {
 }
 
 fn x(node: NodeId) -> i64 {
-    MARGIN + (i64::from(node.0) - 1) * COLUMN + COLUMN / 2
+    LEFT_MARGIN + (i64::from(node.0) - 1) * COLUMN_WIDTH + COLUMN_WIDTH / 2
 }
 
 fn y(row: usize) -> i64 {
-    TOP + row as i64 * ROW
+    TOP_MARGIN + row as i64 * ROW_HEIGHT
 }
 
 fn escape(text: &str) -> String {
@@ -82,7 +82,7 @@ fn escape(text: &str) -> String {
 }
 
 /// Shortens a label by dropping field names and truncating it.
-fn short(text: &str) -> String {
+fn shorten_label(text: &str) -> String {
     let mut words = String::new();
     for word in plain(text).split(' ') {
         let is_field = word.ends_with(':') && word.len() > 1;
@@ -98,14 +98,14 @@ fn short(text: &str) -> String {
     }
 }
 
-impl<'a> Picture<'a> {
-    fn new(nodes: u16, events: &'a [TraceEvent]) -> Self {
-        let mut sent = SortedMap::new();
+impl<'a> Diagram<'a> {
+    fn new(node_count: u16, events: &'a [TraceEvent]) -> Self {
+        let mut send_positions = SortedMap::new();
         let mut finished_messages = SortedSet::new();
         for (row, event) in events.iter().enumerate() {
             match &event.what {
                 What::Sent { id, .. } => {
-                    sent.insert(*id, (row, event.node));
+                    send_positions.insert(*id, (row, event.node));
                 }
                 What::Received { id, .. } | What::Lost { id, .. } => {
                     finished_messages.insert(*id);
@@ -115,9 +115,9 @@ impl<'a> Picture<'a> {
         }
         let (lines, marks, texts) = (String::new(), String::new(), String::new());
         Self {
-            nodes,
+            node_count,
             events,
-            sent,
+            send_positions,
             finished_messages,
             lines,
             marks,
@@ -126,10 +126,10 @@ impl<'a> Picture<'a> {
     }
 
     fn width(&self) -> i64 {
-        MARGIN + i64::from(self.nodes) * COLUMN + RIGHT
+        LEFT_MARGIN + i64::from(self.node_count) * COLUMN_WIDTH + RIGHT_MARGIN
     }
 
-    fn line(&mut self, class: &str, from: (i64, i64), to: (i64, i64)) {
+    fn draw_line(&mut self, class: &str, from: (i64, i64), to: (i64, i64)) {
         let (x1, y1, x2, y2) = (from.0, from.1, to.0, to.1);
         let tip = match class {
             "message" => " marker-end=\"url(#tip)\"",
@@ -142,8 +142,8 @@ impl<'a> Picture<'a> {
     }
 
     /// Draws a label to the right or left of a node's line.
-    fn draw_label(&mut self, node: NodeId, row: usize, class: &str, right: bool, text: &str) {
-        let (text_x, anchor) = if right {
+    fn draw_label(&mut self, node: NodeId, row: usize, class: &str, is_right: bool, text: &str) {
+        let (text_x, anchor) = if is_right {
             (x(node) + 9, "start")
         } else {
             (x(node) - 9, "end")
@@ -159,36 +159,36 @@ impl<'a> Picture<'a> {
     /// Draws each node's line, dashed while the node is down.
     fn draw_lifelines(&mut self) {
         let bottom = y(self.events.len());
-        for node in (1..=self.nodes).map(NodeId) {
-            let mut from = TOP - 20;
-            let mut up = true;
+        for node in (1..=self.node_count).map(NodeId) {
+            let mut from = TOP_MARGIN - 20;
+            let mut is_up = true;
             for (row, event) in self.events.iter().enumerate() {
-                let turns = match event.what {
-                    What::Crashed { .. } => up,
-                    What::Restarted { .. } => !up,
+                let changes_state = match event.what {
+                    What::Crashed { .. } => is_up,
+                    What::Restarted { .. } => !is_up,
                     _ => false,
                 };
-                if event.node == node && turns {
-                    self.line(
-                        if up { "life" } else { "dead" },
+                if event.node == node && changes_state {
+                    self.draw_line(
+                        if is_up { "life" } else { "dead" },
                         (x(node), from),
                         (x(node), y(row)),
                     );
-                    (from, up) = (y(row), !up);
+                    (from, is_up) = (y(row), !is_up);
                 }
             }
-            self.line(
-                if up { "life" } else { "dead" },
+            self.draw_line(
+                if is_up { "life" } else { "dead" },
                 (x(node), from),
                 (x(node), bottom),
             );
         }
     }
 
-    fn row(&mut self, row: usize, event: &TraceEvent) {
+    fn draw_row(&mut self, row: usize, event: &TraceEvent) {
         let node = event.node;
         match &event.what {
-            What::Note(text) => self.step(row, text),
+            What::Note(text) => self.draw_step(row, text),
             What::Sent {
                 id,
                 to,
@@ -196,7 +196,7 @@ impl<'a> Picture<'a> {
                 early,
                 ..
             } => {
-                let right = *to >= node;
+                let is_right = *to >= node;
                 if early.is_some() {
                     let (cx, cy) = (x(node), y(row));
                     let _ = write!(
@@ -205,29 +205,29 @@ impl<'a> Picture<'a> {
                     );
                 }
                 if !self.finished_messages.contains(id) {
-                    let end = x(node) + if right { 60 } else { -60 };
-                    self.line("open", (x(node), y(row)), (end, y(row) + 14));
+                    let end = x(node) + if is_right { 60 } else { -60 };
+                    self.draw_line("open", (x(node), y(row)), (end, y(row) + 14));
                 }
-                self.draw_label(node, row, "", right, &short(text));
+                self.draw_label(node, row, "", is_right, &shorten_label(text));
             }
             What::Received { id, .. } => {
-                if let Some((sent_row, from)) = self.sent.get(id).copied() {
-                    self.line("message", (x(from), y(sent_row)), (x(node), y(row)));
+                if let Some((sent_row, from)) = self.send_positions.get(id).copied() {
+                    self.draw_line("message", (x(from), y(sent_row)), (x(node), y(row)));
                 }
             }
             What::Lost { id, to, .. } => {
-                if let Some((sent_row, from)) = self.sent.get(id).copied() {
+                if let Some((sent_row, from)) = self.send_positions.get(id).copied() {
                     let (from, to) = ((x(from), y(sent_row)), (x(*to), y(row)));
                     let end = (
                         from.0 + (to.0 - from.0) * 2 / 3,
                         from.1 + (to.1 - from.1) * 2 / 3,
                     );
-                    self.line("lost", from, end);
-                    self.cross(end, 4);
+                    self.draw_line("lost", from, end);
+                    self.draw_cross(end, 4);
                 }
             }
             What::Held { to, text, .. } => {
-                let text = format!("waits: {}", short(text));
+                let text = format!("waits: {}", shorten_label(text));
                 self.draw_label(node, row, "held", *to >= node, &text);
             }
             What::Doubled { to, kind, .. } => {
@@ -240,7 +240,13 @@ impl<'a> Picture<'a> {
                     self.marks,
                     "<rect class=\"{class}\" x=\"{left}\" y=\"{top}\" width=\"8\" height=\"8\"/>"
                 );
-                self.draw_label(node, row, "wrote", true, &format!("{lsn}: {}", short(text)));
+                self.draw_label(
+                    node,
+                    row,
+                    "wrote",
+                    true,
+                    &format!("{lsn}: {}", shorten_label(text)),
+                );
             }
             What::Synced { upto } => {
                 let (cx, cy) = (x(node), y(row));
@@ -251,7 +257,7 @@ impl<'a> Picture<'a> {
                 self.draw_label(node, row, "", true, &format!("{upto} on disk"));
             }
             What::Crashed { lost, .. } => {
-                self.cross((x(node), y(row)), 7);
+                self.draw_cross((x(node), y(row)), 7);
                 let text = match lost {
                     0 => String::from("crashes"),
                     1 => String::from("crashes, 1 record lost"),
@@ -262,16 +268,20 @@ impl<'a> Picture<'a> {
             What::Restarted { boot, .. } => {
                 self.draw_label(node, row, "asked", true, &format!("starts, run {boot}"));
             }
-            What::Told(text) => self.draw_label(node, row, "told", true, &short(text)),
-            What::Answered(text) => self.draw_label(node, row, "told", true, &short(text)),
-            What::Input(text) => self.draw_label(node, row, "asked", false, &short(text)),
+            What::Told(text) => self.draw_label(node, row, "told", true, &shorten_label(text)),
+            What::Answered(text) => self.draw_label(node, row, "told", true, &shorten_label(text)),
+            What::Input(text) => self.draw_label(node, row, "asked", false, &shorten_label(text)),
             What::Fault(text) => self.draw_label(node, row, "bad", true, text),
         }
     }
 
-    fn step(&mut self, row: usize, text: &str) {
-        let (row_y, wide) = (y(row), self.width());
-        self.line("rule", (8, row_y - ROW / 2), (wide, row_y - ROW / 2));
+    fn draw_step(&mut self, row: usize, text: &str) {
+        let (row_y, width) = (y(row), self.width());
+        self.draw_line(
+            "rule",
+            (8, row_y - ROW_HEIGHT / 2),
+            (width, row_y - ROW_HEIGHT / 2),
+        );
         let text = match text.char_indices().nth(48) {
             None => escape(text),
             Some((end, _)) => format!("{}…", escape(&text[..end])),
@@ -283,40 +293,40 @@ impl<'a> Picture<'a> {
         );
     }
 
-    fn cross(&mut self, (cx, cy): (i64, i64), half: i64) {
+    fn draw_cross(&mut self, (cx, cy): (i64, i64), half_size: i64) {
         let _ = write!(
             self.marks,
             "<path class=\"crash\" d=\"M{} {}L{} {}M{} {}L{} {}\"/>",
-            cx - half,
-            cy - half,
-            cx + half,
-            cy + half,
-            cx - half,
-            cy + half,
-            cx + half,
-            cy - half
+            cx - half_size,
+            cy - half_size,
+            cx + half_size,
+            cy + half_size,
+            cx - half_size,
+            cy + half_size,
+            cx + half_size,
+            cy - half_size
         );
     }
 
     fn finish(self, title: &str) -> String {
-        let wide = self.width();
-        let tall = y(self.events.len()) + 24;
+        let width = self.width();
+        let height = y(self.events.len()) + 24;
         let mut out = format!(
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {wide} {tall}\" width=\"{wide}\" height=\"{tall}\">\
+            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\">\
              <style>{STYLE}</style>\
              <defs><marker id=\"tip\" viewBox=\"0 0 8 8\" refX=\"7.5\" refY=\"4\" markerWidth=\"7\" markerHeight=\"7\" orient=\"auto\">\
              <path d=\"M0 0.8L8 4L0 7.2z\" fill=\"#2459a6\"/></marker></defs>\
-             <rect width=\"{wide}\" height=\"{tall}\" fill=\"#fffdf8\"/>\
+             <rect width=\"{width}\" height=\"{height}\" fill=\"#fffdf8\"/>\
              <text class=\"title\" x=\"10\" y=\"26\">{}</text>",
             escape(title)
         );
         out.push_str(LEGEND);
-        for node in (1..=self.nodes).map(NodeId) {
+        for node in (1..=self.node_count).map(NodeId) {
             let _ = write!(
                 out,
                 "<text class=\"node\" x=\"{}\" y=\"{}\">{}</text>",
                 x(node),
-                TOP - 28,
+                TOP_MARGIN - 28,
                 name(node)
             );
         }

@@ -19,13 +19,13 @@ use alloc::{collections::BTreeMap, format, string::ToString, vec, vec::Vec};
 use bytes::Bytes;
 
 /// The first witness account.
-const WITNESSES: u64 = 1 << 32;
+const FIRST_WITNESS_ACCOUNT: u64 = 1 << 32;
 
 /// A transfer's outcome as reported to its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ReportedOutcome {
     /// No response yet, or an unknown outcome.
-    Open,
+    Unknown,
     Committed,
     /// Aborted or rejected, so it must not be applied anywhere.
     NotApplied,
@@ -41,8 +41,8 @@ struct Transfer {
 /// The last audit of a node.
 #[derive(Clone, Debug, Default)]
 struct Audit {
-    changed: BTreeMap<u64, i64>,
-    prepared: usize,
+    balance_changes: BTreeMap<u64, i64>,
+    prepared_count: usize,
     locks: u64,
 }
 
@@ -51,11 +51,11 @@ struct Audit {
 #[derive(Clone, Debug)]
 pub struct Transfers {
     nodes: Vec<NodeId>,
-    accounts: u64,
+    account_count: u64,
     /// Percentage of transfers that span all nodes. The rest span a random subset.
-    over_all: u64,
+    all_nodes_percent: u64,
     /// Percentage of participants that only read.
-    reads: u64,
+    read_only_percent: u64,
     transfers: Vec<Transfer>,
     /// Each client's transfer in flight, or `None` for an audit.
     pending: SortedMap<u32, Option<usize>>,
@@ -70,9 +70,9 @@ impl Transfers {
     pub fn draw(nodes: &[NodeId], rng: &mut Chance) -> Self {
         Self {
             nodes: nodes.to_vec(),
-            accounts: rng.within(1..=6),
-            over_all: rng.within(0..=100),
-            reads: rng.within(0..=30),
+            account_count: rng.within(1..=6),
+            all_nodes_percent: rng.within(0..=100),
+            read_only_percent: rng.within(0..=30),
             transfers: Vec::new(),
             pending: SortedMap::new(),
             retries: SortedMap::new(),
@@ -80,11 +80,11 @@ impl Transfers {
         }
     }
 
-    fn fresh(&mut self, rng: &mut Chance) -> usize {
+    fn new_transfer(&mut self, rng: &mut Chance) -> usize {
         let mut nodes = self.nodes.clone();
-        if rng.below(100) >= self.over_all {
-            let keep = rng.within(1..=nodes.len() as u64) as usize;
-            while nodes.len() > keep {
+        if rng.below(100) >= self.all_nodes_percent {
+            let participant_count = rng.within(1..=nodes.len() as u64) as usize;
+            while nodes.len() > participant_count {
                 nodes.swap_remove(rng.below(nodes.len() as u64) as usize);
             }
         }
@@ -92,8 +92,8 @@ impl Transfers {
         let mut updates = Vec::new();
         let mut writers: Vec<NodeId> = Vec::new();
         for node in nodes {
-            let account = rng.below(self.accounts);
-            let (mut delta, writes) = (0, rng.below(100) >= self.reads);
+            let account = rng.below(self.account_count);
+            let (mut delta, writes) = (0, rng.below(100) >= self.read_only_percent);
             if writes {
                 delta = rng.within(0..=4) as i64 - 2;
                 writers.push(node);
@@ -111,20 +111,20 @@ impl Transfers {
             if let Some(update) = updates.iter_mut().find(|update| update.node == *first) {
                 update.delta -= sum;
             }
-            let account = WITNESSES + number;
+            let account = FIRST_WITNESS_ACCOUNT + number;
             let witness = |node: &NodeId, delta| Update {
                 node: *node,
                 account,
                 delta,
             };
             // A sole writer moves money between two witness accounts.
-            let paid = if others.is_empty() { 1 } else { 0 };
-            updates.push(witness(first, paid - others.len() as i64));
+            let sole_writer_credit = if others.is_empty() { 1 } else { 0 };
+            updates.push(witness(first, sole_writer_credit - others.len() as i64));
             updates.extend(others.iter().map(|node| witness(node, 1)));
             if others.is_empty() {
                 updates.push(Update {
                     node: *first,
-                    account: 2 * WITNESSES + number,
+                    account: 2 * FIRST_WITNESS_ACCOUNT + number,
                     delta: -1,
                 });
             }
@@ -137,12 +137,12 @@ impl Transfers {
         number as usize
     }
 
-    fn check_one(&self, number: usize, transfer: &Transfer) -> Result<(), Violation> {
-        let account = WITNESSES + number as u64;
+    fn check_transfer(&self, number: usize, transfer: &Transfer) -> Result<(), Violation> {
+        let account = FIRST_WITNESS_ACCOUNT + number as u64;
         let mut nodes_by_effect = (Vec::new(), Vec::new());
         for update in transfer.updates.iter().filter(|u| u.account == account) {
             let audit = self.audits.get(&update.node);
-            match audit.and_then(|audit| audit.changed.get(&account)) {
+            match audit.and_then(|audit| audit.balance_changes.get(&account)) {
                 Some(change) if *change == update.delta => nodes_by_effect.0.push(update.node),
                 None => nodes_by_effect.1.push(update.node),
                 Some(change) => {
@@ -150,41 +150,43 @@ impl Transfers {
                         "transfer {number} was to change {} at node {} and changed {change}",
                         update.delta, update.node
                     );
-                    return Err(broken("exactly_once", detail));
+                    return Err(violation("exactly_once", detail));
                 }
             }
         }
-        let (done, unapplied) = nodes_by_effect;
-        if !done.is_empty() && !unapplied.is_empty() {
-            let detail = format!("transfer {number} is at nodes {done:?} and not at {unapplied:?}");
-            return Err(broken("atomicity", detail));
+        let (applied_nodes, unapplied_nodes) = nodes_by_effect;
+        if !applied_nodes.is_empty() && !unapplied_nodes.is_empty() {
+            let detail = format!(
+                "transfer {number} is at nodes {applied_nodes:?} and not at {unapplied_nodes:?}"
+            );
+            return Err(violation("atomicity", detail));
         }
         let matches_outcome = match transfer.outcome {
-            ReportedOutcome::Committed => unapplied.is_empty(),
-            ReportedOutcome::NotApplied => done.is_empty(),
-            ReportedOutcome::Open => true,
+            ReportedOutcome::Committed => unapplied_nodes.is_empty(),
+            ReportedOutcome::NotApplied => applied_nodes.is_empty(),
+            ReportedOutcome::Unknown => true,
         };
         if matches_outcome {
             return Ok(());
         }
         let detail = format!(
-            "transfer {number}: its client was told {:?}, and it is at nodes {done:?}, not at {unapplied:?}",
+            "transfer {number}: its client was told {:?}, and it is at nodes {applied_nodes:?}, not at {unapplied_nodes:?}",
             transfer.outcome
         );
-        Err(broken("told_is_done", detail))
+        Err(violation("told_is_done", detail))
     }
 
     /// Checks that the shared accounts hold the sum of the committed transfers.
     fn check_sums(&self) -> Result<(), Violation> {
         let mut expected: BTreeMap<(NodeId, u64), i64> = BTreeMap::new();
         for (number, transfer) in self.transfers.iter().enumerate() {
-            let account = WITNESSES + number as u64;
+            let account = FIRST_WITNESS_ACCOUNT + number as u64;
             let witness = transfer.updates.iter().find(|u| u.account == account);
-            let done = witness.is_some_and(|witness| {
+            let is_applied = witness.is_some_and(|witness| {
                 let audit = self.audits.get(&witness.node);
-                audit.is_some_and(|audit| audit.changed.contains_key(&account))
+                audit.is_some_and(|audit| audit.balance_changes.contains_key(&account))
             });
-            for update in transfer.updates.iter().filter(|_| done) {
+            for update in transfer.updates.iter().filter(|_| is_applied) {
                 *expected.entry((update.node, update.account)).or_default() += update.delta;
             }
         }
@@ -194,7 +196,7 @@ impl Transfers {
             .iter()
             .flat_map(|(node, audit)| {
                 audit
-                    .changed
+                    .balance_changes
                     .iter()
                     .map(|(a, change)| ((*node, *a), *change))
             })
@@ -209,11 +211,11 @@ impl Transfers {
             .iter()
             .find(|(account, change)| actual.get(account) != Some(change));
         let detail = format!("accounts hold {extra:?}, and should hold {missing:?}");
-        Err(broken("accounts", detail))
+        Err(violation("accounts", detail))
     }
 }
 
-fn broken(property: &'static str, detail: alloc::string::String) -> Violation {
+fn violation(property: &'static str, detail: alloc::string::String) -> Violation {
     Violation { property, detail }
 }
 
@@ -226,11 +228,11 @@ impl Workload for Transfers {
     fn next(&mut self, client: u32, _now: Time, rng: &mut Chance) -> Bytes {
         let number = match self.retries.remove(&client) {
             Some(number) => number,
-            None => self.fresh(rng),
+            None => self.new_transfer(rng),
         };
         self.pending.insert(client, Some(number));
         let transfer = &mut self.transfers[number];
-        transfer.outcome = ReportedOutcome::Open;
+        transfer.outcome = ReportedOutcome::Unknown;
         encode(&Operation::Transfer {
             age: transfer.age,
             updates: transfer.updates.clone(),
@@ -245,13 +247,13 @@ impl Workload for Transfers {
                 changed,
                 prepared,
                 locks,
-            }) = outcome(response)
+            }) = decode_outcome(response)
             {
                 let changed = changed.iter().map(|u| (u.account, u.delta)).collect();
                 let prepared = prepared.len();
                 let audit = Audit {
-                    changed,
-                    prepared,
+                    balance_changes: changed,
+                    prepared_count: prepared,
                     locks,
                 };
                 self.audits.insert(node, audit);
@@ -259,7 +261,7 @@ impl Workload for Transfers {
             return;
         };
         let transfer = &mut self.transfers[number];
-        match (response, outcome(response)) {
+        match (response, decode_outcome(response)) {
             (_, Some(Outcome::Committed { .. })) => transfer.outcome = ReportedOutcome::Committed,
             (_, Some(Outcome::Aborted { reason, .. })) => {
                 transfer.outcome = ReportedOutcome::NotApplied;
@@ -288,7 +290,7 @@ impl Workload for Transfers {
     /// An avoidable abort does not count as progress, and a node with in-doubt transactions is not
     /// idle yet.
     fn is_done(&self, response: &Answer) -> bool {
-        match outcome(response) {
+        match decode_outcome(response) {
             Some(Outcome::Aborted { reason, .. }) => !is_transient(&reason),
             Some(Outcome::Holdings {
                 prepared, locks, ..
@@ -301,28 +303,28 @@ impl Workload for Transfers {
         if let Some((node, audit)) = self
             .audits
             .iter()
-            .find(|(_, audit)| audit.prepared > 0 || audit.locks > 0)
+            .find(|(_, audit)| audit.prepared_count > 0 || audit.locks > 0)
         {
             let detail = format!(
                 "node {node} holds {} locks and {} prepared transactions in the end",
-                audit.locks, audit.prepared
+                audit.locks, audit.prepared_count
             );
-            return Err(broken("no_lock_without_transaction", detail));
+            return Err(violation("no_lock_without_transaction", detail));
         }
         if self.audits.len() < self.nodes.len() {
             let detail = format!("only {} nodes report their accounts", self.audits.len());
-            return Err(broken("accounts", detail));
+            return Err(violation("accounts", detail));
         }
         for (number, transfer) in self.transfers.iter().enumerate() {
-            self.check_one(number, transfer)?;
+            self.check_transfer(number, transfer)?;
         }
         self.check_sums()?;
         let changes = self
             .audits
             .values()
-            .flat_map(|audit| audit.changed.values());
+            .flat_map(|audit| audit.balance_changes.values());
         conserved(0, changes.map(|change| i128::from(*change)), [])
-            .map_err(|error| broken("conserved_totals", error.to_string()))?;
+            .map_err(|error| violation("conserved_totals", error.to_string()))?;
         let count = self.transfers.len() as u64;
         Ok(vec![
             ("atomicity", count),
@@ -334,7 +336,7 @@ impl Workload for Transfers {
     }
 }
 
-fn outcome(response: &Answer) -> Option<Outcome> {
+fn decode_outcome(response: &Answer) -> Option<Outcome> {
     match response {
         Answer::Done(body) => Outcome::decode(body.clone()).ok(),
         Answer::Refused(_) | Answer::Unknown => None,
@@ -348,11 +350,11 @@ mod tests {
 
     /// Checks one client's transfers over two nodes, given the reported outcomes and the transfers
     /// that each node applied.
-    fn verdict(outcomes: &[bool], hold: &[(u16, &[usize])]) -> Result<(), &'static str> {
+    fn verdict(outcomes: &[bool], applied_by_node: &[(u16, &[usize])]) -> Result<(), &'static str> {
         let nodes = [NodeId(1), NodeId(2)];
         let mut rng = Chance::new(1, 1);
         let mut transfers = Transfers::draw(&nodes, &mut rng);
-        (transfers.over_all, transfers.reads) = (100, 0);
+        (transfers.all_nodes_percent, transfers.read_only_percent) = (100, 0);
         let transaction = Transaction {
             coordinator: NodeId(1),
             boot: Boot(1),
@@ -370,11 +372,14 @@ mod tests {
             };
             transfers.answered(0, Time::ZERO, &Answer::Done(encode(&outcome)));
         }
-        for (node, numbers) in hold {
+        for (node, numbers) in applied_by_node {
             let node = NodeId(*node);
             let mut changed: BTreeMap<u64, i64> = BTreeMap::new();
-            let done = numbers.iter().map(|number| &transfers.transfers[*number]);
-            for update in done.flat_map(|t| &t.updates).filter(|u| u.node == node) {
+            let applied_transfers = numbers.iter().map(|number| &transfers.transfers[*number]);
+            for update in applied_transfers
+                .flat_map(|t| &t.updates)
+                .filter(|u| u.node == node)
+            {
                 *changed.entry(update.account).or_default() += update.delta;
             }
             let changes = changed.into_iter().filter(|(_, delta)| *delta != 0);
@@ -417,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_was_told_otherwise_is_found() {
+    fn a_misreported_outcome_is_found() {
         assert_eq!(
             verdict(&[false], &[(1, &[0]), (2, &[0])]),
             Err("told_is_done")

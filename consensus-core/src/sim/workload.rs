@@ -71,11 +71,11 @@ pub(super) fn permanent_rejection(refusal: Refusal) -> Violation {
 /// Key-value operations on a few keys. Every written value is unique.
 #[derive(Clone, Debug)]
 pub struct KeyValue {
-    keys: u64,
+    key_count: u64,
     /// Percentages of writes and of compare-and-sets; the rest are reads.
-    writes: u64,
-    swaps: u64,
-    written: u64,
+    write_percent: u64,
+    cas_percent: u64,
+    value_counter: u64,
     /// The latest version of each key known to each client.
     versions: BTreeMap<(u32, u64), Version>,
     /// Each client's operation in flight, as an index into the history.
@@ -87,12 +87,12 @@ impl KeyValue {
     /// Creates a workload with a random number of keys and a random operation mix.
     #[must_use]
     pub fn draw(rng: &mut Chance) -> Self {
-        let writes = rng.within(20..=60);
+        let write_percent = rng.within(20..=60);
         Self {
-            keys: rng.within(1..=4),
-            writes,
-            swaps: rng.within(0..=90 - writes),
-            written: 0,
+            key_count: rng.within(1..=4),
+            write_percent,
+            cas_percent: rng.within(0..=90 - write_percent),
+            value_counter: 0,
             versions: BTreeMap::new(),
             pending: SortedMap::new(),
             history: Vec::new(),
@@ -109,7 +109,7 @@ impl KeyValue {
         self.history.iter().flatten().cloned().collect()
     }
 
-    fn begin(&mut self, client: u32, now: Time, operation: kv::Operation) -> Bytes {
+    fn record_invocation(&mut self, client: u32, now: Time, operation: kv::Operation) -> Bytes {
         let body = kv::encode(&operation);
         self.pending.insert(client, self.history.len());
         self.history.push(Some(Entry {
@@ -125,17 +125,17 @@ impl KeyValue {
 
 impl Workload for KeyValue {
     fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
-        let number = rng.below(self.keys);
-        let key = Self::key(number);
+        let key_number = rng.below(self.key_count);
+        let key = Self::key(key_number);
         let percentile = rng.below(100);
-        self.written += 1;
-        let value: Bytes = format!("{client}.{}", self.written).into();
-        let operation = if percentile < self.writes {
+        self.value_counter += 1;
+        let value: Bytes = format!("{client}.{}", self.value_counter).into();
+        let operation = if percentile < self.write_percent {
             kv::Operation::Put { key, value }
-        } else if percentile < self.writes + self.swaps {
+        } else if percentile < self.write_percent + self.cas_percent {
             let expected = self
                 .versions
-                .get(&(client, number))
+                .get(&(client, key_number))
                 .copied()
                 .unwrap_or_default();
             kv::Operation::CompareAndSet {
@@ -146,7 +146,7 @@ impl Workload for KeyValue {
         } else {
             kv::Operation::Get { key }
         };
-        self.begin(client, now, operation)
+        self.record_invocation(client, now, operation)
     }
 
     fn answered(&mut self, client: u32, now: Time, response: &Answer) {
@@ -171,10 +171,10 @@ impl Workload for KeyValue {
                     && let kv::Operation::Get { key }
                     | kv::Operation::Put { key, .. }
                     | kv::Operation::CompareAndSet { key, .. } = &entry.operation
-                    && let Some(number) = core::str::from_utf8(&key[1..]).ok()
-                    && let Ok(number) = number.parse()
+                    && let Some(key_number) = core::str::from_utf8(&key[1..]).ok()
+                    && let Ok(key_number) = key_number.parse()
                 {
-                    self.versions.insert((client, number), version);
+                    self.versions.insert((client, key_number), version);
                 }
                 entry.outcome = outcome.ok();
             }
@@ -182,7 +182,7 @@ impl Workload for KeyValue {
     }
 
     fn closing(&self) -> Vec<Bytes> {
-        (0..self.keys)
+        (0..self.key_count)
             .map(|key| {
                 kv::encode(&kv::Operation::Get {
                     key: Self::key(key),
@@ -193,7 +193,7 @@ impl Workload for KeyValue {
 
     fn ask(&mut self, client: u32, now: Time, body: Bytes) {
         if let Ok(operation) = kv::decode(body) {
-            self.begin(client, now, operation);
+            self.record_invocation(client, now, operation);
         }
     }
 
@@ -216,13 +216,13 @@ impl Workload for KeyValue {
                 ),
             });
         }
-        let checked = linearizable::check(&history)
+        let check_result = linearizable::check(&history)
             .and_then(|report| linearizable::check_versions(&history).map(|()| report));
-        match checked {
+        match check_result {
             Ok(report) => Ok(alloc::vec![("linearizability", report.operations as u64)]),
-            Err(broken) => Err(Violation {
+            Err(error) => Err(Violation {
                 property: "linearizability",
-                detail: broken.to_string(),
+                detail: error.to_string(),
             }),
         }
     }
@@ -254,8 +254,8 @@ mod tests {
     fn two_writes_with_one_version_are_a_violation() {
         let mut rng = Chance::new(1, 1);
         let mut workload = KeyValue {
-            keys: 1,
-            writes: 100,
+            key_count: 1,
+            write_percent: 100,
             ..KeyValue::draw(&mut rng)
         };
         for position in 1..=2 {

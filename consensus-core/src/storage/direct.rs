@@ -19,17 +19,17 @@ pub(super) struct Appender {
     file: Option<Box<dyn LogFile>>,
     /// The contents of the file's last, partial block, which the next append rewrites.
     tail: Vec<u8>,
-    buffer: Blocks,
+    buffer: AlignedBuffer,
 }
 
 impl Appender {
     /// `file` must be open for [direct writes](super::wal::FileSystem::open_direct), and contain
-    /// only `written` followed by zeros.
-    pub(super) fn new(file: Option<Box<dyn LogFile>>, written: &[u8]) -> Self {
+    /// only `contents` followed by zeros.
+    pub(super) fn new(file: Option<Box<dyn LogFile>>, contents: &[u8]) -> Self {
         Self {
             file,
-            tail: last_block(written).to_vec(),
-            buffer: Blocks::default(),
+            tail: partial_block(contents).to_vec(),
+            buffer: AlignedBuffer::default(),
         }
     }
 
@@ -52,9 +52,9 @@ impl Appender {
         match self.write(&*file, pieces, offset, end) {
             // The file system requires a different alignment than it reported.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
-            written => {
+            result => {
                 self.file = Some(file);
-                written.map(|()| true)
+                result.map(|()| true)
             }
         }
     }
@@ -69,7 +69,7 @@ impl Appender {
         debug_assert_eq!(offset % BLOCK, self.tail.len() as u64);
         let mut aligned_offset = offset - self.tail.len() as u64;
         let bytes = usize::try_from(end - aligned_offset).unwrap_or(usize::MAX);
-        let buffer = self.buffer.aligned(bytes.min(WRITE_BYTES_MAX));
+        let buffer = self.buffer.aligned_slice(bytes.min(WRITE_BYTES_MAX));
         let mut filled = self.tail.len();
         buffer[..filled].copy_from_slice(&self.tail);
         for mut piece in pieces {
@@ -84,7 +84,7 @@ impl Appender {
                 filled += part.len();
             }
         }
-        let tail = last_block(&buffer[..filled]).to_vec();
+        let tail = partial_block(&buffer[..filled]).to_vec();
         while aligned_offset < end {
             let bytes = (end - aligned_offset).min(buffer.len() as u64) as usize;
             buffer[filled..bytes].fill(0);
@@ -97,16 +97,16 @@ impl Appender {
 }
 
 /// The bytes after the last whole block.
-fn last_block(bytes: &[u8]) -> &[u8] {
+fn partial_block(bytes: &[u8]) -> &[u8] {
     &bytes[bytes.len() / BLOCK_BYTES * BLOCK_BYTES..]
 }
 
 /// A reusable buffer that is aligned to [`BLOCK`].
 #[derive(Default)]
-struct Blocks(Vec<u8>);
+struct AlignedBuffer(Vec<u8>);
 
-impl Blocks {
-    fn aligned(&mut self, bytes: usize) -> &mut [u8] {
+impl AlignedBuffer {
+    fn aligned_slice(&mut self, bytes: usize) -> &mut [u8] {
         if self.0.len() < bytes + BLOCK_BYTES {
             self.0 = std::vec![0; bytes.next_power_of_two() + BLOCK_BYTES];
         }

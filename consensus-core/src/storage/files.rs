@@ -2,7 +2,7 @@
 //! are retried, and a directory that cannot be synced yields an error that names the remedy.
 
 use super::{
-    unlinked::Unlinked,
+    unlinked::UnlinkedFile,
     wal::{FileSystem, LogFile},
 };
 use crate::platform::NodeBug;
@@ -22,7 +22,7 @@ pub(super) struct Files<'a>(pub(super) &'a dyn FileSystem);
 
 /// Retries `call` while signals interrupt it. Unlike local disks, network and FUSE file systems can
 /// return `EINTR`.
-fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn retry_interrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -31,14 +31,14 @@ fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// Like [`uninterrupted`], for a call that removes a name. An interrupted call may have succeeded,
+/// Like [`retry_interrupted`], for a call that removes a name. An interrupted call may have succeeded,
 /// in which case the retry finds no file.
 fn retry_removal(mut call: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-    let mut interrupted = false;
+    let mut was_interrupted = false;
     loop {
         match call() {
-            Err(error) if error.kind() == ErrorKind::Interrupted => interrupted = true,
-            Err(error) if interrupted && error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::Interrupted => was_interrupted = true,
+            Err(error) if was_interrupted && error.kind() == ErrorKind::NotFound => return Ok(()),
             result => return result,
         }
     }
@@ -46,33 +46,33 @@ fn retry_removal(mut call: impl FnMut() -> io::Result<()>) -> io::Result<()> {
 
 impl Files<'_> {
     pub(super) fn create_dir(self, dir: &Path) -> io::Result<()> {
-        uninterrupted(|| self.0.create_dir(dir))
+        retry_interrupted(|| self.0.create_dir(dir))
     }
 
     pub(super) fn list(self, dir: &Path) -> io::Result<Vec<String>> {
-        uninterrupted(|| self.0.list(dir))
+        retry_interrupted(|| self.0.list(dir))
     }
 
     pub(super) fn read(self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        uninterrupted(|| self.0.read(file, limit))
+        retry_interrupted(|| self.0.read(file, limit))
     }
 
     pub(super) fn read_written(self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
-        uninterrupted(|| self.0.read_written(file, limit))
+        retry_interrupted(|| self.0.read_written(file, limit))
     }
 
     pub(super) fn create(self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        let file = uninterrupted(|| self.0.create(file))?;
-        Ok(Box::new(Uninterrupted(file)))
+        let file = retry_interrupted(|| self.0.create(file))?;
+        Ok(Box::new(RetryingFile(file)))
     }
 
     pub(super) fn open(self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        let file = uninterrupted(|| self.0.open(file))?;
-        Ok(Box::new(Uninterrupted(file)))
+        let file = retry_interrupted(|| self.0.open(file))?;
+        Ok(Box::new(RetryingFile(file)))
     }
 
     pub(super) fn open_direct(self, file: &Path) -> Option<Box<dyn LogFile>> {
-        Some(Box::new(Uninterrupted(self.0.open_direct(file)?)))
+        Some(Box::new(RetryingFile(self.0.open_direct(file)?)))
     }
 
     pub(super) fn rename(self, from: &Path, to: &Path) -> io::Result<()> {
@@ -84,10 +84,10 @@ impl Files<'_> {
     }
 
     /// Deletes a file, and returns it if its space is still to be freed.
-    pub(super) fn unlink(self, file: &Path) -> io::Result<Option<Unlinked>> {
-        let mut open = None;
-        retry_removal(|| self.0.unlink(file).map(|file| open = file))?;
-        let Some(unlinked) = open.and_then(Unlinked::new) else {
+    pub(super) fn unlink(self, file: &Path) -> io::Result<Option<UnlinkedFile>> {
+        let mut open_file = None;
+        retry_removal(|| self.0.unlink(file).map(|file| open_file = file))?;
+        let Some(unlinked) = open_file.and_then(UnlinkedFile::new) else {
             return Ok(None);
         };
         // Otherwise a power loss could bring the name back with a shorter length, which looks like
@@ -101,7 +101,7 @@ impl Files<'_> {
     /// # Errors
     /// `Unsupported`, with the remedy, if the file system cannot sync directories.
     pub(super) fn sync_dir(self, dir: &Path) -> io::Result<()> {
-        uninterrupted(|| self.0.sync_dir(dir)).map_err(|error| match error.kind() {
+        retry_interrupted(|| self.0.sync_dir(dir)).map_err(|error| match error.kind() {
             // EINVAL and ENOSYS: CIFS, and directories that a virtual machine shares with its host.
             ErrorKind::InvalidInput | ErrorKind::Unsupported => io::Error::new(
                 ErrorKind::Unsupported,
@@ -134,53 +134,53 @@ impl Files<'_> {
     }
 
     pub(super) fn lock(self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        uninterrupted(|| self.0.lock(file))
+        retry_interrupted(|| self.0.lock(file))
     }
 
     pub(super) fn lock_dir(self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        uninterrupted(|| self.0.lock_dir(dir))
+        retry_interrupted(|| self.0.lock_dir(dir))
     }
 
     /// The size of the file system in bytes, if known.
     pub(super) fn capacity(self, dir: &Path) -> Option<u64> {
-        uninterrupted(|| self.0.capacity(dir)).ok().flatten()
+        retry_interrupted(|| self.0.capacity(dir)).ok().flatten()
     }
 
     /// The free space in bytes, if known.
-    pub(super) fn free(self, dir: &Path) -> Option<u64> {
-        uninterrupted(|| self.0.free(dir)).ok().flatten()
+    pub(super) fn free_bytes(self, dir: &Path) -> Option<u64> {
+        retry_interrupted(|| self.0.free(dir)).ok().flatten()
     }
 }
 
 /// A file whose calls are retried when a signal interrupts them.
-struct Uninterrupted(Box<dyn LogFile>);
+struct RetryingFile(Box<dyn LogFile>);
 
-impl LogFile for Uninterrupted {
+impl LogFile for RetryingFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        uninterrupted(|| self.0.read_at(bytes, offset))
+        retry_interrupted(|| self.0.read_at(bytes, offset))
     }
 
     fn length(&self) -> io::Result<u64> {
-        uninterrupted(|| self.0.length())
+        retry_interrupted(|| self.0.length())
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        uninterrupted(|| self.0.write_at(bytes, offset))
+        retry_interrupted(|| self.0.write_at(bytes, offset))
     }
 
     fn sync(&self) -> io::Result<()> {
-        uninterrupted(|| self.0.sync())
+        retry_interrupted(|| self.0.sync())
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        uninterrupted(|| self.0.allocate(length))
+        retry_interrupted(|| self.0.allocate(length))
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        uninterrupted(|| self.0.set_len(length))
+        retry_interrupted(|| self.0.set_len(length))
     }
 
     fn is_at(&self, path: &Path) -> io::Result<bool> {
-        uninterrupted(|| self.0.is_at(path))
+        retry_interrupted(|| self.0.is_at(path))
     }
 }

@@ -37,12 +37,12 @@ use std::{
     string::{String, ToString},
 };
 
-const FILE: &str = "founding";
-const FILE_NEW: &str = "founding.new";
-const FORMAT: u16 = 1;
+const FILE_NAME: &str = "founding";
+const TEMP_FILE_NAME: &str = "founding.new";
+const FORMAT_VERSION: u16 = 1;
 /// Enough to list all 65,535 possible nodes as initial members with disk IDs. A host keeps the disk
 /// ID of every node that it has ever met.
-const FILE_MAX: u64 = 4 << 20;
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The contents of the bootstrap file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -78,7 +78,7 @@ impl Founding {
     /// The file's path in the data directory `dir`.
     #[must_use]
     pub fn file(dir: &Path) -> PathBuf {
-        dir.join(FILE)
+        dir.join(FILE_NAME)
     }
 
     /// Reads the file from a data directory. Returns `None` if the file or the directory does not
@@ -88,7 +88,7 @@ impl Founding {
     /// [`OpenError::Damaged`], [`OpenError::Version`] or [`OpenError::Io`].
     pub fn read(files: &dyn FileSystem, dir: &Path) -> Result<Option<Self>, OpenError> {
         let file = Self::file(dir);
-        let bytes = match Files(files).read(&file, FILE_MAX) {
+        let bytes = match Files(files).read(&file, FILE_BYTES_MAX) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(source) => {
@@ -101,7 +101,7 @@ impl Founding {
             }
         };
         let text = str::from_utf8(&bytes).unwrap_or_default();
-        let damaged = |problem: &str| {
+        let damage_error = |problem: &str| {
             let remedy = match is_same_on_all_members(files, dir) {
                 // A node that was readmitted with a new disk is not an initial member in its own
                 // file.
@@ -120,21 +120,21 @@ impl Founding {
                 lost,
             }
         };
-        let (body, sum) = text
+        let (body, checksum) = text
             .trim_end()
             .rsplit_once("checksum ")
-            .ok_or_else(|| damaged("it has no checksum"))?;
-        if u32::from_str_radix(sum, 16) != Ok(crc32c::crc32c(body.as_bytes())) {
-            return Err(damaged("its checksum is wrong").into());
+            .ok_or_else(|| damage_error("it has no checksum"))?;
+        if u32::from_str_radix(checksum, 16) != Ok(crc32c::crc32c(body.as_bytes())) {
+            return Err(damage_error("its checksum is wrong").into());
         }
         match Self::parse(body) {
             Ok(bootstrap) => Ok(Some(bootstrap)),
             Err(Some(version)) => Err(OpenError::Version {
                 file,
                 found: version,
-                known: FORMAT,
+                known: FORMAT_VERSION,
             }),
-            Err(None) => Err(damaged("it cannot be parsed").into()),
+            Err(None) => Err(damage_error("it cannot be parsed").into()),
         }
     }
 
@@ -142,28 +142,28 @@ impl Founding {
     /// text.
     fn parse(text: &str) -> Result<Self, Option<u16>> {
         let mut parsed = Self::default();
-        let node = |word: &str| word.parse().map(NodeId).map_err(|_| None);
-        for (number, line) in text.lines().enumerate() {
+        let parse_node = |word: &str| word.parse().map(NodeId).map_err(|_| None);
+        for (line_index, line) in text.lines().enumerate() {
             // Take the rest of the line, because a protocol name may contain spaces.
-            if let Some(name) = line.strip_prefix("protocol ").filter(|_| number > 0) {
+            if let Some(name) = line.strip_prefix("protocol ").filter(|_| line_index > 0) {
                 parsed.protocol = Some(name.to_owned());
                 continue;
             }
             let words: std::vec::Vec<_> = line.split(' ').collect();
             match words[..] {
-                ["format", version] if number == 0 => match version.parse() {
-                    Ok(FORMAT) => {}
+                ["format", version] if line_index == 0 => match version.parse() {
+                    Ok(FORMAT_VERSION) => {}
                     version => return Err(version.ok()),
                 },
                 ["founders", "log"] => parsed.founders = Founders::InLog,
                 ["founders", ref nodes @ ..] => {
-                    let nodes = nodes.iter().map(|word| node(word));
+                    let nodes = nodes.iter().map(|word| parse_node(word));
                     parsed.founders = Founders::Nodes(nodes.collect::<Result<_, _>>()?);
                 }
                 ["removed", last] => parsed.removed = last.parse().map(Lsn).map_err(|_| None)?,
                 ["disk", owner, disk] => {
                     let disk = u128::from_str_radix(disk, 16).map_err(|_| None)?;
-                    parsed.disks.insert(node(owner)?, DiskId(disk));
+                    parsed.disks.insert(parse_node(owner)?, DiskId(disk));
                 }
                 _ => return Err(None),
             }
@@ -172,12 +172,12 @@ impl Founding {
     }
 
     /// Serializes the file.
-    fn text(&self) -> String {
+    fn serialize(&self) -> String {
         let mut text = String::new();
         let mut line = |line: core::fmt::Arguments<'_>| {
             let _ = writeln!(text, "{line}");
         };
-        line(format_args!("format {FORMAT}"));
+        line(format_args!("format {FORMAT_VERSION}"));
         if let Some(protocol) = &self.protocol {
             line(format_args!("protocol {protocol}"));
         }
@@ -195,8 +195,8 @@ impl Founding {
         if self.removed > Lsn::ZERO {
             line(format_args!("removed {}", self.removed.0));
         }
-        let sum = crc32c::crc32c(text.as_bytes());
-        let _ = writeln!(text, "checksum {sum:08x}");
+        let checksum = crc32c::crc32c(text.as_bytes());
+        let _ = writeln!(text, "checksum {checksum:08x}");
         text
     }
 
@@ -205,8 +205,13 @@ impl Founding {
     /// # Errors
     /// Any I/O error.
     pub fn write(&self, files: &dyn FileSystem, dir: &Path) -> io::Result<()> {
-        let temporary = dir.join(FILE_NEW);
-        super::replace_file(files, &temporary, &Self::file(dir), self.text().as_bytes())
+        let temp_path = dir.join(TEMP_FILE_NAME);
+        super::replace_file(
+            files,
+            &temp_path,
+            &Self::file(dir),
+            self.serialize().as_bytes(),
+        )
     }
 }
 
@@ -222,7 +227,7 @@ fn is_same_on_all_members(files: &dyn FileSystem, dir: &Path) -> bool {
 mod tests {
     use super::*;
 
-    fn founding() -> Founding {
+    fn sample_bootstrap() -> Founding {
         Founding {
             protocol: Some("raft".to_owned()),
             founders: Founders::Nodes((1..=3).map(NodeId).collect()),
@@ -233,14 +238,18 @@ mod tests {
 
     #[test]
     fn file_round_trips() {
-        for initial_members in [founding().founders, Founders::Unknown, Founders::InLog] {
+        for initial_members in [
+            sample_bootstrap().founders,
+            Founders::Unknown,
+            Founders::InLog,
+        ] {
             for protocol in [Some("paxos".to_owned()), Some("My Log".to_owned()), None] {
                 let written = Founding {
                     protocol,
                     founders: initial_members.clone(),
-                    ..founding()
+                    ..sample_bootstrap()
                 };
-                let text = written.text();
+                let text = written.serialize();
                 let (body, _) = text.rsplit_once("checksum").expect("it has one");
                 assert_eq!(Founding::parse(body), Ok(written));
             }

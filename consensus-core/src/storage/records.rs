@@ -114,36 +114,36 @@ impl GroupRecords {
                 group,
                 first,
                 last,
-            } => Box::new(stream(&**reader, *group, *first, *last)),
+            } => Box::new(stream_records(&**reader, *group, *first, *last)),
         };
         records
     }
 }
 
-fn stream(
+fn stream_records(
     reader: &dyn RecordReader,
     group: GroupId,
-    mut next: Lsn,
+    mut next_lsn: Lsn,
     last: Lsn,
 ) -> impl Iterator<Item = Result<Recovered, DiskFailure>> + '_ {
     let mut buffered = Vec::new().into_iter();
     iter::from_fn(move || {
-        if next > last {
+        if next_lsn > last {
             return None;
         }
         let mut read = || {
             if buffered.len() == 0 {
-                buffered = reader.read(group, next)?.into_iter();
+                buffered = reader.read(group, next_lsn)?.into_iter();
             }
-            let record = buffered.next().filter(|record| record.lsn == next);
+            let record = buffered.next().filter(|record| record.lsn == next_lsn);
             record.ok_or_else(|| DiskFailure::Broken {
                 operation: "read",
                 file: format!("the log of group {group}"),
-                reason: format!("record {next} is missing"),
+                reason: format!("record {next_lsn} is missing"),
             })
         };
         let record = read();
-        next = if record.is_ok() { next } else { last }.next();
+        next_lsn = if record.is_ok() { next_lsn } else { last }.next();
         Some(record)
     })
 }

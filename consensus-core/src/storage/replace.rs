@@ -25,15 +25,15 @@ impl Files<'_> {
     /// Like [`replace_file`], and reports the step that failed.
     pub(super) fn replace(
         self,
-        temporary: &Path,
+        temp_path: &Path,
         target: &Path,
         bytes: &[u8],
     ) -> Result<(), Failure> {
-        let created = self.create(temporary).map_err(at(Step::Create));
-        let result = created.and_then(|file| self.publish(&*file, temporary, target, bytes));
+        let create_result = self.create(temp_path).map_err(failed_at(Step::Create));
+        let result = create_result.and_then(|file| self.publish(&*file, temp_path, target, bytes));
         if matches!(result, Err((step, _)) if !matches!(step, Step::SyncDir)) {
             // If this fails too, the next replacement overwrites the temporary file.
-            let _ = self.remove(temporary);
+            let _ = self.remove(temp_path);
         }
         result
     }
@@ -41,45 +41,46 @@ impl Files<'_> {
     fn publish(
         self,
         file: &dyn LogFile,
-        temporary: &Path,
+        temp_path: &Path,
         target: &Path,
         bytes: &[u8],
     ) -> Result<(), Failure> {
-        write_all(file, bytes, 0).map_err(at(Step::Write))?;
-        file.sync().map_err(at(Step::Sync))?;
-        self.rename(temporary, target).map_err(at(Step::Rename))?;
-        let synced = self.sync_parent(target, false);
-        synced.map_err(|(_, error)| (Step::SyncDir, error))
+        write_all(file, bytes, 0).map_err(failed_at(Step::Write))?;
+        file.sync().map_err(failed_at(Step::Sync))?;
+        self.rename(temp_path, target)
+            .map_err(failed_at(Step::Rename))?;
+        let sync_result = self.sync_parent(target, false);
+        sync_result.map_err(|(_, error)| (Step::SyncDir, error))
     }
 }
 
-fn at(step: Step) -> impl FnOnce(io::Error) -> Failure {
+fn failed_at(step: Step) -> impl FnOnce(io::Error) -> Failure {
     move |error| (step, error)
 }
 
-/// Replaces `target`, a file in a data directory, by way of its sibling `temporary`.
+/// Replaces `target`, a file in a data directory, by way of its sibling `temp_path`.
 /// Feature `wal`.
 ///
 /// # Errors
 /// Any I/O error, and if the file system cannot sync directories.
 pub fn replace_file(
     files: &dyn FileSystem,
-    temporary: &Path,
+    temp_path: &Path,
     target: &Path,
     bytes: &[u8],
 ) -> io::Result<()> {
-    let result = Files(files).replace(temporary, target, bytes);
+    let result = Files(files).replace(temp_path, target, bytes);
     result.map_err(|(_, error)| error)
 }
 
 /// Replaces an operator's file, such as a key, which may be on a file system that cannot sync
-/// directories. The caller has created `file` at `temporary` with the right owner and mode.
+/// directories. The caller has created `file` at `temp_path` with the right owner and mode.
 /// Feature `wal`.
 ///
 /// # Errors
 /// Any I/O error. The temporary file is then left to the caller.
-pub fn install_file(file: File, temporary: &Path, target: &Path, bytes: &[u8]) -> io::Result<()> {
-    let result = Files(&RealFileSystem).publish(&RealFile(file), temporary, target, bytes);
+pub fn install_file(file: File, temp_path: &Path, target: &Path, bytes: &[u8]) -> io::Result<()> {
+    let result = Files(&RealFileSystem).publish(&RealFile(file), temp_path, target, bytes);
     result.or_else(|(step, error)| match (step, error.kind()) {
         (Step::SyncDir, ErrorKind::Unsupported) => Ok(()),
         // A directory that is writable but not readable cannot be opened for a sync of its own.

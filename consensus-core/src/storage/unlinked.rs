@@ -18,12 +18,12 @@ pub(super) fn step_bytes() -> u64 {
 }
 
 /// An open file that has no name. Dropping it frees the rest of its space at once, as a crash does.
-pub(super) struct Unlinked {
+pub(super) struct UnlinkedFile {
     file: Box<dyn LogFile>,
     length: u64,
 }
 
-impl Unlinked {
+impl UnlinkedFile {
     /// Returns `None`, and so frees the file, if one step would do that too.
     pub(super) fn new(file: Box<dyn LogFile>) -> Option<Self> {
         let length = file.length().ok().filter(|length| *length > step_bytes())?;
@@ -47,13 +47,13 @@ mod tests {
     };
     use std::{fs, io, vec};
 
-    const LENGTH: u64 = 3 * STEP_BYTES;
+    const FILE_BYTES: u64 = 3 * STEP_BYTES;
 
     #[test]
     fn a_deleted_file_loses_its_name_at_once_and_its_space_in_steps() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
         let path = dir.path().join("segment");
-        fs::write(&path, vec![7; LENGTH as usize])?;
+        fs::write(&path, vec![7; FILE_BYTES as usize])?;
         let observer = RealFileSystem.open(&path)?;
         let mut rest = Files(&RealFileSystem).unlink(&path)?;
         assert!(!path.exists());
@@ -71,11 +71,11 @@ mod tests {
     fn a_file_with_another_name_is_not_shrunk() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
         let (path, link) = (dir.path().join("segment"), dir.path().join("link"));
-        fs::write(&path, vec![7; LENGTH as usize])?;
+        fs::write(&path, vec![7; FILE_BYTES as usize])?;
         for make_link in [fs::hard_link, std::os::unix::fs::symlink] {
             make_link(&path, &link)?;
             assert!(Files(&RealFileSystem).unlink(&link)?.is_none());
-            assert_eq!((link.exists(), path.metadata()?.len()), (false, LENGTH));
+            assert_eq!((link.exists(), path.metadata()?.len()), (false, FILE_BYTES));
         }
         Ok(())
     }

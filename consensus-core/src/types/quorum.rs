@@ -379,16 +379,16 @@ mod tests {
     fn reached_agrees_with_counting() {
         for values in 0..4u64.pow(4) {
             let value_of = |node: NodeId| values / 4u64.pow(u32::from(node.0) - 1) % 4;
-            let three = Members::new([NodeId(1), NodeId(2), NodeId(3)]).expect("distinct");
+            let three_members = Members::new([NodeId(1), NodeId(2), NodeId(3)]).expect("distinct");
             let pair = Members::new([NodeId(3), NodeId(4)]).expect("distinct");
             for voters in [
-                Joint::simple(three.clone()),
-                Joint::both(three.clone(), pair),
+                Joint::simple(three_members.clone()),
+                Joint::both(three_members.clone(), pair),
             ] {
-                let slow = (0..4)
+                let expected = (0..4)
                     .rev()
                     .find(|v| voters.is_quorum(|n| value_of(n) >= *v));
-                assert_eq!(Some(voters.reached(value_of)), slow);
+                assert_eq!(Some(voters.reached(value_of)), expected);
             }
         }
     }

@@ -40,10 +40,10 @@ impl ops::Add<Duration> for Time {
     type Output = Self;
     /// Saturates at [`Time::MAX`].
     #[inline]
-    fn add(self, span: Duration) -> Self {
+    fn add(self, duration: Duration) -> Self {
         Self(
             self.0
-                .saturating_add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)),
+                .saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)),
         )
     }
 }

@@ -20,7 +20,7 @@ use core::time::Duration;
 pub struct QuantityError(String);
 
 /// A kind of quantity.
-struct Kind {
+struct QuantityKind {
     name: &'static str,
     example: &'static str,
     /// Each unit's spelling, and its size in the smallest unit.
@@ -29,7 +29,7 @@ struct Kind {
     truncates: bool,
 }
 
-const DURATION: Kind = Kind {
+const DURATION: QuantityKind = QuantityKind {
     name: "a duration",
     example: "500ms or 2s",
     units: &[
@@ -47,7 +47,7 @@ const DURATION: Kind = Kind {
     truncates: true,
 };
 
-const SIZE: Kind = Kind {
+const SIZE: QuantityKind = QuantityKind {
     name: "a size",
     example: "4096 or 64MiB",
     units: &[
@@ -64,7 +64,7 @@ const SIZE: Kind = Kind {
     truncates: false,
 };
 
-const COUNT: Kind = Kind {
+const COUNT: QuantityKind = QuantityKind {
     name: "a count",
     example: "64 or 10k",
     units: &[
@@ -121,7 +121,7 @@ pub fn count(text: &str) -> Result<u64, QuantityError> {
     COUNT.scale(number, unit)
 }
 
-impl Kind {
+impl QuantityKind {
     fn invalid(&self, problem: &str) -> QuantityError {
         let Self { name, example, .. } = self;
         QuantityError(format!("{problem}; write {name} such as {example}"))
@@ -137,9 +137,9 @@ impl Kind {
             .unwrap_or(text.len());
         let (number, unit) = text.split_at(end);
         if number.contains(',') {
-            let (thousands, point) = (number.replace(',', ""), number.replace(',', "."));
+            let (as_thousands, as_decimal) = (number.replace(',', ""), number.replace(',', "."));
             return Err(QuantityError(format!(
-                "`{number}` may be {thousands} or {point}; write one of them"
+                "`{number}` may be {as_thousands} or {as_decimal}; write one of them"
             )));
         }
         match number {
@@ -151,9 +151,9 @@ impl Kind {
     /// Multiplies `number` by its unit.
     fn scale(&self, number: &str, unit: &str) -> Result<u64, QuantityError> {
         let units = || self.units.iter();
-        let exact = units().find(|(name, _)| *name == unit);
+        let exact_match = units().find(|(name, _)| *name == unit);
         let any_case = || units().find(|(name, _)| name.eq_ignore_ascii_case(unit));
-        let Some((_, factor)) = exact.or_else(any_case) else {
+        let Some((_, factor)) = exact_match.or_else(any_case) else {
             let unit_names: Vec<_> = units().map(|(name, _)| *name).collect();
             let unit_names = unit_names.join(" ");
             return Err(self.invalid(&format!(

@@ -65,17 +65,17 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     };
     if let Some(offset) = text.find('\0') {
         return Err(TextError::Binary {
-            line: line(text.as_bytes(), offset),
+            line: line_number(text.as_bytes(), offset),
         });
     }
-    let mut clean = String::with_capacity(text.len());
+    let mut normalized = String::with_capacity(text.len());
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     for part in text.split_inclusive('\n') {
         let end = if part.ends_with('\n') { "\n" } else { "" };
-        clean.push_str(part.trim_end());
-        clean.push_str(end);
+        normalized.push_str(part.trim_end());
+        normalized.push_str(end);
     }
-    Ok(clean)
+    Ok(normalized)
 }
 
 fn utf8(bytes: &[u8]) -> Result<String, TextError> {
@@ -84,32 +84,32 @@ fn utf8(bytes: &[u8]) -> Result<String, TextError> {
         Err(error) => {
             let offset = error.valid_up_to();
             Err(TextError::Encoding {
-                line: line(bytes, offset),
+                line: line_number(bytes, offset),
                 byte: bytes.get(offset).copied().unwrap_or_default(),
             })
         }
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
+fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
-    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        let damaged = |_| TextError::Utf16 {
-            line: line(text.as_bytes(), text.len()),
+    for character in char::decode_utf16(pairs.iter().copied().map(to_code_unit)) {
+        let utf16_error = |_| TextError::Utf16 {
+            line: line_number(text.as_bytes(), text.len()),
         };
-        text.push(character.map_err(damaged)?);
+        text.push(character.map_err(utf16_error)?);
     }
     match rest {
         [] => Ok(text),
         _ => Err(TextError::Utf16 {
-            line: line(text.as_bytes(), text.len()),
+            line: line_number(text.as_bytes(), text.len()),
         }),
     }
 }
 
 /// The line number, starting at 1, of the byte at `offset`.
-fn line(bytes: &[u8], offset: usize) -> usize {
+fn line_number(bytes: &[u8], offset: usize) -> usize {
     let before = bytes.iter().take(offset);
     1 + before.filter(|byte| **byte == b'\n').count()
 }
@@ -120,8 +120,8 @@ fn line(bytes: &[u8], offset: usize) -> usize {
 pub fn typed(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut open_quote = None;
-    let mut letters = text.chars().peekable();
-    while let Some(character) = letters.next() {
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
         let quote = match character {
             '"' | '“' | '”' | '„' | '‟' | '«' | '»' => Some('"'),
             '\'' | '‘' | '’' | '‚' | '‛' => Some('\''),
@@ -136,7 +136,7 @@ pub fn typed(text: &str) -> String {
             (Some((open, true)), _) => {
                 plain.push(character);
                 if character == '\\' && open == '"' {
-                    plain.extend(letters.next_if(|next| *next != '\n'));
+                    plain.extend(characters.next_if(|next| *next != '\n'));
                 } else if character == open {
                     open_quote = None;
                 }
@@ -184,12 +184,12 @@ mod tests {
 
     #[test]
     fn file_reads_the_same_in_every_encoding() {
-        let marked = alloc::format!("\u{feff}{PLAIN}");
-        for saved in [
+        let with_bom = alloc::format!("\u{feff}{PLAIN}");
+        for encoded in [
             PLAIN.as_bytes().to_vec(),
-            marked.as_bytes().to_vec(),
-            utf16(&marked, u16::to_le_bytes),
-            utf16(&marked, u16::to_be_bytes),
+            with_bom.as_bytes().to_vec(),
+            utf16(&with_bom, u16::to_le_bytes),
+            utf16(&with_bom, u16::to_be_bytes),
             utf16(PLAIN, u16::to_le_bytes),
             utf16(PLAIN, u16::to_be_bytes),
             PLAIN.replace('\n', "\r\n").into_bytes(),
@@ -197,7 +197,7 @@ mod tests {
             PLAIN.replace('\n', " \t\u{a0}\n").into_bytes(),
             PLAIN.replace('"', "”").replace(' ', "\u{a0}").into_bytes(),
         ] {
-            assert_eq!(read(&saved).as_deref(), Ok(PLAIN), "{saved:?}");
+            assert_eq!(read(&encoded).as_deref(), Ok(PLAIN), "{encoded:?}");
         }
     }
 
@@ -225,13 +225,13 @@ mod tests {
 
     #[test]
     fn text_between_plain_quotes_is_unchanged() {
-        for (text, same) in [
+        for (text, replacement) in [
             ("a = \"it’s “so” \\\" here\u{a0}too\"", None),
             ("a = 'C:\\’'\nb = ‘x’", Some("a = 'C:\\’'\nb = 'x'")),
             ("„unten“ «dort» “it's”", Some("\"unten\" \"dort\" \"it's\"")),
             ("\"open\n“x”", Some("\"open\n\"x\"")),
         ] {
-            assert_eq!(typed(text), same.unwrap_or(text));
+            assert_eq!(typed(text), replacement.unwrap_or(text));
         }
     }
 }

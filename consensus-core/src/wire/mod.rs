@@ -259,7 +259,7 @@ pub const fn payload_bytes(payload: &[u8]) -> usize {
 
 /// The longest payload that [`kept`] copies. A longer one makes up most of its receive buffer,
 /// unless other long payloads share that buffer.
-const COPIED_MAX: usize = 4 << 10;
+const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// Prepares a payload for long-term storage in memory. A decoded payload is a slice of its receive
 /// buffer and keeps the whole buffer alive, so a short payload is copied. If many payloads arrived
@@ -267,7 +267,7 @@ const COPIED_MAX: usize = 4 << 10;
 #[inline]
 #[must_use]
 pub fn kept(payload: &Bytes) -> Bytes {
-    match payload.len() > COPIED_MAX {
+    match payload.len() > COPIED_BYTES_MAX {
         true => payload.clone(),
         false => Bytes::copy_from_slice(payload),
     }

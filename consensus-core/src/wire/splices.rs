@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_spliced_encoding_equals_the_plain_one_and_shares_large_payloads() {
-        for (bytes, shared) in [(9, 0), (SPLICED_BYTES_MIN, 2 * SPLICED_BYTES_MIN)] {
+        for (bytes, shared_bytes) in [(9, 0), (SPLICED_BYTES_MIN, 2 * SPLICED_BYTES_MIN)] {
             let mut commands = Commands::default();
             (1..=3).for_each(|fill| commands.push(&vec![fill; bytes]));
             let (first, value) = (Index(1), Bytes::from(vec![7; bytes]));
@@ -109,7 +109,7 @@ mod tests {
             let (mut plain, mut spliced, mut splices) = (vec![1], vec![1], Splices::default());
             message.encode(&mut plain);
             message.encode_spliced(&mut spliced, &mut splices);
-            assert_eq!(splices.bytes(), shared);
+            assert_eq!(splices.bytes(), shared_bytes);
             splices.copy_into(&mut spliced);
             assert_eq!(spliced, plain);
         }

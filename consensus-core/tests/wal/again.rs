@@ -2,14 +2,15 @@
 //! rewritten.
 
 use crate::{
-    exhaustive::every_crash,
+    exhaustive::check_every_crash,
     faults::set_faults,
     faulty_disk::FaultyDisk,
-    mistaken::{damage, segments, small},
+    mistaken::{expect_damage, multi_segment_log, small_segments},
     simulated::{
-        dir, fill, formatted, groups, open, open_with, payload, recovered, segment, try_open,
+        append_range, dir, formatted_disk, group_offsets, open, open_with, payload,
+        recovered_count, segment_path, try_open,
     },
-    support::{GROUP, Reports, contents, eventually, put, quiet, record},
+    support::{GROUP, Reports, append_and_wait, contents, eventually, record, test_options},
 };
 use consensus_core::{
     Lsn,
@@ -24,38 +25,38 @@ use consensus_core::{
 /// writes. No acknowledged record is lost, before the first crash or after.
 #[test]
 fn st_02_a_second_crash_while_a_torn_tail_is_cut_loses_nothing() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=1);
-    disk.record();
+    append_range(&mut opened, &reports, 1..=1);
+    disk.start_recording();
     // The last record has three sectors, any of which may be missing.
-    fill(&mut opened, &reports, 2..=2);
-    let (mut torn, mut cases) = (0, 0);
+    append_range(&mut opened, &reports, 2..=2);
+    let (mut torn_count, mut cases) = (0, 0);
     for state in disk.history() {
-        for survivor_mask in 0..1_u64 << state.pending() {
+        for survivor_mask in 0..1_u64 << state.pending_changes() {
             let image = state.crash(survivor_mask);
             let probe = try_open(&image.copy(), &Reports::default()).unwrap();
             if probe.report.torn.is_none() {
                 continue;
             }
             drop(probe);
-            torn += 1;
-            cases += crash_again(&image, state.acknowledged);
+            torn_count += 1;
+            cases += crash_again(&image, state.acknowledged_lsn);
         }
     }
-    println!("{torn} torn tails, {cases} second crashes");
-    assert!(torn >= 5 && cases > 300);
+    println!("{torn_count} torn tails, {cases} second crashes");
+    assert!(torn_count >= 5 && cases > 300);
 }
 
 fn crash_again(image: &FaultyDisk, acknowledged: u64) -> u64 {
-    image.state().acknowledged = acknowledged;
-    image.record();
+    image.state().acknowledged_lsn = acknowledged;
+    image.start_recording();
     let (mut opened, reports) = open(image);
     let next = opened.durable(GROUP).0 + 1;
-    put(&mut opened.wal, &reports, next, &payload(next));
+    append_and_wait(&mut opened.wal, &reports, next, &payload(next));
     let history = image.history();
     drop(opened);
-    every_crash(&history, 2)
+    check_every_crash(&history, 2)
 }
 
 /// P2, S2: the process is killed at any step, the operating system keeps running, and a new process
@@ -65,48 +66,50 @@ fn crash_again(image: &FaultyDisk, acknowledged: u64) -> u64 {
 /// exactly, so that recovery truncates nothing.
 #[test]
 fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
-    let small = |lsn: u64| payload(lsn);
-    let filling = |lsn: u64| vec![lsn as u8; 1500 + 512 * (lsn as usize % 2)];
+    let small_payload = |lsn: u64| payload(lsn);
+    let segment_filling_payload = |lsn: u64| vec![lsn as u8; 1500 + 512 * (lsn as usize % 2)];
     let mut cases = 0;
-    for bytes in [small, filling] {
-        let disk = formatted();
+    for bytes in [small_payload, segment_filling_payload] {
+        let disk = formatted_disk();
         let reports = Reports::default();
         let options = Options {
             segment_bytes: 1024,
-            ..quiet()
+            ..test_options()
         };
         let mut opened = open_with(&disk, &reports, options).unwrap();
-        disk.record();
+        disk.start_recording();
         for lsn in 1..=2 {
-            put(&mut opened.wal, &reports, lsn, &bytes(lsn));
+            append_and_wait(&mut opened.wal, &reports, lsn, &bytes(lsn));
         }
         let history = disk.history();
         drop(opened);
         for state in history {
-            cases += lose_power(&state.killed(), options, &bytes);
+            cases += lose_power(&state.after_kill(), options, &bytes);
         }
     }
     println!("{cases} losses of power after a kill");
     assert!(cases > 1000);
 }
 
-fn lose_power(killed: &FaultyDisk, options: Options, bytes: &dyn Fn(u64) -> Vec<u8>) -> u64 {
+fn lose_power(killed_disk: &FaultyDisk, options: Options, bytes: &dyn Fn(u64) -> Vec<u8>) -> u64 {
     let mut cases = 0;
-    let before = killed.state().acknowledged;
-    killed.record();
-    let opened = open_with(killed, &Reports::default(), options).unwrap();
+    let acknowledged_lsn = killed_disk.state().acknowledged_lsn;
+    killed_disk.start_recording();
+    let opened = open_with(killed_disk, &Reports::default(), options).unwrap();
     let reported_lsn = opened.durable(GROUP);
     assert!(
-        reported_lsn >= Lsn(before),
-        "lost {before} without a loss of power"
+        reported_lsn >= Lsn(acknowledged_lsn),
+        "lost {acknowledged_lsn} without a loss of power"
     );
-    let opened_at = killed.state().clone();
-    let mut history = killed.history();
+    let state_after_open = killed_disk.state().clone();
+    let mut history = killed_disk.history();
     history.pop();
     drop(opened);
-    let opening = history.into_iter().map(|state| (state, Lsn(before)));
-    for (state, required_lsn) in opening.chain([(opened_at, reported_lsn)]) {
-        for survivor_mask in 0..1_u64 << state.pending() {
+    let states_during_open = history
+        .into_iter()
+        .map(|state| (state, Lsn(acknowledged_lsn)));
+    for (state, required_lsn) in states_during_open.chain([(state_after_open, reported_lsn)]) {
+        for survivor_mask in 0..1_u64 << state.pending_changes() {
             let image = state.crash(survivor_mask);
             let reopened = open_with(&image, &Reports::default(), options)
                 .unwrap_or_else(|error| panic!("kept {survivor_mask:b}: {error}"));
@@ -129,15 +132,25 @@ fn lose_power(killed: &FaultyDisk, options: Options, bytes: &dyn Fn(u64) -> Vec<
 /// S10: however few bytes the system writes at a time, the group is complete.
 #[test]
 fn s10_writes_of_any_length_are_continued() {
-    for short in [1, 2, 3, 7, 39, 40, 41, 100, 511, 512, 513] {
-        let disk = formatted();
-        set_faults(&disk, |faults| faults.short = Some(short));
+    for write_bytes_max in [1, 2, 3, 7, 39, 40, 41, 100, 511, 512, 513] {
+        let disk = formatted_disk();
+        set_faults(&disk, |faults| {
+            faults.write_bytes_max = Some(write_bytes_max)
+        });
         let (mut opened, reports) = open(&disk);
-        fill(&mut opened, &reports, 1..=3);
+        append_range(&mut opened, &reports, 1..=3);
         let crashed = disk.state().crash(0);
         drop(opened);
-        assert_eq!(recovered(&crashed).unwrap(), 3, "{short} bytes at a time");
-        assert_eq!(recovered(&disk).unwrap(), 3, "{short} bytes at a time");
+        assert_eq!(
+            recovered_count(&crashed).unwrap(),
+            3,
+            "{write_bytes_max} bytes at a time"
+        );
+        assert_eq!(
+            recovered_count(&disk).unwrap(),
+            3,
+            "{write_bytes_max} bytes at a time"
+        );
     }
 }
 
@@ -145,20 +158,23 @@ fn s10_writes_of_any_length_are_continued() {
 /// The log cannot know whether the lost record still mattered.
 #[test]
 fn s3_corruption_in_a_released_record_is_reported_too() {
-    let image = segments(small(), 7);
+    let image = multi_segment_log(small_segments(), 7);
     let (mut opened, reports) = open(&image);
     // The segment of records 3 and 4 stays: 4 is still needed.
     opened.wal.release(GROUP, Lsn(4));
-    put(&mut opened.wal, &reports, 8, &payload(8));
+    append_and_wait(&mut opened.wal, &reports, 8, &payload(8));
     drop(opened);
     let image = image.copy();
-    assert!(!image.names().contains(&segment(2)));
-    let start = groups(&image, 3)[0];
-    image.damage(&segment(3), |bytes| bytes[start + 60] ^= 1);
-    let Err(OpenError::Damaged(damage)) = recovered(&image) else {
+    assert!(!image.names().contains(&segment_path(2)));
+    let start = group_offsets(&image, 3)[0];
+    image.damage(&segment_path(3), |bytes| bytes[start + 60] ^= 1);
+    let Err(OpenError::Damaged(damage)) = recovered_count(&image) else {
         panic!("not reported as damage");
     };
-    assert_eq!((damage.file, damage.offset), (segment(3), start as u64));
+    assert_eq!(
+        (damage.file, damage.offset),
+        (segment_path(3), start as u64)
+    );
     assert_eq!(damage.lost, Some((GROUP, Lsn(3))));
 }
 
@@ -176,13 +192,13 @@ fn s13_a_wiped_disk_does_not_open() {
 /// never deny that it had the record. A second attempt gives the same result.
 #[test]
 fn st_05_a_damaged_record_is_never_denied() {
-    let image = crate::simulated::stopped();
-    let last = groups(&image, 1)[2];
+    let image = crate::simulated::stopped_log();
+    let last = group_offsets(&image, 1)[2];
     for offset in last..last + 40 {
         let disk = image.copy();
-        disk.damage(&segment(1), |bytes| bytes[offset] ^= 0x40);
+        disk.damage(&segment_path(1), |bytes| bytes[offset] ^= 0x40);
         for _ in 0..2 {
-            assert_eq!(damage(&disk).lost, Some((GROUP, Lsn(3))));
+            assert_eq!(expect_damage(&disk).lost, Some((GROUP, Lsn(3))));
         }
     }
 }
@@ -196,21 +212,21 @@ fn large_records_among_small_ones_are_one_group() {
     let bytes = |lsn: usize| vec![lsn as u8; sizes[lsn - 1]];
     let options = Options {
         segment_bytes: 1 << 20,
-        ..quiet()
+        ..test_options()
     };
     for full_write in [None, Some(3), Some(5)] {
-        let disk = formatted();
+        let disk = formatted_disk();
         let reports = Reports::default();
         let mut opened = open_with(&disk, &reports, options).unwrap();
         // While one sync is stalled, all other records gather for the next group.
-        disk.stall(true);
-        put_all(&mut opened.wal, &[vec![7]], 1);
-        eventually("written", || disk.state().pending() > 0);
+        disk.set_stalled(true);
+        append_each(&mut opened.wal, &[vec![7]], 1);
+        eventually("written", || disk.state().pending_changes() > 0);
         let records: Vec<_> = (1..=sizes.len()).map(bytes).collect();
-        put_all(&mut opened.wal, &records, 2);
-        set_faults(&disk, |faults| faults.full_write = full_write);
-        disk.stall(false);
-        reports.until_durable(1 + sizes.len() as u64);
+        append_each(&mut opened.wal, &records, 2);
+        set_faults(&disk, |faults| faults.full_at_write = full_write);
+        disk.set_stalled(false);
+        reports.wait_durable(1 + sizes.len() as u64);
         let image = disk.state().crash(0);
         drop(opened);
         let recovered = contents(
@@ -238,7 +254,7 @@ fn large_records_among_small_ones_are_one_group() {
 }
 
 /// Each record as a batch of its own.
-fn put_all(wal: &mut Wal, records: &[Vec<u8>], first: u64) {
+fn append_each(wal: &mut Wal, records: &[Vec<u8>], first: u64) {
     for (lsn, bytes) in (first..).zip(records) {
         wal.append(record(lsn, bytes));
     }
@@ -247,10 +263,10 @@ fn put_all(wal: &mut Wal, records: &[Vec<u8>], first: u64) {
 /// The log returns a buffer when its batch is on disk, and the next batch uses it.
 #[test]
 fn a_large_buffer_is_used_again() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
     assert_eq!(opened.wal.buffer().capacity(), 0);
-    put(&mut opened.wal, &reports, 1, &vec![1; 100_000]);
+    append_and_wait(&mut opened.wal, &reports, 1, &vec![1; 100_000]);
     // The log returns a buffer just before it reports the batch as durable.
     let buffer = opened.wal.buffer();
     assert!(buffer.capacity() >= 100_000);
@@ -258,7 +274,7 @@ fn a_large_buffer_is_used_again() {
     append.push(|out| out.extend_from_slice(b"small"));
     append.forced = true;
     opened.wal.append(append);
-    reports.until_durable(2);
+    reports.wait_durable(2);
     drop(opened);
     let (opened, _) = open(&disk);
     assert_eq!(contents(&opened.records)[1], (2, b"small".to_vec()));
@@ -268,23 +284,23 @@ fn a_large_buffer_is_used_again() {
 /// hold. If it is damaged after that, the node does not start.
 #[test]
 fn st_07_a_torn_hard_state_falls_back_to_the_older_and_a_corrupt_one_fails_the_start() {
-    let newest = groups(&crate::simulated::crashed(), 1)[2] + 40;
-    let torn = crate::simulated::crashed();
-    torn.damage(&segment(1), |bytes| bytes.truncate(newest));
-    assert_eq!(recovered(&torn).unwrap(), 2);
-    let corrupted = crate::simulated::stopped();
-    corrupted.damage(&segment(1), |bytes| bytes[newest] ^= 2);
-    assert_eq!(damage(&corrupted).lost, Some((GROUP, Lsn(3))));
+    let newest_offset = group_offsets(&crate::simulated::crashed_log(), 1)[2] + 40;
+    let torn = crate::simulated::crashed_log();
+    torn.damage(&segment_path(1), |bytes| bytes.truncate(newest_offset));
+    assert_eq!(recovered_count(&torn).unwrap(), 2);
+    let corrupted = crate::simulated::stopped_log();
+    corrupted.damage(&segment_path(1), |bytes| bytes[newest_offset] ^= 2);
+    assert_eq!(expect_damage(&corrupted).lost, Some((GROUP, Lsn(3))));
 }
 
 /// ST-06: the same record is damaged on every replica. None of them starts, and each names the record: an
 /// operator can act on that, and no gap goes unnoticed.
 #[test]
 fn st_06_a_record_damaged_everywhere_is_named_everywhere() {
-    let replicas = [(); 3].map(|()| crate::simulated::stopped());
+    let replicas = [(); 3].map(|()| crate::simulated::stopped_log());
     for replica in &replicas {
-        let start = groups(replica, 1)[1];
-        replica.damage(&segment(1), |bytes| bytes[start + 70] ^= 8);
-        assert_eq!(damage(replica).lost, Some((GROUP, Lsn(2))));
+        let start = group_offsets(replica, 1)[1];
+        replica.damage(&segment_path(1), |bytes| bytes[start + 70] ^= 8);
+        assert_eq!(expect_damage(replica).lost, Some((GROUP, Lsn(2))));
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     faults::set_faults,
-    simulated::{dir, formatted, payload},
-    support::{IDENTITY, ObservedReports, Reports, batch, quiet, record},
+    simulated::{dir, formatted_disk, payload},
+    support::{IDENTITY, ObservedReports, Reports, batch, record, test_options},
 };
 use consensus_core::{
     GroupId, Lsn,
@@ -14,14 +14,14 @@ use consensus_core::{
 };
 use std::sync::{Arc, Mutex};
 
-const BULK: GroupId = GroupId(1);
-const QUIET: GroupId = GroupId(2);
+const BULK_GROUP: GroupId = GroupId(1);
+const QUIET_GROUP: GroupId = GroupId(2);
 
 /// Notes in which order records become durable.
 #[derive(Clone, Default)]
-struct Order(Reports, Arc<Mutex<Vec<(GroupId, Lsn)>>>);
+struct OrderRecorder(Reports, Arc<Mutex<Vec<(GroupId, Lsn)>>>);
 
-impl Completion for Order {
+impl Completion for OrderRecorder {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         self.1.lock().unwrap().push((group, lsn));
         self.0.durable(group, lsn);
@@ -37,11 +37,11 @@ impl Completion for Order {
 /// A leader whose own record waits too long steps down.
 #[test]
 fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
-    let disk = formatted();
-    let order = Order::default();
+    let disk = formatted_disk();
+    let order = OrderRecorder::default();
     let options = Options {
         segment_bytes: 32 << 20,
-        ..quiet()
+        ..test_options()
     };
     let opened = Wal::open_on(
         Arc::new(disk.clone()),
@@ -51,39 +51,39 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
         order.clone(),
     );
     let mut wal = opened.unwrap().wal;
-    let until = |group, lsn| {
+    let wait_durable = |group, lsn| {
         let is_durable =
             |observed: &ObservedReports| observed.durable.get(&group) >= Some(&Lsn(lsn));
-        order.0.until("durable", is_durable);
+        order.0.wait_until("durable", is_durable);
     };
-    wal.append(batch(BULK, 1, &[b"known"]));
-    wal.append(batch(QUIET, 1, &[b"known"]));
-    until(BULK, 1);
-    until(QUIET, 1);
+    wal.append(batch(BULK_GROUP, 1, &[b"known"]));
+    wal.append(batch(QUIET_GROUP, 1, &[b"known"]));
+    wait_durable(BULK_GROUP, 1);
+    wait_durable(QUIET_GROUP, 1);
 
-    disk.stall(true);
-    wal.append(batch(BULK, 2, &[b"on its way"]));
+    disk.set_stalled(true);
+    wal.append(batch(BULK_GROUP, 2, &[b"on its way"]));
     let large_record = vec![7; 1 << 20];
     for lsn in 3..=14 {
-        wal.append(batch(BULK, lsn, &[&large_record]));
+        wal.append(batch(BULK_GROUP, lsn, &[&large_record]));
     }
-    wal.append(batch(QUIET, 2, &[b"short"]));
-    disk.stall(false);
-    until(BULK, 14);
-    until(QUIET, 2);
+    wal.append(batch(QUIET_GROUP, 2, &[b"short"]));
+    disk.set_stalled(false);
+    wait_durable(BULK_GROUP, 14);
+    wait_durable(QUIET_GROUP, 2);
     let order = order.1.lock().unwrap();
     let position_of = |report| order.iter().position(|observed| *observed == report);
     assert!(
-        position_of((QUIET, Lsn(2))) < position_of((BULK, Lsn(14))),
+        position_of((QUIET_GROUP, Lsn(2))) < position_of((BULK_GROUP, Lsn(14))),
         "{order:?}"
     );
 }
 
 /// Appends the next record whenever one is on disk.
 #[derive(Clone, Default)]
-struct Busy(Reports, Arc<Mutex<Option<Wal>>>);
+struct ContinuousAppender(Reports, Arc<Mutex<Option<Wal>>>);
 
-impl Completion for Busy {
+impl Completion for ContinuousAppender {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         if let Some(wal) = &mut *self.1.lock().unwrap() {
             wal.append(record(lsn.0 + 1, &payload(0)));
@@ -101,22 +101,24 @@ impl Completion for Busy {
 /// Otherwise the node would reject writes for as long as the load lasts.
 #[test]
 fn a_busy_log_notices_that_its_disk_has_room_again() {
-    let disk = formatted();
-    let busy = Busy::default();
+    let disk = formatted_disk();
+    let appender = ContinuousAppender::default();
     let files = Arc::new(disk.clone());
-    let opened = Wal::open_on(files, dir(), IDENTITY, quiet(), busy.clone()).unwrap();
-    set_faults(&disk, |faults| faults.full_files = true);
-    let mut wal = busy.1.lock().unwrap();
+    let opened = Wal::open_on(files, dir(), IDENTITY, test_options(), appender.clone()).unwrap();
+    set_faults(&disk, |faults| faults.files_cannot_grow = true);
+    let mut wal = appender.1.lock().unwrap();
     wal.insert(opened.wal).append(record(1, &payload(0)));
     drop(wal);
-    let observed = busy.0.until("full", |observed| !observed.full.is_empty());
+    let observed = appender
+        .0
+        .wait_until("full", |observed| !observed.full_reports.is_empty());
     set_faults(&disk, |_| {});
     // These syncs take far longer than the log's retry interval.
     let last = Lsn(observed.durable().0 + 200_000);
-    let observed = busy.0.until("done", |observed| {
-        observed.full.len() == 2 || observed.durable() >= last
+    let observed = appender.0.wait_until("done", |observed| {
+        observed.full_reports.len() == 2 || observed.durable() >= last
     });
-    let wal = busy.1.lock().unwrap().take();
+    let wal = appender.1.lock().unwrap().take();
     drop(wal);
-    assert_eq!(observed.full, [true, false]);
+    assert_eq!(observed.full_reports, [true, false]);
 }

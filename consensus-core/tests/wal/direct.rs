@@ -1,11 +1,13 @@
 //! Direct I/O produces the same logs and snapshots as buffered I/O, under any failure.
 
 use crate::{
-    exhaustive::every_crash,
+    exhaustive::check_every_crash,
     faulty_disk::{FailurePlan, FaultyDisk},
-    simulated::{fill, formatted, open, open_with, payload, recovered, segment},
-    snapshots::{manifest, read, store, the_file},
-    support::{IDENTITY, Reports, contents, put, quiet, record},
+    simulated::{
+        append_range, formatted_disk, open, open_with, payload, recovered_count, segment_path,
+    },
+    snapshots::{first_file, manifest, open_store, read},
+    support::{IDENTITY, Reports, append_and_wait, contents, record, test_options},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -18,42 +20,46 @@ use consensus_core::{
 use std::io;
 use tempfile::TempDir;
 
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 
-fn direct(alignment: usize) -> FaultyDisk {
-    let disk = formatted();
-    disk.state().direct = Some(alignment);
+fn direct_io_disk(alignment: usize) -> FaultyDisk {
+    let disk = formatted_disk();
+    disk.state().direct_alignment = Some(alignment);
     disk
 }
 
 /// Records whose groups end anywhere in a block. Some are longer than one write, or than a segment.
 fn records() -> Vec<(u64, Vec<u8>)> {
-    let short = (0..40).map(|step| step * 509);
+    let short_lengths = (0..40).map(|step| step * 509);
     let large_lengths = [33 << 10, 1, (4 << 20) - 600, 9 << 20, 1, 4096 - 72, 1];
     let bytes =
         |lsn: u64, length| (0..length).map(move |offset: usize| (offset % 251) as u8 ^ lsn as u8);
     (1..)
-        .zip(short.chain(large_lengths))
+        .zip(short_lengths.chain(large_lengths))
         .map(|(lsn, length)| (lsn, bytes(lsn, length).collect()))
         .collect()
 }
 
 #[test]
-fn the_files_are_those_of_a_log_without_direct_writes() {
+fn direct_and_buffered_writes_produce_identical_logs() {
     // Neither length is a whole number of blocks; the zeros of the second take several writes.
     for (segment_bytes, zero_ahead) in [(100_000, 0), ((16 << 20) + 512, 5 << 20)] {
         let options = Options {
             segment_bytes,
             zero_ahead,
-            ..quiet()
+            ..test_options()
         };
         // The last disk requires a larger alignment than the log provides.
-        let disks = [formatted(), direct(BLOCK), direct(2 * BLOCK)];
+        let disks = [
+            formatted_disk(),
+            direct_io_disk(BLOCK_BYTES),
+            direct_io_disk(2 * BLOCK_BYTES),
+        ];
         for disk in &disks {
             let reports = Reports::default();
             let mut opened = open_with(disk, &reports, options).unwrap();
             for (lsn, bytes) in records() {
-                put(&mut opened.wal, &reports, lsn, &bytes);
+                append_and_wait(&mut opened.wal, &reports, lsn, &bytes);
             }
         }
         let [buffered, others @ ..] = &disks;
@@ -69,13 +75,13 @@ fn the_files_are_those_of_a_log_without_direct_writes() {
 
 #[test]
 fn no_crash_loses_an_acknowledged_record() {
-    let disk = direct(BLOCK);
-    disk.record();
+    let disk = direct_io_disk(BLOCK_BYTES);
+    disk.start_recording();
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=9);
+    append_range(&mut opened, &reports, 1..=9);
     drop(opened);
-    assert!(disk.names().contains(&segment(2)) && disk.state().direct_writes > 9);
-    assert!(every_crash(&disk.history(), 1) > 100);
+    assert!(disk.names().contains(&segment_path(2)) && disk.state().direct_writes > 9);
+    assert!(check_every_crash(&disk.history(), 1) > 100);
 }
 
 /// The log's last partial block is rewritten with the next write group, even after a truncation
@@ -83,36 +89,40 @@ fn no_crash_loses_an_acknowledged_record() {
 #[test]
 fn a_write_that_finds_the_disk_full_is_tried_again() {
     for nth in 1..=18 {
-        let disk = direct(BLOCK);
+        let disk = direct_io_disk(BLOCK_BYTES);
         let (mut opened, reports) = open(&disk);
         let mut state = disk.state();
         state.faults = Default::default();
-        state.faults.full_write = Some(nth);
+        state.faults.full_at_write = Some(nth);
         drop(state);
-        fill(&mut opened, &reports, 1..=18);
-        assert_eq!(reports.now().full.first(), Some(&true), "write {nth}");
-        assert_eq!(recovered(&disk.copy()).unwrap(), 18, "write {nth}");
+        append_range(&mut opened, &reports, 1..=18);
+        assert_eq!(
+            reports.current().full_reports.first(),
+            Some(&true),
+            "write {nth}"
+        );
+        assert_eq!(recovered_count(&disk.copy()).unwrap(), 18, "write {nth}");
     }
 }
 
 /// Only a rejected alignment causes a fallback to the page cache.
 #[test]
-fn an_error_of_the_device_ends_the_log() {
-    let disk = direct(BLOCK);
+fn a_device_error_fails_the_log() {
+    let disk = direct_io_disk(BLOCK_BYTES);
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=2);
+    append_range(&mut opened, &reports, 1..=2);
     let mut state = disk.state();
     state.faults = Default::default();
-    state.faults.failing = Some(FailurePlan {
-        from: 1,
+    state.faults.failure_plan = Some(FailurePlan {
+        first_call: 1,
         is_persistent: false,
         kind: io::ErrorKind::Other,
     });
     drop(state);
     opened.wal.append(record(3, &payload(3)));
-    let observed = reports.until("failed", |observed| observed.failure.is_some());
+    let observed = reports.wait_until("failed", |observed| observed.failure.is_some());
     assert_eq!(observed.durable(), Lsn(2));
-    assert_eq!(recovered(&disk.copy()).unwrap(), 2);
+    assert_eq!(recovered_count(&disk.copy()).unwrap(), 2);
 }
 
 /// A backup tool or `cargo xtask wal` leaves pages in the cache that the log then writes past.
@@ -123,13 +133,13 @@ fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 1 << 20,
-        ..quiet()
+        ..test_options()
     };
     let mut opened = Wal::open(directory.path(), IDENTITY, options, reports.clone()).unwrap();
     for (lsn, bytes) in records() {
         opened.wal.append(record(lsn, &bytes));
         std::fs::read(directory.path().join(format!("{:016x}.wal", 1))).unwrap();
-        reports.until_durable(lsn);
+        reports.wait_durable(lsn);
     }
     drop(opened);
     let opened = Wal::open(directory.path(), IDENTITY, options, Reports::default()).unwrap();
@@ -138,19 +148,19 @@ fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
 
 #[test]
 fn a_snapshot_is_the_same_file_as_without_direct_writes() {
-    let all: Vec<Bytes> = records()
+    let all_chunks: Vec<Bytes> = records()
         .into_iter()
         .map(|(_, bytes)| bytes.into())
         .collect();
-    for chunks in [&all[..0], &all[..9], &all[..]] {
-        let files = [None, Some(BLOCK), Some(2 * BLOCK)].map(|alignment| {
+    for chunks in [&all_chunks[..0], &all_chunks[..9], &all_chunks[..]] {
+        let files = [None, Some(BLOCK_BYTES), Some(2 * BLOCK_BYTES)].map(|alignment| {
             let disk = FaultyDisk::default();
-            disk.state().direct = alignment;
-            let stored = store(&disk).keep(&manifest(1), chunks.iter().cloned());
-            assert!(alignment != Some(BLOCK) || disk.state().direct_writes > 0);
+            disk.state().direct_alignment = alignment;
+            let stored = open_store(&disk).keep(&manifest(1), chunks.iter().cloned());
+            assert!(alignment != Some(BLOCK_BYTES) || disk.state().direct_writes > 0);
             let crashed = disk.state().crash(0);
-            assert!(read(&store(&crashed), 1).unwrap() == chunks);
-            let bytes = crashed.bytes(&the_file(&crashed));
+            assert!(read(&open_store(&crashed), 1).unwrap() == chunks);
+            let bytes = crashed.bytes(&first_file(&crashed));
             assert_eq!(stored.unwrap().size, bytes.len() as u64);
             bytes
         });

@@ -3,9 +3,9 @@
 
 use crate::{
     faulty_disk::{FailurePlan, FaultyDisk, Operation},
-    mistaken::small,
-    simulated::{crashed, dir, formatted, open_with, payload, recovered},
-    support::{GROUP, IDENTITY, ObservedReports, Reports, contents, quiet, record},
+    mistaken::small_segments,
+    simulated::{crashed_log, dir, formatted_disk, open_with, payload, recovered_count},
+    support::{GROUP, IDENTITY, ObservedReports, Reports, contents, record, test_options},
 };
 use consensus_core::{
     DiskId, Lsn,
@@ -16,61 +16,61 @@ use consensus_core::{
 };
 use std::{collections::BTreeMap, io};
 
-const RECORDS: u64 = 8;
-const RELEASED: u64 = 6;
+const RECORD_COUNT: u64 = 8;
+const RELEASE_LSN: u64 = 6;
 
-fn fail(disk: &FaultyDisk, failing: Option<FailurePlan>) {
+fn set_failure_plan(disk: &FaultyDisk, failure_plan: Option<FailurePlan>) {
     let mut state = disk.state();
     state.faults = Default::default();
-    state.faults.failing = failing;
+    state.faults.failure_plan = failure_plan;
 }
 
 /// Appends one record after another, each when the one before is on disk. Ends early when the log breaks.
-/// `wait` is called before the wait for each record.
-fn write(
+/// `before_wait` is called before the wait for each record.
+fn write_records(
     opened: &mut Opened,
     reports: &Reports,
-    mut wait: impl FnMut(u64, &ObservedReports),
+    mut before_wait: impl FnMut(u64, &ObservedReports),
 ) -> ObservedReports {
-    for lsn in 1..=RECORDS {
+    for lsn in 1..=RECORD_COUNT {
         opened.wal.append(record(lsn, &payload(lsn)));
-        if lsn == RELEASED {
-            opened.wal.release(GROUP, Lsn(RELEASED));
+        if lsn == RELEASE_LSN {
+            opened.wal.release(GROUP, Lsn(RELEASE_LSN));
         }
-        let settled = |observed: &ObservedReports| {
+        let is_settled = |observed: &ObservedReports| {
             observed.failure.is_some() || observed.durable() >= Lsn(lsn)
         };
-        let observed = reports.until("settled or full", |observed| {
-            settled(observed) || observed.full.last() == Some(&true)
+        let observed = reports.wait_until("settled or full", |observed| {
+            is_settled(observed) || observed.full_reports.last() == Some(&true)
         });
-        wait(lsn, &observed);
-        let observed = reports.until("settled", settled);
+        before_wait(lsn, &observed);
+        let observed = reports.wait_until("settled", is_settled);
         if observed.failure.is_some() {
             break;
         }
     }
-    reports.now()
+    reports.current()
 }
 
 /// After a crash that keeps any subset of the unsynced writes, the log holds every acknowledged
 /// record.
-fn survives(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> u64 {
+fn assert_survives_crashes(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> u64 {
     let state = disk.state().clone();
     // All subsets of a few changes. Of many changes: none, all, each one alone, and all but each one.
-    let pending = state.pending();
-    let all = 1_u64
+    let pending = state.pending_changes();
+    let full_mask = 1_u64
         .checked_shl(pending as u32)
         .map_or(u64::MAX, |n| n - 1);
     let survivor_masks: Vec<u64> = match pending {
-        0..=6 => (0..=all).collect(),
+        0..=6 => (0..=full_mask).collect(),
         _ => (0..pending as u32)
-            .flat_map(|bit| [1 << bit, all ^ (1 << bit)])
-            .chain([0, all])
+            .flat_map(|bit| [1 << bit, full_mask ^ (1 << bit)])
+            .chain([0, full_mask])
             .collect(),
     };
     for survivor_mask in &survivor_masks {
         let image = state.crash(*survivor_mask);
-        let opened = open_with(&image, &Reports::default(), small())
+        let opened = open_with(&image, &Reports::default(), small_segments())
             .unwrap_or_else(|error| panic!("{case}, kept {survivor_mask:b}: {error}"));
         let last = opened.durable(GROUP);
         assert!(
@@ -79,7 +79,7 @@ fn survives(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> u64 {
         );
         let recovered = contents(&opened.records);
         let first = recovered.first().map_or(last.0 + 1, |(lsn, _)| *lsn);
-        assert!(first <= RELEASED, "{case}: starts with {first}");
+        assert!(first <= RELEASE_LSN, "{case}: starts with {first}");
         let expected: Vec<_> = (first..=last.0).map(|lsn| (lsn, payload(lsn))).collect();
         assert!(
             recovered == expected,
@@ -94,7 +94,7 @@ fn survives(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> u64 {
 struct Coverage(BTreeMap<Operation, usize>);
 
 impl Coverage {
-    fn note(&mut self, operation: Operation) {
+    fn record(&mut self, operation: Operation) {
         *self.0.entry(operation).or_default() += 1;
     }
 
@@ -109,7 +109,7 @@ impl Coverage {
     }
 }
 
-const WRITING: [Operation; 8] = [
+const WRITE_PATH_OPERATIONS: [Operation; 8] = [
     Operation::Create,
     Operation::Rename,
     Operation::Remove,
@@ -127,76 +127,82 @@ const WRITING: [Operation; 8] = [
 fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
     let (mut coverage, mut images) = (Coverage::default(), 0);
     for nth in 1.. {
-        let disk = formatted();
-        let failing = FailurePlan {
-            from: nth,
+        let disk = formatted_disk();
+        let failure_plan = FailurePlan {
+            first_call: nth,
             is_persistent: false,
             kind: io::ErrorKind::Other,
         };
-        fail(&disk, Some(failing));
+        set_failure_plan(&disk, Some(failure_plan));
         let reports = Reports::default();
-        let (observed, rejected) = match open_with(&disk, &reports, small()) {
+        let (observed, open_failed) = match open_with(&disk, &reports, small_segments()) {
             Ok(mut opened) => {
-                write(&mut opened, &reports, |_, _| {});
+                write_records(&mut opened, &reports, |_, _| {});
                 // Stopping writes as well.
                 drop(opened);
-                (reports.now(), false)
+                (reports.current(), false)
             }
             Err(error) => {
                 assert!(matches!(error, OpenError::Io { .. }), "call {nth}: {error}");
                 (ObservedReports::default(), true)
             }
         };
-        let Some(failed) = disk.state().faults.failed else {
+        let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
         };
-        coverage.note(failed);
-        let case = format!("call {nth}, {failed:?}");
+        coverage.record(failed_operation);
+        let case = format!("call {nth}, {failed_operation:?}");
         // Reading or removing leftovers may fail, and so may reserving space for later.
-        let harmless = [Operation::Read, Operation::Remove, Operation::Allocate];
+        let harmless_operations = [Operation::Read, Operation::Remove, Operation::Allocate];
         assert!(
-            rejected || observed.failure.is_some() || harmless.contains(&failed),
+            open_failed
+                || observed.failure.is_some()
+                || harmless_operations.contains(&failed_operation),
             "{case}: no error was reported"
         );
-        fail(&disk, None);
-        images += survives(&disk, observed.durable(), &case);
+        set_failure_plan(&disk, None);
+        images += assert_survives_crashes(&disk, observed.durable(), &case);
     }
-    coverage.assert_covers(&WRITING);
+    coverage.assert_covers(&WRITE_PATH_OPERATIONS);
     println!("{:?} calls failed, {images} crash images", coverage.0);
     assert!(coverage.0.values().sum::<usize>() > 60);
 }
 
 /// A signal interrupts the nth call of a node's whole life, from the formatting on, without any effect.
 #[test]
-fn a_signal_at_any_call_is_not_noticed() {
+fn an_interrupted_call_is_retried_transparently() {
     let mut coverage = Coverage::default();
     for nth in 1.. {
         let disk = FaultyDisk::default();
-        let failing = FailurePlan {
-            from: nth,
+        let failure_plan = FailurePlan {
+            first_call: nth,
             is_persistent: false,
             kind: io::ErrorKind::Interrupted,
         };
-        fail(&disk, Some(failing));
+        set_failure_plan(&disk, Some(failure_plan));
         format_on(&disk, dir(), IDENTITY, DiskId(0xd1)).unwrap();
         let reports = Reports::default();
-        let mut opened = open_with(&disk, &reports, small()).unwrap();
-        let observed = write(&mut opened, &reports, |_, _| {});
+        let mut opened = open_with(&disk, &reports, small_segments()).unwrap();
+        let observed = write_records(&mut opened, &reports, |_, _| {});
         assert_eq!(
-            (observed.failure, observed.full),
+            (observed.failure, observed.full_reports),
             (None, vec![]),
             "call {nth}"
         );
         drop(opened);
-        assert_eq!(reports.now().failure, None, "call {nth}");
-        drop(open_with(&disk, &Reports::default(), small()).unwrap());
-        let Some(failed) = disk.state().faults.failed else {
+        assert_eq!(reports.current().failure, None, "call {nth}");
+        drop(open_with(&disk, &Reports::default(), small_segments()).unwrap());
+        let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
         };
-        coverage.note(failed);
-        survives(&disk, Lsn(RECORDS), &format!("call {nth}, {failed:?}"));
+        coverage.record(failed_operation);
+        assert_survives_crashes(
+            &disk,
+            Lsn(RECORD_COUNT),
+            &format!("call {nth}, {failed_operation:?}"),
+        );
     }
-    coverage.assert_covers(&WRITING);
+    coverage.assert_covers(&WRITE_PATH_OPERATIONS);
     coverage.assert_covers(&[Operation::List]);
 }
 
@@ -207,50 +213,51 @@ fn a_signal_at_any_call_is_not_noticed() {
 fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
     let (mut coverage, mut images, mut full_at_start) = (Coverage::default(), 0, false);
     for nth in 1.. {
-        let disk = formatted();
-        let failing = FailurePlan {
-            from: nth,
+        let disk = formatted_disk();
+        let failure_plan = FailurePlan {
+            first_call: nth,
             is_persistent: true,
             kind: io::ErrorKind::StorageFull,
         };
-        fail(&disk, Some(failing));
+        set_failure_plan(&disk, Some(failure_plan));
         let reports = Reports::default();
-        let opened = open_with(&disk, &reports, small());
-        let rejected = opened.as_ref().is_err_and(|error| {
+        let opened = open_with(&disk, &reports, small_segments());
+        let open_failed = opened.as_ref().is_err_and(|error| {
             let is_expected_error = matches!(error, OpenError::Full { .. } | OpenError::Io { .. });
             assert!(is_expected_error, "full from call {nth}: {error}");
             full_at_start |= matches!(error, OpenError::Full { .. });
             true
         });
-        let mut lifted = false;
+        let mut is_fault_cleared = false;
         if let Ok(mut opened) = opened {
-            write(&mut opened, &reports, |lsn, observed| {
-                if observed.durable() < Lsn(lsn) && observed.failure.is_none() && !lifted {
+            write_records(&mut opened, &reports, |lsn, observed| {
+                if observed.durable() < Lsn(lsn) && observed.failure.is_none() && !is_fault_cleared
+                {
                     let case = format!("full from call {nth}");
-                    images += survives(&disk, observed.durable(), &case);
-                    let failed = disk.state().faults.failed;
-                    fail(&disk, None);
-                    disk.state().faults.failed = failed;
-                    lifted = true;
+                    images += assert_survives_crashes(&disk, observed.durable(), &case);
+                    let failed_operation = disk.state().faults.failed_operation;
+                    set_failure_plan(&disk, None);
+                    disk.state().faults.failed_operation = failed_operation;
+                    is_fault_cleared = true;
                 }
             });
         }
-        let Some(failed) = disk.state().faults.failed else {
+        let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
         };
-        coverage.note(failed);
-        let observed = reports.now();
-        let case = format!("full from call {nth}, {failed:?}");
-        let fatal = [Operation::Sync, Operation::SyncDir, Operation::SetLen];
-        if !rejected && !fatal.contains(&failed) {
+        coverage.record(failed_operation);
+        let observed = reports.current();
+        let case = format!("full from call {nth}, {failed_operation:?}");
+        let fatal_operations = [Operation::Sync, Operation::SyncDir, Operation::SetLen];
+        if !open_failed && !fatal_operations.contains(&failed_operation) {
             assert_eq!(
                 (observed.failure.clone(), observed.durable()),
-                (None, Lsn(RECORDS)),
+                (None, Lsn(RECORD_COUNT)),
                 "{case}"
             );
         }
-        fail(&disk, None);
-        images += survives(&disk, observed.durable(), &case);
+        set_failure_plan(&disk, None);
+        images += assert_survives_crashes(&disk, observed.durable(), &case);
     }
     coverage.assert_covers(&[
         Operation::Create,
@@ -270,30 +277,37 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
 /// every record.
 #[test]
 fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
-    let image = crashed();
+    let image = crashed_log();
     let mut coverage = Coverage::default();
     for nth in 1.. {
         let disk = image.copy();
-        let failing = FailurePlan {
-            from: nth,
+        let failure_plan = FailurePlan {
+            first_call: nth,
             is_persistent: false,
             kind: io::ErrorKind::Other,
         };
-        fail(&disk, Some(failing));
-        let opened = recovered(&disk);
-        let Some(failed) = disk.state().faults.failed else {
+        set_failure_plan(&disk, Some(failure_plan));
+        let opened = recovered_count(&disk);
+        let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
         };
-        if matches!(failed, Operation::Read | Operation::List | Operation::Open) {
-            coverage.note(failed);
+        if matches!(
+            failed_operation,
+            Operation::Read | Operation::List | Operation::Open
+        ) {
+            coverage.record(failed_operation);
             match opened {
-                Ok(recovered) => assert_eq!(recovered, 3, "call {nth}, {failed:?}"),
+                Ok(recovered) => assert_eq!(recovered, 3, "call {nth}, {failed_operation:?}"),
                 Err(OpenError::Io { file, .. }) => assert!(file.starts_with(dir())),
-                Err(other) => panic!("call {nth}, {failed:?}: {other}"),
+                Err(other) => panic!("call {nth}, {failed_operation:?}: {other}"),
             }
         }
-        fail(&disk, None);
-        assert_eq!(recovered(&disk).unwrap(), 3, "call {nth}, {failed:?}");
+        set_failure_plan(&disk, None);
+        assert_eq!(
+            recovered_count(&disk).unwrap(),
+            3,
+            "call {nth}, {failed_operation:?}"
+        );
     }
     coverage.assert_covers(&[Operation::Read, Operation::List, Operation::Open]);
     println!("{:?} failed while opening", coverage.0);
@@ -303,26 +317,26 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
 /// disk resumes, one more sync covers them all.
 #[test]
 fn s11_a_stalled_disk_acknowledges_nothing_and_catches_up_in_one_sync() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 1 << 20,
-        ..quiet()
+        ..test_options()
     };
     let mut opened = open_with(&disk, &reports, options).unwrap();
-    disk.stall(true);
-    let before = disk.state().faults.syncs;
+    disk.set_stalled(true);
+    let syncs_before = disk.state().faults.sync_count;
     opened.wal.append(record(1, &payload(1)));
     for lsn in 2..=1000 {
         opened.wal.append(record(lsn, &payload(lsn)));
     }
     let bytes: usize = (1..=1000).map(|lsn| payload(lsn).len()).sum();
     assert_eq!(opened.wal.backlog(), bytes);
-    assert_eq!(reports.now().durable(), Lsn(0));
-    disk.stall(false);
-    reports.until_durable(1000);
+    assert_eq!(reports.current().durable(), Lsn(0));
+    disk.set_stalled(false);
+    reports.wait_durable(1000);
     assert_eq!(opened.wal.backlog(), 0);
-    let syncs = disk.state().faults.syncs - before;
+    let syncs = disk.state().faults.sync_count - syncs_before;
     assert!(
         syncs <= 3,
         "{syncs} syncs for the records that arrived during one"

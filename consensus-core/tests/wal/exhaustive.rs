@@ -4,10 +4,10 @@
 use crate::{
     faulty_disk::{FaultyDisk, State},
     simulated::{
-        crashed, dir, fill, formatted, groups, open, open_with, payload, recovered, segment,
-        stopped, try_open,
+        append_range, crashed_log, dir, formatted_disk, group_offsets, open, open_with, payload,
+        recovered_count, segment_path, stopped_log, try_open,
     },
-    support::{GROUP, Reports, contents, put, quiet},
+    support::{GROUP, Reports, append_and_wait, contents, test_options},
 };
 use consensus_core::{
     Lsn,
@@ -18,7 +18,7 @@ use consensus_core::{
 };
 use std::path::Path;
 
-fn damage(result: Result<u64, OpenError>) -> Damage {
+fn expect_damage(result: Result<u64, OpenError>) -> Damage {
     match result {
         Err(OpenError::Damaged(damage)) => damage,
         other => panic!("not reported as damage: {other:?}"),
@@ -29,13 +29,13 @@ fn damage(result: Result<u64, OpenError>) -> Damage {
 /// subset of the unsynced changes: the log opens, and holds every acknowledged record (S1, S2, S14, ST-09).
 #[test]
 fn no_crash_loses_an_acknowledged_record() {
-    let disk = formatted();
-    disk.record();
+    let disk = formatted_disk();
+    disk.start_recording();
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=3);
+    append_range(&mut opened, &reports, 1..=3);
     drop(opened);
     drop(open(&disk));
-    let cases = every_crash(&disk.history(), 2);
+    let cases = check_every_crash(&disk.history(), 2);
     println!("{cases} crash images of two starts and three records");
     assert!(cases > 100);
 }
@@ -43,25 +43,28 @@ fn no_crash_loses_an_acknowledged_record() {
 /// The same, over several changes of segment and a release that deletes all but the last.
 #[test]
 fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 2048,
-        ..quiet()
+        ..test_options()
     };
-    disk.record();
+    disk.start_recording();
     let mut opened = open_with(&disk, &reports, options).unwrap();
-    fill(&mut opened, &reports, 1..=6);
+    append_range(&mut opened, &reports, 1..=6);
     assert!(
         disk.names().len() > 5,
         "too few segments: {:?}",
         disk.names()
     );
-    opened.wal.release(GROUP, Lsn(RELEASED));
-    fill(&mut opened, &reports, 7..=7);
+    opened.wal.release(GROUP, Lsn(RELEASE_LSN));
+    append_range(&mut opened, &reports, 7..=7);
     drop(opened);
-    assert!(!disk.names().contains(&segment(1)), "nothing was deleted");
-    let cases = every_crash(&disk.history(), 1);
+    assert!(
+        !disk.names().contains(&segment_path(1)),
+        "nothing was deleted"
+    );
+    let cases = check_every_crash(&disk.history(), 1);
     println!("{cases} crash images of changes of segment and deletions");
     assert!(cases > 250);
 }
@@ -70,30 +73,30 @@ fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
 /// its identity file.
 #[test]
 fn no_crash_lets_the_first_release_open_an_incompatible_log() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=1);
-    disk.record();
+    append_range(&mut opened, &reports, 1..=1);
+    disk.start_recording();
     opened.wal.forbid_downgrade();
-    fill(&mut opened, &reports, 2..=2);
+    append_range(&mut opened, &reports, 2..=2);
     drop(opened);
     let history = disk.history();
     let identity = dir().join("identity");
-    for state in history.iter().filter(|state| state.acknowledged == 2) {
-        for survivor_mask in 0..1u64 << state.pending() {
+    for state in history.iter().filter(|state| state.acknowledged_lsn == 2) {
+        for survivor_mask in 0..1u64 << state.pending_changes() {
             assert_eq!(state.crash(survivor_mask).bytes(&identity)[12], 2);
         }
     }
-    let cases = every_crash(&history, 1);
+    let cases = check_every_crash(&history, 1);
     println!("{cases} crash images of a log that the first release must not open");
 }
 
-const RELEASED: u64 = 6;
+const RELEASE_LSN: u64 = 6;
 
-pub(crate) fn every_crash(history: &[State], starts: u32) -> u64 {
+pub(crate) fn check_every_crash(history: &[State], start_count: u32) -> u64 {
     let mut cases = 0;
     for (step, state) in history.iter().enumerate() {
-        let pending = state.pending();
+        let pending = state.pending_changes();
         assert!(
             pending <= 12,
             "{pending} pending changes are too many to try"
@@ -104,7 +107,7 @@ pub(crate) fn every_crash(history: &[State], starts: u32) -> u64 {
             let opened = try_open(&image, &Reports::default())
                 .unwrap_or_else(|error| panic!("{case}: {error}"));
             assert!(
-                opened.durable(GROUP) >= Lsn(state.acknowledged),
+                opened.durable(GROUP) >= Lsn(state.acknowledged_lsn),
                 "{case}: lost"
             );
             assert_records(&contents(&opened.records), opened.durable(GROUP).0, &case);
@@ -113,7 +116,7 @@ pub(crate) fn every_crash(history: &[State], starts: u32) -> u64 {
             let reopened = try_open(&image, &Reports::default()).unwrap();
             assert_eq!(reopened.report.torn, None, "{case}: reported twice");
             assert!(
-                reopened.boot.0 >= 2 && reopened.boot.0 <= starts + 2,
+                reopened.boot.0 >= 2 && reopened.boot.0 <= start_count + 2,
                 "{case}"
             );
             cases += 1;
@@ -126,7 +129,7 @@ pub(crate) fn every_crash(history: &[State], starts: u32) -> u64 {
 fn assert_records(recovered: &[(u64, Vec<u8>)], last: u64, case: &str) {
     let first = recovered.first().map_or(last + 1, |(lsn, _)| *lsn);
     assert!(
-        first == 1 || first <= RELEASED,
+        first == 1 || first <= RELEASE_LSN,
         "{case}: starts with {first}"
     );
     let expected: Vec<_> = (first..=last).map(|lsn| (lsn, payload(lsn))).collect();
@@ -140,18 +143,18 @@ fn assert_records(recovered: &[(u64, Vec<u8>)], last: u64, case: &str) {
 /// last group loses nothing.
 #[test]
 fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
-    let image = crashed();
-    let file = segment(1);
-    let starts = groups(&image, 1);
+    let image = crashed_log();
+    let file = segment_path(1);
+    let starts = group_offsets(&image, 1);
     assert_eq!(starts.len(), 3);
     let bytes = image.bytes(&file);
     let mut cases = 0;
     for length in 0..bytes.len() {
-        for zeros in [false, true] {
+        for pads_with_zeros in [false, true] {
             let disk = image.copy();
             disk.damage(&file, |bytes| {
                 bytes.truncate(length);
-                if zeros {
+                if pads_with_zeros {
                     bytes.resize(4096, 0);
                 }
             });
@@ -160,15 +163,20 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
                 .iter()
                 .filter(|end| **end <= length)
                 .count();
-            if disk.bytes(&file).get(..HEADER) != bytes.get(..HEADER) {
-                let damage = damage(recovered(&disk));
+            if disk.bytes(&file).get(..SEGMENT_HEADER_BYTES) != bytes.get(..SEGMENT_HEADER_BYTES) {
+                let damage = expect_damage(recovered_count(&disk));
                 assert_eq!((damage.file, damage.offset), (file.clone(), 0));
                 continue;
             }
             let opened = try_open(&disk, &Reports::default()).unwrap();
             assert_eq!(opened.records.len(), complete_count, "cut at {length}");
-            let rest = length.min(used(&image)) > starts.get(complete_count).map_or(length, |s| *s);
-            assert_eq!(opened.report.torn.is_some(), rest, "cut at {length}");
+            let has_partial_group =
+                length.min(used_bytes(&image)) > starts.get(complete_count).map_or(length, |s| *s);
+            assert_eq!(
+                opened.report.torn.is_some(),
+                has_partial_group,
+                "cut at {length}"
+            );
         }
     }
     println!("{cases} cuts of a log that crashed");
@@ -177,29 +185,33 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
 /// After a clean stop, every missing byte is detected, wherever the file is cut.
 #[test]
 fn a_stopped_log_that_is_cut_does_not_open() {
-    let image = stopped();
-    let file = segment(1);
-    let used = used(&image);
-    for length in 0..used {
+    let image = stopped_log();
+    let file = segment_path(1);
+    let used_len = used_bytes(&image);
+    for length in 0..used_len {
         let disk = image.copy();
         disk.damage(&file, |bytes| bytes.truncate(length));
-        let damage = damage(recovered(&disk));
+        let damage = expect_damage(recovered_count(&disk));
         assert_eq!(damage.file, file);
         assert!(damage.offset <= length.next_multiple_of(512) as u64);
     }
-    println!("{used} cuts of a log that was stopped");
+    println!("{used_len} cuts of a log that was stopped");
 }
 
 /// Every single flipped bit and every inverted byte of every file (S3, S4, S7).
 #[test]
 fn a_flipped_bit_is_detected_or_harmless() {
     let mut cases = 0;
-    for (image, sealed) in [(stopped(), 3), (crashed(), 2)] {
-        for file in [segment(1), dir().join("identity")] {
-            let used = if file == segment(1) { used(&image) } else { 72 };
-            for offset in 0..used + 64 {
-                for flip in [0x01, 0x80, 0xff] {
-                    cases += flipped(&image, sealed, &file, offset, flip);
+    for (image, sealed_count) in [(stopped_log(), 3), (crashed_log(), 2)] {
+        for file in [segment_path(1), dir().join("identity")] {
+            let used_len = if file == segment_path(1) {
+                used_bytes(&image)
+            } else {
+                72
+            };
+            for offset in 0..used_len + 64 {
+                for flip_mask in [0x01, 0x80, 0xff] {
+                    cases += check_bit_flip(&image, sealed_count, &file, offset, flip_mask);
                 }
             }
         }
@@ -207,27 +219,33 @@ fn a_flipped_bit_is_detected_or_harmless() {
     println!("{cases} flips");
 }
 
-fn flipped(image: &FaultyDisk, sealed: u64, file: &Path, offset: usize, flip: u8) -> u64 {
+fn check_bit_flip(
+    image: &FaultyDisk,
+    sealed_count: u64,
+    file: &Path,
+    offset: usize,
+    flip_mask: u8,
+) -> u64 {
     let disk = image.copy();
     if offset >= disk.bytes(file).len() {
         return 0;
     }
-    disk.damage(file, |bytes| bytes[offset] ^= flip);
-    match recovered(&disk) {
+    disk.damage(file, |bytes| bytes[offset] ^= flip_mask);
+    match recovered_count(&disk) {
         Ok(3) => {}
         Ok(recovered) => assert!(
-            recovered >= sealed,
-            "byte {offset} ^ {flip:#x}: {recovered} records"
+            recovered >= sealed_count,
+            "byte {offset} ^ {flip_mask:#x}: {recovered} records"
         ),
         Err(error) => {
-            let damage = damage(Err(error));
+            let damage = expect_damage(Err(error));
             assert_eq!(damage.file, file);
             assert!(
                 damage.offset <= offset as u64,
                 "{damage} but byte {offset} was flipped"
             );
             if let Some((_, lsn)) = damage.lost {
-                let starts = groups(image, 1);
+                let starts = group_offsets(image, 1);
                 let group = starts.iter().rposition(|start| *start <= offset).unwrap();
                 assert_eq!(lsn.0, group as u64 + 1, "{damage}");
                 assert_eq!(damage.offset, starts[group] as u64);
@@ -241,38 +259,38 @@ fn flipped(image: &FaultyDisk, sealed: u64, file: &Path, offset: usize, flip: u8
 /// crash does not lose them behind the old garbage.
 #[test]
 fn st_02_records_after_a_torn_tail_survive_the_next_crash() {
-    let image = crashed();
-    let file = segment(1);
-    let start = groups(&image, 1)[2];
-    for length in (start..used(&image)).step_by(7) {
+    let image = crashed_log();
+    let file = segment_path(1);
+    let start = group_offsets(&image, 1)[2];
+    for length in (start..used_bytes(&image)).step_by(7) {
         let disk = image.copy();
         disk.damage(&file, |bytes| bytes.truncate(length));
         let (mut opened, reports) = open(&disk);
         assert_eq!(opened.records.len(), 2);
         assert_eq!(opened.report.torn.is_some(), length > start);
         for lsn in 3..=4 {
-            put(&mut opened.wal, &reports, lsn, &payload(lsn));
+            append_and_wait(&mut opened.wal, &reports, lsn, &payload(lsn));
         }
         let crashed = disk.state().crash(0);
         drop(opened);
-        assert_eq!(recovered(&crashed).unwrap(), 4);
+        assert_eq!(recovered_count(&crashed).unwrap(), 4);
     }
 }
 
-const HEADER: usize = 88;
+const SEGMENT_HEADER_BYTES: usize = 88;
 
 /// The end of each group's bytes, without padding.
 fn group_ends(image: &FaultyDisk) -> Vec<usize> {
-    let bytes = image.bytes(&segment(1));
+    let bytes = image.bytes(&segment_path(1));
     let length =
         |start: &usize| u32::from_le_bytes(bytes[start + 16..start + 20].try_into().unwrap());
-    let starts = groups(image, 1);
+    let starts = group_offsets(image, 1);
     starts
         .iter()
         .map(|start| start + length(start) as usize)
         .collect()
 }
 
-fn used(image: &FaultyDisk) -> usize {
+fn used_bytes(image: &FaultyDisk) -> usize {
     group_ends(image).last().copied().unwrap()
 }

@@ -3,10 +3,13 @@
 use crate::{
     faulty_disk::{FailurePlan, Faults, FaultyDisk, Operation},
     simulated::{
-        crashed, dir, fill, formatted, groups, open, open_with, payload, recovered, segment,
-        try_open,
+        append_range, crashed_log, dir, formatted_disk, group_offsets, open, open_with, payload,
+        recovered_count, segment_path, try_open,
     },
-    support::{GROUP, IDENTITY, Reports, batch, contents, eventually, put, quiet, record},
+    support::{
+        GROUP, IDENTITY, Reports, append_and_wait, batch, contents, eventually, record,
+        test_options,
+    },
 };
 use consensus_core::{
     DiskId, GroupId, Lsn,
@@ -28,24 +31,25 @@ pub(crate) fn set_faults(disk: &FaultyDisk, change: impl FnOnce(&mut Faults)) {
 #[test]
 fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
     for nth in 1..=6 {
-        let disk = formatted();
+        let disk = formatted_disk();
         let (mut opened, reports) = open(&disk);
-        set_faults(&disk, |faults| faults.full_write = Some(nth));
+        set_faults(&disk, |faults| faults.full_at_write = Some(nth));
         for lsn in 1..=8 {
             opened.wal.append(record(lsn, &payload(lsn)));
         }
-        reports.until_durable(8);
+        reports.wait_durable(8);
         // There are as many writes as groups, so the fault may not have occurred.
-        let observed = reports.until("through with the full disk", |t| t.full.len() != 1);
+        let observed =
+            reports.wait_until("through with the full disk", |t| t.full_reports.len() != 1);
         assert!(
-            observed.full.is_empty() || observed.full == [true, false],
+            observed.full_reports.is_empty() || observed.full_reports == [true, false],
             "{observed:?}"
         );
         assert_eq!(observed.failure, None);
-        let crashed = disk.state().crash(0);
-        assert_eq!(recovered(&crashed).unwrap(), 8, "write {nth}");
+        let crash_image = disk.state().crash(0);
+        assert_eq!(recovered_count(&crash_image).unwrap(), 8, "write {nth}");
         drop(opened);
-        assert_eq!(recovered(&disk).unwrap(), 8, "write {nth}");
+        assert_eq!(recovered_count(&disk).unwrap(), 8, "write {nth}");
     }
 }
 
@@ -53,94 +57,104 @@ fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
 /// queues the others, and resumes when there is space.
 #[test]
 fn a_full_disk_loses_nothing_and_is_not_fatal() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    put(&mut opened.wal, &reports, 1, &payload(1));
-    set_faults(&disk, |faults| faults.full_from = Some(1));
+    append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
+    set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    let observed = reports.until("full", |observed| !observed.full.is_empty());
-    assert_eq!((observed.durable(), observed.full), (Lsn(1), vec![true]));
+    let observed = reports.wait_until("full", |observed| !observed.full_reports.is_empty());
+    assert_eq!(
+        (observed.durable(), observed.full_reports),
+        (Lsn(1), vec![true])
+    );
     assert_eq!(opened.wal.backlog(), payload(2).len());
     // The partial record was rolled back, and the acknowledged ones remain.
     let image = disk.state().crash(u64::MAX);
-    assert_eq!(recovered(&image).unwrap(), 1);
+    assert_eq!(recovered_count(&image).unwrap(), 1);
     set_faults(&disk, |_| {});
-    let observed = reports.until("with room again", |observed| observed.full.len() == 2);
-    assert_eq!(observed.full, [true, false]);
-    reports.until_durable(2);
+    let observed = reports.wait_until("with room again", |observed| {
+        observed.full_reports.len() == 2
+    });
+    assert_eq!(observed.full_reports, [true, false]);
+    reports.wait_durable(2);
     assert_eq!(opened.wal.backlog(), 0);
     drop(opened);
-    assert_eq!(recovered(&disk).unwrap(), 2);
+    assert_eq!(recovered_count(&disk).unwrap(), 2);
 }
 
 /// Release 0.1.0 would open the log as long as byte 12 of its identity file is 1.
 #[test]
-fn a_full_disk_takes_no_record_that_the_first_release_may_open() {
-    let disk = formatted();
+fn a_full_disk_acknowledges_no_record_before_the_no_downgrade_mark() {
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    put(&mut opened.wal, &reports, 1, &payload(1));
+    append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
     let version = || disk.bytes(&dir().join("identity"))[12];
-    set_faults(&disk, |faults| faults.full_from = Some(1));
+    set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.forbid_downgrade();
     opened.wal.append(record(2, &payload(2)));
-    let observed = reports.until("full", |observed| !observed.full.is_empty());
+    let observed = reports.wait_until("full", |observed| !observed.full_reports.is_empty());
     assert_eq!((observed.durable(), version()), (Lsn(1), 1));
     set_faults(&disk, |_| {});
-    reports.until_durable(2);
+    reports.wait_durable(2);
     assert_eq!(version(), 2);
     drop(opened);
-    assert_eq!(recovered(&disk).unwrap(), 2);
+    assert_eq!(recovered_count(&disk).unwrap(), 2);
 }
 
 /// DESIGN: a reserved segment leaves space for the records that a reclaim writes. Allocations fail and writes
 /// into reserved space succeed, as on a real disk.
 #[test]
 fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 4096,
-        ..quiet()
+        ..test_options()
     };
     let mut opened = open_with(&disk, &reports, options).unwrap();
-    set_faults(&disk, |faults| faults.full_files = true);
+    set_faults(&disk, |faults| faults.files_cannot_grow = true);
     let mut lsn = 0;
-    while reports.now().full.is_empty() {
+    while reports.current().full_reports.is_empty() {
         lsn += 1;
-        put(&mut opened.wal, &reports, lsn, &payload(0));
+        append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     }
     let before = disk.names();
     // The log now uses the reserve. Live records are rewritten, and the others released.
     lsn += 1;
-    put(&mut opened.wal, &reports, lsn, &payload(0));
+    append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     opened.wal.release(GROUP, Lsn(lsn));
     lsn += 1;
-    put(&mut opened.wal, &reports, lsn, &payload(0));
+    append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     // The group after the release is written when the release has been processed.
     lsn += 1;
-    put(&mut opened.wal, &reports, lsn, &payload(0));
+    append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     assert!(disk.names().len() < before.len(), "{:?}", disk.names());
     set_faults(&disk, |_| {});
-    let observed = reports.until("with room again", |observed| observed.full.len() == 2);
-    assert_eq!((observed.full, observed.failure), (vec![true, false], None));
+    let observed = reports.wait_until("with room again", |observed| {
+        observed.full_reports.len() == 2
+    });
+    assert_eq!(
+        (observed.full_reports, observed.failure),
+        (vec![true, false], None)
+    );
 }
 
 /// A replica that restarts on a full disk must not see its unwritten records reported as
 /// corruption.
 #[test]
 fn records_that_wait_for_space_are_not_reported_as_damage() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    put(&mut opened.wal, &reports, 1, &payload(1));
-    set_faults(&disk, |faults| faults.full_from = Some(1));
+    append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
+    set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    reports.until("full", |observed| !observed.full.is_empty());
+    reports.wait_until("full", |observed| !observed.full_reports.is_empty());
     let read = |last| read_unwritten_group(&disk, dir(), GROUP, Lsn(last));
     let error = read(2).expect_err("the second is not there");
     assert!(matches!(error, OpenError::Full { .. }), "{error}");
     assert_eq!(read(1).unwrap().len(), 1);
     set_faults(&disk, |_| {});
-    reports.until_durable(2);
+    reports.wait_durable(2);
     assert_eq!(read(2).unwrap().len(), 2);
 }
 
@@ -148,42 +162,42 @@ fn records_that_wait_for_space_are_not_reported_as_damage() {
 /// then, as after a crash.
 #[test]
 fn a_full_disk_does_not_keep_the_log_from_closing() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    put(&mut opened.wal, &reports, 1, &payload(1));
-    set_faults(&disk, |faults| faults.full_from = Some(1));
+    append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
+    set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
     drop(opened);
-    assert_eq!(reports.now().durable(), Lsn(1));
+    assert_eq!(reports.current().durable(), Lsn(1));
     set_faults(&disk, |_| {});
-    assert_eq!(recovered(&disk).unwrap(), 1);
+    assert_eq!(recovered_count(&disk).unwrap(), 1);
 }
 
 /// Records queued behind one that found no space are dropped too. Otherwise the log would have a
 /// gap, and never open again.
 #[test]
 fn a_log_closed_on_a_full_disk_has_no_gap() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    put(&mut opened.wal, &reports, 1, &payload(1));
-    set_faults(&disk, |faults| faults.full_files = true);
+    append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
+    set_faults(&disk, |faults| faults.files_cannot_grow = true);
     let mut last = 1;
-    while reports.now().full.is_empty() {
+    while reports.current().full_reports.is_empty() {
         last += 1;
-        put(&mut opened.wal, &reports, last, &payload(last));
+        append_and_wait(&mut opened.wal, &reports, last, &payload(last));
     }
     // The log now uses the reserve segment, which has space for a short record but not for a long
     // one.
-    let writes = disk.state().faults.writes;
-    let large_record = vec![7; quiet().segment_bytes as usize];
+    let writes = disk.state().faults.write_count;
+    let large_record = vec![7; test_options().segment_bytes as usize];
     opened.wal.append(record(last + 1, &large_record));
-    let has_tried = || disk.state().faults.writes >= writes + 3;
+    let has_tried = || disk.state().faults.write_count >= writes + 3;
     eventually("tried", has_tried);
     opened.wal.append(record(last + 2, &payload(0)));
     drop(opened);
-    assert_eq!(reports.now().durable(), Lsn(last));
+    assert_eq!(reports.current().durable(), Lsn(last));
     set_faults(&disk, |_| {});
-    assert_eq!(recovered(&disk).unwrap(), last);
+    assert_eq!(recovered_count(&disk).unwrap(), last);
 }
 
 /// ST-15, S8: the nth sync fails, and later ones succeed without effect. Nothing more is acknowledged in this
@@ -191,19 +205,19 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
 #[test]
 fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
     for nth in 1..=5 {
-        let disk = formatted();
+        let disk = formatted_disk();
         let (mut opened, reports) = open(&disk);
-        set_faults(&disk, |faults| faults.fail_sync = Some(nth));
+        set_faults(&disk, |faults| faults.fail_at_sync = Some(nth));
         for lsn in 1..=6 {
             opened.wal.append(record(lsn, &payload(lsn)));
-            let observed = reports.until("told", |observed| {
+            let observed = reports.wait_until("told", |observed| {
                 observed.failure.is_some() || observed.durable() >= Lsn(lsn)
             });
             if observed.failure.is_some() {
                 break;
             }
         }
-        let observed = reports.now();
+        let observed = reports.current();
         let Some(DiskFailure::Broken {
             operation, file, ..
         }) = &observed.failure
@@ -214,12 +228,15 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
         assert!(file.ends_with("0001.wal"), "{file}");
         assert_eq!(observed.durable(), Lsn(nth as u64 - 1));
         // Later records are not written at all.
-        let (first, writes) = (observed.durable().0 + 2, disk.state().pending());
+        let (first, writes) = (observed.durable().0 + 2, disk.state().pending_changes());
         opened.wal.append(record(first, &payload(first)));
         drop(opened);
-        assert_eq!(disk.state().pending(), writes);
-        assert_eq!(reports.now().durable(), observed.durable());
-        assert_eq!(recovered(&disk.state().crash(0)).unwrap(), nth as u64 - 1);
+        assert_eq!(disk.state().pending_changes(), writes);
+        assert_eq!(reports.current().durable(), observed.durable());
+        assert_eq!(
+            recovered_count(&disk.state().crash(0)).unwrap(),
+            nth as u64 - 1
+        );
     }
 }
 
@@ -227,23 +244,23 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
 /// finds them complete in memory; every record that it then reports as durable survives a loss of power.
 #[test]
 fn data_that_a_failed_sync_left_in_memory_is_rewritten_before_it_is_trusted() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    put(&mut opened.wal, &reports, 1, &payload(1));
-    set_faults(&disk, |faults| faults.fail_sync = Some(1));
+    append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
+    set_faults(&disk, |faults| faults.fail_at_sync = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    reports.until("broken", |observed| observed.failure.is_some());
+    reports.wait_until("broken", |observed| observed.failure.is_some());
     drop(opened);
     // The process exits, and the operating system keeps running.
-    let disk = disk.state().killed();
+    let disk = disk.state().after_kill();
     let (opened, _) = open(&disk);
     assert_eq!(
         opened.durable(GROUP),
         Lsn(2),
         "its bytes are all there to be read"
     );
-    let crashed = disk.state().crash(0);
-    assert_eq!(recovered(&crashed).unwrap(), 2);
+    let crash_image = disk.state().crash(0);
+    assert_eq!(recovered_count(&crash_image).unwrap(), 2);
 }
 
 /// Three nodes whose data directories share a 64 MiB volume start and run with the default options.
@@ -262,10 +279,10 @@ fn three_nodes_have_room_on_a_small_volume() {
     for (mut opened, reports) in nodes {
         // More than the space reserved at the start, less than the length at which the log requests a reclaim.
         for lsn in 1..=12 {
-            put(&mut opened.wal, &reports, lsn, &[7; 256 << 10]);
+            append_and_wait(&mut opened.wal, &reports, lsn, &[7; 256 << 10]);
         }
-        let observed = reports.now();
-        assert_eq!((observed.failure, observed.full), (None, vec![]));
+        let observed = reports.current();
+        assert_eq!((observed.failure, observed.full_reports), (None, vec![]));
     }
 }
 
@@ -273,38 +290,41 @@ fn three_nodes_have_room_on_a_small_volume() {
 /// formatted once the sync works.
 #[test]
 fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchanged() {
-    let way_out = "choose a data directory on a local disk";
-    let mut rejected = 0;
+    let remedy = "choose a data directory on a local disk";
+    let mut rejection_count = 0;
     for nth in 1..=12 {
         let disk = FaultyDisk::default();
         set_faults(&disk, |faults| {
-            faults.failing = Some(FailurePlan {
-                from: nth,
+            faults.failure_plan = Some(FailurePlan {
+                first_call: nth,
                 is_persistent: false,
                 kind: io::ErrorKind::InvalidInput,
             });
         });
-        let formatted = format_on(&disk, dir(), IDENTITY, DiskId(1));
-        if disk.state().faults.failed != Some(Operation::SyncDir) {
+        let format_result = format_on(&disk, dir(), IDENTITY, DiskId(1));
+        if disk.state().faults.failed_operation != Some(Operation::SyncDir) {
             continue;
         }
-        rejected += 1;
-        let Err(FormatError::Io { source, .. }) = formatted else {
-            panic!("call {nth}: {formatted:?}");
+        rejection_count += 1;
+        let Err(FormatError::Io { source, .. }) = format_result else {
+            panic!("call {nth}: {format_result:?}");
         };
-        assert!(source.to_string().contains(way_out), "{source}");
+        assert!(source.to_string().contains(remedy), "{source}");
         format_on(&disk, dir(), IDENTITY, DiskId(2)).unwrap();
     }
-    assert!(rejected >= 3, "the directory twice, the one above it once");
+    assert!(
+        rejection_count >= 3,
+        "the directory twice, the one above it once"
+    );
 }
 
 /// ST-17: three batches in one group, and its sync fails: none of the three is acknowledged, though
 /// the first one's bytes were written.
 #[test]
 fn st_17_a_failed_group_acknowledges_none_of_its_waiters() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    set_faults(&disk, |faults| faults.fail_sync = Some(1));
+    set_faults(&disk, |faults| faults.fail_at_sync = Some(1));
     let mut first = record(1, b"one");
     first.forced = false;
     let mut other = batch(GroupId(9), 1, &[b"other"]);
@@ -312,53 +332,56 @@ fn st_17_a_failed_group_acknowledges_none_of_its_waiters() {
     opened.wal.append(first);
     opened.wal.append(other);
     opened.wal.append(record(2, b"two"));
-    let observed = reports.until("failed", |observed| observed.failure.is_some());
+    let observed = reports.wait_until("failed", |observed| observed.failure.is_some());
     drop(opened);
     assert_eq!(observed.durable, [].into());
-    assert_eq!(reports.now().durable, [].into());
+    assert_eq!(reports.current().durable, [].into());
 }
 
 /// S10.
 #[test]
 fn short_writes_are_continued() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    set_faults(&disk, |faults| faults.short = Some(13));
-    fill(&mut opened, &reports, 1..=3);
+    set_faults(&disk, |faults| faults.write_bytes_max = Some(13));
+    append_range(&mut opened, &reports, 1..=3);
     drop(opened);
-    assert_eq!(recovered(&disk).unwrap(), 3);
+    assert_eq!(recovered_count(&disk).unwrap(), 3);
 }
 
 /// A failed sync while opening is an error. The next start has every record, and a new boot number.
 #[test]
 fn a_start_that_fails_can_be_repeated() {
-    let image = crashed();
-    let mut rejected = 0;
+    let image = crashed_log();
+    let mut rejection_count = 0;
     for nth in 1..=4 {
         let disk = image.copy();
-        set_faults(&disk, |faults| faults.fail_sync = Some(nth));
+        set_faults(&disk, |faults| faults.fail_at_sync = Some(nth));
         if let Err(error) = try_open(&disk, &Reports::default()) {
             assert!(matches!(error, OpenError::Io { .. }), "{error}");
-            rejected += 1;
+            rejection_count += 1;
         }
         for survivor_mask in [0, u64::MAX] {
-            let after = disk.state().crash(survivor_mask);
-            set_faults(&after, |_| {});
-            assert_eq!(recovered(&after).unwrap(), 3);
+            let crash_image = disk.state().crash(survivor_mask);
+            set_faults(&crash_image, |_| {});
+            assert_eq!(recovered_count(&crash_image).unwrap(), 3);
         }
     }
-    assert!(rejected >= 3, "only {rejected} syncs while opening");
+    assert!(
+        rejection_count >= 3,
+        "only {rejection_count} syncs while opening"
+    );
 }
 
 /// A record longer than a segment gets a segment of its own size.
 #[test]
 fn a_record_may_be_longer_than_a_segment() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    let large_record = vec![7; 3 * quiet().segment_bytes as usize];
-    put(&mut opened.wal, &reports, 1, b"short");
-    put(&mut opened.wal, &reports, 2, &large_record);
-    put(&mut opened.wal, &reports, 3, b"short");
+    let large_record = vec![7; 3 * test_options().segment_bytes as usize];
+    append_and_wait(&mut opened.wal, &reports, 1, b"short");
+    append_and_wait(&mut opened.wal, &reports, 2, &large_record);
+    append_and_wait(&mut opened.wal, &reports, 3, b"short");
     drop(opened);
     let (opened, _) = open(&disk);
     let expected = [
@@ -372,20 +395,20 @@ fn a_record_may_be_longer_than_a_segment() {
 /// When a group has many records, the log requests a reclaim. Once the group releases them, old segments are
 /// deleted, and recovery starts after the release.
 #[test]
-fn a_long_log_asks_for_reclaiming_and_shrinks() {
-    let disk = formatted();
+fn a_long_log_requests_a_reclaim_and_shrinks() {
+    let disk = formatted_disk();
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 2048,
         reclaim_segments: 2,
-        ..quiet()
+        ..test_options()
     };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     assert_eq!(opened.wal.reclaim(GROUP), None);
     let mut lsn = 0;
     let before = loop {
         lsn += 1;
-        put(&mut opened.wal, &reports, lsn, &payload(0));
+        append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
         if let Some(before) = opened.wal.reclaim(GROUP) {
             break before;
         }
@@ -395,12 +418,12 @@ fn a_long_log_asks_for_reclaiming_and_shrinks() {
     assert_eq!(opened.wal.reclaim(GroupId(5)), None);
     opened.wal.release(GROUP, before);
     lsn += 1;
-    put(&mut opened.wal, &reports, lsn, &payload(0));
+    append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     // The group after the release is written when the release has been processed.
     lsn += 1;
-    put(&mut opened.wal, &reports, lsn, &payload(0));
+    append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     assert_eq!(opened.wal.reclaim(GROUP), None);
-    assert!(!disk.names().contains(&segment(1)));
+    assert!(!disk.names().contains(&segment_path(1)));
     drop(opened);
     let (opened, _) = open(&disk);
     assert_eq!(opened.records[0].lsn, before);
@@ -410,19 +433,19 @@ fn a_long_log_asks_for_reclaiming_and_shrinks() {
 /// Another group's records are not deleted with the released ones.
 #[test]
 fn a_release_of_one_group_deletes_nothing_of_another() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 2048,
-        ..quiet()
+        ..test_options()
     };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     opened.wal.append(batch(GroupId(9), 1, &[b"other"]));
-    fill(&mut opened, &reports, 1..=6);
+    append_range(&mut opened, &reports, 1..=6);
     opened.wal.release(GROUP, Lsn(7));
-    fill(&mut opened, &reports, 7..=7);
+    append_range(&mut opened, &reports, 7..=7);
     drop(opened);
-    assert!(disk.names().contains(&segment(1)));
+    assert!(disk.names().contains(&segment_path(1)));
     let (opened, _) = open(&disk);
     let recovered: Vec<_> = opened.records.iter().map(|r| (r.group, r.lsn)).collect();
     assert_eq!(recovered, [(GROUP, Lsn(7)), (GroupId(9), Lsn(1))]);
@@ -430,33 +453,33 @@ fn a_release_of_one_group_deletes_nothing_of_another() {
 
 /// A group that released all its records continues with the next LSN.
 #[test]
-fn a_log_released_to_the_end_keeps_its_numbers() {
-    let disk = formatted();
+fn a_fully_released_log_keeps_its_last_lsn() {
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=3);
+    append_range(&mut opened, &reports, 1..=3);
     opened.wal.release(GROUP, Lsn(4));
     drop(opened);
     let (mut opened, reports) = open(&disk);
     assert!(opened.records.is_empty());
     assert_eq!(opened.durable(GROUP), Lsn(3));
-    fill(&mut opened, &reports, 4..=4);
+    append_range(&mut opened, &reports, 4..=4);
 }
 
 /// An idle log seals itself. After that, a damaged last record counts as damage, not as a torn tail.
 #[test]
 fn an_idle_log_seals_itself() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let reports = Reports::default();
     let options = Options {
         seal_after: core::time::Duration::from_millis(1),
-        ..quiet()
+        ..test_options()
     };
     let mut opened = open_with(&disk, &reports, options).unwrap();
-    put(&mut opened.wal, &reports, 1, &payload(1));
-    eventually("sealed", || groups(&disk, 1).len() >= 2);
+    append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
+    eventually("sealed", || group_offsets(&disk, 1).len() >= 2);
     // The seal's sync may still be missing, and a crash could lose the seal, so this one keeps all writes.
     let image = disk.state().crash(u64::MAX);
-    image.damage(&segment(1), |bytes| bytes[600] ^= 1);
+    image.damage(&segment_path(1), |bytes| bytes[600] ^= 1);
     let Err(OpenError::Damaged(damage)) = try_open(&image, &Reports::default()) else {
         panic!("cut a sealed record");
     };
@@ -466,19 +489,19 @@ fn an_idle_log_seals_itself() {
 /// Records with a gap in their numbers would make an acknowledgement ambiguous.
 #[test]
 #[should_panic(expected = "numbered without a gap")]
-fn a_gap_in_the_numbers_is_not_written() {
-    let (mut opened, _) = open(&formatted());
+fn an_lsn_gap_panics() {
+    let (mut opened, _) = open(&formatted_disk());
     opened.wal.append(record(2, b"two"));
 }
 
 /// Unfinished reserves and files of a crashed process are removed or replaced.
 #[test]
 fn leftovers_of_a_crash_are_cleared_away() {
-    let disk = crashed();
+    let disk = crashed_log();
     for name in ["segment.new", "identity.new", "reserve"] {
         disk.put(&dir().join(name), b"half".to_vec());
     }
-    assert_eq!(recovered(&disk).unwrap(), 3);
+    assert_eq!(recovered_count(&disk).unwrap(), 3);
     assert!(disk.bytes(&dir().join("reserve")).iter().all(|b| *b == 0));
     assert!(!disk.names().contains(&dir().join("segment.new")));
 }
@@ -487,22 +510,22 @@ fn leftovers_of_a_crash_are_cleared_away() {
 /// segments.
 #[test]
 fn a_log_is_as_long_as_its_files() {
-    let disk = formatted();
+    let disk = formatted_disk();
     for lsn in 1..=6 {
         let (mut opened, reports) = open(&disk);
-        put(&mut opened.wal, &reports, lsn, &payload(lsn));
-        let segments = (1..=lsn).map(|number| disk.bytes(&segment(number)).len() as u64);
+        append_and_wait(&mut opened.wal, &reports, lsn, &payload(lsn));
+        let segments = (1..=lsn).map(|number| disk.bytes(&segment_path(number)).len() as u64);
         let bytes: u64 = segments.sum();
         assert_eq!(opened.wal.length(), Some(bytes));
     }
 }
 
 #[test]
-fn a_reserve_that_a_crash_left_short_gets_its_length() {
-    let disk = crashed();
+fn a_truncated_reserve_is_reallocated() {
+    let disk = crashed_log();
     let reserve = dir().join("reserve");
     let original = disk.bytes(&reserve);
     disk.damage(&reserve, |bytes| bytes.truncate(512));
-    assert_eq!(recovered(&disk).unwrap(), 3);
+    assert_eq!(recovered_count(&disk).unwrap(), 3);
     assert!(disk.bytes(&reserve) == original);
 }

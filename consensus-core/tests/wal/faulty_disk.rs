@@ -8,9 +8,9 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard},
 };
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 /// Space that a full disk still has for small files. A real one has it because of the log's reserve.
-const SMALL: usize = 128;
+const SMALL_FILE_BYTES: usize = 128;
 
 /// A change that a crash may lose.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ pub(crate) enum Operation {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FailurePlan {
     /// The number of the first one, counted from one over all operations.
-    pub(crate) from: usize,
+    pub(crate) first_call: usize,
     /// Whether later calls that need disk space fail as well.
     pub(crate) is_persistent: bool,
     /// The error that they return.
@@ -74,57 +74,57 @@ pub(crate) struct FailurePlan {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Faults {
     /// Calls that fail, whatever they are.
-    pub(crate) failing: Option<FailurePlan>,
+    pub(crate) failure_plan: Option<FailurePlan>,
     /// The first call that failed.
-    pub(crate) failed: Option<Operation>,
-    operations: usize,
+    pub(crate) failed_operation: Option<Operation>,
+    operation_count: usize,
 
     /// A write takes no more than this many bytes.
-    pub(crate) short: Option<usize>,
+    pub(crate) write_bytes_max: Option<usize>,
     /// This write finds the disk full, after the write before it has taken half of its bytes.
-    pub(crate) full_write: Option<usize>,
+    pub(crate) full_at_write: Option<usize>,
     /// Every write and allocation from this one on finds the disk full, until the fault is lifted.
-    pub(crate) full_from: Option<usize>,
+    pub(crate) full_from_write: Option<usize>,
     /// Files cannot grow: allocations find the disk full, and so do writes beyond a file's end.
-    pub(crate) full_files: bool,
+    pub(crate) files_cannot_grow: bool,
     /// The greatest size of all files together, which the file system also reports.
     pub(crate) capacity: Option<u64>,
     /// Creating a file needs this much of the capacity to be free, as on XFS.
     pub(crate) creation_bytes: u64,
     /// This file cannot be read.
-    pub(crate) unreadable: Option<PathBuf>,
+    pub(crate) unreadable_file: Option<PathBuf>,
     /// This directory cannot be synced.
-    pub(crate) unsynced: Option<PathBuf>,
+    pub(crate) unsyncable_dir: Option<PathBuf>,
     /// No file is deleted.
-    pub(crate) keeps_files: bool,
+    pub(crate) fails_deletions: bool,
     /// Another process deletes each file a moment earlier.
-    pub(crate) deletes_before: bool,
+    pub(crate) deletes_concurrently: bool,
     /// Syncs never complete.
-    stall: bool,
+    is_stalled: bool,
     /// This sync fails. Later ones report success without effect.
-    pub(crate) fail_sync: Option<usize>,
+    pub(crate) fail_at_sync: Option<usize>,
     /// The number of writes and allocations, including rejected ones.
-    pub(crate) writes: usize,
-    pub(crate) syncs: usize,
+    pub(crate) write_count: usize,
+    pub(crate) sync_count: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
     contents: Vec<Content>,
-    live: BTreeMap<PathBuf, usize>,
-    durable: BTreeMap<PathBuf, usize>,
+    live_files: BTreeMap<PathBuf, usize>,
+    durable_files: BTreeMap<PathBuf, usize>,
     directory_changes: Vec<DirectoryChange>,
-    locked: BTreeSet<PathBuf>,
+    locked_files: BTreeSet<PathBuf>,
     directories: BTreeSet<PathBuf>,
     pub(crate) faults: Faults,
     /// If set, direct writes are supported, and must be aligned to this many bytes.
-    pub(crate) direct: Option<usize>,
+    pub(crate) direct_alignment: Option<usize>,
     /// The number of accepted direct writes.
     pub(crate) direct_writes: usize,
     /// The last record that the log acknowledged, kept with the state to be compared with it.
-    pub(crate) acknowledged: u64,
+    pub(crate) acknowledged_lsn: u64,
     /// Whether the state before each change is kept.
-    recording: bool,
+    is_recording: bool,
     history: Vec<State>,
 }
 
@@ -141,16 +141,16 @@ impl FaultyDisk {
     }
 
     /// Stalls or resumes all syncs.
-    pub(crate) fn stall(&self, stall: bool) {
-        self.state().faults.stall = stall;
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        self.state().faults.is_stalled = is_stalled;
         self.0.1.notify_all();
     }
 
     /// The state, once no sync is stalled.
-    fn stalled(&self) -> MutexGuard<'_, State> {
+    fn wait_until_resumed(&self) -> MutexGuard<'_, State> {
         let state = self.state();
-        let waited = self.0.1.wait_while(state, |state| state.faults.stall);
-        waited.expect("no panic under the lock")
+        let wait_result = self.0.1.wait_while(state, |state| state.faults.is_stalled);
+        wait_result.expect("no panic under the lock")
     }
 
     /// An unlocked disk with the same files, all of them durable.
@@ -158,34 +158,34 @@ impl FaultyDisk {
         let state = self.state();
         let mut copy = State {
             contents: state.contents.clone(),
-            live: state.live.clone(),
+            live_files: state.live_files.clone(),
             ..State::default()
         };
-        copy.settle();
+        copy.sync_all();
         Self::from_state(copy)
     }
 
     /// Keeps the state before each change from now on.
-    pub(crate) fn record(&self) {
-        self.state().recording = true;
+    pub(crate) fn start_recording(&self) {
+        self.state().is_recording = true;
     }
 
     /// The recorded states, and the present one.
     pub(crate) fn history(&self) -> Vec<State> {
         let mut state = self.state();
-        state.recording = false;
+        state.is_recording = false;
         let mut history = core::mem::take(&mut state.history);
         history.push(state.clone());
         history
     }
 
     pub(crate) fn names(&self) -> Vec<PathBuf> {
-        self.state().live.keys().cloned().collect()
+        self.state().live_files.keys().cloned().collect()
     }
 
     pub(crate) fn bytes(&self, file: &Path) -> Vec<u8> {
         let state = self.state();
-        state.contents[state.live[file]].live.clone()
+        state.contents[state.live_files[file]].live.clone()
     }
 
     /// Adds or replaces a file, durably.
@@ -196,14 +196,14 @@ impl FaultyDisk {
             ..Content::default()
         });
         let id = state.contents.len() - 1;
-        state.live.insert(file.to_owned(), id);
-        state.settle();
+        state.live_files.insert(file.to_owned(), id);
+        state.sync_all();
     }
 
     pub(crate) fn delete(&self, file: &Path) {
         let mut state = self.state();
-        state.live.remove(file);
-        state.settle();
+        state.live_files.remove(file);
+        state.sync_all();
     }
 
     /// Changes a file's bytes in place, durably.
@@ -215,28 +215,28 @@ impl FaultyDisk {
 }
 
 impl State {
-    fn settle(&mut self) {
+    fn sync_all(&mut self) {
         for content in &mut self.contents {
             content.synced = content.live.clone();
             content.pending.clear();
         }
-        self.durable = self.live.clone();
+        self.durable_files = self.live_files.clone();
         self.directory_changes.clear();
     }
 
     /// How many changes a crash may lose, independently of each other.
-    pub(crate) fn pending(&self) -> usize {
+    pub(crate) fn pending_changes(&self) -> usize {
         let changes: usize = self.contents.iter().map(|c| c.pending.len()).sum();
         self.directory_changes.len() + changes
     }
 
     /// The disk after its process was killed and the operating system kept running: all changes are
     /// visible, and unsynced ones can still be lost. It has no faults, and is not locked.
-    pub(crate) fn killed(&self) -> FaultyDisk {
+    pub(crate) fn after_kill(&self) -> FaultyDisk {
         let mut image = self.clone();
-        image.locked.clear();
+        image.locked_files.clear();
         image.faults = Faults::default();
-        (image.recording, image.history) = (false, Vec::new());
+        (image.is_recording, image.history) = (false, Vec::new());
         FaultyDisk::from_state(image)
     }
 
@@ -247,75 +247,80 @@ impl State {
         let mut bits = (0..).map(|bit_index| bit(bit_index).unwrap_or(survivor_mask == u64::MAX));
         let mut keep = move || bits.next().unwrap_or(false);
         let mut image = State {
-            live: self.durable.clone(),
+            live_files: self.durable_files.clone(),
             ..State::default()
         };
         for change in self.directory_changes.iter().filter(|_| keep()) {
             match change {
                 DirectoryChange::Create(path, id) => {
-                    image.live.insert(path.clone(), *id);
+                    image.live_files.insert(path.clone(), *id);
                 }
                 DirectoryChange::Rename(from, to, id) => {
-                    image.live.remove(from);
-                    image.live.insert(to.clone(), *id);
+                    image.live_files.remove(from);
+                    image.live_files.insert(to.clone(), *id);
                 }
                 DirectoryChange::Remove(path) => {
-                    image.live.remove(path);
+                    image.live_files.remove(path);
                 }
             }
         }
         for content in &self.contents {
-            let mut live = content.synced.clone();
+            let mut live_files = content.synced.clone();
             for change in content.pending.iter().filter(|_| keep()) {
-                change.apply(&mut live);
+                change.apply(&mut live_files);
             }
             image.contents.push(Content {
-                live,
+                live: live_files,
                 ..Content::default()
             });
         }
-        image.settle();
+        image.sync_all();
         FaultyDisk::from_state(image)
     }
 
     /// Begins an operation: counts it, and returns the error if it has to fail. Records the state before an
     /// operation that changes something, if that is requested.
-    fn begin(&mut self, operation: Operation) -> io::Result<()> {
+    fn begin_operation(&mut self, operation: Operation) -> io::Result<()> {
         use Operation::{Allocate, Create, List, Open, Read, Rename, Write};
-        if self.recording && !matches!(operation, List | Read | Open) {
+        if self.is_recording && !matches!(operation, List | Read | Open) {
             let mut state = self.clone();
             state.history.clear();
             self.history.push(state);
         }
         let faults = &mut self.faults;
-        faults.operations += 1;
-        let Some(failing) = faults.failing else {
+        faults.operation_count += 1;
+        let Some(failure_plan) = faults.failure_plan else {
             return Ok(());
         };
         let needs_room = matches!(operation, Create | Rename | Write | Allocate);
-        let still_fails = failing.is_persistent && needs_room && faults.operations > failing.from;
-        if faults.operations != failing.from && !still_fails {
+        let still_fails = failure_plan.is_persistent
+            && needs_room
+            && faults.operation_count > failure_plan.first_call;
+        if faults.operation_count != failure_plan.first_call && !still_fails {
             return Ok(());
         }
-        faults.failed.get_or_insert(operation);
-        Err(failing.kind.into())
+        faults.failed_operation.get_or_insert(operation);
+        Err(failure_plan.kind.into())
     }
 
     /// Checks that there is space for a file of `end` bytes.
     fn check_space(&mut self, file: usize, end: usize) -> io::Result<()> {
-        self.faults.writes += 1;
-        let write = self.faults.writes;
+        self.faults.write_count += 1;
+        let write = self.faults.write_count;
         let length = self.contents[file].live.len();
-        let others = self.live.values().filter(|id| **id != file);
+        let others = self.live_files.values().filter(|id| **id != file);
         let others: usize = others.map(|id| self.contents[*id].live.len()).sum();
         let required_bytes = (others + end.max(length)) as u64;
-        let is_persistent = self.faults.full_from.is_some_and(|from| from <= write)
+        let is_persistent = self
+            .faults
+            .full_from_write
+            .is_some_and(|from| from <= write)
             || self
                 .faults
                 .capacity
                 .is_some_and(|capacity| required_bytes > capacity)
-            || (self.faults.full_files && end > length + SMALL);
-        if is_persistent || self.faults.full_write == Some(write) {
+            || (self.faults.files_cannot_grow && end > length + SMALL_FILE_BYTES);
+        if is_persistent || self.faults.full_at_write == Some(write) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -342,8 +347,11 @@ impl FileSystem for FaultyDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut state = self.state();
-        state.begin(Operation::List)?;
-        let names = state.live.keys().filter(|file| file.parent() == Some(dir));
+        state.begin_operation(Operation::List)?;
+        let names = state
+            .live_files
+            .keys()
+            .filter(|file| file.parent() == Some(dir));
         let name = |file: &PathBuf| file.file_name().unwrap().to_string_lossy().into_owned();
         let names: Vec<_> = names.map(name).collect();
         if names.is_empty() && !state.directories.contains(dir) {
@@ -354,11 +362,11 @@ impl FileSystem for FaultyDisk {
 
     fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
         let mut state = self.state();
-        state.begin(Operation::Read)?;
-        if state.faults.unreadable.as_deref() == Some(file) {
+        state.begin_operation(Operation::Read)?;
+        if state.faults.unreadable_file.as_deref() == Some(file) {
             return Err(io::Error::other("a bad sector"));
         }
-        let id = state.live.get(file).ok_or_else(no_such_file)?;
+        let id = state.live_files.get(file).ok_or_else(no_such_file)?;
         let bytes = &state.contents[*id].live;
         if bytes.len() as u64 > limit {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -368,17 +376,20 @@ impl FileSystem for FaultyDisk {
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let mut state = self.state();
-        state.begin(Operation::Create)?;
+        state.begin_operation(Operation::Create)?;
         if let (Some(capacity), needed @ 1..) = (state.faults.capacity, state.faults.creation_bytes)
         {
-            let lengths = state.live.values().map(|id| state.contents[*id].live.len());
+            let lengths = state
+                .live_files
+                .values()
+                .map(|id| state.contents[*id].live.len());
             if lengths.sum::<usize>() as u64 + needed > capacity {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
         state.contents.push(Content::default());
         let id = state.contents.len() - 1;
-        state.live.insert(file.to_owned(), id);
+        state.live_files.insert(file.to_owned(), id);
         state
             .directory_changes
             .push(DirectoryChange::Create(file.to_owned(), id));
@@ -388,22 +399,22 @@ impl FileSystem for FaultyDisk {
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let mut state = self.state();
-        state.begin(Operation::Open)?;
-        let id = *state.live.get(file).ok_or_else(no_such_file)?;
+        state.begin_operation(Operation::Open)?;
+        let id = *state.live_files.get(file).ok_or_else(no_such_file)?;
         Ok(Box::new(FaultyFile(self.clone(), id, None)))
     }
 
     fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
         let state = self.state();
-        let (id, alignment) = (*state.live.get(file)?, state.direct?);
+        let (id, alignment) = (*state.live_files.get(file)?, state.direct_alignment?);
         Some(Box::new(FaultyFile(self.clone(), id, Some(alignment))))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.begin(Operation::Rename)?;
-        let id = state.live.remove(from).ok_or_else(no_such_file)?;
-        state.live.insert(to.to_owned(), id);
+        state.begin_operation(Operation::Rename)?;
+        let id = state.live_files.remove(from).ok_or_else(no_such_file)?;
+        state.live_files.insert(to.to_owned(), id);
         let change = DirectoryChange::Rename(from.to_owned(), to.to_owned(), id);
         state.directory_changes.push(change);
         Ok(())
@@ -411,18 +422,18 @@ impl FileSystem for FaultyDisk {
 
     fn remove(&self, file: &Path) -> io::Result<()> {
         let mut state = self.state();
-        if !state.live.contains_key(file) {
+        if !state.live_files.contains_key(file) {
             return Err(no_such_file());
         }
-        state.begin(Operation::Remove)?;
-        if state.faults.keeps_files {
+        state.begin_operation(Operation::Remove)?;
+        if state.faults.fails_deletions {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        state.live.remove(file);
+        state.live_files.remove(file);
         state
             .directory_changes
             .push(DirectoryChange::Remove(file.to_owned()));
-        if state.faults.deletes_before {
+        if state.faults.deletes_concurrently {
             return Err(no_such_file());
         }
         Ok(())
@@ -430,11 +441,11 @@ impl FileSystem for FaultyDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
-        if state.faults.unsynced.as_deref() == Some(dir) {
+        if state.faults.unsyncable_dir.as_deref() == Some(dir) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        state.begin(Operation::SyncDir)?;
-        state.durable = state.live.clone();
+        state.begin_operation(Operation::SyncDir)?;
+        state.durable_files = state.live_files.clone();
         state.directory_changes.clear();
         Ok(())
     }
@@ -444,8 +455,8 @@ impl FileSystem for FaultyDisk {
     }
 
     fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        let free = self.state().locked.insert(file.to_owned());
-        if !free {
+        let is_acquired = self.state().locked_files.insert(file.to_owned());
+        if !is_acquired {
             return Ok(None);
         }
         Ok(Some(Box::new(Lock(self.clone(), file.to_owned()))))
@@ -456,7 +467,7 @@ struct Lock(FaultyDisk, PathBuf);
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        self.0.state().locked.remove(&self.1);
+        self.0.state().locked_files.remove(&self.1);
     }
 }
 
@@ -486,21 +497,23 @@ impl LogFile for FaultyFile {
             }
             state.direct_writes += 1;
         }
-        state.begin(Operation::Write)?;
+        state.begin_operation(Operation::Write)?;
         state.check_space(self.1, offset as usize + bytes.len())?;
-        let mut count = bytes.len().min(state.faults.short.unwrap_or(usize::MAX));
-        if state.faults.full_write == Some(state.faults.writes + 1) {
+        let mut count = bytes
+            .len()
+            .min(state.faults.write_bytes_max.unwrap_or(usize::MAX));
+        if state.faults.full_at_write == Some(state.faults.write_count + 1) {
             count = count.min(bytes.len() / 2 + 1);
         }
         let content = &mut state.contents[self.1];
         let mut start = offset as usize;
         let end = start + count;
         while start < end {
-            let next = ((start / SECTOR + 1) * SECTOR).min(end);
+            let next = ((start / SECTOR_BYTES + 1) * SECTOR_BYTES).min(end);
             let part = &bytes[start - offset as usize..next - offset as usize];
-            let same = |content: &[u8]| content.get(start..next) == Some(part);
+            let is_unchanged = |content: &[u8]| content.get(start..next) == Some(part);
             // A write that changes nothing cannot be lost.
-            if !same(&content.live) || !same(&content.synced) {
+            if !is_unchanged(&content.live) || !is_unchanged(&content.synced) {
                 content.pending.push(Change::Write(start, part.to_vec()));
             }
             overwrite(&mut content.live, start, part);
@@ -510,10 +523,10 @@ impl LogFile for FaultyFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = self.0.stalled();
-        state.faults.syncs += 1;
-        let failed = state.faults.fail_sync == Some(state.faults.syncs);
-        let result = state.begin(Operation::Sync);
+        let mut state = self.0.wait_until_resumed();
+        state.faults.sync_count += 1;
+        let should_fail = state.faults.fail_at_sync == Some(state.faults.sync_count);
+        let result = state.begin_operation(Operation::Sync);
         if matches!(&result, Err(error) if error.kind() == io::ErrorKind::Interrupted) {
             return result;
         }
@@ -521,7 +534,7 @@ impl LogFile for FaultyFile {
         // After a failed sync the pages are marked clean, and no later sync writes them either.
         let pending = core::mem::take(&mut content.pending);
         result?;
-        if failed {
+        if should_fail {
             return Err(io::Error::other("injected"));
         }
         for change in pending {
@@ -536,7 +549,7 @@ impl LogFile for FaultyFile {
         if length as usize <= state.contents[self.1].live.len() {
             return Ok(());
         }
-        state.begin(Operation::Allocate)?;
+        state.begin_operation(Operation::Allocate)?;
         state.check_space(self.1, length as usize)?;
         let content = &mut state.contents[self.1];
         content.live.resize(length as usize, 0);
@@ -546,7 +559,7 @@ impl LogFile for FaultyFile {
 
     fn set_len(&self, length: u64) -> io::Result<()> {
         let mut state = self.0.state();
-        state.begin(Operation::SetLen)?;
+        state.begin_operation(Operation::SetLen)?;
         let content = &mut state.contents[self.1];
         content.live.resize(length as usize, 0);
         content.pending.push(Change::Length(length as usize));

@@ -6,8 +6,8 @@
 
 use crate::{
     faulty_disk::FaultyDisk,
-    mistaken::{segments, small},
-    simulated::{crashed, dir, payload, segment, stopped, try_open},
+    mistaken::{multi_segment_log, small_segments},
+    simulated::{crashed_log, dir, payload, segment_path, stopped_log, try_open},
     snapshots,
     support::{Reports, contents},
 };
@@ -15,7 +15,7 @@ use consensus_core::storage::wal::{inspect_on, places_on};
 use std::path::Path;
 
 /// Applies the edits: one changes a byte, cuts the file, or copies a sector over another.
-fn edit(disk: &FaultyDisk, file: &Path, edits: &[u8]) {
+fn apply_edits(disk: &FaultyDisk, file: &Path, edits: &[u8]) {
     disk.damage(file, |bytes| {
         for edit in edits.chunks_exact(3) {
             let offset = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % 4096;
@@ -45,7 +45,11 @@ fn replay(name: &str, check: &dyn Fn(&[u8])) {
 
 #[test]
 fn any_edits_of_a_log_are_detected_or_harmless() {
-    let images = [crashed(), stopped(), segments(small(), 6)];
+    let images = [
+        crashed_log(),
+        stopped_log(),
+        multi_segment_log(small_segments(), 6),
+    ];
     let check = |input: &[u8]| {
         let Some((selector, edits)) = input.split_first() else {
             return;
@@ -53,15 +57,15 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
         let disk = images[usize::from(*selector) % 3].copy();
         let file = match selector % 5 {
             0 => dir().join("identity"),
-            number => segment(u64::from(number)),
+            number => segment_path(u64::from(number)),
         };
         if disk.names().contains(&file) {
-            edit(&disk, &file, edits);
+            apply_edits(&disk, &file, edits);
         }
-        let inspected = inspect_on(&disk, dir());
-        let placed = places_on(&disk, dir());
-        let is_intact = inspected.is_ok_and(|inspection| inspection.problem.is_none());
-        assert_eq!(placed.is_ok(), is_intact);
+        let inspect_result = inspect_on(&disk, dir());
+        let locations = places_on(&disk, dir());
+        let is_intact = inspect_result.is_ok_and(|inspection| inspection.problem.is_none());
+        assert_eq!(locations.is_ok(), is_intact);
         let Ok(opened) = try_open(&disk, &Reports::default()) else {
             assert!(
                 !is_intact,
@@ -82,11 +86,11 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
 fn any_edits_of_a_snapshot_are_detected_or_harmless() {
     let image = FaultyDisk::default();
     snapshots::store_snapshot(&image, 5);
-    let file = snapshots::the_file(&image);
+    let file = snapshots::first_file(&image);
     let check = |edits: &[u8]| {
         let disk = image.copy();
-        edit(&disk, &file, edits);
-        let store = snapshots::store(&disk);
+        apply_edits(&disk, &file, edits);
+        let store = snapshots::open_store(&disk);
         if !store.manifests().is_empty() {
             // Damage after the header may only be detected when the bytes are read.
             if let Ok(chunks) = snapshots::read(&store, 5) {

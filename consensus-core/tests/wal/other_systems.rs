@@ -3,7 +3,7 @@
 
 use crate::{
     faulty_disk::FaultyDisk,
-    simulated::{dir, fill, formatted, open, recovered, segment, try_open},
+    simulated::{append_range, dir, formatted_disk, open, recovered_count, segment_path, try_open},
     support::{GROUP, IDENTITY, Reports},
 };
 use consensus_core::{
@@ -17,27 +17,33 @@ use consensus_core::{
 /// A full ZFS cannot delete files. The leftover file only wastes space.
 #[test]
 fn a_segment_that_cannot_be_deleted_is_not_fatal() {
-    let disk = formatted();
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    disk.state().faults.keeps_files = true;
-    let mut last = 0;
-    while !disk.names().contains(&segment(4)) {
-        last += 1;
-        fill(&mut opened, &reports, last..=last);
+    disk.state().faults.fails_deletions = true;
+    let mut last_lsn = 0;
+    while !disk.names().contains(&segment_path(4)) {
+        last_lsn += 1;
+        append_range(&mut opened, &reports, last_lsn..=last_lsn);
     }
-    opened.wal.release(GROUP, Lsn(last));
-    fill(&mut opened, &reports, last + 1..=last + 2);
-    let observed = reports.now();
-    assert_eq!((observed.failure, observed.undeleted.len()), (None, 1));
+    opened.wal.release(GROUP, Lsn(last_lsn));
+    append_range(&mut opened, &reports, last_lsn + 1..=last_lsn + 2);
+    let observed = reports.current();
+    assert_eq!(
+        (observed.failure, observed.undeleted_files.len()),
+        (None, 1)
+    );
     // A file that cannot be deleted does not prevent a start either.
-    let killed = disk.state().killed();
-    killed.state().faults.keeps_files = true;
-    drop(try_open(&killed, &Reports::default()).expect("it starts"));
-    assert!(killed.names().contains(&segment(1)));
+    let killed_disk = disk.state().after_kill();
+    killed_disk.state().faults.fails_deletions = true;
+    drop(try_open(&killed_disk, &Reports::default()).expect("it starts"));
+    assert!(killed_disk.names().contains(&segment_path(1)));
 
-    disk.state().faults.keeps_files = false;
+    disk.state().faults.fails_deletions = false;
     drop(opened);
-    assert!(!disk.names().contains(&segment(1)), "it was tried again");
+    assert!(
+        !disk.names().contains(&segment_path(1)),
+        "it was tried again"
+    );
 }
 
 /// The directory is mounted into a read-only image, whose entries need no sync.
@@ -45,7 +51,7 @@ fn a_segment_that_cannot_be_deleted_is_not_fatal() {
 fn a_directory_is_formatted_though_its_parent_cannot_be_synced() {
     let disk = FaultyDisk::default();
     disk.create_dir(dir()).expect("it can be made");
-    disk.state().faults.unsynced = dir().parent().map(Into::into);
+    disk.state().faults.unsyncable_dir = dir().parent().map(Into::into);
     format_on(&disk, dir(), IDENTITY, DiskId(0xd1)).expect("the directory was there before");
-    assert_eq!(recovered(&disk).expect("it starts"), 0);
+    assert_eq!(recovered_count(&disk).expect("it starts"), 0);
 }

@@ -1,8 +1,8 @@
 //! Reading records from a log that is open, and opening a log that does not fit into memory.
 
 use crate::{
-    simulated::{dir, fill, formatted, open, payload},
-    support::{GROUP, IDENTITY, Reports, batch, contents, quiet},
+    simulated::{append_range, dir, formatted_disk, open, payload},
+    support::{GROUP, IDENTITY, Reports, batch, contents, test_options},
 };
 use consensus_core::{
     GroupId, Lsn,
@@ -14,7 +14,7 @@ use consensus_core::{
 use std::{fs::OpenOptions, ops::RangeInclusive, os::unix::fs::FileExt, sync::Arc};
 use tempfile::TempDir;
 
-fn assert_has(records: &GroupRecords, lsns: RangeInclusive<u64>) {
+fn assert_records(records: &GroupRecords, lsns: RangeInclusive<u64>) {
     let records: Vec<_> = records.iter().collect::<Result<_, _>>().unwrap();
     let expected: Vec<_> = lsns.map(|lsn| (lsn, payload(lsn))).collect();
     assert!(contents(&records) == expected);
@@ -22,14 +22,14 @@ fn assert_has(records: &GroupRecords, lsns: RangeInclusive<u64>) {
 
 #[test]
 fn records_are_read_back_across_segments_and_restarts_until_they_are_released() {
-    let (disk, other) = (formatted(), GroupId(9));
+    let (disk, other_group) = (formatted_disk(), GroupId(9));
     let (mut opened, reports) = open(&disk);
     for lsn in 1..=40 {
-        opened.wal.append(batch(other, lsn, &[b"other"]));
-        fill(&mut opened, &reports, lsn..=lsn);
+        opened.wal.append(batch(other_group, lsn, &[b"other"]));
+        append_range(&mut opened, &reports, lsn..=lsn);
     }
     let reader = opened.wal.reader().unwrap();
-    assert_has(
+    assert_records(
         &GroupRecords::on_disk(reader.clone(), GROUP, Lsn(40)),
         1..=40,
     );
@@ -41,10 +41,10 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
     for (bytes_max, is_on_disk) in [(2_000, true), (1 << 20, false)] {
         let (files, reports) = (Arc::new(disk.clone()), Reports::default());
         let (_opened, records) =
-            Wal::open_within(files, dir(), IDENTITY, quiet(), reports, bytes_max).unwrap();
+            Wal::open_within(files, dir(), IDENTITY, test_options(), reports, bytes_max).unwrap();
         assert_eq!(records[&GROUP].is_on_disk(), is_on_disk);
-        assert_has(&records[&GROUP], 18..=40);
-        assert!(!records[&other].is_on_disk() && records[&other].iter().count() == 40);
+        assert_records(&records[&GROUP], 18..=40);
+        assert!(!records[&other_group].is_on_disk() && records[&other_group].iter().count() == 40);
     }
 }
 
@@ -52,13 +52,14 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
 fn a_record_that_was_corrupted_after_the_start_is_not_read_back() {
     let (directory, reports) = (TempDir::new().unwrap(), Reports::default());
     wal::format(directory.path(), IDENTITY).unwrap();
-    let mut opened = Wal::open(directory.path(), IDENTITY, quiet(), reports.clone()).unwrap();
-    fill(&mut opened, &reports, 1..=3);
+    let mut opened =
+        Wal::open(directory.path(), IDENTITY, test_options(), reports.clone()).unwrap();
+    append_range(&mut opened, &reports, 1..=3);
     let location = &wal::places(directory.path()).unwrap()[1];
     let file = OpenOptions::new().write(true).open(&location.file).unwrap();
     file.write_all_at(&[0], location.offset).unwrap();
-    let read = opened.wal.reader().unwrap().read(GROUP, Lsn(2));
-    let error = read.unwrap_err().to_string();
-    let is_named = error.contains(&*location.file.to_string_lossy());
-    assert!(is_named && error.contains("checksum"), "{error}");
+    let result = opened.wal.reader().unwrap().read(GROUP, Lsn(2));
+    let error = result.unwrap_err().to_string();
+    let names_file = error.contains(&*location.file.to_string_lossy());
+    assert!(names_file && error.contains("checksum"), "{error}");
 }

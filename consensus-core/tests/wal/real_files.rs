@@ -2,7 +2,10 @@
 
 use crate::{
     snapshots::{chunks, manifest},
-    support::{GROUP, IDENTITY, Reports, batch, contents, eventually, put, quiet, record},
+    support::{
+        GROUP, IDENTITY, Reports, append_and_wait, batch, contents, eventually, record,
+        test_options,
+    },
 };
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn, NodeId,
@@ -24,7 +27,7 @@ use std::{
 use tempfile::TempDir;
 
 #[test]
-fn an_acknowledged_record_is_there_after_a_restart() {
+fn an_acknowledged_record_survives_a_restart() {
     let directory = TempDir::new().unwrap();
     let disk = format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
@@ -37,7 +40,7 @@ fn an_acknowledged_record_is_there_after_a_restart() {
     .unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(1), disk));
     assert!(opened.records.is_empty());
-    put(&mut opened.wal, &reports, 1, b"one");
+    append_and_wait(&mut opened.wal, &reports, 1, b"one");
     opened.wal.append(batch(GROUP, 2, &[b"two", b"", b"four"]));
     opened.wal.append(batch(GroupId(7), 1, &[b"other"]));
     drop(opened);
@@ -76,19 +79,19 @@ fn an_unforced_record_becomes_durable_by_itself() {
     let mut lazy = record(1, b"lazy");
     lazy.forced = false;
     opened.wal.append(lazy);
-    reports.until_durable(1);
+    reports.wait_durable(1);
     assert_eq!(opened.wal.backlog(), 0);
 }
 
 #[test]
 fn an_empty_directory_is_never_formatted_implicitly() {
     let directory = TempDir::new().unwrap();
-    let data = directory.path().join("data");
-    let open = || Wal::open(&data, IDENTITY, Options::default(), Reports::default());
+    let data_dir = directory.path().join("data");
+    let open = || Wal::open(&data_dir, IDENTITY, Options::default(), Reports::default());
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
-    std::fs::create_dir(&data).unwrap();
+    std::fs::create_dir(&data_dir).unwrap();
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
-    assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(&data_dir).unwrap().count(), 0);
 }
 
 /// Only the owner can read stored user data. An existing directory keeps its mode.
@@ -97,13 +100,16 @@ fn directories_and_files_are_readable_only_by_their_owner() {
     let directory = TempDir::new().unwrap();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
-    let data = directory.path().join("node/data");
-    format(&data, IDENTITY).unwrap();
+    let data_dir = directory.path().join("node/data");
+    format(&data_dir, IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(&data, IDENTITY, Options::default(), reports.clone()).unwrap();
-    put(&mut opened.wal, &reports, 1, b"a password");
-    let snapshots =
-        SnapshotStore::open(Arc::new(RealFileSystem), &data.join("s"), IDENTITY.cluster);
+    let mut opened = Wal::open(&data_dir, IDENTITY, Options::default(), reports.clone()).unwrap();
+    append_and_wait(&mut opened.wal, &reports, 1, b"a password");
+    let snapshots = SnapshotStore::open(
+        Arc::new(RealFileSystem),
+        &data_dir.join("s"),
+        IDENTITY.cluster,
+    );
     let stored = snapshots.unwrap().keep(&manifest(1), chunks(1).into_iter());
     stored.unwrap();
     drop(opened);
@@ -151,7 +157,7 @@ fn a_new_ext4_disk_counts_as_empty() {
 }
 
 #[test]
-fn a_log_is_open_once_at_a_time() {
+fn an_open_log_cannot_be_opened_again() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
     let open = || {
@@ -163,11 +169,11 @@ fn a_log_is_open_once_at_a_time() {
         )
     };
     let first = open().unwrap();
-    let rejected = open().map(drop).unwrap_err();
-    assert!(matches!(rejected, OpenError::Locked { .. }));
+    let error = open().map(drop).unwrap_err();
+    assert!(matches!(error, OpenError::Locked { .. }));
     // There may be no other process.
-    let rejected = rejected.to_string();
-    assert!(rejected.contains("this process"), "{rejected}");
+    let error = error.to_string();
+    assert!(error.contains("this process"), "{error}");
     // An operator has deleted the lock file as a leftover.
     std::fs::remove_file(directory.path().join("lock")).unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
@@ -176,18 +182,23 @@ fn a_log_is_open_once_at_a_time() {
     assert_eq!(second.boot, Boot(2));
     drop(second);
     // Lock only the file, as earlier releases do.
-    let _earlier = RealFileSystem.lock(&directory.path().join("lock")).unwrap();
+    let _legacy_lock = RealFileSystem.lock(&directory.path().join("lock")).unwrap();
     assert!(matches!(open(), Err(OpenError::Locked { .. })));
 }
 
 /// `rsync -S`, `tar -S` and backup programs turn zeros into holes, so the reserve would have no
 /// space when the disk fills.
 #[test]
-fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
+fn a_sparse_reserve_is_reallocated() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
     let start = || {
-        let opened = Wal::open(directory.path(), IDENTITY, quiet(), Reports::default());
+        let opened = Wal::open(
+            directory.path(),
+            IDENTITY,
+            test_options(),
+            Reports::default(),
+        );
         drop(opened.unwrap());
     };
     start();
@@ -219,10 +230,10 @@ fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record()
         reports.clone(),
     )
     .unwrap();
-    put(&mut opened.wal, &reports, 1, b"one");
+    append_and_wait(&mut opened.wal, &reports, 1, b"one");
     assert_eq!(version(), 1);
     opened.wal.forbid_downgrade();
-    put(&mut opened.wal, &reports, 2, b"two");
+    append_and_wait(&mut opened.wal, &reports, 2, b"two");
     assert_eq!(version(), 2);
     drop(opened);
 
@@ -276,18 +287,19 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     let directory = TempDir::new().unwrap();
     let store =
         SnapshotStore::open(Arc::new(RealFileSystem), directory.path(), IDENTITY.cluster).unwrap();
-    let keep = |index, chunks: Vec<_>| store.keep(&manifest(index), chunks.into_iter()).unwrap();
+    let store_snapshot =
+        |index, chunks: Vec<_>| store.keep(&manifest(index), chunks.into_iter()).unwrap();
     let file = |index| {
         let names = std::fs::read_dir(directory.path()).unwrap();
         let mut paths = names.map(|name| name.unwrap().path());
         let start = format!("{index:016x}");
-        let is_it = |path: &PathBuf| path.to_string_lossy().contains(&start);
-        paths.find(is_it).unwrap()
+        let matches_index = |path: &PathBuf| path.to_string_lossy().contains(&start);
+        paths.find(matches_index).unwrap()
     };
-    keep(1, chunks(1));
-    keep(2, [chunks(2), chunks(2)].concat());
+    store_snapshot(1, chunks(1));
+    store_snapshot(2, [chunks(2), chunks(2)].concat());
     // The same chunk sizes as the first.
-    keep(3, chunks(3));
+    store_snapshot(3, chunks(3));
     let first = Backup::verify(&file(1)).unwrap();
     let read = || first.chunks().unwrap().collect::<Result<Vec<_>, _>>();
     assert_eq!(read().unwrap(), chunks(1));
@@ -300,7 +312,7 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
 
 /// A host keeps the disks of all nodes that it has ever met.
 #[test]
-fn the_founding_file_has_room_for_every_node() {
+fn the_bootstrap_file_has_room_for_every_node() {
     let directory = TempDir::new().unwrap();
     let mut bootstrap = Founding::default();
     let nodes = (1..=u16::MAX).map(NodeId);
@@ -317,16 +329,17 @@ fn the_founding_file_has_room_for_every_node() {
 /// Writes and syncs of an unlinked file succeed, so only an explicit check can notice.
 #[test]
 fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
-    let delete = |data: &Path| std::fs::remove_dir_all(data).unwrap();
-    let rename = |data: &Path| std::fs::rename(data, data.with_extension("old")).unwrap();
-    let replace_with_copy = |data: &Path| {
-        let copy = data.with_extension("copy");
+    let delete = |data_dir: &Path| std::fs::remove_dir_all(data_dir).unwrap();
+    let rename =
+        |data_dir: &Path| std::fs::rename(data_dir, data_dir.with_extension("old")).unwrap();
+    let replace_with_copy = |data_dir: &Path| {
+        let copy = data_dir.with_extension("copy");
         std::fs::create_dir(&copy).unwrap();
-        for entry in std::fs::read_dir(data).unwrap().map(Result::unwrap) {
+        for entry in std::fs::read_dir(data_dir).unwrap().map(Result::unwrap) {
             std::fs::copy(entry.path(), copy.join(entry.file_name())).unwrap();
         }
-        rename(data);
-        std::fs::rename(copy, data).unwrap();
+        rename(data_dir);
+        std::fs::rename(copy, data_dir).unwrap();
     };
     let mistakes: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
     let directory = TempDir::new().unwrap();
@@ -337,23 +350,23 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
     let mut logs = Vec::new();
     for (number, mistake) in mistakes.into_iter().enumerate() {
         for needs_new_segment in [false, true] {
-            let data = directory
+            let data_dir = directory
                 .path()
                 .join(format!("{number}-{needs_new_segment}"));
-            format(&data, IDENTITY).unwrap();
+            format(&data_dir, IDENTITY).unwrap();
             let reports = Reports::default();
-            let mut opened = Wal::open(&data, IDENTITY, options, reports.clone()).unwrap();
-            put(&mut opened.wal, &reports, 1, b"before");
-            mistake(&data);
+            let mut opened = Wal::open(&data_dir, IDENTITY, options, reports.clone()).unwrap();
+            append_and_wait(&mut opened.wal, &reports, 1, b"before");
+            mistake(&data_dir);
             if needs_new_segment {
                 opened.wal.append(record(2, &[7; 100 << 10]));
             }
-            logs.push((data, reports, opened));
+            logs.push((data_dir, reports, opened));
         }
     }
-    for (data, reports, _opened) in logs {
-        let observed = reports.until("the log fails", |observed| observed.failure.is_some());
-        let dir = data.display().to_string();
+    for (data_dir, reports, _opened) in logs {
+        let observed = reports.wait_until("the log fails", |observed| observed.failure.is_some());
+        let dir = data_dir.display().to_string();
         assert_eq!(observed.failure, Some(DiskFailure::Displaced { dir }));
         assert_eq!(observed.durable(), Lsn(1));
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     faulty_disk::FaultyDisk,
-    support::{IDENTITY, Reports, contents, put, quiet},
+    support::{IDENTITY, Reports, append_and_wait, contents, test_options},
 };
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn,
@@ -20,11 +20,11 @@ pub(crate) fn dir() -> &'static Path {
     Path::new("/log")
 }
 
-pub(crate) fn segment(number: u64) -> PathBuf {
+pub(crate) fn segment_path(number: u64) -> PathBuf {
     dir().join(format!("{number:016x}.wal"))
 }
 
-pub(crate) fn formatted() -> FaultyDisk {
+pub(crate) fn formatted_disk() -> FaultyDisk {
     let disk = FaultyDisk::default();
     format_on(&disk, dir(), IDENTITY, DiskId(0xd1)).unwrap();
     disk
@@ -32,11 +32,11 @@ pub(crate) fn formatted() -> FaultyDisk {
 
 /// Notes on the disk which records were acknowledged, so that each recorded state contains it.
 #[derive(Clone)]
-pub(crate) struct Witness(pub(crate) FaultyDisk, pub(crate) Reports);
+pub(crate) struct AckRecorder(pub(crate) FaultyDisk, pub(crate) Reports);
 
-impl Completion for Witness {
+impl Completion for AckRecorder {
     fn durable(&self, group: GroupId, lsn: Lsn) {
-        self.0.state().acknowledged = lsn.0;
+        self.0.state().acknowledged_lsn = lsn.0;
         self.1.durable(group, lsn);
     }
     fn failed(&self, failure: DiskFailure) {
@@ -51,7 +51,7 @@ impl Completion for Witness {
 }
 
 pub(crate) fn try_open(disk: &FaultyDisk, reports: &Reports) -> Result<Opened, OpenError> {
-    open_with(disk, reports, quiet())
+    open_with(disk, reports, test_options())
 }
 
 pub(crate) fn open_with(
@@ -59,8 +59,8 @@ pub(crate) fn open_with(
     reports: &Reports,
     options: Options,
 ) -> Result<Opened, OpenError> {
-    let witness = Witness(disk.clone(), reports.clone());
-    Wal::open_on(Arc::new(disk.clone()), dir(), IDENTITY, options, witness)
+    let recorder = AckRecorder(disk.clone(), reports.clone());
+    Wal::open_on(Arc::new(disk.clone()), dir(), IDENTITY, options, recorder)
 }
 
 pub(crate) fn open(disk: &FaultyDisk) -> (Opened, Reports) {
@@ -75,37 +75,37 @@ pub(crate) fn payload(lsn: u64) -> Vec<u8> {
 }
 
 /// Appends the records up to `last`, each a group of its own.
-pub(crate) fn fill(
+pub(crate) fn append_range(
     opened: &mut Opened,
     reports: &Reports,
     records: core::ops::RangeInclusive<u64>,
 ) {
     for lsn in records {
-        put(&mut opened.wal, reports, lsn, &payload(lsn));
+        append_and_wait(&mut opened.wal, reports, lsn, &payload(lsn));
     }
 }
 
 /// Three acknowledged records, each in a group of its own. The process ended without a stop, so the third one
 /// is not sealed.
-pub(crate) fn crashed() -> FaultyDisk {
-    let disk = formatted();
+pub(crate) fn crashed_log() -> FaultyDisk {
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=3);
+    append_range(&mut opened, &reports, 1..=3);
     disk.copy()
 }
 
 /// Three records and a clean stop.
-pub(crate) fn stopped() -> FaultyDisk {
-    let disk = formatted();
+pub(crate) fn stopped_log() -> FaultyDisk {
+    let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
-    fill(&mut opened, &reports, 1..=3);
+    append_range(&mut opened, &reports, 1..=3);
     drop(opened);
     disk.copy()
 }
 
 /// Opens the log and returns the number of its records, which must be an exact prefix of the
 /// written records.
-pub(crate) fn recovered(disk: &FaultyDisk) -> Result<u64, OpenError> {
+pub(crate) fn recovered_count(disk: &FaultyDisk) -> Result<u64, OpenError> {
     let opened = try_open(disk, &Reports::default())?;
     assert!(opened.boot > Boot(0));
     let recovered = contents(&opened.records);
@@ -116,8 +116,8 @@ pub(crate) fn recovered(disk: &FaultyDisk) -> Result<u64, OpenError> {
 }
 
 /// Where each group of the crashed log's segment starts, and where the last ends.
-pub(crate) fn groups(disk: &FaultyDisk, number: u64) -> Vec<usize> {
-    let bytes = disk.bytes(&segment(number));
+pub(crate) fn group_offsets(disk: &FaultyDisk, number: u64) -> Vec<usize> {
+    let bytes = disk.bytes(&segment_path(number));
     (0..bytes.len())
         .step_by(512)
         .filter(|offset| bytes.get(offset + 4..offset + 8) == Some(b"grp\x01"))

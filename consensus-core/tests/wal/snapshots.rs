@@ -37,13 +37,13 @@ pub(crate) fn chunks(index: u64) -> Vec<Bytes> {
     (0..4).map(chunk).collect()
 }
 
-pub(crate) fn store(disk: &FaultyDisk) -> SnapshotStore {
+pub(crate) fn open_store(disk: &FaultyDisk) -> SnapshotStore {
     SnapshotStore::open(Arc::new(disk.clone()), dir(), IDENTITY.cluster)
         .expect("the directory opens")
 }
 
 pub(crate) fn store_snapshot(disk: &FaultyDisk, index: u64) -> Manifest {
-    let stored = store(disk).keep(&manifest(index), chunks(index).into_iter());
+    let stored = open_store(disk).keep(&manifest(index), chunks(index).into_iter());
     stored.expect("there is room")
 }
 
@@ -51,16 +51,16 @@ pub(crate) fn read(store: &SnapshotStore, index: u64) -> Result<Vec<Bytes>, Snap
     Ok(store.chunks(manifest(index).id)?.collect())
 }
 
-pub(crate) fn the_file(disk: &FaultyDisk) -> PathBuf {
+pub(crate) fn first_file(disk: &FaultyDisk) -> PathBuf {
     disk.names().into_iter().next().expect("a file is there")
 }
 
 #[test]
-fn a_snapshot_is_read_as_it_was_kept() {
+fn a_stored_snapshot_round_trips() {
     let disk = FaultyDisk::default();
     let manifest = store_snapshot(&disk, 5);
-    assert_eq!(manifest.size, disk.bytes(&the_file(&disk)).len() as u64);
-    let reopened = store(&disk.copy());
+    assert_eq!(manifest.size, disk.bytes(&first_file(&disk)).len() as u64);
+    let reopened = open_store(&disk.copy());
     assert_eq!(reopened.manifests(), [manifest]);
     assert_eq!(read(&reopened, 5).unwrap(), chunks(5));
 }
@@ -72,27 +72,27 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
     let disk = disk.copy();
-    disk.record();
+    disk.start_recording();
     store_snapshot(&disk, 9);
-    disk.state().acknowledged = 1;
+    disk.state().acknowledged_lsn = 1;
     let mut states = 0;
     for state in disk.history() {
-        let reported = state.acknowledged > 0;
-        let pending = state.pending();
+        let was_reported = state.acknowledged_lsn > 0;
+        let pending = state.pending_changes();
         assert!(
             pending <= 12,
             "{pending} pending changes are too many to try"
         );
-        for bits in 0..1u64 << pending {
+        for survivor_mask in 0..1u64 << pending {
             states += 1;
-            let disk = state.crash(bits);
-            let store = store(&disk);
+            let disk = state.crash(survivor_mask);
+            let store = open_store(&disk);
             assert_eq!(read(&store, 5).unwrap(), chunks(5));
             match read(&store, 9) {
                 Ok(actual) => assert_eq!(actual, chunks(9)),
                 Err(error) => {
                     assert!(matches!(error, SnapshotError::Missing { .. }), "{error}");
-                    assert!(!reported, "a reported snapshot is gone");
+                    assert!(!was_reported, "a reported snapshot is gone");
                 }
             }
             let file_count = disk.names().len();
@@ -107,14 +107,14 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
 fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    let file = the_file(&disk);
-    let good = disk.bytes(&file);
-    for offset in 0..good.len() {
+    let file = first_file(&disk);
+    let intact_bytes = disk.bytes(&file);
+    for offset in 0..intact_bytes.len() {
         let disk = disk.copy();
-        let mut bytes = good.clone();
+        let mut bytes = intact_bytes.clone();
         bytes[offset] ^= 0x10;
         disk.put(&file, bytes);
-        let store = store(&disk);
+        let store = open_store(&disk);
         let error = read(&store, 5).expect_err("a flipped bit is seen");
         assert!(
             error.to_string().contains(&*file.to_string_lossy()),
@@ -131,27 +131,30 @@ fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
             "it is not deleted"
         );
     }
-    for length in 0..good.len() {
+    for length in 0..intact_bytes.len() {
         let disk = disk.copy();
-        disk.put(&file, good[..length].to_vec());
-        assert!(read(&store(&disk), 5).is_err(), "cut to {length} bytes");
+        disk.put(&file, intact_bytes[..length].to_vec());
+        assert!(
+            read(&open_store(&disk), 5).is_err(),
+            "cut to {length} bytes"
+        );
     }
 }
 
 #[test]
-fn a_full_disk_leaves_nothing_behind_and_costs_nothing_kept() {
+fn a_full_disk_leaves_no_partial_file_and_keeps_stored_snapshots() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    let store = store(&disk);
-    disk.state().faults.full_files = true;
-    let rejected = store.keep(&manifest(9), chunks(9).into_iter());
+    let store = open_store(&disk);
+    disk.state().faults.files_cannot_grow = true;
+    let result = store.keep(&manifest(9), chunks(9).into_iter());
     assert!(
-        matches!(rejected, Err(SnapshotError::Io { .. })),
-        "{rejected:?}"
+        matches!(result, Err(SnapshotError::Io { .. })),
+        "{result:?}"
     );
     assert_eq!(disk.names().len(), 1);
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
-    disk.state().faults.full_files = false;
+    disk.state().faults.files_cannot_grow = false;
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
     assert_eq!(read(&store, 9).unwrap(), chunks(9));
 }
@@ -161,13 +164,13 @@ fn a_full_disk_leaves_nothing_behind_and_costs_nothing_kept() {
 fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    let (store, before) = (store(&disk), disk.names());
+    let (store, before) = (open_store(&disk), disk.names());
     let large = Bytes::from(vec![1; 3 << 20]);
-    let breaks = (0..2).map(|piece| match piece {
+    let panicking_chunks = (0..2).map(|piece| match piece {
         0 => large.clone(),
         _ => panic!("the state cannot be read"),
     });
-    let keep = AssertUnwindSafe(|| store.keep(&manifest(9), breaks));
+    let keep = AssertUnwindSafe(|| store.keep(&manifest(9), panicking_chunks));
     assert!(catch_unwind(keep).is_err());
     assert_eq!(disk.names(), before);
 }
@@ -181,8 +184,8 @@ fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
         disk.create(&dir().join("6.writing"))
             .expect("there is room"),
     );
-    disk.state().faults.deletes_before = true;
-    assert_eq!(read(&store(&disk), 5).expect("it is whole"), chunks(5));
+    disk.state().faults.deletes_concurrently = true;
+    assert_eq!(read(&open_store(&disk), 5).expect("it is whole"), chunks(5));
     assert_eq!(disk.names().len(), 1);
 }
 
@@ -190,29 +193,29 @@ fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
 #[test]
 fn an_abandoned_snapshot_is_not_synced() {
     let disk = FaultyDisk::default();
-    let store = store(&disk);
-    let syncs = disk.state().faults.syncs;
+    let store = open_store(&disk);
+    let syncs = disk.state().faults.sync_count;
     let stored = store.keep_while(&manifest(5), chunks(5).into_iter(), || false);
     assert!(
         matches!(stored, Err(SnapshotError::Stopped { .. })),
         "{stored:?}"
     );
-    assert_eq!(disk.state().faults.syncs, syncs);
+    assert_eq!(disk.state().faults.sync_count, syncs);
     assert_eq!(disk.names().len(), 0);
 }
 
 #[test]
 fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reader() {
     let disk = FaultyDisk::default();
-    let store = store(&disk);
+    let store = open_store(&disk);
     for index in [5, 9] {
         store
             .keep(&manifest(index), chunks(index).into_iter())
             .unwrap();
     }
-    let reading = store.outgoing(manifest(5).id).unwrap();
+    let reader = store.outgoing(manifest(5).id).unwrap();
     assert_eq!(store.retire_before(manifest(9).id), Ok(0));
-    drop(reading);
+    drop(reader);
     assert_eq!(store.retire_before(manifest(9).id), Ok(1));
     assert_eq!(store.manifests().len(), 1);
     // A snapshot that is not here retires no other.
@@ -229,16 +232,16 @@ fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {
         disk.create(&dir().join("6.writing"))
             .expect("there is room"),
     );
-    disk.state().faults.keeps_files = true;
-    let store = store(&disk);
+    disk.state().faults.fails_deletions = true;
+    let store = open_store(&disk);
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
-    let rejected = store.retire_before(manifest(9).id);
+    let result = store.retire_before(manifest(9).id);
     assert!(
-        matches!(rejected, Err(SnapshotError::Io { .. })),
-        "{rejected:?}"
+        matches!(result, Err(SnapshotError::Io { .. })),
+        "{result:?}"
     );
     assert_eq!(disk.names().len(), 4);
-    disk.state().faults.keeps_files = false;
+    disk.state().faults.fails_deletions = false;
     store.keep(&manifest(11), chunks(11).into_iter()).unwrap();
     assert_eq!(disk.names().len(), 2, "{:?}", disk.names());
 }
@@ -247,9 +250,9 @@ fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {
 #[test]
 fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     let disk = FaultyDisk::default();
-    let store = store(&disk);
+    let store = open_store(&disk);
     let first = store.keep(&manifest(5), chunks(5).into_iter()).unwrap();
-    let file = the_file(&disk);
+    let file = first_file(&disk);
     disk.damage(&file, |bytes| bytes[60] ^= 1);
     let error = store.verify_again(manifest(5).id).unwrap_err();
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{error}");
@@ -274,8 +277,8 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
 fn a_damaged_snapshot_is_deleted_when_the_log_depends_on_a_newer_one() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    disk.damage(&the_file(&disk), |bytes| bytes[60] ^= 1);
-    let store = store(&disk);
+    disk.damage(&first_file(&disk), |bytes| bytes[60] ^= 1);
+    let store = open_store(&disk);
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
     assert_eq!(store.retire_before(manifest(9).id), Ok(1));
     assert_eq!(disk.names().len(), 1);
@@ -295,11 +298,11 @@ fn copy_into(
 }
 
 #[test]
-fn a_copy_is_the_same_snapshot_and_comes_once() {
+fn a_received_snapshot_is_identical_and_not_received_twice() {
     let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
     let manifest = store_snapshot(&source_disk, 5);
-    let bytes = source_disk.bytes(&the_file(&source_disk));
-    let target = store(&target_disk);
+    let bytes = source_disk.bytes(&first_file(&source_disk));
+    let target = open_store(&target_disk);
     copy_into(&target, &manifest, &bytes).unwrap();
     assert_eq!(read(&target, 5).unwrap(), chunks(5));
     assert!(
@@ -312,8 +315,8 @@ fn a_copy_is_the_same_snapshot_and_comes_once() {
 fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
     let manifest = store_snapshot(&source_disk, 5);
-    let mut bytes = source_disk.bytes(&the_file(&source_disk));
-    let target = store(&target_disk);
+    let mut bytes = source_disk.bytes(&first_file(&source_disk));
+    let target = open_store(&target_disk);
     bytes[60] ^= 1;
     assert!(copy_into(&target, &manifest, &bytes).is_err());
     bytes[60] ^= 1;
@@ -322,10 +325,10 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
         ..manifest.clone()
     };
     assert!(copy_into(&target, &other, &bytes).is_err());
-    let mut longer = target.receive(&manifest).unwrap().unwrap();
-    longer.write(&bytes).unwrap();
-    assert!(longer.write(b"!").is_err(), "more than was announced");
-    target.discard(longer);
+    let mut oversized = target.receive(&manifest).unwrap().unwrap();
+    oversized.write(&bytes).unwrap();
+    assert!(oversized.write(b"!").is_err(), "more than was announced");
+    target.discard(oversized);
     assert!(
         target_disk.names().is_empty(),
         "nothing is left: {:?}",
@@ -344,7 +347,7 @@ fn another_clusters_snapshot_is_rejected() {
 }
 
 #[test]
-fn real_files_keep_a_snapshot_too() {
+fn a_snapshot_round_trips_on_real_files() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("snapshots");
     let open = || SnapshotStore::open(Arc::new(RealFileSystem), &dir, IDENTITY.cluster).unwrap();
@@ -360,13 +363,16 @@ fn real_files_keep_a_snapshot_too() {
 fn a_large_snapshot_is_verified_before_its_second_chunk_instead_of_on_opening() {
     let disk = FaultyDisk::default();
     let state = vec![Bytes::from(vec![7; 1 << 20]); 5];
-    let stored = store(&disk).keep(&manifest(5), state.clone().into_iter());
-    assert_eq!(store(&disk).manifests(), [stored.expect("there is room")]);
-    assert!(read(&store(&disk), 5) == Ok(state));
+    let stored = open_store(&disk).keep(&manifest(5), state.clone().into_iter());
+    assert_eq!(
+        open_store(&disk).manifests(),
+        [stored.expect("there is room")]
+    );
+    assert!(read(&open_store(&disk), 5) == Ok(state));
 
-    let file = the_file(&disk);
+    let file = first_file(&disk);
     disk.damage(&file, |bytes| bytes[9 << 19] ^= 1);
-    let store = store(&disk);
+    let store = open_store(&disk);
     assert_eq!(store.damage(), []);
     let mut chunks = store.chunks(manifest(5).id).expect("it seems intact");
     assert!(chunks.next().is_some());
@@ -381,8 +387,8 @@ fn a_large_snapshot_is_verified_before_its_second_chunk_instead_of_on_opening() 
 fn checkpoints_retire_a_full_snapshot_unless_it_is_retained() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 4);
-    let full = store_snapshot(&disk, 5);
-    let store = store(&disk);
+    let full_snapshot = store_snapshot(&disk, 5);
+    let store = open_store(&disk);
     let checkpoint = Manifest {
         id: SnapshotId::of_checkpoint(IDENTITY.node, Index(6)),
         ..manifest(6)
@@ -391,10 +397,10 @@ fn checkpoints_retire_a_full_snapshot_unless_it_is_retained() {
     stored.expect("there is room");
     let retained = store.retain_full();
     assert_eq!(store.retire_before(checkpoint.id), Ok(1));
-    assert_eq!(store.newest_self_contained(), Some(full));
+    assert_eq!(store.newest_self_contained(), Some(full_snapshot));
     drop(retained);
     assert_eq!(store.retire_before(checkpoint.id), Ok(1));
     assert_eq!(store.newest_self_contained(), None);
     // Earlier releases read only format version 1.
-    assert_eq!(disk.bytes(&the_file(&disk))[24..28], 2_u32.to_le_bytes());
+    assert_eq!(disk.bytes(&first_file(&disk))[24..28], 2_u32.to_le_bytes());
 }

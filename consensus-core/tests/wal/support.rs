@@ -25,8 +25,8 @@ pub(crate) const IDENTITY: Identity = Identity {
 pub(crate) struct ObservedReports {
     pub(crate) durable: BTreeMap<GroupId, Lsn>,
     pub(crate) failure: Option<DiskFailure>,
-    pub(crate) full: Vec<bool>,
-    pub(crate) undeleted: Vec<String>,
+    pub(crate) full_reports: Vec<bool>,
+    pub(crate) undeleted_files: Vec<String>,
 }
 
 impl ObservedReports {
@@ -44,28 +44,28 @@ impl Reports {
         self.0.1.notify_all();
     }
 
-    /// Waits until `done`. The one-minute timeout only guards against a hang.
-    pub(crate) fn until(
+    /// Waits until `is_done`. The one-minute timeout only guards against a hang.
+    pub(crate) fn wait_until(
         &self,
         description: &str,
-        done: impl Fn(&ObservedReports) -> bool,
+        is_done: impl Fn(&ObservedReports) -> bool,
     ) -> ObservedReports {
         let observed = self.0.0.lock().expect("no panic under the lock");
         let minute = Duration::from_secs(60);
-        let waited = self
+        let wait_result = self
             .0
             .1
-            .wait_timeout_while(observed, minute, |observed| !done(observed));
-        let (observed, timeout) = waited.expect("no panic under the lock");
+            .wait_timeout_while(observed, minute, |observed| !is_done(observed));
+        let (observed, timeout) = wait_result.expect("no panic under the lock");
         assert!(!timeout.timed_out(), "never {description}: {observed:?}");
         observed.clone()
     }
 
-    pub(crate) fn until_durable(&self, lsn: u64) {
-        self.until(&format!("durable up to {lsn}"), |t| t.durable() >= Lsn(lsn));
+    pub(crate) fn wait_durable(&self, lsn: u64) {
+        self.wait_until(&format!("durable up to {lsn}"), |t| t.durable() >= Lsn(lsn));
     }
 
-    pub(crate) fn now(&self) -> ObservedReports {
+    pub(crate) fn current(&self) -> ObservedReports {
         self.0.0.lock().expect("no panic under the lock").clone()
     }
 }
@@ -73,8 +73,8 @@ impl Reports {
 impl Completion for Reports {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         self.record(|observed| {
-            let before = observed.durable.insert(group, lsn);
-            assert!(before < Some(lsn), "a watermark went back");
+            let previous_lsn = observed.durable.insert(group, lsn);
+            assert!(previous_lsn < Some(lsn), "a watermark went back");
         });
     }
 
@@ -83,19 +83,19 @@ impl Completion for Reports {
     }
 
     fn full(&self, full: bool) {
-        self.record(|observed| observed.full.push(full));
+        self.record(|observed| observed.full_reports.push(full));
     }
 
     fn undeleted(&self, file: &str, _: &str) {
-        self.record(|observed| observed.undeleted.push(file.to_owned()));
+        self.record(|observed| observed.undeleted_files.push(file.to_owned()));
     }
 }
 
 /// Polls for a condition that the log does not report.
 pub(crate) fn eventually(description: &str, condition: impl Fn() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < until, "never {description}");
+        assert!(Instant::now() < deadline, "never {description}");
         thread::sleep(Duration::from_millis(1));
     }
 }
@@ -115,9 +115,9 @@ pub(crate) fn batch(group: GroupId, first: u64, records: &[&[u8]]) -> Append {
 }
 
 /// Appends one forced record and waits for it: a group of its own.
-pub(crate) fn put(wal: &mut Wal, reports: &Reports, lsn: u64, bytes: &[u8]) {
+pub(crate) fn append_and_wait(wal: &mut Wal, reports: &Reports, lsn: u64, bytes: &[u8]) {
     wal.append(record(lsn, bytes));
-    reports.until_durable(lsn);
+    reports.wait_durable(lsn);
 }
 
 pub(crate) fn contents(records: &[Recovered]) -> Vec<(u64, Vec<u8>)> {
@@ -128,7 +128,7 @@ pub(crate) fn contents(records: &[Recovered]) -> Vec<(u64, Vec<u8>)> {
 }
 
 /// Small segments. Seals are only written at the end.
-pub(crate) fn quiet() -> Options {
+pub(crate) fn test_options() -> Options {
     Options {
         segment_bytes: 8 << 10,
         seal_after: Duration::from_secs(3600),

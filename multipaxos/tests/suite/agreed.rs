@@ -8,7 +8,7 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// One acceptance decides, so the next leader needs promises from all three nodes.
-fn one_accepts() -> Options {
+fn phase2_quorum_of_one() -> Options {
     Options {
         phase1: Some(3),
         phase2: Some(1),
@@ -20,9 +20,9 @@ fn one_accepts() -> Options {
 fn assert_agreement(cluster: &Cluster, first: u16, other: u16) {
     let committed = cluster.committed(first);
     for (slot, command) in cluster.committed(other) {
-        let same = committed.iter().find(|(index, _)| *index == slot);
+        let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            same.is_none_or(|(_, existing)| *existing == command),
+            entry_in_slot.is_none_or(|(_, existing)| *existing == command),
             "another command in slot {slot}"
         );
     }
@@ -32,7 +32,7 @@ fn assert_agreement(cluster: &Cluster, first: u16, other: u16) {
 /// without the leader's promise.
 #[test]
 fn a_node_with_other_quorum_sizes_does_not_lead() {
-    let mut cluster = Cluster::new(3, one_accepts());
+    let mut cluster = Cluster::new(3, phase2_quorum_of_one());
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
     let others: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
@@ -83,12 +83,12 @@ fn a_node_with_another_alpha_follows_no_leader() {
     assert!(!cluster.status(other).connected);
     assert!(cluster.status(other).chosen < cluster.status(leader).chosen);
     assert_eq!(cluster.leaders(), [leader]);
-    let names = |node: u16, peer: u16| {
+    let warns_about = |node: u16, peer: u16| {
         let warning = cluster.warning(node).unwrap_or_default();
         warning.contains("`alpha`") && warning.contains(&format!("node {peer}"))
     };
-    assert!(names(leader, other), "{:?}", cluster.warning(leader));
-    assert!(names(other, 1 + u16::from(other == 1)));
+    assert!(warns_about(leader, other), "{:?}", cluster.warning(leader));
+    assert!(warns_about(other, 1 + u16::from(other == 1)));
 
     let disk = cluster.stop(other);
     cluster.start(other, disk);
@@ -98,7 +98,7 @@ fn a_node_with_another_alpha_follows_no_leader() {
 
 /// Both mean two of three.
 #[test]
-fn a_majority_may_be_named() {
+fn explicit_majority_sizes_match_the_default() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(SECOND);
     let disk = cluster.stop(1);
@@ -120,12 +120,14 @@ fn a_majority_may_be_named() {
 /// part of the round number.
 #[test]
 fn a_node_of_the_first_release_takes_part() {
-    let mut cluster = Cluster::new(3, one_accepts());
-    let before = cluster.sent.len();
+    let mut cluster = Cluster::new(3, phase2_quorum_of_one());
+    let sent_before = cluster.sent.len();
     cluster.receive(2, 1, Message::Heartbeat { round: 7 });
-    let has_responded = cluster.sent[before..].iter().any(|(from, to, message)| {
-        (*from, *to) == (1, 2) && matches!(message, Message::Alive { round: 7, .. })
-    });
+    let has_responded = cluster.sent[sent_before..]
+        .iter()
+        .any(|(from, to, message)| {
+            (*from, *to) == (1, 2) && matches!(message, Message::Alive { round: 7, .. })
+        });
     assert!(has_responded);
 
     let mut cluster = Cluster::new(2, Options::default());

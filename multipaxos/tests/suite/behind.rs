@@ -13,7 +13,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// Node 1 leads. The nodes in `lagging` missed two hundred commands, and take seconds to catch up
 /// over slow links.
-fn with_nodes_behind(count: u16, lagging: &[u16]) -> Cluster {
+fn cluster_with_lagging_nodes(count: u16, lagging: &[u16]) -> Cluster {
     let options = Options {
         alpha: 8,
         append_bytes_max: 10_000,
@@ -53,9 +53,9 @@ fn transfer(cluster: &mut Cluster, to: Option<u16>) {
     cluster.ask(1, Request::TransferLeadership { token, to });
 }
 
-/// The nodes that were asked to take over since `before` messages were sent.
-fn successors(cluster: &Cluster, before: usize) -> Vec<u16> {
-    let sent = cluster.sent[before..].iter();
+/// The nodes that were asked to take over since `sent_before` messages were sent.
+fn transfer_targets(cluster: &Cluster, sent_before: usize) -> Vec<u16> {
+    let sent = cluster.sent[sent_before..].iter();
     let recipients = sent.filter_map(|(_, to, message)| match message {
         Message::Succeed { .. } => Some(*to),
         _ => None,
@@ -72,11 +72,11 @@ fn rejections(cluster: &Cluster) -> Vec<Reason> {
 }
 
 #[test]
-fn leadership_goes_to_the_voter_that_has_everything() {
-    let mut cluster = with_nodes_behind(3, &[3]);
-    let before = cluster.sent.len();
+fn leadership_is_transferred_to_the_up_to_date_voter() {
+    let mut cluster = cluster_with_lagging_nodes(3, &[3]);
+    let sent_before = cluster.sent.len();
     transfer(&mut cluster, None);
-    assert_eq!(successors(&cluster, before), [2]);
+    assert_eq!(transfer_targets(&cluster, sent_before), [2]);
     cluster.run(100 * MILLISECOND);
     assert_eq!(cluster.leaders(), [2]);
 }
@@ -84,22 +84,22 @@ fn leadership_goes_to_the_voter_that_has_everything() {
 /// The lagging node would have to catch up first, which would block all commands.
 #[test]
 fn a_named_target_leads_once_it_has_caught_up() {
-    let mut cluster = with_nodes_behind(3, &[3]);
-    let before = cluster.sent.len();
+    let mut cluster = cluster_with_lagging_nodes(3, &[3]);
+    let sent_before = cluster.sent.len();
     transfer(&mut cluster, Some(3));
     cluster.run(300 * MILLISECOND);
-    assert_eq!(successors(&cluster, before), [0; 0]);
+    assert_eq!(transfer_targets(&cluster, sent_before), [0; 0]);
     assert_eq!(rejections(&cluster), [Reason::TransferFailed]);
     assert_eq!(cluster.leaders(), [1]);
     cluster.run(20_000 * MILLISECOND);
     transfer(&mut cluster, Some(3));
-    assert_eq!(successors(&cluster, before), [3]);
+    assert_eq!(transfer_targets(&cluster, sent_before), [3]);
 }
 
 /// The operator stops a removed node, and may discard its disk.
 #[test]
 fn the_voters_that_have_the_data_cannot_all_be_removed() {
-    let mut cluster = with_nodes_behind(5, &[4, 5]);
+    let mut cluster = cluster_with_lagging_nodes(5, &[4, 5]);
     let remove = |cluster: &mut Cluster, node| {
         let changes = vec![MemberChange::Remove(NodeId(node))];
         let token = Token(7);
@@ -120,7 +120,7 @@ fn the_voters_that_have_the_data_cannot_all_be_removed() {
 /// The leader has the slots in memory, and the node lacks a megabyte of them.
 #[test]
 fn a_small_gap_is_not_filled_with_a_snapshot() {
-    let mut cluster = with_nodes_behind(3, &[3]);
+    let mut cluster = cluster_with_lagging_nodes(3, &[3]);
     let manifest = Manifest {
         id: SnapshotId(1),
         index: cluster.status(1).chosen,
@@ -133,9 +133,9 @@ fn a_small_gap_is_not_filled_with_a_snapshot() {
     cluster.ask(1, Request::SnapshotTaken(Box::new(manifest)));
     assert!(cluster.status(1).base < index);
     cluster.run(20_000 * MILLISECOND);
-    let sent = cluster
+    let sent_snapshot = cluster
         .events(1)
         .any(|event| matches!(event, Event::SendSnapshot { .. }));
-    assert!(!sent);
+    assert!(!sent_snapshot);
     assert_eq!(cluster.status(3).chosen, index);
 }

@@ -13,11 +13,11 @@ const TOKEN: Token = Token(7);
 
 /// Why the leader has rejected the token's request.
 fn rejections(cluster: &Cluster, leader: u16) -> Vec<Reason> {
-    let refused = cluster.events(leader).filter_map(|event| match event {
+    let reasons = cluster.events(leader).filter_map(|event| match event {
         Event::Rejected { token, reason } if *token == Some(TOKEN) => Some(reason.clone()),
         _ => None,
     });
-    refused.collect()
+    reasons.collect()
 }
 
 /// Three nodes whose leader has at most one slot in flight.

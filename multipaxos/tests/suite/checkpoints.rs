@@ -75,8 +75,11 @@ fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
         }
     };
     let test = MachineTest::on_disk(disks, |rng| vec![rng.below(256) as u8; 3]);
-    let sum = test.hold::<MultiPaxos>(0..100);
-    let (syncs, (_, received)) = (syncs.get(), sum.snapshots);
-    println!("{syncs} syncs, {:?}, {:?}", sum.snapshots, sum.checks);
-    assert!(syncs > 1_000 && received > 10, "{syncs}, {received}");
+    let totals = test.hold::<MultiPaxos>(0..100);
+    let (syncs, (_, snapshots_received)) = (syncs.get(), totals.snapshots);
+    println!("{syncs} syncs, {:?}, {:?}", totals.snapshots, totals.checks);
+    assert!(
+        syncs > 1_000 && snapshots_received > 10,
+        "{syncs}, {snapshots_received}"
+    );
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A cluster that has elected a leader.
-fn settled(count: u16) -> (Cluster, u16) {
+fn cluster_with_leader(count: u16) -> (Cluster, u16) {
     let mut cluster = Cluster::new(count, Options::default());
     cluster.run(SECOND);
     let leaders = cluster.leaders();
@@ -20,7 +20,7 @@ fn settled(count: u16) -> (Cluster, u16) {
 }
 
 /// The other nodes.
-fn others(count: u16, node: u16) -> Vec<u16> {
+fn other_nodes(count: u16, node: u16) -> Vec<u16> {
     (1..=count).filter(|other| *other != node).collect()
 }
 
@@ -33,7 +33,7 @@ fn highest_round(cluster: &Cluster, count: u16) -> u64 {
 #[test]
 fn a_cluster_elects_one_leader_and_keeps_it() {
     for count in [1, 2, 3, 5, 7] {
-        let (mut cluster, leader) = settled(count);
+        let (mut cluster, leader) = cluster_with_leader(count);
         let round = highest_round(&cluster, count);
         cluster.run(10 * SECOND);
         assert_eq!(cluster.leaders(), [leader]);
@@ -43,7 +43,7 @@ fn a_cluster_elects_one_leader_and_keeps_it() {
 
 #[test]
 fn a_dead_leader_is_succeeded_within_half_a_second() {
-    let (mut cluster, leader) = settled(5);
+    let (mut cluster, leader) = cluster_with_leader(5);
     cluster.propose(leader, "x");
     cluster.run(SECOND / 10);
     cluster.stop(leader);
@@ -52,7 +52,7 @@ fn a_dead_leader_is_succeeded_within_half_a_second() {
     assert_eq!(successors.len(), 1);
     cluster.propose(successors[0], "y");
     cluster.run(SECOND / 10);
-    for node in others(5, leader) {
+    for node in other_nodes(5, leader) {
         let committed = cluster.committed(node);
         let commands: Vec<_> = committed
             .iter()
@@ -65,11 +65,11 @@ fn a_dead_leader_is_succeeded_within_half_a_second() {
 /// MP-11: only one node keeps all its links, and it is not the leader.
 #[test]
 fn the_only_node_that_reaches_a_quorum_takes_over() {
-    let (mut cluster, leader) = settled(5);
-    let middle = others(5, leader)[0];
-    let rest = others(5, middle);
-    for a in &rest {
-        for b in rest.iter().filter(|b| *b != a) {
+    let (mut cluster, leader) = cluster_with_leader(5);
+    let middle = other_nodes(5, leader)[0];
+    let remaining_nodes = other_nodes(5, middle);
+    for a in &remaining_nodes {
+        for b in remaining_nodes.iter().filter(|b| *b != a) {
             cluster.cut(*a, *b);
         }
     }
@@ -98,10 +98,10 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
 /// The leader is lost, and the only node that still reaches a quorum lacks the chosen entries.
 #[test]
 fn a_node_that_lags_behind_may_take_over() {
-    let (mut cluster, leader) = settled(5);
-    let lagging = others(5, leader)[0];
+    let (mut cluster, leader) = cluster_with_leader(5);
+    let lagging = other_nodes(5, leader)[0];
     cluster.cut(leader, lagging);
-    for node in others(5, lagging) {
+    for node in other_nodes(5, lagging) {
         cluster.cut(lagging, node);
     }
     for command in ["x", "y", "z"] {
@@ -110,9 +110,9 @@ fn a_node_that_lags_behind_may_take_over() {
     cluster.run(SECOND / 10);
     assert!(cluster.committed(lagging).is_empty());
     cluster.heal();
-    let rest = others(5, lagging);
-    for a in &rest {
-        for b in rest.iter().filter(|b| *b != a) {
+    let remaining_nodes = other_nodes(5, lagging);
+    for a in &remaining_nodes {
+        for b in remaining_nodes.iter().filter(|b| *b != a) {
             cluster.cut(*a, *b);
         }
     }
@@ -137,8 +137,8 @@ fn a_node_that_lags_behind_may_take_over() {
 /// campaign, because the middle node has heard from the leader; and it learns through that node.
 #[test]
 fn a_chain_keeps_its_leader() {
-    let (mut cluster, leader) = settled(3);
-    let [middle, end] = others(3, leader)[..] else {
+    let (mut cluster, leader) = cluster_with_leader(3);
+    let [middle, end] = other_nodes(3, leader)[..] else {
         panic!("three nodes");
     };
     let round = highest_round(&cluster, 3);
@@ -159,8 +159,8 @@ fn a_chain_keeps_its_leader() {
 
 #[test]
 fn a_leader_that_reaches_no_quorum_steps_down_and_reports_it() {
-    let (mut cluster, leader) = settled(3);
-    for node in others(3, leader) {
+    let (mut cluster, leader) = cluster_with_leader(3);
+    for node in other_nodes(3, leader) {
         cluster.cut(leader, node);
     }
     cluster.run(SECOND);
@@ -181,7 +181,7 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
     let mut cluster = Cluster::new(3, options);
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
-    let [other, lagging] = others(3, leader)[..] else {
+    let [other, lagging] = other_nodes(3, leader)[..] else {
         panic!("three nodes");
     };
     cluster.cut(leader, lagging);
@@ -219,18 +219,20 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
 
 /// Regression: leadership was repeatedly offered to an unresponsive preferred node.
 #[test]
-fn a_leader_shows_which_nodes_it_hears() {
-    let (mut cluster, leader) = settled(3);
+fn a_leader_reports_which_peers_are_responsive() {
+    let (mut cluster, leader) = cluster_with_leader(3);
     let other = leader % 3 + 1;
-    let mut is_heard_after = |change: &dyn Fn(&mut Cluster)| {
+    let mut is_active_after = |change: &dyn Fn(&mut Cluster)| {
         change(&mut cluster);
         cluster.run(SECOND);
-        cluster.view(leader, other).and_then(|peer| peer.active)
+        cluster
+            .peer_view(leader, other)
+            .and_then(|peer| peer.active)
     };
-    assert_eq!(is_heard_after(&|_| {}), Some(true));
+    assert_eq!(is_active_after(&|_| {}), Some(true));
     assert_eq!(
-        is_heard_after(&|cluster| cluster.cut(leader, other)),
+        is_active_after(&|cluster| cluster.cut(leader, other)),
         Some(false)
     );
-    assert_eq!(is_heard_after(&|cluster| cluster.heal()), Some(true));
+    assert_eq!(is_active_after(&|cluster| cluster.heal()), Some(true));
 }

@@ -9,23 +9,23 @@ use multipaxos::{MultiPaxos, Options, Record};
 use std::time::Duration;
 
 /// Node 1 has just begun to campaign, and no other node will.
-fn candidate(count: u16) -> Cluster {
+fn cluster_with_candidate(count: u16) -> Cluster {
     let options = Options {
         elections: false,
         ..Options::default()
     };
     let mut cluster = Cluster::new(count, options);
-    let lead = Request::TransferLeadership {
+    let transfer_request = Request::TransferLeadership {
         token: Token(1),
         to: Some(NodeId(1)),
     };
-    cluster.ask(1, lead);
+    cluster.ask(1, transfer_request);
     cluster
 }
 
 /// Node 1 leads, no other node campaigns, and nothing is in flight.
 fn cluster_with_leader(count: u16) -> Cluster {
-    let mut cluster = candidate(count);
+    let mut cluster = cluster_with_candidate(count);
     cluster.run(Duration::from_millis(20));
     assert_eq!(cluster.leaders(), [1]);
     cluster.sent.clear();
@@ -35,7 +35,7 @@ fn cluster_with_leader(count: u16) -> Cluster {
 #[test]
 fn a_leader_is_elected_in_one_round_trip_and_announces_it() {
     for count in [3, 5, 7] {
-        let mut cluster = candidate(count);
+        let mut cluster = cluster_with_candidate(count);
         cluster.run(Duration::from_millis(2));
         assert_eq!(cluster.leaders(), [1]);
         // Prepare, Promise and Decide.
@@ -44,7 +44,7 @@ fn a_leader_is_elected_in_one_round_trip_and_announces_it() {
 }
 
 #[test]
-fn a_lone_batch_costs_three_messages_a_peer_and_one_write_a_node() {
+fn a_single_batch_costs_three_messages_per_peer_and_one_write_per_node() {
     for count in [3, 5, 7] {
         let mut cluster = cluster_with_leader(count);
         let mut commands = Commands::default();
@@ -66,17 +66,17 @@ fn a_lone_batch_costs_three_messages_a_peer_and_one_write_a_node() {
 #[test]
 fn an_application_is_woken_for_a_command_when_it_is_chosen() {
     let mut cluster = cluster_with_leader(3);
-    let before = cluster.events(1).count();
+    let events_before = cluster.events(1).count();
     let (token, commands) = (Some(Token(2)), Commands::one(b"x"));
     cluster.ask(1, Request::Propose { token, commands });
     cluster.run(Duration::from_millis(10));
-    let events = cluster.events(1).skip(before);
+    let events = cluster.events(1).skip(events_before);
     let can_wait: Vec<_> = events.map(MultiPaxos::can_wait).collect();
     assert_eq!(can_wait, [true, false]);
 }
 
 #[test]
-fn reads_cost_two_messages_a_peer_and_no_write() {
+fn reads_cost_two_messages_per_peer_and_no_write() {
     for count in [3, 5, 7] {
         let mut cluster = cluster_with_leader(count);
         cluster.ask(1, Request::Read { token: Token(2) });
@@ -89,8 +89,8 @@ fn reads_cost_two_messages_a_peer_and_no_write() {
 
 /// Proposes 24 commands of 1 MB at a leader whose links need `millis` for each. Returns how often
 /// they were sent to each of the two other nodes.
-fn sent_over_slow_links(millis: u64) -> f64 {
-    const COMMAND: usize = 1_000_000;
+fn copies_sent_over_slow_links(millis: u64) -> f64 {
+    const COMMAND_BYTES: usize = 1_000_000;
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(Duration::from_secs(1));
     let leader = cluster.leaders()[0];
@@ -99,7 +99,7 @@ fn sent_over_slow_links(millis: u64) -> f64 {
     }
     cluster.sent.clear();
     for number in 0..24 {
-        let (token, commands) = (None, Commands::one(&vec![number; COMMAND]));
+        let (token, commands) = (None, Commands::one(&vec![number; COMMAND_BYTES]));
         cluster.ask(leader, Request::Propose { token, commands });
     }
     let last = cluster.status(leader).last;
@@ -108,7 +108,7 @@ fn sent_over_slow_links(millis: u64) -> f64 {
         if (1..=3).all(|node| cluster.status(node).told == last) {
             let sent = cluster.sent.iter();
             let bytes: usize = sent.map(|(_, _, message)| payload_bytes(message)).sum();
-            return bytes as f64 / (2 * 24 * COMMAND) as f64;
+            return bytes as f64 / (2 * 24 * COMMAND_BYTES) as f64;
         }
         cluster.run(Duration::from_millis(millis));
     }
@@ -119,10 +119,10 @@ fn sent_over_slow_links(millis: u64) -> f64 {
 #[test]
 fn large_commands_cross_slow_links_about_once() {
     for millis in [10, 100, 1_000] {
-        let times = sent_over_slow_links(millis);
+        let copies = copies_sent_over_slow_links(millis);
         assert!(
-            times < 1.5,
-            "{millis} ms a command: each was sent {times} times"
+            copies < 1.5,
+            "{millis} ms a command: each was sent {copies} times"
         );
     }
 }
@@ -131,8 +131,8 @@ fn large_commands_cross_slow_links_about_once() {
 /// follower. Neither the leader nor that follower may treat it as lost.
 #[test]
 fn batches_cross_saturated_links_about_once() {
-    const COMMAND: usize = 16 << 10;
-    const BATCH: usize = 48;
+    const COMMAND_BYTES: usize = 16 << 10;
+    const COMMANDS_PER_BATCH: usize = 48;
     const BATCHES: usize = 4;
     for nanos_per_byte in [[1_000, 1_000], [1_000, 2_000], [100, 3_000]] {
         let mut cluster = Cluster::new(3, Options::default());
@@ -147,7 +147,7 @@ fn batches_cross_saturated_links_about_once() {
         cluster.sent.clear();
         for _ in 0..BATCHES {
             let mut commands = Commands::default();
-            (0..BATCH).for_each(|_| commands.push(&[7; COMMAND]));
+            (0..COMMANDS_PER_BATCH).for_each(|_| commands.push(&[7; COMMAND_BYTES]));
             cluster.ask(
                 leader,
                 Request::Propose {
@@ -165,7 +165,7 @@ fn batches_cross_saturated_links_about_once() {
             .iter()
             .map(|(_, _, message)| payload_bytes(message))
             .sum();
-        let copies = bytes as f64 / (2 * BATCHES * BATCH * COMMAND) as f64;
+        let copies = bytes as f64 / (2 * BATCHES * COMMANDS_PER_BATCH * COMMAND_BYTES) as f64;
         assert!(copies < 1.1, "{nanos_per_byte:?}: {copies} copies");
     }
 }

@@ -4,7 +4,7 @@ use consensus_core::{Members, NodeId};
 use multipaxos::{Config, Options};
 
 #[test]
-fn a_leader_that_may_send_nothing_is_rejected() {
+fn zero_in_flight_limits_are_rejected() {
     let zero_limits = [
         Options {
             inflight_accepts_max: 0,
@@ -18,7 +18,8 @@ fn a_leader_that_may_send_nothing_is_rejected() {
     for (options, name) in zero_limits.into_iter().zip(["accepts", "bytes"]) {
         let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");
         let error = Config::new(NodeId(1), members, options).expect_err("nothing would be chosen");
-        let text = format!("inflight_{name}_max is 0, so that acceptors would get no entries");
-        assert!(error.to_string().starts_with(&text), "{error}");
+        let expected_message =
+            format!("inflight_{name}_max is 0, so that acceptors would get no entries");
+        assert!(error.to_string().starts_with(&expected_message), "{error}");
     }
 }

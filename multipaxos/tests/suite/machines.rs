@@ -13,7 +13,7 @@ use std::iter;
 struct RecentCommands {
     text: String,
     /// Snapshots lack the last letter.
-    is_cut: bool,
+    truncates_snapshots: bool,
 }
 
 impl StateMachine for RecentCommands {
@@ -29,7 +29,7 @@ impl StateMachine for RecentCommands {
 
     fn snapshot(&self) -> Self::Snapshot {
         let mut text = self.text.clone();
-        if self.is_cut {
+        if self.truncates_snapshots {
             text.pop();
         }
         iter::once(text.into())
@@ -42,28 +42,28 @@ impl StateMachine for RecentCommands {
     }
 }
 
-fn command(rng: &mut Chance) -> Vec<u8> {
+fn random_command(rng: &mut Chance) -> Vec<u8> {
     vec![b'a' + rng.below(26) as u8; 1 + rng.below(5) as usize]
 }
 
 #[test]
 fn a_correct_state_machine_passes_forty_seeds() {
-    let sum = run_machine::<MultiPaxos, RecentCommands>(0..40, command);
+    let totals = run_machine::<MultiPaxos, RecentCommands>(0..40, random_command);
     println!(
         "{} events, {:?}, {:?}",
-        sum.events, sum.snapshots, sum.checks
+        totals.events, totals.snapshots, totals.checks
     );
-    assert!(sum.snapshots.0 > 20, "{:?}", sum.snapshots);
-    assert!(sum.checks["replicas have the same state"] > 1_000);
+    assert!(totals.snapshots.0 > 20, "{:?}", totals.snapshots);
+    assert!(totals.checks["replicas have the same state"] > 1_000);
 }
 
 #[test]
 fn a_snapshot_that_drops_a_letter_is_found_within_five_seeds() {
-    let cut = |_| RecentCommands {
-        is_cut: true,
+    let truncating_machine = |_| RecentCommands {
+        truncates_snapshots: true,
         ..RecentCommands::default()
     };
-    let test = MachineTest::new(cut, command);
+    let test = MachineTest::new(truncating_machine, random_command);
     let violation = (0..5).find_map(|seed| test.run::<MultiPaxos>(seed).violation);
     let violation = violation.expect("it survives 5 seeds");
     assert_eq!(

@@ -7,7 +7,7 @@ use consensus_core::model::{Bounds, Exploration, State, World};
 use consensus_core::{DiskId, Members, NodeId, Token, admission::OwnDisk};
 use multipaxos::{MultiPaxos, Options, Record};
 
-fn lead(node: u16) -> Request {
+fn campaign_request(node: u16) -> Request {
     Request::TransferLeadership {
         token: Token(0),
         to: Some(NodeId(node)),
@@ -21,7 +21,7 @@ fn propose(command: &[u8]) -> Request {
     }
 }
 
-fn quiet() -> Options {
+fn without_elections() -> Options {
     Options {
         elections: false,
         ..Options::default()
@@ -47,8 +47,11 @@ fn only_proposals_are_accepted(state: &State<MultiPaxos>) -> bool {
 }
 
 /// Node 1 leads and wants x; node 2 leads and wants y.
-fn duel() -> [Vec<Request>; 2] {
-    [vec![lead(1), propose(b"x")], vec![lead(2), propose(b"y")]]
+fn competing_requests() -> [Vec<Request>; 2] {
+    [
+        vec![campaign_request(1), propose(b"x")],
+        vec![campaign_request(2), propose(b"y")],
+    ]
 }
 
 fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Exploration {
@@ -68,7 +71,7 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
 }
 
 /// Bounds the messages in flight, so that the state space is finite.
-const NARROW: Bounds = Bounds {
+const NARROW_BOUNDS: Bounds = Bounds {
     crashes: 0,
     alarms: 0,
     reclaims: 0,
@@ -79,21 +82,21 @@ const NARROW: Bounds = Bounds {
 
 #[test]
 fn two_leaders_agree() {
-    let report = explore(&quiet(), NARROW, &duel());
+    let report = explore(&without_elections(), NARROW_BOUNDS, &competing_requests());
     report.assert_complete("two leaders", 10_000, &[]);
 }
 
 /// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
 /// ones. Nodes 1 and 2 are asked to lead.
-fn with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
+fn explore_with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     let bounds = Bounds {
         crashes: 1,
-        ..NARROW
+        ..NARROW_BOUNDS
     };
-    let world = World::<MultiPaxos>::new(&quiet(), &members, bounds);
+    let world = World::<MultiPaxos>::new(&without_elections(), &members, bounds);
     let mut world = world.expect("the options fit");
-    for (node, requests) in members.iter().zip(duel()) {
+    for (node, requests) in members.iter().zip(competing_requests()) {
         for request in requests {
             world = world.ask(node, request);
         }
@@ -110,9 +113,9 @@ fn with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
 
 #[test]
 fn blank_disks_complete_no_quorum() {
-    with_two_blank_disks(OwnDisk::replacement).assert_complete("two blank disks", 20, &[]);
+    explore_with_two_blank_disks(OwnDisk::replacement).assert_complete("two blank disks", 20, &[]);
     assert!(
-        with_two_blank_disks(OwnDisk::initial)
+        explore_with_two_blank_disks(OwnDisk::initial)
             .counterexample
             .is_some()
     );
@@ -122,9 +125,9 @@ fn blank_disks_complete_no_quorum() {
 fn two_leaders_agree_through_a_crash() {
     let bounds = Bounds {
         crashes: 1,
-        ..NARROW
+        ..NARROW_BOUNDS
     };
-    let report = explore(&quiet(), bounds, &duel());
+    let report = explore(&without_elections(), bounds, &competing_requests());
     report.assert_complete("two leaders, one crash", 150_000, &[]);
 }
 
@@ -133,10 +136,13 @@ fn two_leaders_agree_although_a_log_is_rewritten_before_a_crash() {
     let bounds = Bounds {
         crashes: 1,
         reclaims: 1,
-        ..NARROW
+        ..NARROW_BOUNDS
     };
-    let requests = [vec![lead(1), propose(b"x")], vec![lead(2)]];
-    let report = explore(&quiet(), bounds, &requests);
+    let requests = [
+        vec![campaign_request(1), propose(b"x")],
+        vec![campaign_request(2)],
+    ];
+    let report = explore(&without_elections(), bounds, &requests);
     report.assert_complete(
         "two leaders, one crash, one log rewritten",
         300_000,
@@ -168,8 +174,13 @@ mod planted {
     }
 
     #[test]
-    fn a_promise_before_the_disk_is_found() {
-        assert_bug_found(PlantedBug::PromiseBeforeDisk, quiet(), NARROW, &duel());
+    fn a_promise_sent_before_it_is_durable_is_found() {
+        assert_bug_found(
+            PlantedBug::PromiseBeforeDisk,
+            without_elections(),
+            NARROW_BOUNDS,
+            &competing_requests(),
+        );
     }
 
     /// All nodes must accept: an acceptance of node 2 that the first ballot asked for arrives when node
@@ -179,12 +190,16 @@ mod planted {
         let options = Options {
             phase1: Some(1),
             phase2: Some(3),
-            ..quiet()
+            ..without_elections()
         };
-        let requests = [vec![lead(1), propose(b"x"), lead(1)], vec![], vec![lead(3)]];
+        let requests = [
+            vec![campaign_request(1), propose(b"x"), campaign_request(1)],
+            vec![],
+            vec![campaign_request(3)],
+        ];
         let bounds = Bounds {
             messages: 3,
-            ..NARROW
+            ..NARROW_BOUNDS
         };
         assert_bug_found(PlantedBug::LateAcceptances, options, bounds, &requests);
     }

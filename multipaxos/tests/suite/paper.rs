@@ -10,7 +10,7 @@ use multipaxos::{Message, Options, Page, Record, Role};
 use std::time::Duration;
 
 /// No node campaigns unless a test asks it to.
-fn quiet() -> Options {
+fn without_elections() -> Options {
     Options {
         elections: false,
         #[cfg(feature = "faults")]
@@ -28,19 +28,19 @@ fn ballot(round: u64, node: u16) -> Ballot {
 }
 
 /// Commands from slot `first` on, first proposed under `ballot`.
-fn run(first: u64, ballot: Ballot, commands: &[&str]) -> Run {
-    let mut all = Commands::default();
+fn command_run(first: u64, ballot: Ballot, commands: &[&str]) -> Run {
+    let mut batch = Commands::default();
     commands
         .iter()
-        .for_each(|command| all.push(command.as_bytes()));
-    all.place(Place {
+        .for_each(|command| batch.push(command.as_bytes()));
+    batch.place(Place {
         first: Index(first),
         epoch: ballot.into(),
         ..Place::default()
     })
 }
 
-fn lead(node: u16) -> Request {
+fn campaign_request(node: u16) -> Request {
     Request::TransferLeadership {
         token: Token(0),
         to: Some(NodeId(node)),
@@ -71,7 +71,7 @@ fn accept(ballot: Ballot, run: Run, chosen: u64) -> Message {
 }
 
 /// Slots that `from` has proposed to `to` under `ballot`: kind and command.
-fn proposed(
+fn proposed_slots(
     cluster: &Cluster,
     from: u16,
     to: u16,
@@ -98,8 +98,8 @@ fn responses(cluster: &Cluster, from: u16) -> Vec<&Message> {
 }
 
 /// Candidate 2 of three, whose ballot is higher than the one it promised to node 1.
-fn candidate(cluster: &mut Cluster) -> Ballot {
-    cluster.ask(2, lead(2));
+fn start_campaign(cluster: &mut Cluster) -> Ballot {
+    cluster.ask(2, campaign_request(2));
     let promised = cluster.status(2).promised;
     assert_eq!(promised.node, NodeId(2));
     promised
@@ -108,8 +108,8 @@ fn candidate(cluster: &mut Cluster) -> Ballot {
 /// Phase 1 is run once, however many slots follow [Lamport01 §3].
 #[test]
 fn a_stable_leader_prepares_once() {
-    let mut cluster = Cluster::new(3, quiet());
-    cluster.ask(1, lead(1));
+    let mut cluster = Cluster::new(3, without_elections());
+    cluster.ask(1, campaign_request(1));
     cluster.run(Duration::from_millis(10));
     for command in ["a", "b", "c"] {
         cluster.propose(1, command);
@@ -127,11 +127,19 @@ fn a_stable_leader_prepares_once() {
 /// MP-01: a gap is filled with a no-op [Lamport01 §3], and new commands follow all recovered slots.
 #[test]
 fn a_hole_is_filled_with_a_no_op() {
-    let mut cluster = Cluster::new(3, quiet());
-    let old = ballot(1, 1);
-    cluster.receive(1, 2, accept(old, run(1, old, &["x"]), 0));
-    cluster.receive(1, 2, accept(old, run(3, old, &["z"]), 0));
-    let own_ballot = candidate(&mut cluster);
+    let mut cluster = Cluster::new(3, without_elections());
+    let old_ballot = ballot(1, 1);
+    cluster.receive(
+        1,
+        2,
+        accept(old_ballot, command_run(1, old_ballot, &["x"]), 0),
+    );
+    cluster.receive(
+        1,
+        2,
+        accept(old_ballot, command_run(3, old_ballot, &["z"]), 0),
+    );
+    let own_ballot = start_campaign(&mut cluster);
     cluster.propose(2, "early");
     cluster.receive(3, 2, promise(own_ballot, 0, vec![]));
     cluster.propose(2, "new");
@@ -141,22 +149,36 @@ fn a_hole_is_filled_with_a_no_op() {
         (3, EntryKind::Command, "z".into()),
         (4, EntryKind::Command, "new".into()),
     ];
-    assert_eq!(proposed(&cluster, 2, 3, own_ballot), expected);
+    assert_eq!(proposed_slots(&cluster, 2, 3, own_ballot), expected);
 }
 
 /// MP-02: the old leader rejoins with its own value in the hole, and adopts the no-op.
 #[test]
 fn an_old_leader_drops_its_value_in_a_filled_hole() {
-    let old = ballot(1, 1);
-    let mut cluster = Cluster::new(3, quiet());
-    let promised = Record::Promised { ballot: old };
-    let accepted = |run| Record::Accepted { ballot: old, run };
+    let old_ballot = ballot(1, 1);
+    let mut cluster = Cluster::new(3, without_elections());
+    let promised = Record::Promised { ballot: old_ballot };
+    let accepted = |run| Record::Accepted {
+        ballot: old_ballot,
+        run,
+    };
     cluster.stop(1);
-    let disk = vec![promised, accepted(run(1, old, &["x", "B", "z"]))];
+    let disk = vec![
+        promised,
+        accepted(command_run(1, old_ballot, &["x", "B", "z"])),
+    ];
     cluster.start(1, disk);
-    cluster.receive(1, 2, accept(old, run(1, old, &["x"]), 0));
-    cluster.receive(1, 2, accept(old, run(3, old, &["z"]), 0));
-    let own_ballot = candidate(&mut cluster);
+    cluster.receive(
+        1,
+        2,
+        accept(old_ballot, command_run(1, old_ballot, &["x"]), 0),
+    );
+    cluster.receive(
+        1,
+        2,
+        accept(old_ballot, command_run(3, old_ballot, &["z"]), 0),
+    );
+    let own_ballot = start_campaign(&mut cluster);
     cluster.cut(1, 2);
     cluster.receive(3, 2, promise(own_ballot, 0, vec![]));
     cluster.run(Duration::from_millis(20));
@@ -172,9 +194,9 @@ fn an_old_leader_drops_its_value_in_a_filled_hole() {
 /// of its pages have come.
 #[test]
 fn a_promise_counts_only_when_all_its_pages_have_come() {
-    let mut cluster = Cluster::new(3, quiet());
-    let old = ballot(1, 1);
-    let own_ballot = candidate(&mut cluster);
+    let mut cluster = Cluster::new(3, without_elections());
+    let old_ballot = ballot(1, 1);
+    let own_ballot = start_campaign(&mut cluster);
     let page = |after, through, last, commands: &[&str]| Message::Promise {
         ballot: own_ballot,
         page: Box::new(Page {
@@ -182,7 +204,7 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
             through: Index(through),
             last,
             chosen: Index::ZERO,
-            accepted: vec![(old, run(after + 1, old, commands))],
+            accepted: vec![(old_ballot, command_run(after + 1, old_ballot, commands))],
         }),
     };
     cluster.receive(3, 2, page(0, 2, false, &["a", "b"]));
@@ -192,7 +214,7 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
     assert_eq!(cluster.status(2).role, Role::Candidate);
     cluster.receive(3, 2, page(2, 4, true, &["c", "d"]));
     assert_eq!(cluster.status(2).role, Role::Leader);
-    let slots = proposed(&cluster, 2, 3, own_ballot);
+    let slots = proposed_slots(&cluster, 2, 3, own_ballot);
     let commands: Vec<_> = slots
         .iter()
         .map(|(_, _, command)| command.as_str())
@@ -205,38 +227,49 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
 fn a_long_promise_comes_in_pages() {
     let options = Options {
         append_bytes_max: 4,
-        ..quiet()
+        ..without_elections()
     };
     let mut cluster = Cluster::new(3, options);
-    let old = ballot(1, 1);
-    cluster.receive(1, 3, accept(old, run(1, old, &["aaa", "bbb", "ccc"]), 0));
+    let old_ballot = ballot(1, 1);
+    cluster.receive(
+        1,
+        3,
+        accept(
+            old_ballot,
+            command_run(1, old_ballot, &["aaa", "bbb", "ccc"]),
+            0,
+        ),
+    );
     cluster.stop(1);
-    let own_ballot = candidate(&mut cluster);
+    let own_ballot = start_campaign(&mut cluster);
     cluster.run(Duration::from_millis(10));
     let pages = cluster
         .sent
         .iter()
         .filter(|(from, _, message)| *from == 3 && matches!(message, Message::Promise { .. }));
     assert_eq!(pages.count(), 3);
-    assert_eq!(proposed(&cluster, 2, 3, own_ballot).len(), 3);
+    assert_eq!(proposed_slots(&cluster, 2, 3, own_ballot).len(), 3);
 }
 
 /// MP-05: the value of the highest ballot of each slot, not of each promise.
 #[test]
 fn each_slot_takes_the_value_of_its_own_highest_ballot() {
-    let (one, two, three) = (ballot(1, 1), ballot(2, 3), ballot(3, 1));
+    let (ballot_1, ballot_2, ballot_3) = (ballot(1, 1), ballot(2, 3), ballot(3, 1));
     let options = Options {
         phase1: Some(3),
         phase2: Some(1),
-        ..quiet()
+        ..without_elections()
     };
     let mut cluster = Cluster::new(3, options);
-    let own_ballot = candidate(&mut cluster);
-    let first = vec![(one, run(1, one, &["X"])), (three, run(2, three, &["Z"]))];
-    let second = vec![(two, run(1, two, &["Y"]))];
+    let own_ballot = start_campaign(&mut cluster);
+    let first = vec![
+        (ballot_1, command_run(1, ballot_1, &["X"])),
+        (ballot_3, command_run(2, ballot_3, &["Z"])),
+    ];
+    let second = vec![(ballot_2, command_run(1, ballot_2, &["Y"]))];
     cluster.receive(1, 2, promise(own_ballot, 0, first));
     cluster.receive(3, 2, promise(own_ballot, 0, second));
-    let slots = proposed(&cluster, 2, 3, own_ballot);
+    let slots = proposed_slots(&cluster, 2, 3, own_ballot);
     let commands: Vec<_> = slots
         .iter()
         .map(|(_, _, command)| command.as_str())
@@ -259,11 +292,15 @@ fn manifest(index: u64, ballot: Ballot) -> Manifest {
 /// never reports them as empty.
 #[test]
 fn a_trimmed_acceptor_sends_its_snapshot() {
-    let mut cluster = Cluster::new(3, quiet());
-    let old = ballot(1, 1);
-    cluster.receive(1, 3, accept(old, run(1, old, &["a", "b"]), 2));
-    cluster.ask(3, Request::SnapshotTaken(Box::new(manifest(2, old))));
-    let own_ballot = candidate(&mut cluster);
+    let mut cluster = Cluster::new(3, without_elections());
+    let old_ballot = ballot(1, 1);
+    cluster.receive(
+        1,
+        3,
+        accept(old_ballot, command_run(1, old_ballot, &["a", "b"]), 2),
+    );
+    cluster.ask(3, Request::SnapshotTaken(Box::new(manifest(2, old_ballot))));
+    let own_ballot = start_campaign(&mut cluster);
     cluster.stop(1);
     cluster.run(Duration::from_millis(10));
     let trimmed = Message::Trimmed {
@@ -271,17 +308,18 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
         through: Index(2),
     };
     assert!(responses(&cluster, 3).contains(&&trimmed));
-    let sends = |event: &Event| matches!(event, Event::SendSnapshot { to: NodeId(2), .. });
-    assert!(cluster.events(3).any(sends));
+    let is_send_snapshot =
+        |event: &Event| matches!(event, Event::SendSnapshot { to: NodeId(2), .. });
+    assert!(cluster.events(3).any(is_send_snapshot));
     assert_eq!(cluster.status(2).role, Role::Candidate);
     let received = Request::SnapshotReceived {
         from: NodeId(3),
-        manifest: Box::new(manifest(2, old)),
+        manifest: Box::new(manifest(2, old_ballot)),
     };
     cluster.ask(2, received);
     cluster.run(Duration::from_millis(100));
     assert_eq!(cluster.status(2).role, Role::Leader);
-    assert!(proposed(&cluster, 2, 3, own_ballot).is_empty());
+    assert!(proposed_slots(&cluster, 2, 3, own_ballot).is_empty());
     assert_eq!(cluster.status(2).chosen, Index(2));
 }
 
@@ -289,12 +327,20 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
 /// its slot as chosen.
 #[test]
 fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
-    let mut cluster = Cluster::new(3, quiet());
-    let (old, new) = (ballot(1, 1), ballot(3, 3));
-    cluster.receive(1, 2, accept(old, run(1, old, &["old"]), 0));
-    cluster.receive(3, 2, accept(new, run(3, new, &["third"]), 2));
+    let mut cluster = Cluster::new(3, without_elections());
+    let (old_ballot, new_ballot) = (ballot(1, 1), ballot(3, 3));
+    cluster.receive(
+        1,
+        2,
+        accept(old_ballot, command_run(1, old_ballot, &["old"]), 0),
+    );
+    cluster.receive(
+        3,
+        2,
+        accept(new_ballot, command_run(3, new_ballot, &["third"]), 2),
+    );
     assert!(cluster.committed(2).is_empty());
-    let runs = vec![run(1, new, &["new", "second"])];
+    let runs = vec![command_run(1, new_ballot, &["new", "second"])];
     let chosen = Index(2);
     cluster.receive(3, 2, Message::Learn { runs, chosen });
     assert_eq!(
@@ -305,7 +351,7 @@ fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
         3,
         2,
         Message::Decide {
-            ballot: new,
+            ballot: new_ballot,
             chosen: Index(3),
         },
     );
@@ -318,11 +364,11 @@ fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
 /// MP-15: a replica that has missed accepts asks for exactly the gap.
 #[test]
 fn a_replica_fetches_exactly_its_missing_entries() {
-    let mut cluster = Cluster::new(3, quiet());
+    let mut cluster = Cluster::new(3, without_elections());
     let leader = ballot(1, 1);
     cluster.stop(1);
-    cluster.receive(1, 2, accept(leader, run(1, leader, &["a"]), 0));
-    cluster.receive(1, 2, accept(leader, run(5, leader, &["e", "f"]), 6));
+    cluster.receive(1, 2, accept(leader, command_run(1, leader, &["a"]), 0));
+    cluster.receive(1, 2, accept(leader, command_run(5, leader, &["e", "f"]), 6));
     assert_eq!(cluster.committed(2).len(), 1);
     cluster.run(Duration::from_millis(70));
     let gap = Message::Fetch {
@@ -334,7 +380,7 @@ fn a_replica_fetches_exactly_its_missing_entries() {
         "{:?}",
         responses(&cluster, 2)
     );
-    let runs = vec![run(2, leader, &["b", "c", "d"])];
+    let runs = vec![command_run(2, leader, &["b", "c", "d"])];
     cluster.receive(
         1,
         2,
@@ -348,44 +394,44 @@ fn a_replica_fetches_exactly_its_missing_entries() {
 
 /// MP-09: a leader that was preempted without noticing serves no read.
 #[test]
-fn a_read_waits_for_a_quorum_that_still_obeys() {
-    let mut cluster = Cluster::new(3, quiet());
-    cluster.ask(1, lead(1));
+fn a_preempted_leader_serves_no_read() {
+    let mut cluster = Cluster::new(3, without_elections());
+    cluster.ask(1, campaign_request(1));
     cluster.run(Duration::from_millis(10));
     cluster.cut(1, 2);
     cluster.cut(1, 3);
-    cluster.ask(2, lead(2));
+    cluster.ask(2, campaign_request(2));
     cluster.run(Duration::from_millis(10));
     cluster.propose(2, "newer");
     cluster.run(Duration::from_millis(10));
     cluster.ask(1, Request::Read { token: Token(7) });
     cluster.run(Duration::from_secs(1));
-    let ready = |event: &Event| matches!(event, Event::ReadReady { .. });
-    assert!(!cluster.events(1).any(ready));
+    let is_read_ready = |event: &Event| matches!(event, Event::ReadReady { .. });
+    assert!(!cluster.events(1).any(is_read_ready));
     cluster.heal();
     cluster.run(Duration::from_secs(1));
-    assert!(!cluster.events(1).any(ready));
-    let refused = |event: &Event| {
+    assert!(!cluster.events(1).any(is_read_ready));
+    let is_rejection = |event: &Event| {
         *event
             == Event::Rejected {
                 token: Some(Token(7)),
                 reason: Reason::NotLeader { hint: None },
             }
     };
-    assert!(cluster.events(1).any(refused));
+    assert!(cluster.events(1).any(is_rejection));
     cluster.ask(2, Request::Read { token: Token(8) });
     cluster.run(Duration::from_millis(10));
-    let fresh = Event::ReadReady {
+    let read_ready = Event::ReadReady {
         token: Token(8),
         index: Index(1),
     };
-    assert!(cluster.events(2).any(|event| *event == fresh));
+    assert!(cluster.events(2).any(|event| *event == read_ready));
 }
 
 /// An acceptor rejects a ballot below its promise, and notifies the proposer [Lamport01 §2.4].
 #[test]
 fn an_acceptor_never_accepts_below_its_promise() {
-    let mut cluster = Cluster::new(3, quiet());
+    let mut cluster = Cluster::new(3, without_elections());
     let (low, high) = (ballot(1, 1), ballot(2, 3));
     let after = Index::ZERO;
     cluster.receive(
@@ -397,7 +443,7 @@ fn an_acceptor_never_accepts_below_its_promise() {
             released: Ballot::default(),
         },
     );
-    cluster.receive(1, 2, accept(low, run(1, low, &["x"]), 1));
+    cluster.receive(1, 2, accept(low, command_run(1, low, &["x"]), 1));
     let rejected = Message::Reject {
         ballot: low,
         promised: high,
@@ -405,7 +451,7 @@ fn an_acceptor_never_accepts_below_its_promise() {
     assert!(responses(&cluster, 2).contains(&&rejected));
     assert!(cluster.committed(2).is_empty());
     // The acceptor also rejects a proposal under a ballot that does not belong to the sender.
-    cluster.receive(1, 2, accept(high, run(1, high, &["x"]), 1));
+    cluster.receive(1, 2, accept(high, command_run(1, high, &["x"]), 1));
     assert!(cluster.committed(2).is_empty());
 }
 

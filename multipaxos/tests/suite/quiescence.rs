@@ -11,7 +11,7 @@ use consensus_core::{
 use multipaxos::{MultiPaxos, Options, Role};
 
 /// Whether the remaining nodes follow one of them, which knows its whole log as chosen.
-fn serve(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {
+fn survivors_have_leader(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {
     let survivors = state.nodes().filter(|(id, _)| Some(*id) != lost);
     let survivors: Vec<_> = survivors
         .map(|(id, replica)| (id, replica.protocol().status()))
@@ -50,7 +50,7 @@ fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Explora
         .reports(reports)
         .remember(|event| matches!(event, Event::Committed(run) if run.iter().any(|it| it == b"x")))
         .after_loss("who lost its leader can elect", |state, lost| {
-            serve(state, Some(lost))
+            survivors_have_leader(state, Some(lost))
         })
         .sometimes("everybody rests", all_are_quiescent)
         .sometimes("x is chosen", |state| state.told().next().is_some())
@@ -59,23 +59,27 @@ fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Explora
 
 #[test]
 fn no_order_of_reports_and_messages_leaves_a_group_without_a_leader() {
-    explore(|state| serve(state, None), 2).assert_complete("going to rest", 10_000, &[]);
+    explore(|state| survivors_have_leader(state, None), 2).assert_complete(
+        "going to rest",
+        10_000,
+        &[],
+    );
 }
 
 #[test]
-fn no_order_of_reports_and_messages_leaves_a_group_asleep() {
+fn no_order_of_reports_and_messages_leaves_a_group_stuck_quiescent() {
     explore(all_are_quiescent, 1).assert_complete("waking", 10_000, &[]);
 }
 
 #[test]
 fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
-    let mut sum = Outcome::default();
+    let mut totals = Outcome::default();
     for seed in 0..40 {
         let outcome = simulate::<MultiPaxos>(seed, RunOptions::default().with_groups(4)).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
-        sum.add(&outcome);
+        totals.add(&outcome);
     }
-    sum.assert_busy(20, 5_000);
+    totals.assert_busy(20, 5_000);
 }
 
 /// The leader would write nothing, and so lead forever while it rejects every call.

@@ -11,11 +11,11 @@ use consensus_core::{
 use multipaxos::{Config, Message, Options, Record};
 use std::time::Duration;
 
-const DISK: DiskId = DiskId(7);
+const NEW_DISK: DiskId = DiskId(7);
 const SECOND: Duration = Duration::from_secs(1);
 const BALLOT: Ballot = Ballot::first(NodeId(1), Boot(1));
 /// The slot of the entry that adds the new disk of node 3.
-const ADMISSION: u64 = 6;
+const ADMISSION_SLOT: u64 = 6;
 
 fn options() -> Options {
     Options {
@@ -43,17 +43,17 @@ fn entry(slot: u64, members: Option<Membership>) -> Run {
 /// The slots after `known_chosen` up to `chosen` of a group whose node 3 was its only voter, and
 /// lost its disk.
 fn learn(cluster: &mut Cluster, known_chosen: u64, chosen: u64) {
-    let new = Member {
-        disk: DISK,
+    let new_member = Member {
+        disk: NEW_DISK,
         ..member(3)
     };
     let (mut added, mut promoted) = (members(&[1, 2]), members(&[1, 2]));
-    added.learners.push(new.clone());
-    promoted.voters.push(new);
+    added.learners.push(new_member.clone());
+    promoted.voters.push(new_member);
     let changes = [
         (2, members(&[3])),
         (4, members(&[1, 2])),
-        (ADMISSION, added),
+        (ADMISSION_SLOT, added),
         (8, promoted),
     ];
     let change = |slot| {
@@ -70,7 +70,7 @@ fn learn(cluster: &mut Cluster, known_chosen: u64, chosen: u64) {
 }
 
 /// Node 3 alone, which knows the slots up to `chosen`.
-fn three(disk: OwnDisk, chosen: u64) -> Cluster {
+fn isolated_node_3(disk: OwnDisk, chosen: u64) -> Cluster {
     let mut cluster = Cluster::new(3, options());
     cluster.stop(1);
     cluster.stop(2);
@@ -90,33 +90,36 @@ fn has_sent(cluster: &Cluster, predicate: fn(&Message) -> bool) -> bool {
 #[test]
 fn a_new_disk_does_not_lead_as_the_only_voter_of_an_old_membership() {
     for (disk, leaders) in [
-        (OwnDisk::replacement(DISK), 0),
+        (OwnDisk::replacement(NEW_DISK), 0),
         (OwnDisk::initial(DiskId(1)), 1),
     ] {
-        let mut cluster = three(disk, 3);
+        let mut cluster = isolated_node_3(disk, 3);
         cluster.run(SECOND);
         assert_eq!(cluster.leaders().len(), leaders, "{disk:?}");
     }
 }
 
 #[test]
-fn a_disk_campaigns_only_as_the_voter_that_means_it() {
+fn a_disk_campaigns_only_if_the_membership_lists_it_as_a_voter() {
     let campaigns = |disk, chosen| {
-        let (mut cluster, token, to) = (three(disk, chosen), Token(1), Some(NodeId(3)));
+        let (mut cluster, token, to) = (isolated_node_3(disk, chosen), Token(1), Some(NodeId(3)));
         cluster.ask(3, Request::TransferLeadership { token, to });
         has_sent(&cluster, |message| {
             matches!(message, Message::Prepare { .. })
         })
     };
     let by_chosen = |disk| [1, 7, 9].map(|chosen| campaigns(disk, chosen));
-    assert_eq!(by_chosen(OwnDisk::replacement(DISK)), [false, false, true]);
+    assert_eq!(
+        by_chosen(OwnDisk::replacement(NEW_DISK)),
+        [false, false, true]
+    );
     assert_eq!(by_chosen(OwnDisk::initial(DiskId(1))), [true, false, false]);
 }
 
 #[test]
 fn a_new_disk_promises_once_it_knows_its_admission() {
     let promises = |chosen| {
-        let mut cluster = three(OwnDisk::replacement(DISK), chosen);
+        let mut cluster = isolated_node_3(OwnDisk::replacement(NEW_DISK), chosen);
         let (ballot, after, released) = (BALLOT, Index::ZERO, Ballot::ZERO);
         cluster.receive(
             1,
@@ -132,7 +135,7 @@ fn a_new_disk_promises_once_it_knows_its_admission() {
         })
     };
     assert_eq!(
-        [1, ADMISSION - 1, ADMISSION].map(promises),
+        [1, ADMISSION_SLOT - 1, ADMISSION_SLOT].map(promises),
         [false, false, true]
     );
 }
@@ -140,9 +143,9 @@ fn a_new_disk_promises_once_it_knows_its_admission() {
 /// Any other leader would count the response for the lost disk, which may have promised a higher ballot.
 #[test]
 fn a_new_disk_responds_only_to_a_leader_that_knows_its_admission() {
-    let responses = |(own_chosen, leaders)| {
-        let mut cluster = three(OwnDisk::replacement(DISK), own_chosen);
-        let (ballot, run, chosen) = (BALLOT, entry(leaders + 1, None), Index(leaders));
+    let responses = |(own_chosen, leader_chosen)| {
+        let mut cluster = isolated_node_3(OwnDisk::replacement(NEW_DISK), own_chosen);
+        let (ballot, run, chosen) = (BALLOT, entry(leader_chosen + 1, None), Index(leader_chosen));
         cluster.receive(
             1,
             3,
@@ -176,25 +179,25 @@ fn a_new_disk_responds_only_to_a_leader_that_knows_its_admission() {
     };
     assert_eq!(responses((1, 1)), [false, false, false]);
     assert_eq!(
-        responses((9, ADMISSION - 1)),
+        responses((9, ADMISSION_SLOT - 1)),
         [false, false, true],
         "it asks the leader"
     );
-    assert_eq!(responses((9, ADMISSION)), [true, true, false]);
+    assert_eq!(responses((9, ADMISSION_SLOT)), [true, true, false]);
 }
 
 #[test]
 fn a_new_disk_does_not_forget_its_admission_in_a_crash() {
-    let mut cluster = three(OwnDisk::replacement(DISK), ADMISSION - 1);
+    let mut cluster = isolated_node_3(OwnDisk::replacement(NEW_DISK), ADMISSION_SLOT - 1);
     let version = cluster.protocol(3).rosters_version();
     assert_eq!(cluster.protocol(3).rosters()[0].standing, Standing::Joining);
-    learn(&mut cluster, ADMISSION - 1, ADMISSION);
+    learn(&mut cluster, ADMISSION_SLOT - 1, ADMISSION_SLOT);
     assert_eq!(
         cluster.protocol(3).rosters()[0].standing,
-        Standing::Added(Index(ADMISSION))
+        Standing::Added(Index(ADMISSION_SLOT))
     );
     assert_ne!(cluster.protocol(3).rosters_version(), version);
-    let through = Index(ADMISSION);
+    let through = Index(ADMISSION_SLOT);
     assert_eq!(cluster.stop(3).last(), Some(&Record::Chosen { through }));
 }
 
@@ -203,7 +206,7 @@ fn a_new_disk_does_not_forget_its_admission_in_a_crash() {
 #[test]
 fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
     let accepts_snapshot = |disk, index| {
-        let mut cluster = three(disk, 3);
+        let mut cluster = isolated_node_3(disk, 3);
         let manifest = Manifest {
             id: SnapshotId(1),
             index: Index(index),
@@ -216,10 +219,10 @@ fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
         cluster.protocol(3).snapshot().is_some()
     };
     assert!(
-        !accepts_snapshot(OwnDisk::replacement(DISK), 2)
-            && accepts_snapshot(OwnDisk::replacement(DISK), 3)
+        !accepts_snapshot(OwnDisk::replacement(NEW_DISK), 2)
+            && accepts_snapshot(OwnDisk::replacement(NEW_DISK), 3)
     );
-    assert!(accepts_snapshot(OwnDisk::initial(DISK), 2));
+    assert!(accepts_snapshot(OwnDisk::initial(NEW_DISK), 2));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn narrow() -> Options {
+fn small_alpha_options() -> Options {
     Options {
         alpha: 8,
         ..Options::default()
@@ -19,14 +19,14 @@ fn narrow() -> Options {
 }
 
 /// Nodes 1 to `count` with a leader.
-fn settled(count: u16, options: Options) -> (Cluster, u16) {
+fn cluster_with_leader(count: u16, options: Options) -> (Cluster, u16) {
     let mut cluster = Cluster::new(count, options);
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
     (cluster, leader)
 }
 
-fn change(changes: Vec<MemberChange>) -> Request {
+fn change_request(changes: Vec<MemberChange>) -> Request {
     Request::ChangeMembers {
         token: Token(7),
         changes,
@@ -47,7 +47,7 @@ fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
     rejected.collect()
 }
 
-fn commands(cluster: &Cluster, node: u16) -> Vec<String> {
+fn committed_commands(cluster: &Cluster, node: u16) -> Vec<String> {
     let committed = cluster.committed(node).into_iter();
     committed.filter_map(|(_, command)| command).collect()
 }
@@ -63,18 +63,24 @@ fn other_node(count: u16, node: u16) -> u16 {
 /// group of four survives the loss of one initial member, but not that of the new node as well.
 #[test]
 fn a_new_node_learns_then_votes() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     for command in ["a", "b", "c"] {
         cluster.propose(leader, command);
     }
     cluster.run(SECOND / 10);
     cluster.start(4, Vec::new());
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
     cluster.run(SECOND / 2);
-    assert_eq!(commands(&cluster, 4), ["a", "b", "c"]);
+    assert_eq!(committed_commands(&cluster, 4), ["a", "b", "c"]);
     assert_eq!(voters(&cluster, leader), [1, 2, 3]);
 
-    cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Promote(NodeId(4))]),
+    );
     cluster.run(SECOND / 5);
     assert_eq!(rejections(&cluster, leader), []);
     for node in 1..=4 {
@@ -83,7 +89,11 @@ fn a_new_node_learns_then_votes() {
     cluster.stop(other_node(3, leader));
     cluster.propose(leader, "d");
     cluster.run(SECOND / 5);
-    assert_eq!(commands(&cluster, 4), ["a", "b", "c", "d"], "three of four");
+    assert_eq!(
+        committed_commands(&cluster, 4),
+        ["a", "b", "c", "d"],
+        "three of four"
+    );
     cluster.stop(4);
     let chosen = cluster.status(leader).chosen;
     cluster.propose(leader, "e");
@@ -113,12 +123,15 @@ fn respond_to_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: I
 /// A new group has fewer than α slots, so a lag below α proves nothing.
 #[test]
 fn a_learner_that_holds_nothing_may_not_vote() {
-    let (mut cluster, leader) = settled(3, Options::default());
+    let (mut cluster, leader) = cluster_with_leader(3, Options::default());
     cluster.propose(leader, "x");
     cluster.run(SECOND / 10);
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
     cluster.run(SECOND);
-    let promote = || change(vec![MemberChange::Promote(NodeId(4))]);
+    let promote = || change_request(vec![MemberChange::Promote(NodeId(4))]);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
     cluster.ask(leader, promote());
     assert_eq!(
@@ -142,9 +155,12 @@ fn a_learner_that_holds_nothing_may_not_vote() {
 /// disk.
 #[test]
 fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
-    let (mut cluster, leader) = settled(3, narrow());
-    let before = cluster.status(leader).chosen;
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
+    let chosen_before = cluster.status(leader).chosen;
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
     cluster.run(SECOND);
     let delayed_response = |promised, chosen| Message::Alive {
         round: 1,
@@ -157,13 +173,16 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
         round: ballot.round + 1,
         ..ballot
     };
-    cluster.receive(4, leader, delayed_response(higher, before));
+    cluster.receive(4, leader, delayed_response(higher, chosen_before));
     cluster.run(SECOND / 5);
     assert_eq!(cluster.status(leader).promised, ballot, "of another disk");
 
     let chosen = cluster.status(leader).chosen;
     cluster.receive(4, leader, delayed_response(ballot, chosen));
-    cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Promote(NodeId(4))]),
+    );
     assert_eq!(rejections(&cluster, leader), []);
 }
 
@@ -171,7 +190,7 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
 /// leads, and must not credit the new disk with the old disk's progress.
 #[test]
 fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
-    let (mut cluster, leader) = settled(5, narrow());
+    let (mut cluster, leader) = cluster_with_leader(5, small_alpha_options());
     (0..50).for_each(|_| cluster.propose(leader, "x"));
     cluster.run(SECOND / 2);
     let others: Vec<_> = (1..=5).filter(|node| *node != leader).collect();
@@ -180,26 +199,29 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     for node in (1..=5).filter(|node| *node != lagging) {
         cluster.cut(lagging, node);
     }
-    for invalid_change in [
+    for member_change in [
         MemberChange::Remove(NodeId(lost)),
         MemberChange::AddLearner(member(lost)),
     ] {
-        cluster.ask(leader, change(vec![invalid_change]));
+        cluster.ask(leader, change_request(vec![member_change]));
         cluster.run(SECOND / 2);
     }
     assert_eq!(rejections(&cluster, leader), []);
     cluster.heal();
     cluster.run(SECOND);
-    let lead = Request::TransferLeadership {
+    let transfer_request = Request::TransferLeadership {
         token: Token(8),
         to: Some(NodeId(lagging)),
     };
-    cluster.ask(lagging, lead);
+    cluster.ask(lagging, transfer_request);
     cluster.run(SECOND / 10);
     assert_eq!(cluster.leaders(), [lagging]);
 
     respond_to_heartbeat(&mut cluster, lost, lagging, Index::ZERO);
-    cluster.ask(lagging, change(vec![MemberChange::Promote(NodeId(lost))]));
+    cluster.ask(
+        lagging,
+        change_request(vec![MemberChange::Promote(NodeId(lost))]),
+    );
     let too_far_behind = Reason::TooFarBehind { node: NodeId(lost) };
     assert_eq!(rejections(&cluster, lagging), [too_far_behind]);
 }
@@ -207,12 +229,12 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
 /// Slot numbers continue across a change, and members keep their contexts.
 #[test]
 fn the_log_continues_and_members_carry_their_context() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.propose(leader, "before");
     cluster.run(SECOND / 50);
-    let before = cluster.status(leader).chosen;
-    let moved = MemberChange::SetContext(NodeId(2), "elsewhere".into());
-    cluster.ask(leader, change(vec![moved]));
+    let chosen_before = cluster.status(leader).chosen;
+    let context_change = MemberChange::SetContext(NodeId(2), "elsewhere".into());
+    cluster.ask(leader, change_request(vec![context_change]));
     cluster.run(SECOND / 5);
     cluster.propose(leader, "after");
     cluster.run(SECOND / 5);
@@ -227,13 +249,13 @@ fn the_log_continues_and_members_carry_their_context() {
             "{slots:?}"
         );
         // The change, no-ops until it takes effect, and the command.
-        assert_eq!(cluster.status(node).chosen, Index(before.0 + 8 + 1));
+        assert_eq!(cluster.status(node).chosen, Index(chosen_before.0 + 8 + 1));
         let last = cluster.events(node).filter_map(|event| match event {
             Event::MembersChanged { index, members } => Some((*index, members.clone())),
             _ => None,
         });
         let (index, members) = last.last().expect("it was told");
-        assert_eq!(index, before.next());
+        assert_eq!(index, chosen_before.next());
         assert!(members.outgoing.is_empty(), "{members:?}");
         assert_eq!(members.voters[1].context, "elsewhere");
     }
@@ -243,16 +265,19 @@ fn the_log_continues_and_members_carry_their_context() {
 /// although it reaches a quorum of its former group.
 #[test]
 fn a_removed_leader_hands_over_and_disrupts_no_node() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.propose(leader, "x");
     cluster.run(SECOND / 50);
     cluster.sent.clear();
-    cluster.ask(leader, change(vec![MemberChange::Remove(NodeId(leader))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Remove(NodeId(leader))]),
+    );
     cluster.run(SECOND / 20);
     assert_ne!(cluster.status(leader).role, Role::Leader);
-    let succeeds = |sent: &&(u16, u16, Message)| matches!(sent.2, Message::Succeed { .. });
+    let is_succeed = |sent: &&(u16, u16, Message)| matches!(sent.2, Message::Succeed { .. });
     assert_eq!(
-        cluster.sent.iter().filter(succeeds).count(),
+        cluster.sent.iter().filter(is_succeed).count(),
         1,
         "without a timeout"
     );
@@ -269,15 +294,18 @@ fn a_removed_leader_hands_over_and_disrupts_no_node() {
     );
     cluster.propose(successors[0], "y");
     cluster.run(SECOND / 20);
-    assert_eq!(commands(&cluster, successors[0]), ["x", "y"]);
+    assert_eq!(committed_commands(&cluster, successors[0]), ["x", "y"]);
 }
 
 /// The leader's removal takes effect some slots later, and the pending commands need more slots
 /// than remain until then.
 #[test]
 fn a_removed_leader_leaves_although_long_batches_wait() {
-    let (mut cluster, leader) = settled(3, narrow());
-    cluster.ask(leader, change(vec![MemberChange::Remove(NodeId(leader))]));
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Remove(NodeId(leader))]),
+    );
     for _ in 0..2 {
         let mut commands = Commands::default();
         (0..5).for_each(|_| commands.push(b"x"));
@@ -291,34 +319,37 @@ fn a_removed_leader_leaves_although_long_batches_wait() {
 
 /// A learner and a node that is down would not take over.
 #[test]
-fn leadership_goes_to_a_voter_that_is_there() {
-    let (mut cluster, leader) = settled(3, narrow());
+fn leadership_is_transferred_to_a_reachable_voter() {
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.start(4, Vec::new());
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
     cluster.run(SECOND);
-    let down = if leader == 3 { 2 } else { 3 };
-    cluster.stop(down);
+    let stopped_node = if leader == 3 { 2 } else { 3 };
+    cluster.stop(stopped_node);
     cluster.run(SECOND);
     let (token, to) = (Token(8), None);
     cluster.ask(leader, Request::TransferLeadership { token, to });
     cluster.run(SECOND / 10);
-    assert_eq!(cluster.leaders(), [6 - leader - down]);
+    assert_eq!(cluster.leaders(), [6 - leader - stopped_node]);
 }
 
 /// All voters may be replaced in one step, because consecutive configurations need not overlap.
 #[test]
 fn a_whole_group_may_be_replaced_in_one_step() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.propose(leader, "x");
     for node in 4..=6 {
         cluster.start(node, Vec::new());
     }
     let learners = (4..=6).map(|node| MemberChange::AddLearner(member(node)));
-    cluster.ask(leader, change(learners.collect()));
+    cluster.ask(leader, change_request(learners.collect()));
     cluster.run(SECOND / 2);
     let promotions = (4..=6).map(|node| MemberChange::Promote(NodeId(node)));
     let removals = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
-    cluster.ask(leader, change(promotions.chain(removals).collect()));
+    cluster.ask(leader, change_request(promotions.chain(removals).collect()));
     cluster.run(SECOND / 2);
     assert_eq!(rejections(&cluster, leader), []);
     for node in 1..=3 {
@@ -332,7 +363,7 @@ fn a_whole_group_may_be_replaced_in_one_step() {
     cluster.propose(successor, "y");
     cluster.run(SECOND / 10);
     for node in 4..=6 {
-        assert_eq!(commands(&cluster, node), ["x", "y"], "at {node}");
+        assert_eq!(committed_commands(&cluster, node), ["x", "y"], "at {node}");
         assert_eq!(voters(&cluster, node), [4, 5, 6]);
     }
 }
@@ -340,24 +371,33 @@ fn a_whole_group_may_be_replaced_in_one_step() {
 /// M2, and invalid changes.
 #[test]
 fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     let other = other_node(3, leader);
-    cluster.ask(other, change(vec![MemberChange::Remove(NodeId(leader))]));
+    cluster.ask(
+        other,
+        change_request(vec![MemberChange::Remove(NodeId(leader))]),
+    );
     let hint = Some(NodeId(leader));
     assert_eq!(rejections(&cluster, other), [Reason::NotLeader { hint }]);
 
-    let missing = MemberChange::AddLearner(member(9));
-    cluster.ask(leader, change(vec![missing]));
-    cluster.ask(leader, change(vec![MemberChange::Remove(NodeId(9))]));
+    let add_absent_node = MemberChange::AddLearner(member(9));
+    cluster.ask(leader, change_request(vec![add_absent_node]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Remove(NodeId(9))]),
+    );
     let index = cluster.status(leader).last;
     assert_eq!(
         rejections(&cluster, leader),
         [Reason::ChangePending { index }]
     );
     cluster.run(SECOND / 5);
-    let all = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
-    cluster.ask(leader, change(all.collect()));
-    cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(9))]));
+    let remove_all = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
+    cluster.ask(leader, change_request(remove_all.collect()));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Promote(NodeId(9))]),
+    );
     let node = NodeId(9);
     let expected = [Reason::Impossible, Reason::TooFarBehind { node }];
     assert_eq!(rejections(&cluster, leader)[1..], expected);
@@ -371,10 +411,11 @@ fn fewer_than_alpha_slots_are_in_flight() {
         alpha: 4,
         ..Options::default()
     };
-    let (mut cluster, leader) = settled(3, options);
+    let (mut cluster, leader) = cluster_with_leader(3, options);
     let mut batch = Commands::default();
-    let all: Vec<String> = (0..10).map(|number| format!("c{number}")).collect();
-    all.iter()
+    let all_commands: Vec<String> = (0..10).map(|number| format!("c{number}")).collect();
+    all_commands
+        .iter()
         .for_each(|command| batch.push(command.as_bytes()));
     let token = Some(Token(1));
     let commands_sent = batch;
@@ -389,7 +430,11 @@ fn fewer_than_alpha_slots_are_in_flight() {
     assert_eq!(status.last.0 - status.chosen.0, 3);
     cluster.run(SECOND / 25);
     for node in 1..=3 {
-        assert_eq!(commands(&cluster, node), all, "at {node}");
+        assert_eq!(
+            committed_commands(&cluster, node),
+            all_commands,
+            "at {node}"
+        );
     }
 }
 
@@ -397,14 +442,17 @@ fn fewer_than_alpha_slots_are_in_flight() {
 /// not in effect yet, even after a restart.
 #[test]
 fn a_snapshot_carries_the_current_and_the_pending_memberships() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     let lagging = other_node(3, leader);
     let third = 6 - leader - lagging;
     cluster.cut(leader, lagging);
     cluster.cut(third, lagging);
     cluster.propose(leader, "x");
     cluster.run(SECOND / 50);
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
     cluster.run(SECOND / 5);
     // A snapshot at the entry itself: the three initial members still decide, and the learner is
     // pending.
@@ -445,11 +493,17 @@ fn a_snapshot_carries_the_current_and_the_pending_memberships() {
 /// entry, fills the slots, and asks the new voters for promises.
 #[test]
 fn the_next_leader_finishes_a_change() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.start(4, Vec::new());
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
     cluster.run(SECOND / 2);
-    cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Promote(NodeId(4))]),
+    );
     // Run for one message delay, so that only the acceptors know the entry.
     cluster.run(SECOND / 1_000);
     cluster.stop(leader);
@@ -460,14 +514,14 @@ fn the_next_leader_finishes_a_change() {
     assert_eq!(voters(&cluster, successor), [1, 2, 3, 4]);
     cluster.propose(successor, "x");
     cluster.run(SECOND / 10);
-    assert_eq!(commands(&cluster, 4), ["x"]);
+    assert_eq!(committed_commands(&cluster, 4), ["x"]);
 }
 
 /// The leader and the removed node have decided the last slots, which the third node lacks. The
 /// leader's disk may be lost right after the operator learns that the removal is complete.
 #[test]
 fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     let lagging = other_node(3, leader);
     let leaving = 6 - leader - lagging;
     cluster.slow_down(leader, lagging, 20_000);
@@ -475,7 +529,10 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
         cluster.propose(leader, &"x".repeat(5_000));
         cluster.run(SECOND / 200);
     }
-    cluster.ask(leader, change(vec![MemberChange::Remove(NodeId(leaving))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::Remove(NodeId(leaving))]),
+    );
     let is_done = |cluster: &Cluster| {
         cluster.events(leader).any(|event| match event {
             Event::MembersChanged { members, .. } => {
@@ -491,19 +548,22 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
         cluster.run(SECOND / 1_000);
     }
     let Index(entry) = cluster.status(leader).members_entry;
-    let last = Index(entry + narrow().alpha - 1);
+    let last = Index(entry + small_alpha_options().alpha - 1);
     let known_chosen = cluster.status(lagging).chosen;
     assert!(known_chosen >= last, "it has {known_chosen} of {last}");
 }
 
 #[test]
 fn no_change_begins_during_a_leadership_transfer() {
-    let (mut cluster, leader) = settled(3, narrow());
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     let target = other_node(3, leader);
     cluster.stop(target);
     let (token, to) = (Token(8), Some(NodeId(target)));
     cluster.ask(leader, Request::TransferLeadership { token, to });
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
     let rejected = rejections(&cluster, leader);
     assert!(
         matches!(rejected[..], [Reason::ChangePending { .. }]),
@@ -513,16 +573,22 @@ fn no_change_begins_during_a_leadership_transfer() {
 
 #[test]
 fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
-    let (mut cluster, leader) = settled(3, narrow());
-    cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
-    for _ in 0..3 * narrow().alpha {
+    let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
+    cluster.ask(
+        leader,
+        change_request(vec![MemberChange::AddLearner(member(4))]),
+    );
+    for _ in 0..3 * small_alpha_options().alpha {
         cluster.propose(leader, "x");
         cluster.run(SECOND / 20);
     }
-    let oldest = cluster.status(leader).chosen.0 - narrow().alpha;
-    for known_chosen in [oldest - 1, oldest] {
+    let min_promotable_index = cluster.status(leader).chosen.0 - small_alpha_options().alpha;
+    for known_chosen in [min_promotable_index - 1, min_promotable_index] {
         respond_to_heartbeat(&mut cluster, 4, leader, Index(known_chosen));
-        cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
+        cluster.ask(
+            leader,
+            change_request(vec![MemberChange::Promote(NodeId(4))]),
+        );
         let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
         assert_eq!(rejections(&cluster, leader), [too_far_behind]);
     }
@@ -531,8 +597,14 @@ fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
 /// The lease binds the follower for as long as the leader runs, so a retry there would never succeed.
 #[test]
 fn a_follower_under_a_lease_redirects_a_request_for_its_own_leadership() {
-    let lease = Some(narrow().heartbeat * 2);
-    let (mut cluster, leader) = settled(3, Options { lease, ..narrow() });
+    let lease = Some(small_alpha_options().heartbeat * 2);
+    let (mut cluster, leader) = cluster_with_leader(
+        3,
+        Options {
+            lease,
+            ..small_alpha_options()
+        },
+    );
     let follower = other_node(3, leader);
     let (token, to) = (Token(7), Some(NodeId(follower)));
     cluster.ask(follower, Request::TransferLeadership { token, to });

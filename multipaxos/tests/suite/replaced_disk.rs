@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-fn narrow() -> Options {
+fn small_alpha_options() -> Options {
     Options {
         alpha: 8,
         append_bytes_max: 10_000,
@@ -22,7 +22,7 @@ fn narrow() -> Options {
     }
 }
 
-fn change(cluster: &mut Cluster, leader: u16, changes: Vec<MemberChange>) {
+fn request_change(cluster: &mut Cluster, leader: u16, changes: Vec<MemberChange>) {
     let token = Token(7);
     cluster.ask(leader, Request::ChangeMembers { token, changes });
 }
@@ -36,7 +36,7 @@ fn place(slot: u64, kind: EntryKind) -> Place {
     }
 }
 
-fn entry(slot: u64, members: &Membership) -> Run {
+fn membership_entry(slot: u64, members: &Membership) -> Run {
     Run::single(place(slot, EntryKind::Membership), &members.to_entry())
 }
 
@@ -48,13 +48,13 @@ fn noop(slot: u64) -> Run {
 #[test]
 fn a_new_disk_is_asked_for_its_own_promise() {
     let second = Duration::from_secs(1);
-    let mut cluster = Cluster::new(3, narrow());
+    let mut cluster = Cluster::new(3, small_alpha_options());
     cluster.run(second);
     let leader = cluster.leaders()[0];
     // Its promise came first, and completed the quorum.
     let replaced = if leader == 1 { 2 } else { 1 };
     let change = |cluster: &mut Cluster, changes: Vec<MemberChange>| {
-        change(cluster, leader, changes);
+        request_change(cluster, leader, changes);
         cluster.run(second);
     };
     cluster.stop(replaced);
@@ -64,15 +64,17 @@ fn a_new_disk_is_asked_for_its_own_promise() {
     }
     let learners = [replaced, 4].map(|node| MemberChange::AddLearner(member(node)));
     change(&mut cluster, learners.to_vec());
-    let before = cluster.sent.len();
+    let sent_before = cluster.sent.len();
     let voters = [replaced, 4].map(|node| MemberChange::Promote(NodeId(node)));
     change(&mut cluster, voters.to_vec());
     assert_eq!(cluster.leaders(), [leader]);
     assert_eq!(cluster.status(leader).voters.len(), 4);
-    let recipients = cluster.sent[before..].iter().filter_map(|sent| match sent {
-        (from, to, Message::Prepare { .. }) if *from == leader => Some(*to),
-        _ => None,
-    });
+    let recipients = cluster.sent[sent_before..]
+        .iter()
+        .filter_map(|sent| match sent {
+            (from, to, Message::Prepare { .. }) if *from == leader => Some(*to),
+            _ => None,
+        });
     let recipients: Vec<u16> = recipients.collect();
     assert!(
         recipients.contains(&replaced) && recipients.contains(&4),
@@ -96,7 +98,7 @@ fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
 /// lost, they would fill those slots with no-ops.
 #[test]
 fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
-    let mut cluster = Cluster::new(3, narrow());
+    let mut cluster = Cluster::new(3, small_alpha_options());
     cluster.run(500 * MILLISECOND);
     let (token, to) = (Token(8), Some(NodeId(1)));
     cluster.ask(1, Request::TransferLeadership { token, to });
@@ -117,29 +119,29 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     cluster.stop(3);
 
     // Retry after transient rejections, as `Management::readmit` does.
-    let admits = |cluster: &Cluster| {
+    let is_readmitted = |cluster: &Cluster| {
         let mut memberships = cluster.events(1).filter_map(|event| match event {
             Event::MembersChanged { members, .. } => Some(members),
             _ => None,
         });
         memberships.any(|members| members.learners.iter().any(|m| m.node == NodeId(3)))
     };
-    change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(3))]);
+    request_change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(3))]);
     let mut rounds = 0;
-    while !admits(&cluster) {
+    while !is_readmitted(&cluster) {
         assert!(rounds < 1_000, "{:?}", rejections(&cluster, 1).last());
         rounds += 1;
         cluster.run(20 * MILLISECOND);
-        change(&mut cluster, 1, vec![MemberChange::AddLearner(member(3))]);
+        request_change(&mut cluster, 1, vec![MemberChange::AddLearner(member(3))]);
     }
     cluster.start(3, Vec::new());
     cluster.stop(1);
     cluster.run(2_000 * MILLISECOND);
     let committed = cluster.committed(1);
     for (slot, command) in cluster.committed(2).into_iter().chain(cluster.committed(3)) {
-        let same = committed.iter().find(|(index, _)| *index == slot);
+        let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            same.is_none_or(|(_, existing)| *existing == command),
+            entry_in_slot.is_none_or(|(_, existing)| *existing == command),
             "another command in slot {slot}"
         );
     }
@@ -177,13 +179,13 @@ fn a_candidate_that_learns_of_other_members_asks_them_again() {
         learners: vec![member(3)],
         ..without_third.clone()
     };
-    let all = members(&[1, 2, 3, 4, 5]);
+    let all_voters = members(&[1, 2, 3, 4, 5]);
     let log = vec![
-        entry(1, &without_third),
+        membership_entry(1, &without_third),
         noop(2),
-        entry(3, &with_learner),
+        membership_entry(3, &with_learner),
         noop(4),
-        entry(5, &all),
+        membership_entry(5, &all_voters),
         noop(6),
     ];
     cluster.receive(2, 1, promise(Index(6), log));
@@ -193,7 +195,7 @@ fn a_candidate_that_learns_of_other_members_asks_them_again() {
     assert_eq!(cluster.status(1).role, Role::Leader);
 }
 
-fn lead(cluster: &mut Cluster, node: u16) {
+fn make_leader(cluster: &mut Cluster, node: u16) {
     if cluster.leaders() != [node] {
         let (token, to) = (Token(8), Some(NodeId(node)));
         cluster.ask(node, Request::TransferLeadership { token, to });
@@ -203,10 +205,10 @@ fn lead(cluster: &mut Cluster, node: u16) {
 }
 
 /// Nodes 1 to 3 are the initial members, and 4 and 5 have joined. Node 1 leads.
-fn grown() -> Cluster {
-    let mut cluster = Cluster::new(3, narrow());
+fn cluster_grown_to_five() -> Cluster {
+    let mut cluster = Cluster::new(3, small_alpha_options());
     cluster.run(500 * MILLISECOND);
-    lead(&mut cluster, 1);
+    make_leader(&mut cluster, 1);
     for node in [4, 5] {
         cluster.start(node, Vec::new());
         let steps = [
@@ -214,7 +216,7 @@ fn grown() -> Cluster {
             MemberChange::Promote(NodeId(node)),
         ];
         for step in steps {
-            change(&mut cluster, 1, vec![step]);
+            request_change(&mut cluster, 1, vec![step]);
             cluster.run(500 * MILLISECOND);
         }
     }
@@ -223,14 +225,14 @@ fn grown() -> Cluster {
 }
 
 fn remove(cluster: &mut Cluster, leader: u16, node: u16) {
-    change(cluster, leader, vec![MemberChange::Remove(NodeId(node))]);
+    request_change(cluster, leader, vec![MemberChange::Remove(NodeId(node))]);
     cluster.run(500 * MILLISECOND);
     let voters = cluster.status(leader).voters;
     assert!(!voters.contains(&NodeId(node)), "{node} is still there");
 }
 
-fn add(cluster: &mut Cluster, leader: u16, node: u16) {
-    change(
+fn add_learner(cluster: &mut Cluster, leader: u16, node: u16) {
+    request_change(
         cluster,
         leader,
         vec![MemberChange::AddLearner(member(node))],
@@ -256,27 +258,27 @@ fn take_snapshot(cluster: &mut Cluster, node: u16) {
 #[test]
 fn a_lost_disk_is_replaced_while_another_initial_member_is_down() {
     for has_snapshot in [false, true] {
-        let mut cluster = grown();
+        let mut cluster = cluster_grown_to_five();
         cluster.stop(1);
         cluster.run(2_000 * MILLISECOND);
-        lead(&mut cluster, 4);
+        make_leader(&mut cluster, 4);
         cluster.stop(3);
         remove(&mut cluster, 4, 3);
         if has_snapshot {
             take_snapshot(&mut cluster, 4);
         }
-        let before = cluster.status(4).chosen;
-        add(&mut cluster, 4, 3);
+        let chosen_before = cluster.status(4).chosen;
+        add_learner(&mut cluster, 4, 3);
         cluster.run(500 * MILLISECOND);
         assert_eq!(rejections(&cluster, 4), [], "snapshot: {has_snapshot}");
-        assert!(cluster.status(4).chosen > before, "3 is a learner");
+        assert!(cluster.status(4).chosen > chosen_before, "3 is a learner");
     }
 }
 
 /// Five nodes have decided two hundred slots that node 3 lacks. The disks of 4 and 5 are lost. Node 4 has been added
 /// again, and is blank; with node 5 they would be a quorum of the five.
 fn with_two_disks_lost() -> Cluster {
-    let mut cluster = grown();
+    let mut cluster = cluster_grown_to_five();
     let stale_disk = cluster.stop(3);
     let command = "x".repeat(5_000);
     for _ in 0..200 {
@@ -294,7 +296,7 @@ fn with_two_disks_lost() -> Cluster {
     for node in [4, 5] {
         remove(&mut cluster, 1, node);
     }
-    add(&mut cluster, 1, 4);
+    add_learner(&mut cluster, 1, 4);
     cluster.run(500 * MILLISECOND);
     assert_eq!(rejections(&cluster, 1), []);
     let (node_chosen, chosen) = (cluster.status(3).chosen, cluster.status(1).chosen);
@@ -309,13 +311,13 @@ fn with_two_disks_lost() -> Cluster {
 fn a_snapshot_does_not_admit_a_blank_disk() {
     let mut cluster = with_two_disks_lost();
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
-    add(&mut cluster, 1, 5);
+    add_learner(&mut cluster, 1, 5);
     assert_eq!(
         rejections(&cluster, 1),
         std::slice::from_ref(&too_far_behind)
     );
     take_snapshot(&mut cluster, 1);
-    add(&mut cluster, 1, 5);
+    add_learner(&mut cluster, 1, 5);
     assert_eq!(
         rejections(&cluster, 1),
         [too_far_behind.clone(), too_far_behind]
@@ -331,8 +333,8 @@ fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
     let disk = cluster.stop(1);
     cluster.start(1, disk);
     cluster.run(2_000 * MILLISECOND);
-    lead(&mut cluster, 1);
-    add(&mut cluster, 1, 5);
+    make_leader(&mut cluster, 1);
+    add_learner(&mut cluster, 1, 5);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
     assert_eq!(rejections(&cluster, 1), [too_far_behind]);
 }
@@ -341,18 +343,18 @@ fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
 /// together. It remembers the lost disk's report.
 #[test]
 fn a_leader_trusts_no_report_of_a_lost_disk() {
-    let mut cluster = grown();
+    let mut cluster = cluster_grown_to_five();
     (1..=5).for_each(|node| cluster.cut(4, node));
     cluster.stop(3);
     remove(&mut cluster, 1, 3);
-    add(&mut cluster, 1, 3);
+    add_learner(&mut cluster, 1, 3);
     cluster.run(500 * MILLISECOND);
     cluster.heal();
     cluster.run(500 * MILLISECOND);
-    lead(&mut cluster, 4);
+    make_leader(&mut cluster, 4);
     cluster.stop(2);
     remove(&mut cluster, 4, 2);
-    add(&mut cluster, 4, 2);
+    add_learner(&mut cluster, 4, 2);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
     assert_eq!(rejections(&cluster, 4), [too_far_behind]);
 }
@@ -364,7 +366,7 @@ fn a_leader_trusts_no_report_of_a_lost_disk() {
 /// decide the same slots a second time.
 #[test]
 fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
-    let mut cluster = grown();
+    let mut cluster = cluster_grown_to_five();
     for node in [2, 5] {
         cluster.stop(node);
         remove(&mut cluster, 1, node);
@@ -375,9 +377,9 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
         cluster.run(5 * MILLISECOND);
     }
     cluster.start(6, Vec::new());
-    add(&mut cluster, 1, 6);
+    add_learner(&mut cluster, 1, 6);
     cluster.run(500 * MILLISECOND);
-    change(&mut cluster, 1, vec![MemberChange::Promote(NodeId(6))]);
+    request_change(&mut cluster, 1, vec![MemberChange::Promote(NodeId(6))]);
     cluster.run(500 * MILLISECOND);
     remove(&mut cluster, 1, 3);
     cluster.stop(3);
@@ -385,10 +387,10 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     let disk = cluster.stop(1);
     cluster.start(1, disk);
     cluster.run(2_000 * MILLISECOND);
-    lead(&mut cluster, 1);
+    make_leader(&mut cluster, 1);
     assert_eq!(rejections(&cluster, 1), []);
 
-    add(&mut cluster, 1, 3);
+    add_learner(&mut cluster, 1, 3);
     cluster.run(500 * MILLISECOND);
     let rejected = rejections(&cluster, 1);
     for node in [1, 6] {
@@ -405,18 +407,18 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     }
     let committed = cluster.committed(1);
     for (slot, command) in cluster.committed(4) {
-        let same = committed.iter().find(|(index, _)| *index == slot);
+        let entry_in_slot = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            same.is_none_or(|(_, existing)| *existing == command),
+            entry_in_slot.is_none_or(|(_, existing)| *existing == command),
             "another command in slot {slot}"
         );
     }
     assert_eq!(rejected, [Reason::TooFarBehind { node: NodeId(4) }]);
 }
 
-struct Nowhere;
+struct NullOutlet;
 
-impl Outlet<Message, Event> for Nowhere {
+impl Outlet<Message, Event> for NullOutlet {
     fn message(&mut self, _: NodeId, _: Message) {}
     fn event(&mut self, _: Event) {}
     fn release(&mut self, _: Lsn) {}
@@ -425,7 +427,7 @@ impl Outlet<Message, Event> for Nowhere {
 /// A leader relies on a node's report that it is past a configuration, even if the next change is
 /// pending there.
 #[test]
-fn the_end_of_a_group_is_on_disk_before_it_is_reported() {
+fn the_end_of_a_configuration_is_durable_before_it_is_reported() {
     let options = Options {
         alpha: 2,
         ..Options::default()
@@ -438,13 +440,16 @@ fn the_end_of_a_group_is_on_disk_before_it_is_reported() {
         let chosen = runs.last().map_or(Index::ZERO, Run::last);
         let (from, message) = (NodeId(1), Message::Learn { runs, chosen });
         let input = Input::Receive { from, message };
-        stepper.step(&mut node, Time::ZERO, [input], &mut Nowhere);
+        stepper.step(&mut node, Time::ZERO, [input], &mut NullOutlet);
         let (_, is_forced, _) = stepper.take_records();
         is_forced
     };
-    assert!(!learn(vec![entry(1, &members(&[1, 2, 3, 4]))]));
+    assert!(!learn(vec![membership_entry(1, &members(&[1, 2, 3, 4]))]));
     // The initial members decide slot 2, and other voters decide from slot 5 on.
-    assert!(learn(vec![noop(2), entry(3, &members(&[1, 2, 4]))]));
+    assert!(learn(vec![
+        noop(2),
+        membership_entry(3, &members(&[1, 2, 4]))
+    ]));
 }
 
 /// Restarts node 1 from a snapshot that names no earlier membership, as release 0.1.0 wrote them,
@@ -459,42 +464,42 @@ fn lead_without_history(cluster: &mut Cluster) {
     }
     cluster.start(1, disk);
     cluster.run(2_000 * MILLISECOND);
-    lead(cluster, 1);
+    make_leader(cluster, 1);
 }
 
 #[test]
-fn a_leader_without_the_history_of_members_assumes_a_group_of_all_that_could_mislead() {
+fn a_leader_without_the_history_of_members_assumes_all_uninformed_nodes_voted() {
     let mut cluster = with_two_disks_lost();
     cluster.stop(3);
     lead_without_history(&mut cluster);
-    add(&mut cluster, 1, 5);
+    add_learner(&mut cluster, 1, 5);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
     assert_eq!(
         rejections(&cluster, 1),
         std::slice::from_ref(&too_far_behind)
     );
     // A change that adds no node is not affected.
-    let address = MemberChange::SetContext(NodeId(2), "elsewhere".into());
-    change(&mut cluster, 1, vec![address]);
+    let context_change = MemberChange::SetContext(NodeId(2), "elsewhere".into());
+    request_change(&mut cluster, 1, vec![context_change]);
     assert_eq!(rejections(&cluster, 1), [too_far_behind]);
 }
 
 /// The stopped voter and the new node are two of four, and both phases need three.
 #[test]
 fn a_leader_without_the_history_of_members_adds_a_node_while_one_voter_is_down() {
-    let mut cluster = grown();
+    let mut cluster = cluster_grown_to_five();
     remove(&mut cluster, 1, 4);
     remove(&mut cluster, 1, 5);
     cluster.stop(3);
     lead_without_history(&mut cluster);
-    add(&mut cluster, 1, 6);
+    add_learner(&mut cluster, 1, 6);
     assert_eq!(rejections(&cluster, 1), []);
 }
 
 #[test]
-fn a_node_that_never_voted_is_added_although_earlier_voters_could_mislead() {
+fn a_node_that_never_voted_is_added_although_earlier_voters_are_uninformed() {
     // After its restart, the leader has no report from two of the three initial voters.
-    let mut cluster = grown();
+    let mut cluster = cluster_grown_to_five();
     cluster.stop(3);
     cluster.stop(2);
     cluster.run(500 * MILLISECOND);
@@ -502,24 +507,24 @@ fn a_node_that_never_voted_is_added_although_earlier_voters_could_mislead() {
     let disk = cluster.stop(1);
     cluster.start(1, disk);
     cluster.run(2_000 * MILLISECOND);
-    lead(&mut cluster, 1);
-    add(&mut cluster, 1, 6);
+    make_leader(&mut cluster, 1);
+    add_learner(&mut cluster, 1, 6);
     assert_eq!(rejections(&cluster, 1), []);
 }
 
 /// The three stopped nodes would be a quorum of the group that the leader assumes.
 #[test]
 fn a_leader_without_the_history_of_members_accepts_any_change_that_adds_no_node() {
-    let mut cluster = grown();
+    let mut cluster = cluster_grown_to_five();
     let demotions = [4, 5].map(|node| MemberChange::Demote(NodeId(node)));
-    change(&mut cluster, 1, demotions.into());
+    request_change(&mut cluster, 1, demotions.into());
     cluster.run(500 * MILLISECOND);
     for node in 3..=5 {
         cluster.stop(node);
     }
     lead_without_history(&mut cluster);
-    let address = MemberChange::SetContext(NodeId(2), "elsewhere".into());
-    change(&mut cluster, 1, vec![address]);
+    let context_change = MemberChange::SetContext(NodeId(2), "elsewhere".into());
+    request_change(&mut cluster, 1, vec![context_change]);
     assert_eq!(rejections(&cluster, 1), []);
 }
 
@@ -527,13 +532,13 @@ fn a_leader_without_the_history_of_members_accepts_any_change_that_adds_no_node(
 /// it has the last slots of the former voters.
 #[test]
 fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up() {
-    let mut cluster = Cluster::new(3, narrow());
+    let mut cluster = Cluster::new(3, small_alpha_options());
     cluster.run(500 * MILLISECOND);
-    lead(&mut cluster, 1);
+    make_leader(&mut cluster, 1);
     cluster.stop(2);
     cluster.stop(3);
     let status = cluster.status(1);
-    change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(1))]);
+    request_change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(1))]);
     let prepare = Message::Prepare {
         ballot: Ballot {
             round: status.promised.round + 1,
@@ -546,8 +551,11 @@ fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up(
     cluster.receive(2, 1, prepare);
     assert!(cluster.leaders().is_empty());
 
-    let (first, last) = (status.chosen.0 + 1, status.chosen.0 + narrow().alpha);
-    let mut runs = vec![entry(first, &members(&[2, 3]))];
+    let (first, last) = (
+        status.chosen.0 + 1,
+        status.chosen.0 + small_alpha_options().alpha,
+    );
+    let mut runs = vec![membership_entry(first, &members(&[2, 3]))];
     runs.extend((first + 1..=last).map(noop));
     let chosen = Index(last);
     cluster.receive(2, 1, Message::Learn { runs, chosen });
@@ -562,16 +570,16 @@ fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up(
 /// Nodes 4 and 5 may be a quorum of a configuration that the leader has forgotten.
 #[test]
 fn a_leader_without_the_history_of_members_replaces_no_disk_while_a_member_is_unheard() {
-    let mut cluster = grown();
+    let mut cluster = cluster_grown_to_five();
     let disk = cluster.stop(4);
     lead_without_history(&mut cluster);
     cluster.stop(5);
     remove(&mut cluster, 1, 5);
-    add(&mut cluster, 1, 5);
+    add_learner(&mut cluster, 1, 5);
     let expected = [Reason::TooFarBehind { node: NodeId(4) }];
     assert_eq!(rejections(&cluster, 1), expected);
     cluster.start(4, disk);
     cluster.run(1_000 * MILLISECOND);
-    add(&mut cluster, 1, 5);
+    add_learner(&mut cluster, 1, 5);
     assert_eq!(rejections(&cluster, 1), expected, "no second rejection");
 }

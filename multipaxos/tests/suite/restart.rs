@@ -40,7 +40,7 @@ fn snapshot() -> Record {
 }
 
 /// The entries that a node with these records applies before it receives any message.
-fn applied(records: Vec<Record>) -> Vec<String> {
+fn applied_after_recovery(records: Vec<Record>) -> Vec<String> {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.stop(3);
     cluster.start(3, records);
@@ -60,12 +60,15 @@ fn the_entries_after_a_snapshot_are_recovered_wherever_its_record_is() {
         Record::Chosen { through: Index(2) },
     ];
     let (promise, ballot) = (Record::Promised { ballot: ballot(2) }, ballot(1));
-    let rest = [vec![promise, learned], rewritten.to_vec()].concat();
-    assert_eq!(applied(rest.clone()), ["chosen"]);
+    let later_records = [vec![promise, learned], rewritten.to_vec()].concat();
+    assert_eq!(applied_after_recovery(later_records.clone()), ["chosen"]);
     // The same slot holds an acceptance of an older ballot, which was never chosen.
     let run = entry("lost", ballot);
     let stale = vec![Record::Accepted { ballot, run }];
-    assert_eq!(applied([stale, rest].concat()), ["chosen"]);
+    assert_eq!(
+        applied_after_recovery([stale, later_records].concat()),
+        ["chosen"]
+    );
 }
 
 /// Earlier releases forgot such entries. If all nodes did, the group chose other values in their
@@ -81,11 +84,11 @@ fn a_value_chosen_after_an_old_release_forgot_an_entry_counts() {
     };
     let chosen = Record::Chosen { through: Index(2) };
     let records = [learned, snapshot(), accepted, chosen];
-    assert_eq!(applied(records.to_vec()), ["chosen since"]);
+    assert_eq!(applied_after_recovery(records.to_vec()), ["chosen since"]);
     let [learned, snapshot, accepted, chosen] = records;
     // The snapshot's record has been rewritten again since.
     let records = vec![learned, accepted, snapshot, chosen];
-    assert_eq!(applied(records), ["chosen since"]);
+    assert_eq!(applied_after_recovery(records), ["chosen since"]);
 }
 
 /// A node with a snapshot shortens its log again and again, and starts each time with all that it had.
@@ -105,10 +108,10 @@ fn a_log_is_shortened_and_loses_nothing() {
     cluster.run(second);
     cluster.heal();
     cluster.run(second);
-    let before = cluster.committed(third);
+    let committed_before = cluster.committed(third);
     let manifest = Manifest {
         id: SnapshotId(1),
-        index: Index(before[0].0),
+        index: Index(committed_before[0].0),
         epoch: cluster.status(third).promised.into(),
         members: members(&[1, 2, 3]),
         coming: Vec::new(),
@@ -120,13 +123,13 @@ fn a_log_is_shortened_and_loses_nothing() {
         cluster.start(third, disk.clone());
         cluster.input(third, Input::Reclaim(Lsn(disk.len() as u64 + 1)));
         let committed = cluster.committed(third);
-        assert_eq!(committed.last(), before.last());
+        assert_eq!(committed.last(), committed_before.last());
     }
 }
 
 /// The other members have stopped, so no node could report their removal.
 #[test]
-fn the_last_member_needs_no_former_one() {
+fn the_last_member_restarts_without_the_removed_members() {
     let options = Options {
         alpha: 8,
         ..Options::default()
@@ -157,9 +160,9 @@ fn the_last_member_needs_no_former_one() {
 }
 
 /// Whether slot 2 has been delivered.
-struct Delivered(bool);
+struct DeliveryRecorder(bool);
 
-impl Outlet<Message, Event> for Delivered {
+impl Outlet<Message, Event> for DeliveryRecorder {
     fn message(&mut self, _: NodeId, _: Message) {}
     fn event(&mut self, event: Event) {
         self.0 |= matches!(event, Event::Committed(run) if run.last() == Index(2));
@@ -194,7 +197,10 @@ fn no_value_is_delivered_until_the_value_that_it_replaces_is_gone_from_the_disk(
         let mut disk = vec![snapshot()];
         disk.extend(has_stale_value.then_some(stale));
         disk.push(Record::Promised { ballot: ballot(2) });
-        let (mut stepper, mut delivered) = (Stepper::new(Lsn(disk.len() as u64)), Delivered(false));
+        let (mut stepper, mut delivered) = (
+            Stepper::new(Lsn(disk.len() as u64)),
+            DeliveryRecorder(false),
+        );
         let mut cluster = Cluster::new(3, Options::default());
         cluster.stop(3);
         cluster.start(3, disk);
@@ -205,12 +211,12 @@ fn no_value_is_delivered_until_the_value_that_it_replaces_is_gone_from_the_disk(
         };
         stepper.step(&mut node, Time::ZERO, [input], &mut delivered);
         assert_eq!(delivered.0, !has_stale_value, "{message:?}");
-        let (written, is_forced, _) = stepper.take_records();
+        let (written_lsn, is_forced, _) = stepper.take_records();
         assert!(is_forced || !has_stale_value, "{message:?}");
         stepper.step(
             &mut node,
             Time::ZERO,
-            [Input::Durable(written)],
+            [Input::Durable(written_lsn)],
             &mut delivered,
         );
         assert!(delivered.0, "{message:?}");

@@ -65,7 +65,7 @@ impl ServiceCluster {
     }
 
     /// Passes a node's events to its application, and the application's requests to the node.
-    fn settle(&mut self, node: u16, mut out: Outbox<MultiPaxos>) {
+    fn drive_application(&mut self, node: u16, mut out: Outbox<MultiPaxos>) {
         let application = self.applications.get_mut(&node).expect("it runs");
         loop {
             let events: Vec<_> = self.cluster.events(node).cloned().collect();
@@ -87,14 +87,14 @@ impl ServiceCluster {
         }
     }
 
-    fn run(&mut self, span: Duration) {
-        self.cluster.run(span);
+    fn run(&mut self, duration: Duration) {
+        self.cluster.run(duration);
         for node in 1..=3 {
-            self.settle(node, Outbox::default());
+            self.drive_application(node, Outbox::default());
         }
     }
 
-    fn lead(&mut self, node: u16) {
+    fn campaign(&mut self, node: u16) {
         let (token, to) = (Token(0), Some(NodeId(node)));
         self.cluster
             .ask(node, Request::TransferLeadership { token, to });
@@ -120,11 +120,11 @@ impl ServiceCluster {
         let mut out = Outbox::default();
         let application = self.applications.get_mut(&node).expect("it runs");
         application.service.call(Time::ZERO, call, &mut out);
-        self.settle(node, out);
+        self.drive_application(node, out);
         self.calls
     }
 
-    fn written(&self, node: u16, call: u64) -> Option<(u64, Version)> {
+    fn write_result(&self, node: u16, call: u64) -> Option<(u64, Version)> {
         match self.applications[&node].responses.get(&call) {
             Some(Answer::Done(bytes)) => match Outcome::decode(bytes.clone()) {
                 Ok(Outcome::Written { position, version }) => Some((position, version)),
@@ -140,44 +140,47 @@ impl ServiceCluster {
 /// the first result.
 #[test]
 fn a_command_tried_again_at_the_next_leader_is_executed_once() {
-    let mut served = ServiceCluster::new(Limits::default());
-    served.lead(1);
-    served.run(10 * MILLISECOND);
-    served.call(1, 0, "");
-    served.run(10 * MILLISECOND);
-    served.cluster.cut(1, 3);
-    served.call(1, 1, "x");
-    served.run(MILLISECOND);
-    served.cluster.stop(1);
-    let before = served.cluster.status(2).chosen;
-    served.lead(2);
-    served.run(2 * MILLISECOND);
-    assert_eq!(served.cluster.leaders(), [2]);
+    let mut services = ServiceCluster::new(Limits::default());
+    services.campaign(1);
+    services.run(10 * MILLISECOND);
+    services.call(1, 0, "");
+    services.run(10 * MILLISECOND);
+    services.cluster.cut(1, 3);
+    services.call(1, 1, "x");
+    services.run(MILLISECOND);
+    services.cluster.stop(1);
+    let chosen_before = services.cluster.status(2).chosen;
+    services.campaign(2);
+    services.run(2 * MILLISECOND);
+    assert_eq!(services.cluster.leaders(), [2]);
     assert_eq!(
-        served.cluster.status(2).chosen,
-        before,
+        services.cluster.status(2).chosen,
+        chosen_before,
         "recovered, not chosen"
     );
-    let retry = served.call(2, 1, "x");
-    assert_eq!(served.written(2, retry), None);
-    served.run(10 * MILLISECOND);
+    let retry = services.call(2, 1, "x");
+    assert_eq!(services.write_result(2, retry), None);
+    services.run(10 * MILLISECOND);
     assert_eq!(
-        served.cluster.status(2).chosen,
-        Index(before.0 + 2),
+        services.cluster.status(2).chosen,
+        Index(chosen_before.0 + 2),
         "it stands there twice"
     );
-    let first = (before.0 + 1, Version(1));
+    let first_result = (chosen_before.0 + 1, Version(1));
     assert_eq!(
-        served.written(2, retry),
-        Some(first),
+        services.write_result(2, retry),
+        Some(first_result),
         "where it took effect"
     );
-    let third = served.call(2, 1, "x");
-    served.run(10 * MILLISECOND);
-    assert_eq!(served.written(2, third), Some(first));
-    let next = served.call(2, 2, "y");
-    served.run(10 * MILLISECOND);
-    assert_eq!(served.written(2, next), Some((before.0 + 4, Version(2))));
+    let third_call = services.call(2, 1, "x");
+    services.run(10 * MILLISECOND);
+    assert_eq!(services.write_result(2, third_call), Some(first_result));
+    let next_call = services.call(2, 2, "y");
+    services.run(10 * MILLISECOND);
+    assert_eq!(
+        services.write_result(2, next_call),
+        Some((chosen_before.0 + 4, Version(2)))
+    );
 }
 
 /// MP-17: a snapshot holds exactly the state at its index, including sessions, although its bytes
@@ -188,20 +191,24 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
         snapshot_bytes: 60,
         ..Limits::default()
     };
-    let mut served = ServiceCluster::new(limits);
-    served.lead(1);
-    served.run(10 * MILLISECOND);
-    served.call(1, 0, "");
-    served.run(10 * MILLISECOND);
+    let mut services = ServiceCluster::new(limits);
+    services.campaign(1);
+    services.run(10 * MILLISECOND);
+    services.call(1, 0, "");
+    services.run(10 * MILLISECOND);
     for (sequence, value) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
-        served.call(1, sequence, value);
+        services.call(1, sequence, value);
         // The next command is in flight while this one is applied.
-        served.run(MILLISECOND);
+        services.run(MILLISECOND);
     }
-    served.call(1, 4, "d");
-    served.run(10 * MILLISECOND);
-    let applied = served.applications[&2].service.applied();
-    let orders = &mut served.applications.get_mut(&2).expect("it runs").snapshots;
+    services.call(1, 4, "d");
+    services.run(10 * MILLISECOND);
+    let applied = services.applications[&2].service.applied();
+    let orders = &mut services
+        .applications
+        .get_mut(&2)
+        .expect("it runs")
+        .snapshots;
     assert_eq!(orders.len(), 1, "another waits for this one");
     let Some(SnapshotOrder::Keep { manifest, chunks }) = orders.pop() else {
         panic!("{orders:?}");
@@ -212,8 +219,9 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
         applied
     );
     let chunks: Vec<Bytes> = chunks.collect();
-    let label = Index::take(&mut Decoder::new(chunks[0].clone())).expect("it begins with that");
-    assert_eq!(label, manifest.index);
+    let snapshot_index =
+        Index::take(&mut Decoder::new(chunks[0].clone())).expect("it begins with that");
+    assert_eq!(snapshot_index, manifest.index);
 
     let mut restored = LogService::new(NodeId(3), KeyValue::default(), limits);
     let mut out = Outbox::<MultiPaxos>::default();
@@ -223,9 +231,9 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
     assert_eq!(restored.applied(), manifest.index);
     assert_ne!(
         restored.machine(),
-        served.applications[&2].service.machine()
+        services.applications[&2].service.machine()
     );
-    for event in served.cluster.events(2) {
+    for event in services.cluster.events(2) {
         let consensus_core::contract::replicated_log::Event::Committed(run) = event else {
             continue;
         };
@@ -234,7 +242,7 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
             restored.event(Time::ZERO, event, &mut out);
         }
     }
-    let service = &served.applications[&2].service;
+    let service = &services.applications[&2].service;
     assert_eq!(restored.machine(), service.machine());
     // State and sessions byte for byte.
     assert!(restored.frozen().eq(service.frozen()));
@@ -242,31 +250,31 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
 
 /// The leader applies `change` to itself, and responds to its operator. It has stepped down by the
 /// time the others have all entries that its own disk helped to decide.
-fn a_leader_responds_after(change: impl FnOnce(NodeId) -> MemberChange) {
+fn assert_leader_responds_after(change: impl FnOnce(NodeId) -> MemberChange) {
     let options = Options {
         alpha: 8,
         ..Options::default()
     };
-    let mut served = ServiceCluster::with_options(options, Limits::default());
-    served.run(1_000 * MILLISECOND);
-    let leader = served.cluster.leaders()[0];
+    let mut services = ServiceCluster::with_options(options, Limits::default());
+    services.run(1_000 * MILLISECOND);
+    let leader = services.cluster.leaders()[0];
     let change = Manage::Change(vec![change(NodeId(leader))]);
     let (id, mut out) = (CallId(9), Outbox::default());
-    let application = served.applications.get_mut(&leader).expect("it runs");
+    let application = services.applications.get_mut(&leader).expect("it runs");
     application.service.manage(Time::ZERO, id, change, &mut out);
-    served.settle(leader, out);
-    served.run(1_000 * MILLISECOND);
-    assert_ne!(served.cluster.leaders(), [leader]);
-    let response = served.applications[&leader].responses.get(&id.0);
+    services.drive_application(leader, out);
+    services.run(1_000 * MILLISECOND);
+    assert_ne!(services.cluster.leaders(), [leader]);
+    let response = services.applications[&leader].responses.get(&id.0);
     assert!(matches!(response, Some(Answer::Done(_))), "{response:?}");
 }
 
 #[test]
 fn a_leader_that_removes_itself_reports_completion() {
-    a_leader_responds_after(MemberChange::Remove);
+    assert_leader_responds_after(MemberChange::Remove);
 }
 
 #[test]
 fn a_leader_that_demotes_itself_reports_completion() {
-    a_leader_responds_after(MemberChange::Demote);
+    assert_leader_responds_after(MemberChange::Demote);
 }

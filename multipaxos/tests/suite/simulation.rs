@@ -11,7 +11,7 @@ use consensus_core::{
 use multipaxos::MultiPaxos;
 use std::time::Duration;
 
-fn replay(outcome: &Outcome) -> String {
+fn replay_hint(outcome: &Outcome) -> String {
     format!(
         "{:?}\nreplay with: cargo xtask sim --algorithm multipaxos --seed {}",
         outcome.violation, outcome.seed
@@ -33,7 +33,7 @@ pub(crate) fn enable_churn(options: &mut multipaxos::Options) {
 }
 
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
-fn operated(options: &mut multipaxos::Options, may_quiesce: bool) {
+fn tune_for_operator(options: &mut multipaxos::Options, may_quiesce: bool) {
     // Each change costs α no-ops.
     options.alpha = 2 + options.alpha % 30;
     if may_quiesce {
@@ -45,12 +45,16 @@ fn operated(options: &mut multipaxos::Options, may_quiesce: bool) {
 /// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
 #[test]
 fn nodes_may_be_replaced_under_faults() {
-    replacements_keep_every_guarantee::<MultiPaxos>(OperatorTasks::ReplaceNodes, 0..300, operated);
+    replacements_keep_every_guarantee::<MultiPaxos>(
+        OperatorTasks::ReplaceNodes,
+        0..300,
+        tune_for_operator,
+    );
     // These seeds also evict entries from memory.
     replacements_keep_every_guarantee::<MultiPaxos>(
         OperatorTasks::ReplaceNodes,
         10_080..10_100,
-        operated,
+        tune_for_operator,
     );
 }
 
@@ -58,7 +62,7 @@ fn nodes_may_be_replaced_under_faults() {
 #[test]
 fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
     let adjust = |options: &mut multipaxos::Options, may_quiesce| {
-        operated(options, may_quiesce);
+        tune_for_operator(options, may_quiesce);
         // The group needs the votes of all others meanwhile.
         (options.unrest.every, options.learners) = (0, 0);
         (options.phase1, options.phase2) = (None, None);
@@ -67,11 +71,11 @@ fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
 }
 
 /// A leader without a quorum notices within three and a half rounds, and others campaign after two.
-/// In between, only the lease keeps its reads fresh. The lease lasts `halves` half rounds.
-fn leased(options: &mut multipaxos::Options, halves: u32) {
+/// In between, only the lease keeps its reads fresh. The lease lasts `half_rounds` half rounds.
+fn enable_lease(options: &mut multipaxos::Options, half_rounds: u32) {
     options.heartbeat = Duration::from_millis(100);
     options.campaign = Duration::ZERO..=Duration::from_millis(5);
-    options.lease = Some(options.heartbeat * halves / 2);
+    options.lease = Some(options.heartbeat * half_rounds / 2);
 }
 
 /// Clocks run too fast and too slow, as far as leases allow for, nodes pause, links fail and leaders
@@ -88,14 +92,15 @@ fn reads_from_a_lease_are_fresh_while_clocks_are_off() {
         ],
         ..Settings::default()
     };
-    let mut skewed = 0;
+    let mut skew_faults = 0;
     for seed in 0..150 {
-        let leased = |options: &mut multipaxos::Options| leased(options, 4 + seed as u32 % 20);
-        let outcome = run_with::<MultiPaxos>(seed, &settings, &leased, None);
-        assert!(outcome.violation.is_none(), "{}", replay(&outcome));
-        skewed += outcome.faults.get(&FaultKind::Skew).copied().unwrap_or(0);
+        let configure_lease =
+            |options: &mut multipaxos::Options| enable_lease(options, 4 + seed as u32 % 20);
+        let outcome = run_with::<MultiPaxos>(seed, &settings, &configure_lease, None);
+        assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
+        skew_faults += outcome.faults.get(&FaultKind::Skew).copied().unwrap_or(0);
     }
-    assert!(skewed > 300, "few clocks were off: {skewed}");
+    assert!(skew_faults > 300, "few clocks were off: {skew_faults}");
 }
 
 #[cfg(feature = "faults")]
@@ -110,7 +115,7 @@ mod planted {
     /// is asked between its successor's first write and the moment at which it notices that it
     /// reaches no quorum: leases are left to their scenarios (`testdata/mp10_*`), because finding
     /// it takes about 700 seeds.
-    const fn bound(fault: PlantedBug) -> Option<u64> {
+    const fn seed_budget(fault: PlantedBug) -> Option<u64> {
         match fault {
             PlantedBug::PromiseBeforeDisk => Some(20),
             PlantedBug::TrimmedSaysNothing | PlantedBug::ChosenUnverified => Some(300),
@@ -136,11 +141,11 @@ mod planted {
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let Some(seeds) = bound(fault) else {
+            let Some(seeds) = seed_budget(fault) else {
                 continue;
             };
             // These bugs need many elections or membership changes.
-            let changes = matches!(
+            let needs_churn = matches!(
                 fault,
                 PlantedBug::OnePromiseForAll
                     | PlantedBug::ChangeInForceAtOnce
@@ -148,7 +153,7 @@ mod planted {
             );
             let plant = |options: &mut Options| {
                 options.fault = Some(fault);
-                if changes {
+                if needs_churn {
                     enable_churn(options);
                 }
             };

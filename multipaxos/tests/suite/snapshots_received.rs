@@ -61,7 +61,7 @@ impl Service<MultiPaxos> for Disk {
     }
 }
 
-async fn both_are_restored(placement: Placement) {
+async fn assert_both_snapshots_are_restored(placement: Placement) {
     let options = Options {
         placement,
         status_every: Duration::ZERO,
@@ -99,9 +99,9 @@ async fn both_are_restored(placement: Placement) {
         &Default::default(),
     );
     let node = node.expect("it starts");
-    let until = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while disk.lock().0.len() > 1 || disk.lock().1.len() < 2 {
-        assert!(Instant::now() < until, "{:?}", disk.lock());
+        assert!(Instant::now() < deadline, "{:?}", disk.lock());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(*disk.lock(), (vec![both_ids[1]], both_ids.to_vec()));
@@ -110,6 +110,6 @@ async fn both_are_restored(placement: Placement) {
 
 #[tokio::test]
 async fn an_older_snapshot_stays_until_it_is_restored() {
-    both_are_restored(Placement::Together).await;
-    both_are_restored(Placement::Apart).await;
+    assert_both_snapshots_are_restored(Placement::Together).await;
+    assert_both_snapshots_are_restored(Placement::Apart).await;
 }

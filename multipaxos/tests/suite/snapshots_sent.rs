@@ -27,7 +27,7 @@ fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
     };
     let mut transfer = Transfer::<MultiPaxos>::start(&options, 0);
     transfer.disconnect();
-    let second = transfer.commit(300, 1);
+    let second_snapshot = transfer.commit(300, 1);
     transfer.complete();
     transfer.connect();
     transfer.take_offers();
@@ -36,8 +36,11 @@ fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
         transfer.reclaim();
     }
     assert_eq!(transfer.take_offers(), []);
-    assert_eq!(transfer.log(transfer.follower).commit, second.index);
-    assert_eq!(transfer.log(transfer.leader).base, second.index);
+    assert_eq!(
+        transfer.log(transfer.follower).commit,
+        second_snapshot.index
+    );
+    assert_eq!(transfer.log(transfer.leader).base, second_snapshot.index);
 }
 
 /// A replica makes no progress while it restores a snapshot.

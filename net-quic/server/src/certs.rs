@@ -21,15 +21,15 @@ use std::{
 };
 
 /// Certificates are backdated by this much to tolerate clock skew between machines.
-const CLOCK_ALLOWANCE: Duration = Duration::from_secs(3600);
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3600);
 
 /// Tells the operator how nodes pick up changed files.
-const READ_BY: &str =
+const RELOAD_HINT: &str =
     "The `node` command reads new files on SIGHUP, a program with a `ClusterDir` within an hour";
 
 /// Staging directory for new files until all are in place. If it exists at the start, an
 /// interrupted command left it.
-const UNFINISHED: &str = ".xtask-certs-unfinished";
+const STAGING_DIR: &str = ".xtask-certs-unfinished";
 
 /// The files of one identity.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,7 +69,7 @@ pub fn write(
     authority.save(directory)?;
     let now = SystemTime::now();
     for role in roles(nodes) {
-        let identity = authority.issue_between(role, now - CLOCK_ALLOWANCE, now + validity)?;
+        let identity = authority.issue_between(role, now - CLOCK_SKEW_ALLOWANCE, now + validity)?;
         let files = Files::of(role, directory);
         identity.save(&files.certificate, &files.key)?;
     }
@@ -113,7 +113,7 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
         .with_context(|| format!("cannot create {}", directory.display()))
         .map_err(refused)?;
     let cluster = ClusterId(rand::random());
-    fill(directory, cluster, flags.nodes, validity).map_err(refused)?;
+    create_files(directory, cluster, flags.nodes, validity).map_err(refused)?;
     crate::output::showln!("cluster  {cluster}");
     crate::output::showln!("authority  {}", directory.join("ca.pem").display());
     for node in 1..=flags.nodes {
@@ -136,14 +136,14 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
 
 /// Creates all files in a staging directory, then copies them into place. Never overwrites a file:
 /// a node's directory has no `ca.key` to mark it as in use, and its private key would be lost.
-fn fill(
+fn create_files(
     directory: &Path,
     cluster: ClusterId,
     nodes: u16,
     validity: Duration,
 ) -> anyhow::Result<()> {
-    let unfinished = directory.join(UNFINISHED);
-    roll_back(&unfinished, directory)?;
+    let staging_dir = directory.join(STAGING_DIR);
+    roll_back(&staging_dir, directory)?;
     let files = roles(nodes).map(|role| Files::of(role, directory));
     let mut files = files.flat_map(|files| [files.authority, files.certificate, files.key]);
     if let Some(file) = files.find(|file| file.exists()) {
@@ -153,26 +153,26 @@ fn fill(
             file.display()
         )));
     }
-    let private = fs::DirBuilder::new().mode(0o700).create(&unfinished);
-    private.with_context(|| format!("cannot create {}", unfinished.display()))?;
-    let placed = write(&unfinished, cluster, nodes, validity).and_then(|()| {
-        let entries = fs::read_dir(&unfinished)?;
+    let create_result = fs::DirBuilder::new().mode(0o700).create(&staging_dir);
+    create_result.with_context(|| format!("cannot create {}", staging_dir.display()))?;
+    let install_result = write(&staging_dir, cluster, nodes, validity).and_then(|()| {
+        let entries = fs::read_dir(&staging_dir)?;
         let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
         let mut names = names.collect::<Result<Vec<_>, _>>()?;
         // Copy `ca.key` last. Until it is in place, an interrupted command can be repeated.
         names.sort_by_key(|name| name == "ca.key");
         for name in names {
             let file = directory.join(&name);
-            copy_new(&unfinished.join(&name), &file)
+            copy_new(&staging_dir.join(&name), &file)
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
         Ok(())
     });
-    match placed {
-        Ok(()) => Ok(fs::remove_dir_all(&unfinished)?),
+    match install_result {
+        Ok(()) => Ok(fs::remove_dir_all(&staging_dir)?),
         Err(error) => {
             // The next attempt removes anything that is left.
-            let _ = roll_back(&unfinished, directory);
+            let _ = roll_back(&staging_dir, directory);
             Err(error)
         }
     }
@@ -191,26 +191,27 @@ fn copy_new(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Rolls back an interrupted command: removes the files in `directory` that equal, or are a prefix of,
-/// their copy in `unfinished`.
-fn roll_back(unfinished: &Path, directory: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(unfinished) {
+/// their copy in `staging_dir`.
+fn roll_back(staging_dir: &Path, directory: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(staging_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
     for entry in entries {
         let entry = entry?;
         let (contents, file) = (fs::read(entry.path())?, directory.join(entry.file_name()));
-        if fs::read(&file).is_ok_and(|placed| contents.starts_with(&placed)) {
+        if fs::read(&file).is_ok_and(|installed_contents| contents.starts_with(&installed_contents))
+        {
             fs::remove_file(&file)?;
         }
     }
-    fs::remove_dir_all(unfinished)
+    fs::remove_dir_all(staging_dir)
 }
 
 /// Locks a directory against concurrent certificate changes by [`ClusterCa::renew`],
 /// [`ClusterCa::replace`] and this command, until the result is dropped. Takes no lock if the file
 /// system lacks locking, or in a node's data directory, which the node keeps locked while it runs.
-fn lock(directory: &Path) -> Option<File> {
+fn lock_directory(directory: &Path) -> Option<File> {
     if directory.join("lock").exists() {
         return None;
     }
@@ -220,7 +221,7 @@ fn lock(directory: &Path) -> Option<File> {
 
 /// Issues the identity of a node that has none in `directory`.
 fn add_node(directory: &Path, node: NodeId, validity: Duration) -> anyhow::Result<u8> {
-    let _locked = lock(directory);
+    let _lock = lock_directory(directory);
     let authority = ClusterCa::load(directory).map_err(refused)?;
     let files = Files::of(Role::Node(node), directory);
     let exists = |file: &&PathBuf| file.exists() || file.is_symlink();
@@ -231,9 +232,11 @@ fn add_node(directory: &Path, node: NodeId, validity: Duration) -> anyhow::Resul
         )));
     }
     let now = SystemTime::now();
-    let issued = authority.issue_between(Role::Node(node), now - CLOCK_ALLOWANCE, now + validity);
-    let saved = issued.and_then(|identity| identity.save(&files.certificate, &files.key));
-    saved.map_err(refused)?;
+    let issue_result =
+        authority.issue_between(Role::Node(node), now - CLOCK_SKEW_ALLOWANCE, now + validity);
+    let save_result =
+        issue_result.and_then(|identity| identity.save(&files.certificate, &files.key));
+    save_result.map_err(refused)?;
     crate::output::showln!("node {node}  {}", files.certificate.display());
     crate::output::eshowln!("copy node-{node}.pem, node-{node}.key and ca.pem to the node");
     Ok(DONE)
@@ -243,7 +246,7 @@ fn add_node(directory: &Path, node: NodeId, validity: Duration) -> anyhow::Resul
 fn renew(directory: &Path, validity: Duration) -> anyhow::Result<u8> {
     let authority = ClusterCa::load(directory).map_err(refused)?;
     let listing = Listing::of(directory)?;
-    let mut failed = Vec::new();
+    let mut failures = Vec::new();
     for file in &listing.with_keys {
         match authority.renew(file, &file.with_extension("key"), validity) {
             Ok(name) => crate::output::showln!("{}  {}", name.role, file.display()),
@@ -251,7 +254,7 @@ fn renew(directory: &Path, validity: Duration) -> anyhow::Result<u8> {
             Err(error @ NetError::ClockBehind { .. }) => return Err(refused(error)),
             Err(error) => {
                 let (file, error) = (file.display().to_string(), error.to_string());
-                failed.push(match error.contains(&file) {
+                failures.push(match error.contains(&file) {
                     true => error,
                     false => format!("{file}: {error}"),
                 });
@@ -265,13 +268,13 @@ fn renew(directory: &Path, validity: Duration) -> anyhow::Result<u8> {
             file.display()
         );
     }
-    if !failed.is_empty() {
-        return Err(refusal(failed.join("; ")));
+    if !failures.is_empty() {
+        return Err(refusal(failures.join("; ")));
     }
     crate::output::eshowln!(
-        "certificates expire in {} days; copy them to their machines. {READ_BY}",
+        "certificates expire in {} days; copy them to their machines. {RELOAD_HINT}",
         validity.as_secs() / (24 * 3600)
     );
-    authority::after_renewal(directory)?;
+    authority::print_next_rotation_step(directory)?;
     Ok(DONE)
 }

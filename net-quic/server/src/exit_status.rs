@@ -26,8 +26,8 @@ impl fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 /// Wraps a message in a [`Refusal`].
-pub fn refusal(sentence: impl Into<String>) -> anyhow::Error {
-    anyhow::Error::new(Refusal(sentence.into()))
+pub fn refusal(message: impl Into<String>) -> anyhow::Error {
+    anyhow::Error::new(Refusal(message.into()))
 }
 
 /// Turns any error into a [`Refusal`], with its causes in the one line.
@@ -58,8 +58,8 @@ pub fn status(result: anyhow::Result<u8>) -> ExitCode {
         Ok(status) => ExitCode::from(status),
         Err(error) => {
             crate::output::eshowln!("error: {}", one_line(&error));
-            let refused = error.chain().any(|cause| cause.is::<Refusal>());
-            ExitCode::from(if refused { REFUSED } else { FAILED })
+            let is_refusal = error.chain().any(|cause| cause.is::<Refusal>());
+            ExitCode::from(if is_refusal { REFUSED } else { FAILED })
         }
     };
     crate::stderr_queue::flush();

@@ -29,7 +29,7 @@ use tokio::{
 };
 
 /// Whether the command has installed its own handlers for SIGINT and SIGTERM.
-static IS_HANDLED: AtomicBool = AtomicBool::new(false);
+static HANDLERS_INSTALLED: AtomicBool = AtomicBool::new(false);
 
 /// The signals that end a command.
 struct StopSignals {
@@ -59,7 +59,7 @@ impl StopSignals {
             hangup: None,
         };
         // Set this last, or a signal in between would be lost.
-        IS_HANDLED.store(true, SeqCst);
+        HANDLERS_INSTALLED.store(true, SeqCst);
         Ok(signals)
     }
 
@@ -82,7 +82,10 @@ impl StopSignals {
     }
 
     /// Waits for `work`, which returns the exit status. A signal drops it.
-    async fn interrupt(&mut self, work: Boxed<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
+    async fn run_until_signal(
+        &mut self,
+        work: BoxedFuture<'_, anyhow::Result<u8>>,
+    ) -> anyhow::Result<u8> {
         tokio::select! {
             // Do not begin the work if a signal has arrived already.
             biased;
@@ -115,7 +118,7 @@ fn survives_hangup(shell: &mut Command) -> bool {
 }
 
 /// A runtime whose one thread receives signals while the command's own thread blocks.
-fn background() -> anyhow::Result<Runtime> {
+fn background_runtime() -> anyhow::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build();
     runtime.context("starting the runtime")
@@ -131,11 +134,11 @@ pub fn emulate_default_actions() -> anyhow::Result<Option<Runtime>> {
     if process::id() != 1 {
         return Ok(None);
     }
-    let runtime = background()?;
+    let runtime = background_runtime()?;
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let mut received = runtime.block_on(async { signal(kind) })?;
+        let mut signal_stream = runtime.block_on(async { signal(kind) })?;
         runtime.spawn(async move {
-            if received.recv().await.is_some() && !IS_HANDLED.load(SeqCst) {
+            if signal_stream.recv().await.is_some() && !HANDLERS_INSTALLED.load(SeqCst) {
                 // The status with which shells report a process that a signal has killed.
                 process::exit(128 + kind.as_raw_value());
             }
@@ -157,7 +160,7 @@ impl ReloadRequests {
     /// # Errors
     /// If the signal cannot be handled.
     pub fn install() -> anyhow::Result<Self> {
-        let runtime = background()?;
+        let runtime = background_runtime()?;
         Ok(Self {
             hangup: runtime.block_on(async { signal(SignalKind::hangup()) })?,
             _runtime: runtime,
@@ -206,7 +209,7 @@ impl Handler {
     /// # Errors
     /// Those of `work`.
     pub fn step(&mut self, work: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
-        let interruptible = self.signals.interrupt(boxed(work));
+        let interruptible = self.signals.run_until_signal(boxed(work));
         self.runtime.block_on(boxed(interruptible))
     }
 
@@ -249,7 +252,7 @@ impl Handler {
 /// If the signals cannot be handled.
 pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
     let stopped = Arc::new(AtomicBool::new(false));
-    let runtime = background()?;
+    let runtime = background_runtime()?;
     // Install the handlers now, not only once the task runs.
     let mut signals = runtime.block_on(async { StopSignals::new() })?;
     let stop = Arc::clone(&stopped);
@@ -278,11 +281,11 @@ pub async fn computed<T: Send + 'static>(
     receiver.await.context("a computation panicked")
 }
 
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Erases a future's type. Tokio instantiates `block_on` six times per future type, which for this
 /// program's largest futures is more code than the futures themselves.
-pub fn boxed<'a, T>(future: impl Future<Output = T> + 'a) -> Boxed<'a, T> {
+pub fn boxed<'a, T>(future: impl Future<Output = T> + 'a) -> BoxedFuture<'a, T> {
     Box::pin(future)
 }
 
@@ -290,9 +293,9 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + 'a) -> Boxed<'a, T> {
 ///
 /// # Errors
 /// Those of `work`; and when the signals cannot be handled.
-pub async fn unless_stopped(work: Boxed<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
+pub async fn unless_stopped(work: BoxedFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
     // Install the handlers first: the work may write keys before its first await.
-    StopSignals::new()?.interrupt(work).await
+    StopSignals::new()?.run_until_signal(work).await
 }
 
 #[cfg(test)]
@@ -303,13 +306,13 @@ mod tests {
 
     #[test]
     fn a_command_that_ends_does_not_wait_for_its_computation() {
-        let (_release, released) = mpsc::channel::<()>();
+        let (_release_tx, release_rx) = mpsc::channel::<()>();
         let is_finished = Arc::new(AtomicBool::new(false));
         let finished_flag = Arc::clone(&is_finished);
         let handler = Handler::install().expect("signals can be handled");
         let status = handler.run(async {
             let work = move || {
-                let _ = released.recv_timeout(Duration::from_secs(20));
+                let _ = release_rx.recv_timeout(Duration::from_secs(20));
                 finished_flag.store(true, SeqCst);
             };
             tokio::select! {

@@ -84,9 +84,11 @@ pub fn execute<R: Registry>(command: &Command) -> anyhow::Result<u8> {
         Command::Certs(flags) => certs::run(flags),
         Command::Init(flags) => operate::init::<R>(flags),
         Command::Inspect(flags) => operate::inspect(flags),
-        Command::Kv(flags) => supported::kv::<R>(flags).and_then(|()| operate::kv::<R>(flags)),
+        Command::Kv(flags) => {
+            supported::check_kv::<R>(flags).and_then(|()| operate::kv::<R>(flags))
+        }
         Command::Members(flags) => {
-            supported::members::<R>(flags).and_then(|()| operate::members(flags))
+            supported::check_members::<R>(flags).and_then(|()| operate::members(flags))
         }
         Command::Checksum(flags) => operate::checksum(flags),
         Command::Backup(flags) => operate::backup(flags),

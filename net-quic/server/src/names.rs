@@ -3,12 +3,12 @@
 /// The entry of `names` that a word means, exactly or in another common spelling.
 pub fn known<'a>(word: &str, names: &[&'a str]) -> Option<&'a str> {
     let exact = names.iter().find(|name| **name == word);
-    let find_similar = || names.iter().find(|name| plain(name) == plain(word));
+    let find_similar = || names.iter().find(|name| normalize(name) == normalize(word));
     exact.or_else(find_similar).copied()
 }
 
 /// A name without the differences between usual spellings: `Multi-Paxos`, `2PC`, `two-phase commit`.
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     let letters = name.chars().filter(|character| character.is_alphanumeric());
     let name: String = letters.flat_map(char::to_lowercase).collect();
     let name = name.trim_end_matches("commit");

@@ -13,7 +13,7 @@ use std::{
 };
 
 /// How often a line is written when standard error is not a terminal.
-const LINE_EVERY: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Progress of one long action.
 pub struct Progress {
@@ -27,7 +27,7 @@ impl Progress {
     /// Begins the action `label` with `total` steps of `unit` (such as `seeds`).
     pub fn new(label: impl Into<String>, total: u64, unit: &str) -> Self {
         let label = label.into();
-        let bar = Terminal::of_errors().has_bars.then(|| {
+        let bar = Terminal::of_stderr().supports_progress_bars.then(|| {
             let bar =
                 ProgressBar::with_draw_target(Some(total), ProgressDrawTarget::stderr_with_hz(8));
             let template =
@@ -56,7 +56,7 @@ impl Progress {
                 bar.set_position(position);
                 bar.set_message(message.to_owned());
             }
-            None if self.printed_at.elapsed() >= LINE_EVERY => {
+            None if self.printed_at.elapsed() >= REPORT_INTERVAL => {
                 self.printed_at = Instant::now();
                 crate::output::eshowln!("{}: {position}/{} {message}", self.label, self.total);
             }
@@ -76,14 +76,14 @@ impl Progress {
 /// Reports the current step of an operation every few seconds, even while the operation is blocked.
 /// An operation that finishes within seconds prints nothing. Dropping it ends the reports.
 pub struct Activity {
-    steps: Option<mpsc::Sender<String>>,
+    step_tx: Option<mpsc::Sender<String>>,
     reporter: Option<JoinHandle<()>>,
 }
 
 impl Activity {
     /// Begins the operation `name` with its first step.
     pub fn begin(name: &'static str, step: impl Display) -> Self {
-        Self::with_output(LINE_EVERY, step.to_string(), move |step, elapsed| {
+        Self::with_output(REPORT_INTERVAL, step.to_string(), move |step, elapsed| {
             crate::output::eshowln!("{name}: {step} ({} s)", elapsed.as_secs());
         })
     }
@@ -93,24 +93,25 @@ impl Activity {
         mut step: String,
         output: impl Fn(&str, Duration) + Send + 'static,
     ) -> Self {
-        let (steps, received) = mpsc::channel();
+        let (step_tx, step_rx) = mpsc::channel();
         let report = move || {
             let started_at = Instant::now();
-            let mut due = started_at + interval;
+            let mut next_report_at = started_at + interval;
             loop {
-                match received.recv_timeout(due.saturating_duration_since(Instant::now())) {
+                match step_rx.recv_timeout(next_report_at.saturating_duration_since(Instant::now()))
+                {
                     Ok(next) => step = next,
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
-                if Instant::now() >= due {
+                if Instant::now() >= next_report_at {
                     output(&step, started_at.elapsed());
-                    due = Instant::now() + interval;
+                    next_report_at = Instant::now() + interval;
                 }
             }
         };
         Self {
-            steps: Some(steps),
+            step_tx: Some(step_tx),
             // The operation works without reports too.
             reporter: thread::Builder::new().spawn(report).ok(),
         }
@@ -118,20 +119,23 @@ impl Activity {
 
     /// Replaces the current step.
     pub fn step(&self, step: impl Display) {
-        if let Some(steps) = &self.steps {
-            let _ = steps.send(step.to_string());
+        if let Some(step_tx) = &self.step_tx {
+            let _ = step_tx.send(step.to_string());
         }
     }
 }
 
 /// Returns a function that reports how many of `total` groups `command` has changed. The reports
 /// start with its first call and end when it is dropped. A single group needs none.
-pub(crate) fn count_groups(command: &'static str, total: usize) -> impl Fn(usize) + Sync {
+pub(crate) fn group_progress_reporter(
+    command: &'static str,
+    total: usize,
+) -> impl Fn(usize) + Sync {
     let activity = OnceLock::new();
-    move |done| {
+    move |groups_changed| {
         if total > 1 {
             let activity = activity.get_or_init(|| Activity::begin(command, "starting"));
-            activity.step(format_args!("{done} of {total} groups changed"));
+            activity.step(format_args!("{groups_changed} of {total} groups changed"));
         }
     }
 }
@@ -139,7 +143,7 @@ pub(crate) fn count_groups(command: &'static str, total: usize) -> impl Fn(usize
 impl Drop for Activity {
     fn drop(&mut self) {
         // Wait for the thread, so that no report follows the result or the error.
-        self.steps = None;
+        self.step_tx = None;
         if let Some(reporter) = self.reporter.take() {
             let _ = reporter.join();
         }
@@ -151,22 +155,22 @@ mod tests {
     use super::*;
 
     fn activity(interval: Duration) -> (Activity, mpsc::Receiver<String>) {
-        let (lines, printed) = mpsc::channel();
-        let output = move |step: &str, _| drop(lines.send(step.to_owned()));
+        let (line_tx, line_rx) = mpsc::channel();
+        let output = move |step: &str, _| drop(line_tx.send(step.to_owned()));
         let activity = Activity::with_output(interval, "first".to_owned(), output);
-        (activity, printed)
+        (activity, line_rx)
     }
 
     #[test]
     fn a_blocked_operation_repeats_its_step_and_a_quick_one_prints_nothing() {
-        let (blocked, printed) = activity(Duration::from_millis(1));
-        assert!(printed.iter().take(2).eq(["first", "first"]));
+        let (blocked, line_rx) = activity(Duration::from_millis(1));
+        assert!(line_rx.iter().take(2).eq(["first", "first"]));
         blocked.step("second");
-        assert!(printed.iter().any(|line| line == "second"));
+        assert!(line_rx.iter().any(|line| line == "second"));
 
-        let (quick, printed) = activity(Duration::from_secs(3600));
+        let (quick, line_rx) = activity(Duration::from_secs(3600));
         quick.step("second");
         drop(quick);
-        assert_eq!(printed.iter().count(), 0);
+        assert_eq!(line_rx.iter().count(), 0);
     }
 }

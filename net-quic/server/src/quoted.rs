@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_reads_every_word_as_it_was() {
+    fn quoted_words_round_trip_through_a_shell() {
         let words = [
             "",
             "a b",
@@ -48,8 +48,8 @@ mod tests {
         for word in words {
             let script = format!("printf %s {}", quoted(word));
             let output = Command::new("sh").args(["-c", &script]).output();
-            let read = String::from_utf8(output.expect("there is a shell").stdout);
-            assert_eq!(read.as_deref(), Ok(word));
+            let echoed = String::from_utf8(output.expect("there is a shell").stdout);
+            assert_eq!(echoed.as_deref(), Ok(word));
         }
     }
 }

@@ -15,11 +15,11 @@ use std::{
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 
 /// Lines beyond this number are dropped.
-const CAPACITY: usize = 16_384;
+const QUEUED_LINES_MAX: usize = 16_384;
 /// How long a process that exits waits for its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// While the queue does not drain, dropped lines are reported once per this many written lines.
-const REPORT_INTERVAL: usize = 1024;
+const REPORT_INTERVAL_LINES: usize = 1024;
 
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
@@ -27,7 +27,7 @@ static QUEUE: OnceLock<Queue> = OnceLock::new();
 pub(crate) fn start() -> &'static Queue {
     QUEUE.get_or_init(|| {
         panic::set_hook(Box::new(report_panic));
-        Queue::new(io::stderr(), CAPACITY)
+        Queue::new(io::stderr(), QUEUED_LINES_MAX)
     })
 }
 
@@ -59,20 +59,20 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
 /// Each write is one line, which is queued or dropped as a whole.
 pub(crate) struct Queue {
     writer: NonBlocking,
-    counts: Arc<Counts>,
+    counts: Arc<LineCounts>,
     /// Not used for flushing: with a full queue, dropping it prints to standard output, which may
     /// be the same stalled pipe.
     _worker: WorkerGuard,
 }
 
 #[derive(Default)]
-struct Counts {
+struct LineCounts {
     submitted: AtomicUsize,
     written: AtomicUsize,
     dropped: OnceLock<ErrorCounter>,
 }
 
-impl Counts {
+impl LineCounts {
     fn dropped(&self) -> usize {
         self.dropped.get().map_or(0, ErrorCounter::dropped_lines)
     }
@@ -86,11 +86,11 @@ impl Counts {
 
 impl Queue {
     fn new(output: impl Write + Send + 'static, capacity: usize) -> Self {
-        let counts = Arc::<Counts>::default();
+        let counts = Arc::<LineCounts>::default();
         let sink = Sink {
             output,
             counts: Arc::clone(&counts),
-            reported: 0,
+            reported_drops: 0,
         };
         let builder = NonBlockingBuilder::default().buffered_lines_limit(capacity);
         let (writer, worker) = builder.lossy(true).thread_name("stderr").finish(sink);
@@ -128,8 +128,8 @@ impl Write for &Queue {
 /// Writes the lines on the queue's thread, and reports how many were dropped.
 struct Sink<W> {
     output: W,
-    counts: Arc<Counts>,
-    reported: usize,
+    counts: Arc<LineCounts>,
+    reported_drops: usize,
 }
 
 impl<W: Write> Write for Sink<W> {
@@ -137,15 +137,15 @@ impl<W: Write> Write for Sink<W> {
         // If the terminal or pipe is gone, there is no other place to report that.
         let _ = self.output.write_all(line);
         let written = self.counts.written.load(SeqCst) + 1;
-        let is_due = self.counts.pending() == 1 || written.is_multiple_of(REPORT_INTERVAL);
+        let is_due = self.counts.pending() == 1 || written.is_multiple_of(REPORT_INTERVAL_LINES);
         let dropped = self.counts.dropped();
-        if is_due && dropped > self.reported {
+        if is_due && dropped > self.reported_drops {
             let report = format!(
                 "warning: {} log lines were dropped because standard error was not read in time\n",
-                dropped - self.reported
+                dropped - self.reported_drops
             );
             let _ = self.output.write_all(report.as_bytes());
-            self.reported = dropped;
+            self.reported_drops = dropped;
         }
         self.counts.written.store(written, SeqCst);
         Ok(line.len())
@@ -162,7 +162,7 @@ mod tests {
     use std::io::Read as _;
 
     #[test]
-    fn a_stalled_reader_blocks_neither_writes_nor_the_exit_and_learns_what_was_dropped() {
+    fn a_stalled_reader_blocks_neither_writes_nor_exit_and_drops_are_reported() {
         let (mut reader, writer) = io::pipe().expect("a pipe");
         let queue = Queue::new(writer, 2);
         let log = |line: &[u8]| (&queue).write_all(line).expect("it never fails");
@@ -175,11 +175,11 @@ mod tests {
         queue.drain(Duration::from_millis(10));
         assert_eq!(queue.counts.pending(), 3);
 
-        let reading = thread::spawn(|| io::read_to_string(reader).expect("it is text"));
+        let reader_thread = thread::spawn(|| io::read_to_string(reader).expect("it is text"));
         queue.drain(Duration::from_secs(60));
         assert_eq!(queue.counts.pending(), 0);
         drop(queue);
-        let output = reading.join().expect("it does not panic");
+        let output = reader_thread.join().expect("it does not panic");
         let output = output.trim_start();
         let expected = "0\n1\nwarning: 8 log lines were dropped";
         assert!(output.starts_with(expected), "{output}");

@@ -28,7 +28,7 @@ use std::{
 };
 
 /// How often the parent is checked on systems without a parent-death signal.
-const PARENT_CHECKED_EVERY: Duration = Duration::from_millis(200);
+const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The address of one node.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -103,7 +103,7 @@ fn is_parent(process: u32) -> bool {
 fn watch_parent(parent: u32) -> anyhow::Result<()> {
     let watch = move || {
         while is_parent(parent) {
-            std::thread::sleep(PARENT_CHECKED_EVERY);
+            std::thread::sleep(PARENT_CHECK_INTERVAL);
         }
         let _ = kill_process(getpid(), Signal::KILL);
     };
@@ -184,14 +184,14 @@ mod tests {
     /// Runs itself as the child of a shell and ends the shell.
     #[test]
     fn without_help_from_linux_a_child_dies_with_its_parent() {
-        const PARENT: &str = "XTASK_TEST_PARENT";
-        if let Ok(parent) = env::var(PARENT) {
+        const PARENT_ENV_VAR: &str = "XTASK_TEST_PARENT";
+        if let Ok(parent) = env::var(PARENT_ENV_VAR) {
             watch_parent(parent.parse().expect("a process ID")).expect("a thread");
             crate::output::showln!("\nwatching");
             std::thread::sleep(Duration::from_secs(60));
             return crate::output::showln!("survived");
         }
-        let script = format!("{PARENT}=$$ \"$0\" --nocapture \"$1\" & read line");
+        let script = format!("{PARENT_ENV_VAR}=$$ \"$0\" --nocapture \"$1\" & read line");
         let mut shell = Command::new("sh")
             .args(["-c", &script])
             .arg(env::current_exe().expect("the test program"))

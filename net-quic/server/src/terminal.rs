@@ -6,14 +6,14 @@ use std::{env, ffi::OsStr, io::IsTerminal as _};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Terminal {
     /// Whether lines can be redrawn, as for a progress bar.
-    pub(crate) has_bars: bool,
+    pub(crate) supports_progress_bars: bool,
     /// Whether to use colours; see <https://no-color.org>.
     pub(crate) has_colours: bool,
 }
 
 impl Terminal {
     /// Standard error of this process.
-    pub(crate) fn of_errors() -> Self {
+    pub(crate) fn of_stderr() -> Self {
         let (term, no_color) = (env::var_os("TERM"), env::var_os("NO_COLOR"));
         Self::new(
             std::io::stderr().is_terminal(),
@@ -24,10 +24,10 @@ impl Terminal {
 
     fn new(is_terminal: bool, term: Option<&OsStr>, no_color: Option<&OsStr>) -> Self {
         // `dumb` is set by editors' shells and by consoles without cursor control.
-        let has_bars = is_terminal && term.is_none_or(|term| term != "dumb");
+        let supports_progress_bars = is_terminal && term.is_none_or(|term| term != "dumb");
         Self {
-            has_bars,
-            has_colours: has_bars && no_color.is_none_or(OsStr::is_empty),
+            supports_progress_bars,
+            has_colours: supports_progress_bars && no_color.is_none_or(OsStr::is_empty),
         }
     }
 }
@@ -47,7 +47,7 @@ mod tests {
         ] {
             let [term_value, no_color_value] = [term, no_color].map(|value| value.map(OsStr::new));
             let terminal = Terminal::new(is_terminal, term_value, no_color_value);
-            let capabilities = (terminal.has_bars, terminal.has_colours);
+            let capabilities = (terminal.supports_progress_bars, terminal.has_colours);
             assert_eq!(capabilities, (bars, colours), "{term:?}, {no_color:?}");
         }
     }

@@ -26,7 +26,7 @@ fn run(dir: &Path, line: &str) -> Output {
 }
 
 /// Repeats a command until it succeeds, because an election can interrupt it. Returns its output.
-fn eventually(dir: &Path, line: &str) -> String {
+fn run_until_success(dir: &Path, line: &str) -> String {
     block_retrying(TIMEOUT, || match run(dir, line) {
         output if output.status.success() => Ok(String::from_utf8(output.stdout).unwrap()),
         output => Err((line, output)),
@@ -46,20 +46,20 @@ fn init(dir: &Path, args: &str, nodes: usize) -> String {
 fn the_printed_commands_start_a_cluster_that_survives_a_killed_node() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let printed = init(dir, "init cluster", 3);
-    let lines = printed.lines();
+    let init_output = init(dir, "init cluster", 3);
+    let lines = init_output.lines();
     let lines = lines.filter_map(|line| line.strip_prefix("  consensus-node "));
     let start = |line| Process::spawn(&mut command(dir, line));
     let mut nodes: Vec<_> = lines.map(start).collect();
-    assert_eq!(nodes.len(), 3, "{printed}");
+    assert_eq!(nodes.len(), 3, "{init_output}");
 
-    eventually(dir, "kv greeting hello --config cluster/node-1.toml");
+    run_until_success(dir, "kv greeting hello --config cluster/node-1.toml");
     drop(nodes.remove(0));
-    let value = eventually(dir, "kv greeting --config cluster/node-1.toml");
+    let value = run_until_success(dir, "kv greeting --config cluster/node-1.toml");
     assert_eq!(value, "hello\n");
 
     assert_eq!(nodes.remove(0).terminate().code(), Some(0));
-    let log = eventually(dir, "wal cluster/data-2");
+    let log = run_until_success(dir, "wal cluster/data-2");
     assert!(log.contains("every record verifies"), "{log}");
 }
 

@@ -16,7 +16,7 @@ impl Client {
         options: &BackupOptions,
         progress: impl Fn(BackupProgress<'_>) + Send + Sync,
     ) -> Result<Backup, BackupError> {
-        self.write_log(file, options, &progress).await
+        self.write_log_backup(file, options, &progress).await
     }
 
     /// [`backup_groups`](Self::backup_groups), which reports to `progress` instead of the observer in `options`.

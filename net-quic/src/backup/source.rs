@@ -1,8 +1,8 @@
 //! Copies a log backup from a source node, and moves to another node when the source fails.
 
 use super::{
-    Backup, BackupError, BackupOptions, BackupProgress, PAUSE, RESPONSE_TIMEOUT, SnapshotError,
-    pace, parse_node_status, progress::Observer, target::AsyncTarget,
+    Backup, BackupError, BackupOptions, BackupProgress, RESPONSE_TIMEOUT, RETRY_DELAY,
+    SnapshotError, parse_node_status, progress::Observer, target::AsyncTarget, throttle,
 };
 use crate::transport::call::ClientRequest;
 use crate::{CallError, Client};
@@ -21,17 +21,17 @@ use tokio::time::{Instant, sleep};
 /// Bytes per read request.
 const CHUNK_BYTES: u32 = 1 << 20;
 /// How often the status of the source is checked.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A source that is unreachable or stuck for this long is replaced, if another node is available.
 /// A shorter outage, such as a reconnect, is cheaper to wait out than a new snapshot.
-const REPLACED_AFTER: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes whose last status request got no response. A backup of many groups would otherwise
 /// wait for such a node once per group.
 #[derive(Default)]
-pub(super) struct Unresponsive(Mutex<BTreeSet<NodeId>>);
+pub(super) struct UnresponsiveNodes(Mutex<BTreeSet<NodeId>>);
 
-impl Unresponsive {
+impl UnresponsiveNodes {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -41,7 +41,7 @@ impl Unresponsive {
     }
 
     /// Records the result of a request to `node`. A rejection is a response.
-    pub(super) fn note<T>(&self, node: NodeId, result: &Result<T, CallError>) {
+    pub(super) fn record_result<T>(&self, node: NodeId, result: &Result<T, CallError>) {
         match result {
             Ok(_) | Err(CallError::Denied(_)) => self.lock().remove(&node),
             Err(_) => self.lock().insert(node),
@@ -54,9 +54,9 @@ pub(super) struct Download<'a> {
     pub(super) client: &'a Client,
     pub(super) options: &'a BackupOptions,
     pub(super) observer: Observer<'a>,
-    pub(super) unresponsive: &'a Unresponsive,
+    pub(super) unresponsive: &'a UnresponsiveNodes,
     /// The backup has to cover this index.
-    pub(super) from: Index,
+    pub(super) min_index: Index,
     /// Nodes that have been the source, including the current one.
     pub(super) tried_nodes: BTreeSet<NodeId>,
 }
@@ -83,12 +83,14 @@ impl Download<'_> {
             if NodeBug::SingleBackupSource.is_planted() {
                 return Err(error);
             }
-            let Some(next) = self.replacement().await else {
+            let Some(next) = self.next_source().await else {
                 return Err(error);
             };
             (self.observer)(BackupProgress::SourceFailed(node, &error));
             // Snapshots of two nodes differ, so the copy cannot resume.
-            target.with(move |target| target.truncate(start)).await?;
+            target
+                .run_blocking(move |target| target.truncate(start))
+                .await?;
             node = next;
         }
     }
@@ -99,13 +101,16 @@ impl Download<'_> {
         target: &AsyncTarget,
         start: u64,
     ) -> Result<(Backup, u64), BackupError> {
-        let (client, from) = (self.client, self.from);
+        let (client, min_index) = (self.client, self.min_index);
         let mut abandoned = pin!(self.until_abandoned(node));
         (self.observer)(BackupProgress::Preparing(node));
-        let keep = |id| ClientRequest::KeepBackup { id, from };
+        let keep_request = |id| ClientRequest::KeepBackup {
+            id,
+            from: min_index,
+        };
         let manifest = tokio::select! {
             biased;
-            manifest = client.request_backup(node, self.options.patience, keep) => manifest?,
+            manifest = client.request_backup(node, self.options.patience, keep_request) => manifest?,
             error = &mut abandoned => return Err(error),
         };
         let manifest = Manifest::take(&mut Decoder::new(manifest));
@@ -122,29 +127,29 @@ impl Download<'_> {
         let (source, options) = ((node, manifest.size), self.options);
         let end = start + copy(target, source, options, self.observer, abandoned, read).await?;
         (self.observer)(BackupProgress::Verifying);
-        let backup = target.with(move |target| target.read_snapshot(start..end));
+        let backup = target.run_blocking(move |target| target.read_snapshot(start..end));
         Ok((backup.await?, end))
     }
 
     /// Completes when `node` has been unreachable or stuck for too long and has a replacement.
     async fn until_abandoned(&self, node: NodeId) -> BackupError {
-        let mut health = SourceHealth::new(node, self.from);
+        let mut health = SourceHealth::new(node, self.min_index);
         loop {
-            sleep(CHECK_EVERY).await;
+            sleep(HEALTH_CHECK_INTERVAL).await;
             let status = self.client.inspect(node, RESPONSE_TIMEOUT).await;
-            self.unresponsive.note(node, &status);
+            self.unresponsive.record_result(node, &status);
             let Some((error, since)) = health.check(status) else {
                 continue;
             };
             (self.observer)(BackupProgress::Stalled(node, &error));
-            if since.elapsed() >= REPLACED_AFTER && self.replacement().await.is_some() {
+            if since.elapsed() >= STALL_TIMEOUT && self.next_source().await.is_some() {
                 return error;
             }
         }
     }
 
     /// The next source. `None` if the caller has named the source, or no other node responds.
-    async fn replacement(&self) -> Option<NodeId> {
+    async fn next_source(&self) -> Option<NodeId> {
         match self.options.node {
             Some(_) => None,
             None => self.best_source().await,
@@ -158,10 +163,10 @@ impl Download<'_> {
             .client
             .nodes()
             .filter(|node| !self.tried_nodes.contains(node));
-        let (silent, others): (Vec<_>, _) =
+        let (unresponsive_nodes, responsive_nodes): (Vec<_>, _) =
             untried.partition(|node| self.unresponsive.contains(*node));
-        match self.best_of(others).await {
-            None => self.best_of(silent).await,
+        match self.best_of(responsive_nodes).await {
+            None => self.best_of(unresponsive_nodes).await,
             best => best,
         }
     }
@@ -202,17 +207,17 @@ const fn is_fault_of_source(error: &BackupError) -> bool {
 /// Judges a source by its consecutive statuses.
 struct SourceHealth {
     node: NodeId,
-    from: Index,
+    min_index: Index,
     /// The applied index and the received snapshot bytes in the last status.
     position: Option<(u64, u64)>,
     stalled_since: Option<Instant>,
 }
 
 impl SourceHealth {
-    const fn new(node: NodeId, from: Index) -> Self {
+    const fn new(node: NodeId, min_index: Index) -> Self {
         Self {
             node,
-            from,
+            min_index,
             position: None,
             stalled_since: None,
         }
@@ -229,9 +234,10 @@ impl SourceHealth {
                 .flatten()
                 .and_then(|status| {
                     let position = Some((status.applied, status.received_bytes));
-                    let has_moved = std::mem::replace(&mut self.position, position) != position;
+                    let has_progressed =
+                        std::mem::replace(&mut self.position, position) != position;
                     // A follower that is cut off from the leader would never reach the index.
-                    let is_stuck = status.applied < self.from.0 && !has_moved;
+                    let is_stuck = status.applied < self.min_index.0 && !has_progressed;
                     is_stuck.then_some(BackupError::Behind(self.node))
                 }),
         };
@@ -253,34 +259,36 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
 ) -> Result<u64, BackupError> {
     let report = |bytes| observer(BackupProgress::Copying { node, bytes, total });
     let started_at = Instant::now();
-    let (mut moved, mut copied) = (started_at, 0);
+    let (mut last_progress_at, mut copied_bytes) = (started_at, 0);
     report(0);
-    while copied < total {
+    while copied_bytes < total {
         // A chunk may take minutes on a slow link. A lost connection fails the read immediately.
-        let remaining = options.patience.saturating_sub(moved.elapsed());
+        let remaining = options.patience.saturating_sub(last_progress_at.elapsed());
         // Only the read is ever cancelled. A cancelled write could reach the file during the
         // next attempt.
         let chunk = tokio::select! {
             biased;
             error = &mut abandoned => return Err(error),
-            chunk = read(copied, remaining.max(PAUSE)) => chunk,
+            chunk = read(copied_bytes, remaining.max(RETRY_DELAY)) => chunk,
         };
         match chunk {
             Ok(bytes) if bytes.is_empty() => return Err(BackupError::Nonsense(node)),
             Ok(bytes) => {
-                copied += bytes.len() as u64;
+                copied_bytes += bytes.len() as u64;
                 target.write(bytes).await?;
-                moved = Instant::now();
-                report(copied);
+                last_progress_at = Instant::now();
+                report(copied_bytes);
             }
             Err(error @ CallError::Denied(_)) => return Err(error.into()),
-            Err(error) if moved.elapsed() >= options.patience => return Err(error.into()),
+            Err(error) if last_progress_at.elapsed() >= options.patience => {
+                return Err(error.into());
+            }
             // Retry: the file survives a reconnect or a restart of the node.
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
-        pace(started_at, copied, options).await;
+        throttle(started_at, copied_bytes, options).await;
     }
-    Ok(copied)
+    Ok(copied_bytes)
 }
 
 #[cfg(test)]
@@ -304,7 +312,7 @@ mod tests {
             Ok::<_, CallError>(Bytes::from_static(&[7; 10]))
         };
         let (options, never_cancelled) = (BackupOptions::default(), pin!(std::future::pending()));
-        let copied = copy(
+        let copied_bytes = copy(
             &target,
             (NodeId(1), 30),
             &options,
@@ -313,7 +321,7 @@ mod tests {
             read,
         )
         .await;
-        assert_eq!(copied.expect("it has made progress all the time"), 30);
+        assert_eq!(copied_bytes.expect("it has made progress all the time"), 30);
     }
 
     #[tokio::test(start_paused = true)]
@@ -342,12 +350,12 @@ mod tests {
             let stalled = health.check(status.clone());
             let seconds = stalled.map(|(_, since)| since.elapsed().as_secs());
             assert_eq!(seconds, expected, "{status:?}");
-            sleep(CHECK_EVERY).await;
+            sleep(HEALTH_CHECK_INTERVAL).await;
         }
     }
 
     #[tokio::test]
-    async fn each_node_is_tried_once_unless_one_is_named() {
+    async fn each_node_is_tried_once_unless_a_source_is_specified() {
         /// Rejects backups, as a gateway does by default.
         struct NoBackups;
         impl Gateway for NoBackups {

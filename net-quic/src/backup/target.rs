@@ -15,7 +15,7 @@ use std::{
 /// A longer symlink chain is treated as a loop.
 const LINKS_MAX: usize = 40;
 /// Bounds the unsynced data. Otherwise a WAL sync on the same disk could wait for all of it.
-const SYNC_EVERY: u64 = 2 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 2 << 20;
 
 /// A temporary file that is renamed into place once complete.
 pub(crate) struct Target {
@@ -23,16 +23,16 @@ pub(crate) struct Target {
     file: PathBuf,
     /// `file` with symlinks resolved, so that the rename preserves them.
     destination: PathBuf,
-    part: PathBuf,
-    out: File,
-    written: u64,
-    synced: u64,
+    temp_path: PathBuf,
+    temp_file: File,
+    written_bytes: u64,
+    synced_bytes: u64,
     is_finished: bool,
 }
 
 impl Target {
     pub(crate) fn create(file: &Path) -> Result<Self, BackupError> {
-        let rejected = |kind, reason| BackupError::Io {
+        let invalid_target = |kind, reason| BackupError::Io {
             file: file.to_owned(),
             source: io::Error::new(kind, reason),
         };
@@ -40,62 +40,64 @@ impl Target {
             // Otherwise only the final rename would fail, after the whole transfer.
             Ok(metadata) if metadata.is_dir() => {
                 let reason = "is a directory: name a file in it";
-                return Err(rejected(io::ErrorKind::IsADirectory, reason));
+                return Err(invalid_target(io::ErrorKind::IsADirectory, reason));
             }
             // A device or pipe, such as `/dev/stdout`. The final rename would replace it with a
             // file.
             Ok(metadata) if !metadata.is_file() => {
                 let reason = "is a device or a pipe, from which the backup cannot be read back for \
                  verification: name a file";
-                return Err(rejected(io::ErrorKind::InvalidInput, reason));
+                return Err(invalid_target(io::ErrorKind::InvalidInput, reason));
             }
             _ => {}
         }
         let destination = resolve_symlinks(file);
-        let part = naming::sibling(&destination, ".part");
-        let out = open_exclusive(&part).map_err(|source| BackupError::Io {
-            file: part.clone(),
+        let temp_path = naming::sibling(&destination, ".part");
+        let temp_file = open_exclusive(&temp_path).map_err(|source| BackupError::Io {
+            file: temp_path.clone(),
             source,
         })?;
         Ok(Self {
             file: file.components().collect(),
             destination,
-            part,
-            out,
-            written: 0,
-            synced: 0,
+            temp_path,
+            temp_file,
+            written_bytes: 0,
+            synced_bytes: 0,
             is_finished: false,
         })
     }
 
-    pub(crate) const fn written(&self) -> u64 {
-        self.written
+    pub(crate) const fn written_bytes(&self) -> u64 {
+        self.written_bytes
     }
 
-    fn failed(&self, source: io::Error) -> BackupError {
+    fn io_error(&self, source: io::Error) -> BackupError {
         BackupError::Io {
-            file: self.part.clone(),
+            file: self.temp_path.clone(),
             source,
         }
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
-        let written = self.out.write_all_at(bytes, self.written);
-        written.map_err(|error| self.failed(error))?;
-        self.written += bytes.len() as u64;
-        if self.written - self.synced >= SYNC_EVERY {
-            self.out.sync_data().map_err(|error| self.failed(error))?;
-            self.synced = self.written;
+        let written_bytes = self.temp_file.write_all_at(bytes, self.written_bytes);
+        written_bytes.map_err(|error| self.io_error(error))?;
+        self.written_bytes += bytes.len() as u64;
+        if self.written_bytes - self.synced_bytes >= SYNC_INTERVAL_BYTES {
+            self.temp_file
+                .sync_data()
+                .map_err(|error| self.io_error(error))?;
+            self.synced_bytes = self.written_bytes;
         }
         Ok(())
     }
 
     /// Discards everything after the first `length` bytes.
     pub(super) fn truncate(&mut self, length: u64) -> Result<(), BackupError> {
-        self.out
+        self.temp_file
             .set_len(length)
-            .map_err(|error| self.failed(error))?;
-        (self.written, self.synced) = (length, self.synced.min(length));
+            .map_err(|error| self.io_error(error))?;
+        (self.written_bytes, self.synced_bytes) = (length, self.synced_bytes.min(length));
         Ok(())
     }
 
@@ -104,15 +106,20 @@ impl Target {
         &self,
         verify: impl FnOnce(File, &Path) -> Result<B, SnapshotError>,
     ) -> Result<B, BackupError> {
-        self.out.sync_all().map_err(|error| self.failed(error))?;
+        self.temp_file
+            .sync_all()
+            .map_err(|error| self.io_error(error))?;
         // Reuse the handle: CIFS does not allow opening a locked file by name.
-        let out = self.out.try_clone().map_err(|error| self.failed(error))?;
-        Ok(verify(out, &self.part)?)
+        let temp_file = self
+            .temp_file
+            .try_clone()
+            .map_err(|error| self.io_error(error))?;
+        Ok(verify(temp_file, &self.temp_path)?)
     }
 
     /// Verifies the snapshot in `section` of the file.
     pub(super) fn read_snapshot(&self, section: Range<u64>) -> Result<Backup, BackupError> {
-        self.read_back(|out, part| Backup::verify_section(out, part, section))
+        self.read_back(|temp_file, temp_path| Backup::verify_section(temp_file, temp_path, section))
     }
 
     /// Verifies a file that holds one snapshot, then renames it into place.
@@ -124,18 +131,18 @@ impl Target {
     /// Renames the file into place, and returns its path. It must have been
     /// [read back](Self::read_back) since the last write.
     pub(super) fn publish(&mut self) -> Result<PathBuf, BackupError> {
-        let renamed = fs::rename(&self.part, &self.destination);
-        renamed.map_err(|error| self.failed(error))?;
+        let rename_result = fs::rename(&self.temp_path, &self.destination);
+        rename_result.map_err(|error| self.io_error(error))?;
         self.is_finished = true;
-        self.check_directory_sync(naming::sync_name(&self.destination))?;
+        self.check_directory_sync(naming::sync_parent_dir(&self.destination))?;
         Ok(self.file.clone())
     }
 
     /// Handles the result of syncing the directory after the rename. A file system without
     /// directory sync causes only a warning.
-    fn check_directory_sync(&self, synced: io::Result<()>) -> Result<(), BackupError> {
-        match synced {
-            Err(error) if naming::is_never_durable(&error) => {
+    fn check_directory_sync(&self, synced_bytes: io::Result<()>) -> Result<(), BackupError> {
+        match synced_bytes {
+            Err(error) if naming::is_dir_sync_unsupported(&error) => {
                 let file = self.file.display();
                 tracing::warn!(
                     "{file} is complete, but its file system cannot sync directories ({error}): a \
@@ -143,7 +150,7 @@ impl Target {
                 );
                 Ok(())
             }
-            synced => synced.map_err(|source| BackupError::Io {
+            synced_bytes => synced_bytes.map_err(|source| BackupError::Io {
                 file: self.file.clone(),
                 source,
             }),
@@ -160,7 +167,7 @@ impl AsyncTarget {
     }
 
     /// Runs `work` on a blocking thread.
-    pub(super) async fn with<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Target) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, BackupError> {
@@ -170,7 +177,7 @@ impl AsyncTarget {
 
     /// Appends `bytes`, and returns the length of the file.
     pub(super) async fn write(&self, bytes: Bytes) -> Result<u64, BackupError> {
-        self.with(move |target| target.write(&bytes).map(|()| target.written))
+        self.run_blocking(move |target| target.write(&bytes).map(|()| target.written_bytes))
             .await
     }
 }
@@ -178,7 +185,7 @@ impl AsyncTarget {
 impl Drop for Target {
     fn drop(&mut self) {
         if !self.is_finished {
-            let _ = fs::remove_file(&self.part);
+            let _ = fs::remove_file(&self.temp_path);
         }
     }
 }
@@ -199,7 +206,7 @@ fn resolve_symlinks(file: &Path) -> PathBuf {
 
 /// Opens an empty file and locks it until it is closed. Two backups writing to the same file would
 /// corrupt each other.
-fn open_exclusive(part: &Path) -> io::Result<File> {
+fn open_exclusive(temp_path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     // Truncate only after locking. Use mode 0600 because the file holds user data.
     options
@@ -209,8 +216,8 @@ fn open_exclusive(part: &Path) -> io::Result<File> {
         .truncate(false)
         .mode(0o600);
     loop {
-        let out = options.open(part)?;
-        match out.try_lock() {
+        let temp_file = options.open(temp_path)?;
+        match temp_file.try_lock() {
             Err(TryLockError::WouldBlock) => {
                 let reason =
                     "another backup is being written there; wait for it, or name another file";
@@ -221,13 +228,14 @@ fn open_exclusive(part: &Path) -> io::Result<File> {
         }
         // Another backup may have finished between the open and the lock. This handle would then
         // refer to its renamed file, so try again.
-        let opened = out.metadata()?;
+        let handle_metadata = temp_file.metadata()?;
         let is_same_file = |path_metadata: fs::Metadata| {
-            (path_metadata.dev(), path_metadata.ino()) == (opened.dev(), opened.ino())
+            (path_metadata.dev(), path_metadata.ino())
+                == (handle_metadata.dev(), handle_metadata.ino())
         };
-        if fs::metadata(part).is_ok_and(is_same_file) {
-            out.set_len(0)?;
-            return Ok(out);
+        if fs::metadata(temp_path).is_ok_and(is_same_file) {
+            temp_file.set_len(0)?;
+            return Ok(temp_file);
         }
     }
 }
@@ -246,7 +254,7 @@ mod tests {
         let second = Target::create(&file).map(|_| ());
         let error = second.expect_err("the first is not finished");
         assert!(error.to_string().contains("another backup"), "{error}");
-        let part = fs::read(&first.part).expect("it is still there");
+        let part = fs::read(&first.temp_path).expect("it is still there");
         assert_eq!(part, b"the first");
         drop(first);
         assert!(Target::create(&file).is_ok(), "the first was given up");
@@ -277,7 +285,7 @@ mod tests {
 
     /// The link points to the backup disk, even before the first backup exists.
     #[test]
-    fn a_link_stays_and_the_backup_is_where_it_leads() {
+    fn a_symlink_is_preserved_and_the_backup_goes_to_its_target() {
         let directory = tempfile::tempdir().unwrap();
         let (link, disk) = (
             directory.path().join("latest.backup"),
@@ -286,13 +294,13 @@ mod tests {
         fs::create_dir(&disk).expect("the test directory is writable");
         symlink("disk/latest.backup", &link).expect("nothing is there");
         let destination = disk.join("latest.backup");
-        for before in [None, Some("an older one")] {
-            if let Some(before) = before {
-                fs::write(&destination, before).expect("there is room");
+        for old_contents in [None, Some("an older one")] {
+            if let Some(old_contents) = old_contents {
+                fs::write(&destination, old_contents).expect("there is room");
             }
             let target = Target::create(&link).expect("a file can be there");
             assert_eq!((&target.file, &target.destination), (&link, &destination));
-            assert_eq!(target.part, disk.join("latest.backup.part"));
+            assert_eq!(target.temp_path, disk.join("latest.backup.part"));
         }
     }
 
@@ -303,7 +311,7 @@ mod tests {
         let file = directory.path().join("a.backup");
         fs::write(naming::sibling(&file, ".part"), b"half a backup").expect("there is room");
         let target = Target::create(&file).expect("it is not locked");
-        assert_eq!(fs::read(&target.part).expect("it is there"), b"");
+        assert_eq!(fs::read(&target.temp_path).expect("it is there"), b"");
     }
 
     #[test]

@@ -7,9 +7,9 @@ use crate::transport::call::{ClientRequest, ClientResponse};
 use crate::transport::close;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
-use crate::transport::frame::Frames;
-use crate::transport::handshake::{CloseReason, Established};
-use crate::transport::responses::Parts;
+use crate::transport::frame::FrameReader;
+use crate::transport::handshake::{CloseReason, EstablishedConnection};
+use crate::transport::responses::ResponseAssembler;
 use crate::transport::send_queue::{PushResult, SendQueue};
 use crate::transport::stats::Counter;
 use consensus_core::{
@@ -38,13 +38,13 @@ use tokio::{
 const BATCH_WRITES_FROM: usize = 8;
 /// A connection that was opened only for group updates is closed if no call uses it within this
 /// time.
-const UNUSED: Duration = Duration::from_secs(60);
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a replaced connection checks whether its last calls have finished.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Calls are rejected as busy while more than this many bytes are unsent. Otherwise a node that
 /// stops reading would fill the client's memory with abandoned calls. Far above the backlog to a
 /// healthy node.
-const UNSENT_MAX: usize = 256 << 20;
+const UNSENT_BYTES_MAX: usize = 256 << 20;
 /// Minimum interval between leader queries to one node about the same group.
 const LEADER_QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -57,31 +57,31 @@ pub(crate) struct ClientConnection {
     frame_bytes_max: usize,
     /// The negotiated wire version.
     version: u8,
-    next: AtomicU64,
+    next_request_id: AtomicU64,
     /// After this time the connection takes no new calls.
     retire_at: Instant,
     /// Signaled if another connection replaces this one before `retires`.
     replaced: Notify,
     /// Whether any call has used the connection.
     is_used: AtomicBool,
-    started: Instant,
-    /// When the node last served a call as leader, in microseconds since `started`.
-    last_response: AtomicU64,
+    started_at: Instant,
+    /// When the node last served a call as leader, in microseconds since `started_at`.
+    last_response_us: AtomicU64,
     pub(super) liveness: Monitor,
     /// When the node was last asked to report each group's leader.
     last_leader_queries: Mutex<SortedMap<GroupId, Instant>>,
     /// Pending calls by request ID. `None` once the connection is lost.
-    waiting: Mutex<Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>>,
+    pending_calls: Mutex<Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>>,
 }
 
 /// Guard that closes the connection when its task exits, including on runtime shutdown.
-struct Task(Arc<ClientConnection>);
+struct CloseGuard(Arc<ClientConnection>);
 
-impl Drop for Task {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.connection.close(close::CLOSED, b"line ended");
         // Dropping the senders fails every pending call with a disconnect error.
-        self.0.waiting().take();
+        self.0.pending_calls().take();
     }
 }
 
@@ -105,9 +105,9 @@ impl Drop for PendingResponse<'_> {
     fn drop(&mut self) {
         // Whoever ended the call has taken its sender out of the table.
         if !self.receiver.is_terminated()
-            && let Some(waiting) = &mut *self.connection.waiting()
+            && let Some(pending_calls) = &mut *self.connection.pending_calls()
         {
-            waiting.remove(&self.id);
+            pending_calls.remove(&self.id);
         }
     }
 }
@@ -118,87 +118,91 @@ impl ClientConnection {
     pub(crate) fn start(
         node: NodeId,
         connection: Connection,
-        established: Established,
+        established: EstablishedConnection,
         limits: &Limits,
         directory: Arc<Directory>,
     ) -> Arc<Self> {
-        let Established {
+        let EstablishedConnection {
             send,
             frames,
             hello,
             version,
             ..
         } = established;
-        let started = Arc::new(Self {
+        let started_at = Arc::new(Self {
             node,
             connection,
-            // Unbounded, so that an accepted call is never dropped. Calls above `UNSENT_MAX` are
+            // Unbounded, so that an accepted call is never dropped. Calls above `UNSENT_BYTES_MAX` are
             // rejected instead.
             queue: SendQueue::new(usize::MAX),
             frame_bytes_max: hello.frame_bytes_max as usize,
             version,
-            next: AtomicU64::new(1),
+            next_request_id: AtomicU64::new(1),
             retire_at: deadline::from_now(limits.connection_age),
             replaced: Notify::new(),
             is_used: AtomicBool::new(false),
-            started: Instant::now(),
-            last_response: AtomicU64::new(0),
+            started_at: Instant::now(),
+            last_response_us: AtomicU64::new(0),
             liveness: Monitor::new(),
             last_leader_queries: Mutex::default(),
-            waiting: Mutex::new(Some(BTreeMap::new())),
+            pending_calls: Mutex::new(Some(BTreeMap::new())),
         });
-        let epoch = started.queue.attach(send);
-        let task = Task(Arc::clone(&started));
+        let epoch = started_at.queue.attach(send);
+        let task = CloseGuard(Arc::clone(&started_at));
         let receive_window = limits.receive_window;
         tokio::spawn(async move {
-            let Task(task) = &task;
+            let CloseGuard(task) = &task;
             let has_calls = || {
-                task.waiting()
+                task.pending_calls()
                     .as_ref()
                     .is_some_and(|calls| !calls.is_empty())
             };
             tokio::select! {
                 () = task.queue.drain(epoch) => {}
-                refused = task.listen(frames, &directory) => {
+                refused = task.dispatch_responses(frames, &directory) => {
                     tracing::debug!(node = %task.node, why = %refused.reason, "connection lost");
                 }
                 _ = task.connection.closed() => {}
-                () = task.unused() => {}
-                () = task.retired() => {}
+                () = task.wait_unused() => {}
+                () = task.wait_retired() => {}
                 never = task.liveness.run(&task.connection, receive_window, has_calls) => match never {},
             }
         });
-        started
+        started_at
     }
 
-    fn waiting(
+    fn pending_calls(
         &self,
     ) -> std::sync::MutexGuard<'_, Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_calls
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_waited_for(&self, id: u64) -> bool {
-        let waiting = &*self.waiting();
-        waiting.as_ref().is_some_and(|all| all.contains_key(&id))
+    fn is_pending(&self, id: u64) -> bool {
+        let pending_calls = &*self.pending_calls();
+        pending_calls
+            .as_ref()
+            .is_some_and(|calls| calls.contains_key(&id))
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.waiting().is_some() && Instant::now() < self.retire_at
+        self.pending_calls().is_some() && Instant::now() < self.retire_at
     }
 
     /// Completes when the connection closes.
-    pub(crate) async fn lost(&self) {
+    pub(crate) async fn wait_closed(&self) {
         self.connection.closed().await;
     }
 
     /// Closes this connection after its last call. The directory no longer hands it out.
-    pub(crate) fn replace(&self) {
+    pub(crate) fn retire(&self) {
         self.replaced.notify_one();
     }
 
     /// Completes when this connection is too old or replaced, and its last call has finished. If
     /// left open, it would count against the node's connection limit per certificate.
-    async fn retired(self: &Arc<Self>) {
+    async fn wait_retired(self: &Arc<Self>) {
         tokio::select! {
             () = sleep_until(self.retire_at) => {}
             () = self.replaced.notified() => {}
@@ -209,9 +213,9 @@ impl ClientConnection {
         }
     }
 
-    /// Completes if no call uses this connection within `UNUSED` of its start.
-    async fn unused(&self) {
-        sleep(UNUSED).await;
+    /// Completes if no call uses this connection within `UNUSED_TIMEOUT` of its start.
+    async fn wait_unused(&self) {
+        sleep(UNUSED_TIMEOUT).await;
         if self.is_used.load(Relaxed) {
             std::future::pending().await
         }
@@ -228,16 +232,19 @@ impl ClientConnection {
 
     /// Records that the node has served a call as leader.
     pub(crate) fn note_response(&self) {
-        let elapsed_us = self.started.elapsed().as_micros() as u64;
-        self.last_response.store(elapsed_us, Relaxed);
+        let elapsed_us = self.started_at.elapsed().as_micros() as u64;
+        self.last_response_us.store(elapsed_us, Relaxed);
     }
 
-    /// Whether the node has served any call during the second half of the time since `sent`. If so,
+    /// Whether the node has served any call during the second half of the time since `sent_at`. If so,
     /// it is slow rather than down.
-    pub(crate) fn has_responded_recently(&self, sent: Instant) -> bool {
-        let threshold = self.started.elapsed().saturating_sub(sent.elapsed() / 2);
-        let last_response = self.last_response.load(Relaxed);
-        last_response > 0 && Duration::from_micros(last_response) >= threshold
+    pub(crate) fn has_responded_recently(&self, sent_at: Instant) -> bool {
+        let threshold = self
+            .started_at
+            .elapsed()
+            .saturating_sub(sent_at.elapsed() / 2);
+        let last_response_us = self.last_response_us.load(Relaxed);
+        last_response_us > 0 && Duration::from_micros(last_response_us) >= threshold
     }
 
     /// Rate-limits leader queries from callers that are waiting on another node. Each response is
@@ -249,9 +256,10 @@ impl ClientConnection {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let before = last_queries.get(&group);
-        let is_due =
-            before.is_none_or(|before| now.duration_since(*before) >= LEADER_QUERY_INTERVAL);
+        let last_query_at = last_queries.get(&group);
+        let is_due = last_query_at.is_none_or(|last_query_at| {
+            now.duration_since(*last_query_at) >= LEADER_QUERY_INTERVAL
+        });
         if is_due {
             last_queries.insert(group, now);
         }
@@ -267,39 +275,39 @@ impl ClientConnection {
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<PendingResponse<'_>, CallError> {
         self.is_used.store(true, Relaxed);
-        self.send_aside(request)
+        self.send_in_background(request)
     }
 
     /// Like `send`, but does not mark the connection as used.
     ///
     /// # Errors
     /// If the request was definitely not sent.
-    pub(crate) fn send_aside(
+    pub(crate) fn send_in_background(
         &self,
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<PendingResponse<'_>, CallError> {
-        let id = self.next.fetch_add(1, Relaxed);
+        let id = self.next_request_id.fetch_add(1, Relaxed);
         let (sender, receiver) = oneshot::channel();
         let pending = PendingResponse {
             connection: self,
             id,
             receiver,
         };
-        if self.queue.unsent() > UNSENT_MAX {
+        if self.queue.unsent_bytes() > UNSENT_BYTES_MAX {
             let busy = Answer::Refused(Refusal::Busy);
-            let _ = sender.send(ClientResponse::to(id, busy));
+            let _ = sender.send(ClientResponse::from_answer(id, busy));
             return Ok(pending);
         }
-        let lost = || CallError::Unreachable {
+        let connection_lost = || CallError::Unreachable {
             node: self.node,
             reason: "the connection was lost".into(),
         };
-        let in_flight = match &mut *self.waiting() {
-            Some(waiting) => {
-                waiting.insert(id, sender);
-                waiting.len()
+        let in_flight = match &mut *self.pending_calls() {
+            Some(pending_calls) => {
+                pending_calls.insert(id, sender);
+                pending_calls.len()
             }
-            None => return Err(lost()),
+            None => return Err(connection_lost()),
         };
         if in_flight == 1 {
             self.liveness.resume();
@@ -310,7 +318,7 @@ impl ClientConnection {
             request.encode_spliced(out, splices)
         }) {
             PushResult::Queued { .. } => {}
-            PushResult::Closed => return Err(lost()),
+            PushResult::Closed => return Err(connection_lost()),
             PushResult::Oversize(size) => {
                 return Err(CallError::TooLarge {
                     size,
@@ -321,24 +329,28 @@ impl ClientConnection {
         if in_flight < BATCH_WRITES_FROM {
             self.queue.flush();
         } else {
-            self.queue.flush_together();
+            self.queue.flush_deferred();
         }
         Ok(pending)
     }
 
     /// Dispatches responses to their callers until the connection is lost.
-    async fn listen(&self, mut frames: Frames, directory: &Directory) -> CloseReason {
-        let mut parts = Parts::default();
-        let listening = async {
+    async fn dispatch_responses(
+        &self,
+        mut frames: FrameReader,
+        directory: &Directory,
+    ) -> CloseReason {
+        let mut parts = ResponseAssembler::default();
+        let read_loop = async {
             loop {
                 while let Some(frame) = frames.next()? {
                     let response = ClientResponse::decode(frame);
-                    let bad = |error: consensus_core::DecodeError| {
+                    let decode_failure = |error: consensus_core::DecodeError| {
                         CloseReason::new(Counter::Undecodable, error.to_string())
                     };
-                    let response = match response.map_err(bad)? {
+                    let response = match response.map_err(decode_failure)? {
                         ClientResponse::Group { view } => {
-                            directory.learn(view);
+                            directory.apply_view(view);
                             continue;
                         }
                         ClientResponse::Leads {
@@ -346,23 +358,25 @@ impl ClientConnection {
                             epoch,
                             leader,
                         } => {
-                            directory.leader(group).learn(epoch, leader);
+                            directory.leader(group).record_leader(epoch, leader);
                             continue;
                         }
                         ClientResponse::Part { id, left, bytes } => {
-                            if !self.is_waited_for(id) {
+                            if !self.is_pending(id) {
                                 parts.forget(id);
                                 continue;
                             }
-                            match parts.add(id, left, &bytes).map_err(bad)? {
+                            match parts.add(id, left, &bytes).map_err(decode_failure)? {
                                 Some(complete) => complete,
                                 None => continue,
                             }
                         }
                         complete => complete,
                     };
-                    let waiting = &mut *self.waiting();
-                    let caller = waiting.as_mut().and_then(|all| all.remove(&response.id()));
+                    let pending_calls = &mut *self.pending_calls();
+                    let caller = pending_calls
+                        .as_mut()
+                        .and_then(|calls| calls.remove(&response.id()));
                     if let Some(caller) = caller {
                         // The caller may have stopped waiting.
                         let _ = caller.send(response);
@@ -376,9 +390,9 @@ impl ClientConnection {
                 }
             }
         };
-        match listening.await {
+        match read_loop.await {
             Ok(never) => never,
-            Err(refused) => refused,
+            Err(close_reason) => close_reason,
         }
     }
 }
@@ -408,9 +422,9 @@ pub(crate) mod tests {
     pub(crate) const GROUP: GroupId = GroupId(7);
 
     /// Responds more slowly than a client waits before it queries other nodes.
-    struct Slow;
+    struct SlowGateway;
 
-    impl Gateway for Slow {
+    impl Gateway for SlowGateway {
         async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
             tokio::time::sleep(LEADER_QUERY_INTERVAL / 2).await;
             Answer::Done(Bytes::new())
@@ -433,7 +447,7 @@ pub(crate) mod tests {
     }
 
     /// A UDP proxy to a node whose process can be swapped, as after a kill.
-    pub(crate) async fn link(mut node: watch::Receiver<SocketAddr>) -> SocketAddr {
+    pub(crate) async fn start_udp_proxy(mut node: watch::Receiver<SocketAddr>) -> SocketAddr {
         let local = SocketAddr::from(([127, 0, 0, 1], 0));
         let inner_socket = UdpSocket::bind(local).await.unwrap();
         let outer_socket = UdpSocket::bind(local).await.unwrap();
@@ -442,14 +456,14 @@ pub(crate) mod tests {
             let (mut out, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
             let mut client = address;
             while node.has_changed().is_ok() {
-                let now = *node.borrow_and_update();
+                let node_address = *node.borrow_and_update();
                 tokio::select! {
                     Ok((length, from)) = inner_socket.recv_from(&mut out) => {
                         client = from;
-                        outer_socket.send_to(&out[..length], now).await.unwrap();
+                        outer_socket.send_to(&out[..length], node_address).await.unwrap();
                     }
                     Ok((length, from)) = outer_socket.recv_from(&mut inbound) => {
-                        if from == now {
+                        if from == node_address {
                             inner_socket.send_to(&inbound[..length], client).await.unwrap();
                         }
                     }
@@ -462,7 +476,7 @@ pub(crate) mod tests {
 
     /// Regression test: every slow call requested the full status of other nodes.
     #[tokio::test]
-    async fn of_many_slow_calls_few_ask_another_node_who_leads_their_group() {
+    async fn leader_queries_from_slow_calls_are_rate_limited() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let leader = runtime::cluster::<Raft>(1, &Default::default(), &Default::default());
         let leader = leader.unwrap().remove(0);
@@ -476,7 +490,7 @@ pub(crate) mod tests {
                 String::new()
             };
             endpoint.serve_groups(Box::new(String::new));
-            endpoint.serve_group(GROUP, Slow, inspect, leader.watch());
+            endpoint.serve_group(GROUP, SlowGateway, inspect, leader.watch());
             addresses.insert(NodeId(id), endpoint.local_address().unwrap());
             endpoints.push(endpoint);
         }

@@ -4,13 +4,13 @@
 use crate::client::connection::ClientConnection;
 use crate::client::directory::{Directory, KnownNode};
 use crate::error::{CallError, NetError};
-use crate::pki::identity::{Identity, dns};
-use crate::pki::revocation::{REVOKED, Revoked};
+use crate::pki::identity::{Identity, dns_name};
+use crate::pki::revocation::{REVOKED_REASON, RevokedCertificates};
 use crate::transport::config::Limits;
 use crate::transport::deadline;
 use crate::transport::hello::Hello;
 use crate::transport::link::LinkControl;
-use crate::transport::resolver::HostNames;
+use crate::transport::resolver::HostNameCache;
 use crate::{
     pki::{expiry, tls, verify},
     transport::{close, handshake, quic, race, socket},
@@ -47,10 +47,10 @@ pub(crate) struct Connector {
     runtime: Handle,
     /// The IPv4 and IPv6 sockets, each opened on first use. `None` once the client is closed.
     sockets: Mutex<Option<[Option<quinn::Endpoint>; 2]>>,
-    revoked: Mutex<Revoked>,
-    endpoint: quinn::EndpointConfig,
+    revoked: Mutex<RevokedCertificates>,
+    endpoint_config: quinn::EndpointConfig,
     /// The configuration for future handshakes.
-    dialer: RwLock<quinn::ClientConfig>,
+    client_config: RwLock<quinn::ClientConfig>,
     /// The identity in use. The lock also serializes reloads.
     identity: Mutex<Identity>,
     /// When the client's certificate expires.
@@ -58,7 +58,7 @@ pub(crate) struct Connector {
     limits: Limits,
     hello: Hello,
     link: Option<LinkControl>,
-    pub(crate) names: Arc<HostNames>,
+    pub(crate) host_names: Arc<HostNameCache>,
     pub(crate) directory: Arc<Directory>,
 }
 
@@ -87,23 +87,26 @@ impl Connector {
             versions: limits.versions.clone(),
             frame_bytes_max: limits.frame_bytes_max,
             joined: false,
-            readmitted: None,
+            listed_at: None,
             details: None,
         };
         let not_after = watch::Sender::new(name.not_after);
-        tokio::spawn(expiry::watch(not_after.subscribe(), "this client"));
+        tokio::spawn(expiry::warn_before_expiry(
+            not_after.subscribe(),
+            "this client",
+        ));
         Ok(Self {
             runtime: Handle::current(),
             sockets: Mutex::new(Some([None, None])),
-            revoked: Mutex::new(Revoked::of(identity.revoked())?),
-            endpoint: quic::endpoint(identity),
-            dialer: RwLock::new(quic::client(identity, tls::CLIENT, &limits)?),
+            revoked: Mutex::new(RevokedCertificates::from_crls(identity.revoked())?),
+            endpoint_config: quic::endpoint_config(identity),
+            client_config: RwLock::new(quic::client_config(identity, tls::CLIENT_ALPN, &limits)?),
             identity: Mutex::new(identity.clone()),
             not_after,
             hello,
             limits,
             link: link.cloned(),
-            names: Arc::default(),
+            host_names: Arc::default(),
             directory: Arc::new(directory),
         })
     }
@@ -120,7 +123,7 @@ impl Connector {
                 true => (Ipv6Addr::UNSPECIFIED, 0).into(),
                 false => (Ipv4Addr::UNSPECIFIED, 0).into(),
             };
-            let (config, link) = (self.endpoint.clone(), self.link.as_ref());
+            let (config, link) = (self.endpoint_config.clone(), self.link.as_ref());
             *socket = Some(socket::open(local, config, None, link)?.0);
         }
         Ok(socket.clone())
@@ -145,21 +148,24 @@ impl Connector {
                 expected: format!("{role} of cluster {}", self.hello.cluster),
             });
         }
-        verify::replacement(&current, identity)?;
-        let dialer = quic::client(identity, tls::CLIENT, &self.limits)?;
-        let revoked = Revoked::of(identity.revoked())?;
-        *self.dialer.write().unwrap_or_else(PoisonError::into_inner) = dialer;
+        verify::check_replacement(&current, identity)?;
+        let client_config = quic::client_config(identity, tls::CLIENT_ALPN, &self.limits)?;
+        let revoked = RevokedCertificates::from_crls(identity.revoked())?;
+        *self
+            .client_config
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = client_config;
         self.not_after.send_replace(name.not_after);
         *self.revoked.lock().unwrap_or_else(PoisonError::into_inner) = revoked;
         current.clone_from(identity);
         for known_node in self.directory.nodes().values() {
-            known_node.renew();
+            known_node.reset_connection();
         }
         Ok(())
     }
 
     /// The CRLs in use.
-    pub(crate) fn revoked(&self) -> Vec<CertificateRevocationListDer<'static>> {
+    pub(crate) fn crls(&self) -> Vec<CertificateRevocationListDer<'static>> {
         let revoked = self.revoked.lock();
         revoked.unwrap_or_else(PoisonError::into_inner).1.clone()
     }
@@ -167,18 +173,20 @@ impl Connector {
     /// Rejects a node whose certificate is on any CRL. TLS itself consults only one CRL per
     /// certificate.
     fn check_revoked(&self, connection: quinn::Connection) -> Result<quinn::Connection, String> {
-        let chain = handshake::chain(&connection);
+        let chain = handshake::peer_chain(&connection);
         let revoked = self.revoked.lock().unwrap_or_else(PoisonError::into_inner);
         if revoked.contains_any(&chain) {
-            connection.close(close::CLOSED, REVOKED.as_bytes());
-            return Err(REVOKED.into());
+            connection.close(close::CLOSED, REVOKED_REASON.as_bytes());
+            return Err(REVOKED_REASON.into());
         }
         Ok(connection)
     }
 
-    fn dialer(&self) -> quinn::ClientConfig {
-        let dialer = self.dialer.read();
-        dialer.unwrap_or_else(PoisonError::into_inner).clone()
+    fn client_config(&self) -> quinn::ClientConfig {
+        let client_config = self.client_config.read();
+        client_config
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     pub(crate) const fn cluster(&self) -> consensus_core::ClusterId {
@@ -199,51 +207,56 @@ impl Connector {
     pub(crate) async fn connect(
         self: &Arc<Self>,
         node: NodeId,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Arc<ClientConnection>, CallError> {
         let known_node = self.directory.node(node);
         let known_node = known_node.ok_or(CallError::UnknownNode(node))?;
         if let Some(connection) = known_node.connection() {
             return Ok(connection);
         }
-        let mut attempt = known_node.attempt(|result| {
+        let mut attempt = known_node.join_or_start_attempt(|result| {
             let (connector, known_node) = (Arc::clone(self), Arc::clone(&known_node));
             self.runtime.spawn(async move {
-                known_node.may_begin().await;
-                let connected = connector.attempt(node, &known_node).await;
-                match &connected {
-                    Ok(connection) => known_node.connected(connection, &result),
-                    Err(error) => known_node.failed(error),
+                known_node.wait_for_backoff().await;
+                let connect_result = connector.try_connect(node, &known_node).await;
+                match &connect_result {
+                    Ok(connection) => known_node.on_connected(connection, &result),
+                    Err(error) => known_node.on_connect_failed(error),
                 }
-                result.send_replace(Some(connected));
+                result.send_replace(Some(connect_result));
             });
         });
         let unreachable = |reason: String| CallError::Unreachable { node, reason };
-        let result = match timeout_at(until, attempt.wait_for(Option::is_some)).await {
+        let result = match timeout_at(deadline, attempt.wait_for(Option::is_some)).await {
             Ok(Ok(result)) => result.clone(),
             Ok(Err(_)) => None,
-            Err(_) => return Err(unreachable(known_node.why_absent())),
+            Err(_) => return Err(unreachable(known_node.unreachable_reason())),
         };
         let result = result.unwrap_or_else(|| Err(RUNTIME_ENDED.into()));
         result.map_err(unreachable)
     }
 
-    async fn attempt(
+    async fn try_connect(
         &self,
         node: NodeId,
         known_node: &KnownNode,
     ) -> Result<Arc<ClientConnection>, String> {
-        let addresses = self.names.find(&known_node.hosts()?).await?;
-        self.show_link();
-        let name = dns(self.hello.cluster, node);
-        let connected = race::first(addresses, async |address| {
-            let connected = self.reach(address, &name).await;
+        let addresses = self
+            .host_names
+            .resolve_for_client(&known_node.hosts()?)
+            .await?;
+        self.update_link_addresses();
+        let name = dns_name(self.hello.cluster, node);
+        let connect_result = race::first_success(addresses, async |address| {
+            let connect_result = self.connect_to_address(address, &name).await;
             // Check inside the race: another address may lead to the legitimate node.
-            let connected = connected.and_then(|connection| self.check_revoked(connection));
-            connected.map_err(|error| format!("{address}: {error}"))
+            let connect_result =
+                connect_result.and_then(|connection| self.check_revoked(connection));
+            connect_result.map_err(|error| format!("{address}: {error}"))
         });
-        let connection = connected.await.map_err(|error| error.join("; "))?;
-        let established = handshake::dialled(&connection, &self.hello, &self.limits, node).await;
+        let connection = connect_result.await.map_err(|error| error.join("; "))?;
+        let established =
+            handshake::run_as_dialer(&connection, &self.hello, &self.limits, node).await;
         let established = established.map_err(|close_reason| {
             // Read the node's close reason first, because closing overwrites it.
             let close_message = connection.close_reason().map(|reason| reason.to_string());
@@ -263,18 +276,24 @@ impl Connector {
     /// Connects to one address, retrying with exponential backoff while the node rejects new
     /// connections. It does so when too many handshakes are pending, as when all clients reconnect
     /// after a restart.
-    async fn reach(&self, address: SocketAddr, name: &str) -> Result<quinn::Connection, String> {
-        let until = deadline::from_now(self.limits.handshake_deadline);
-        let (mut pause, longest) = self.limits.backoff.clone().into_inner();
+    async fn connect_to_address(
+        &self,
+        address: SocketAddr,
+        name: &str,
+    ) -> Result<quinn::Connection, String> {
+        let deadline = deadline::from_now(self.limits.handshake_deadline);
+        let (mut backoff, max_backoff) = self.limits.backoff.clone().into_inner();
         let mut jitter = crate::random::generator();
         loop {
-            let connected = timeout_at(until, self.quic_handshake(address, name)).await;
-            match connected.map_err(|_| "no connection in time")?? {
-                Err(error) if is_connection_refused(&error) && Instant::now() + pause < until => {
-                    sleep(pause.mul_f64(jitter.random_range(0.5..1.0))).await;
-                    pause = (pause * 2).min(longest);
+            let connect_result = timeout_at(deadline, self.quic_handshake(address, name)).await;
+            match connect_result.map_err(|_| "no connection in time")?? {
+                Err(error)
+                    if is_connection_refused(&error) && Instant::now() + backoff < deadline =>
+                {
+                    sleep(backoff.mul_f64(jitter.random_range(0.5..1.0))).await;
+                    backoff = (backoff * 2).min(max_backoff);
                 }
-                connected => return connected.map_err(|error| error.to_string()),
+                connect_result => return connect_result.map_err(|error| error.to_string()),
             }
         }
     }
@@ -287,28 +306,28 @@ impl Connector {
         address: SocketAddr,
         name: &str,
     ) -> Result<Result<quinn::Connection, ConnectionError>, String> {
-        let begin = || {
+        let start_handshake = || {
             let socket = self.socket(address.is_ipv6());
             let socket = socket.map_err(|error| error.to_string())?;
             let socket = socket.ok_or("the client is closed")?;
-            let connecting = socket.connect_with(self.dialer(), address, name);
+            let connecting = socket.connect_with(self.client_config(), address, name);
             connecting.map_err(|error| error.to_string())
         };
-        let mut first = begin()?;
+        let mut first = start_handshake()?;
         if let Ok(result) = timeout(SECOND_HANDSHAKE_DELAY, &mut first).await {
             return Ok(result);
         }
-        let result = select_ok([first, begin()?]).await;
+        let result = select_ok([first, start_handshake()?]).await;
         Ok(result.map(|(connection, _)| connection))
     }
 
     /// Passes the addresses of the nodes to the emulated links.
-    pub(crate) fn show_link(&self) {
+    pub(crate) fn update_link_addresses(&self) {
         let Some(link) = &self.link else { return };
         let nodes = self.directory.nodes();
         let addresses = nodes.iter().flat_map(|(node, known_node)| {
             let hosts = known_node.hosts().unwrap_or_default();
-            let addresses = self.names.cached_addresses(&hosts).into_iter();
+            let addresses = self.host_names.cached_addresses(&hosts).into_iter();
             addresses.map(|address| (*node, address))
         });
         link.set_members(addresses);
@@ -326,7 +345,7 @@ mod tests {
     use super::*;
     use crate::{
         Client, ClusterCa, Role,
-        client::connection::tests::{CLUSTER, bind, link},
+        client::connection::tests::{CLUSTER, bind, start_udp_proxy},
     };
     use tokio::net::UdpSocket;
 
@@ -338,16 +357,16 @@ mod tests {
     async fn a_node_that_was_killed_during_a_handshake_is_reached_when_it_is_up_again() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
-        let (killed, next) = (bind(1, identity.clone()), bind(1, identity));
+        let (killed, restarted) = (bind(1, identity.clone()), bind(1, identity));
         let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let (address_tx, node) = watch::channel(relay.local_addr().unwrap());
-        let addresses = [(NodeId(1), link(node).await)];
+        let addresses = [(NodeId(1), start_udp_proxy(node).await)];
         let limits = Limits {
             handshake_deadline: TIMEOUT,
             ..Limits::default()
         };
-        let as_client = ca.issue(Role::Client).unwrap();
-        let client = Client::connect(addresses.into(), &as_client, limits, None).unwrap();
+        let client_identity = ca.issue(Role::Client).unwrap();
+        let client = Client::connect(addresses.into(), &client_identity, limits, None).unwrap();
         let relay_then_fail = async {
             let mut packet = vec![0; 1 << 16];
             let (length, from) = relay.recv_from(&mut packet).await.unwrap();
@@ -355,10 +374,11 @@ mod tests {
             relay.send_to(&packet[..length], killed).await.unwrap();
             let length = relay.recv(&mut packet).await.unwrap();
             relay.send_to(&packet[..length], from).await.unwrap();
-            next.serve_groups(Box::new(String::new));
-            address_tx.send_replace(next.local_address().unwrap());
+            restarted.serve_groups(Box::new(String::new));
+            address_tx.send_replace(restarted.local_address().unwrap());
         };
-        let (inspected, ()) = tokio::join!(client.inspect(NodeId(1), TIMEOUT), relay_then_fail);
-        inspected.unwrap();
+        let (inspect_result, ()) =
+            tokio::join!(client.inspect(NodeId(1), TIMEOUT), relay_then_fail);
+        inspect_result.unwrap();
     }
 }

@@ -20,23 +20,23 @@ use tokio::{
 pub(crate) struct Directory {
     nodes: RwLock<SortedMap<NodeId, Arc<KnownNode>>>,
     /// The leaders of group 0 and of the groups that the application has used.
-    leaders: Mutex<SortedMap<GroupId, Arc<Leader>>>,
+    leaders: Mutex<SortedMap<GroupId, Arc<LeaderTracker>>>,
     /// The reporting node's epoch and the log index of the newest known membership.
-    members: Mutex<(Epoch, Index)>,
+    membership_version: Mutex<(Epoch, Index)>,
 }
 
 /// The client's view of one group's leader.
 #[derive(Debug, Default)]
-pub(crate) struct Leader {
+pub(crate) struct LeaderTracker {
     /// The node to try next: the last one to serve a call as leader, or the reported leader.
     preferred: Mutex<Option<NodeId>>,
     /// The newest reported leader and its epoch.
     leadership: watch::Sender<(Epoch, Option<NodeId>)>,
 }
 
-impl Leader {
+impl LeaderTracker {
     /// Records a node's report that `leader` leads in `epoch`.
-    pub(crate) fn learn(&self, epoch: Epoch, leader: NodeId) {
+    pub(crate) fn record_leader(&self, epoch: Epoch, leader: NodeId) {
         // A follower that has just promised a new ballot may still name the previous ballot's
         // leader. Ignore a leader that does not own the ballot.
         let owner = epoch.ballot().node;
@@ -59,19 +59,19 @@ impl Leader {
     }
 
     /// Prefers `next` instead of `node`, unless a third node has become preferred.
-    pub(crate) fn turn(&self, node: NodeId, next: NodeId) {
+    pub(crate) fn switch_preferred(&self, node: NodeId, next: NodeId) {
         let mut preferred = lock(&self.preferred);
         if preferred.is_none_or(|preferred| preferred == node) {
             *preferred = Some(next);
         }
     }
 
-    /// Forgets `node` as leader after it redirected a call to `next`. `since` is the epoch known
+    /// Forgets `node` as leader after it redirected a call to `next`. `known_epoch` is the epoch known
     /// when the call was sent, so a stale redirect has no effect. Without this, callers would be
     /// sent back to `node` forever in clusters of earlier releases, which do not report leaders.
-    pub(crate) fn deposed(&self, node: NodeId, next: NodeId, since: Epoch) {
+    pub(crate) fn on_redirect(&self, node: NodeId, next: NodeId, known_epoch: Epoch) {
         self.leadership.send_if_modified(|leadership| {
-            let is_deposed = *leadership == (since, Some(node)) && next != node;
+            let is_deposed = *leadership == (known_epoch, Some(node)) && next != node;
             if is_deposed {
                 leadership.1 = None;
             }
@@ -89,11 +89,11 @@ impl Leader {
         self.leadership.borrow().1
     }
 
-    /// Waits until a node other than `node` leads in an epoch after `since`.
-    pub(crate) async fn wait_for_other_leader(&self, node: NodeId, since: Epoch) -> NodeId {
+    /// Waits until a node other than `node` leads in an epoch after `known_epoch`.
+    pub(crate) async fn wait_for_other_leader(&self, node: NodeId, known_epoch: Epoch) -> NodeId {
         let mut leadership = self.leadership.subscribe();
         let is_other = |(epoch, leader): &(Epoch, Option<NodeId>)| {
-            *epoch > since && leader.is_some_and(|leader| leader != node)
+            *epoch > known_epoch && leader.is_some_and(|leader| leader != node)
         };
         match leadership
             .wait_for(is_other)
@@ -110,7 +110,7 @@ impl Leader {
 pub(crate) type ConfiguredAddress = Result<HostAddress, AddressError>;
 
 /// The result of a connection attempt. `None` while it is in flight.
-pub(crate) type Connected = Option<Result<Arc<ClientConnection>, String>>;
+pub(crate) type ConnectResult = Option<Result<Arc<ClientConnection>, String>>;
 
 /// A node's addresses and its connection, if any.
 #[derive(Debug, Default)]
@@ -119,21 +119,21 @@ pub(crate) struct KnownNode {
     /// Weak, so that a replaced connection closes when its last caller finishes.
     connection: Mutex<Weak<ClientConnection>>,
     /// The current connection attempt, shared by all waiting callers.
-    attempt: Mutex<Option<watch::Receiver<Connected>>>,
-    failures: Mutex<Failures>,
+    attempt: Mutex<Option<watch::Receiver<ConnectResult>>>,
+    failures: Mutex<ConnectBackoff>,
 }
 
 /// Backoff state for failed attempts since the last successful connection.
 #[derive(Debug, Default)]
-struct Failures {
+struct ConnectBackoff {
     /// The last attempt's error.
     last_error: Option<String>,
     /// Whether that failure has yet to trigger a backoff.
-    is_new: bool,
+    is_backoff_pending: bool,
     /// Earliest start of the next attempt.
-    next: Option<Instant>,
+    next_attempt_at: Option<Instant>,
     /// The current backoff.
-    pause: Duration,
+    delay: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -159,13 +159,13 @@ impl KnownNode {
     pub(crate) fn hosts(&self) -> Result<Vec<HostAddress>, String> {
         let addresses = lock(&self.addresses);
         let configured = addresses.configured.as_ref();
-        let all = configured
+        let hosts = configured
             .and_then(|configured| configured.as_ref().ok())
             .into_iter();
-        let all = all.chain(&addresses.added).chain(&addresses.learned);
-        let all: Vec<_> = all.cloned().collect();
-        if !all.is_empty() {
-            return Ok(all);
+        let hosts = hosts.chain(&addresses.added).chain(&addresses.learned);
+        let hosts: Vec<_> = hosts.cloned().collect();
+        if !hosts.is_empty() {
+            return Ok(hosts);
         }
         Err(match configured {
             Some(Err(error)) => error.to_string(),
@@ -174,10 +174,10 @@ impl KnownNode {
     }
 
     /// Joins the connection attempt in flight, or starts a new one with `begin`.
-    pub(crate) fn attempt(
+    pub(crate) fn join_or_start_attempt(
         &self,
-        begin: impl FnOnce(watch::Sender<Connected>),
-    ) -> watch::Receiver<Connected> {
+        begin: impl FnOnce(watch::Sender<ConnectResult>),
+    ) -> watch::Receiver<ConnectResult> {
         let mut attempt = lock(&self.attempt);
         // An attempt may have succeeded since the caller checked.
         if let Some(connection) = self.connection() {
@@ -198,13 +198,13 @@ impl KnownNode {
     }
 
     /// Records why a connection attempt failed.
-    pub(crate) fn failed(&self, reason: &str) {
+    pub(crate) fn on_connect_failed(&self, reason: &str) {
         let mut failures = lock(&self.failures);
-        (failures.last_error, failures.is_new) = (Some(reason.to_owned()), true);
+        (failures.last_error, failures.is_backoff_pending) = (Some(reason.to_owned()), true);
     }
 
     /// Explains why there is no connection, based on the last failed attempt.
-    pub(crate) fn why_absent(&self) -> String {
+    pub(crate) fn unreachable_reason(&self) -> String {
         let reason = lock(&self.failures).last_error.clone();
         reason.unwrap_or_else(|| "no connection in time".into())
     }
@@ -212,22 +212,22 @@ impl KnownNode {
     /// If the last attempt failed, delays the next one for all callers, with exponential backoff.
     /// Otherwise a leader that rejects this client would be retried in a tight loop, because
     /// followers keep redirecting callers to it.
-    pub(crate) fn put_off(&self, pauses: RangeInclusive<Duration>) {
-        let (shortest, longest) = pauses.into_inner();
+    pub(crate) fn back_off(&self, delay_range: RangeInclusive<Duration>) {
+        let (min_delay, max_delay) = delay_range.into_inner();
         let mut failures = lock(&self.failures);
         // An attempt still in flight shows only that the node is distant or down. Do not back off
         // for that: the node may lead as soon as it is up.
-        if std::mem::take(&mut failures.is_new) {
-            failures.pause = (failures.pause * 2).clamp(shortest, longest);
-            failures.next = Some(Instant::now() + failures.pause);
+        if std::mem::take(&mut failures.is_backoff_pending) {
+            failures.delay = (failures.delay * 2).clamp(min_delay, max_delay);
+            failures.next_attempt_at = Some(Instant::now() + failures.delay);
         }
     }
 
     /// Waits until the backoff has elapsed.
-    pub(crate) async fn may_begin(&self) {
-        let next = lock(&self.failures).next;
-        if let Some(next) = next {
-            sleep_until(next).await;
+    pub(crate) async fn wait_for_backoff(&self) {
+        let next_attempt_at = lock(&self.failures).next_attempt_at;
+        if let Some(next_attempt_at) = next_attempt_at {
+            sleep_until(next_attempt_at).await;
         }
     }
 
@@ -239,37 +239,38 @@ impl KnownNode {
 
     /// Makes the next call reconnect. An existing connection or attempt serves only the callers
     /// that already hold it.
-    pub(crate) fn renew(&self) {
-        *lock(&self.failures) = Failures::default();
+    pub(crate) fn reset_connection(&self) {
+        *lock(&self.failures) = ConnectBackoff::default();
         // Order matters: an attempt that completes concurrently stores its connection while holding
         // the `attempt` lock.
         lock(&self.attempt).take();
-        self.replace(Weak::new());
+        self.replace_connection(Weak::new());
     }
 
-    fn replace(&self, next: Weak<ClientConnection>) {
-        let before = std::mem::replace(&mut *lock(&self.connection), next);
-        if let Some(before) = before.upgrade() {
-            before.replace();
+    fn replace_connection(&self, next: Weak<ClientConnection>) {
+        let previous = std::mem::replace(&mut *lock(&self.connection), next);
+        if let Some(previous) = previous.upgrade() {
+            previous.retire();
         }
     }
 
-    /// Stores the connection that an attempt established. If [`renew`](Self::renew) was called in
+    /// Stores the connection that an attempt established. If [`reset_connection`](Self::reset_connection) was called in
     /// the meantime, only the callers waiting for that attempt use it.
-    pub(crate) fn connected(
+    pub(crate) fn on_connected(
         &self,
         connection: &Arc<ClientConnection>,
-        sender: &watch::Sender<Connected>,
+        sender: &watch::Sender<ConnectResult>,
     ) {
-        *lock(&self.failures) = Failures::default();
+        *lock(&self.failures) = ConnectBackoff::default();
         let mut attempt = lock(&self.attempt);
-        let is_ours = |attempt: &watch::Receiver<_>| attempt.same_channel(&sender.subscribe());
-        if attempt.as_ref().is_some_and(is_ours) {
+        let is_same_attempt =
+            |attempt: &watch::Receiver<_>| attempt.same_channel(&sender.subscribe());
+        if attempt.as_ref().is_some_and(is_same_attempt) {
             // The attempt's result holds a strong reference, which would keep the connection open.
             *attempt = None;
-            self.replace(Arc::downgrade(connection));
+            self.replace_connection(Arc::downgrade(connection));
         } else {
-            connection.replace();
+            connection.retire();
         }
     }
 }
@@ -283,7 +284,7 @@ impl Directory {
         self.nodes().get(&node).cloned()
     }
 
-    fn enter(&self, node: NodeId) -> Arc<KnownNode> {
+    fn get_or_insert_node(&self, node: NodeId) -> Arc<KnownNode> {
         let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(nodes.entry(node).or_default())
     }
@@ -291,19 +292,19 @@ impl Directory {
     /// Sets a node's configured address. A connection to the old address closes after its last
     /// call.
     pub(crate) fn set_configured_address(&self, node: NodeId, address: ConfiguredAddress) {
-        let known_node = self.enter(node);
+        let known_node = self.get_or_insert_node(node);
         let mut addresses = lock(&known_node.addresses);
         let address = Some(address);
         if addresses.configured != address {
             addresses.configured = address;
             drop(addresses);
-            known_node.renew();
+            known_node.reset_connection();
         }
     }
 
     /// Adds a configured address, keeping the node's other addresses and its connection.
-    pub(crate) fn add(&self, node: NodeId, host: HostAddress) {
-        let known_node = self.enter(node);
+    pub(crate) fn add_address(&self, node: NodeId, host: HostAddress) {
+        let known_node = self.get_or_insert_node(node);
         let mut addresses = lock(&known_node.addresses);
         if !addresses.added.contains(&host) {
             addresses.added.push(host);
@@ -313,53 +314,58 @@ impl Directory {
     /// Applies a node's group report. A newer membership replaces the learned nodes; configured
     /// nodes are kept. Once the application uses a group other than group 0, learned nodes are kept
     /// too, because a node reports only the members of its own groups.
-    pub(crate) fn learn(&self, view: GroupView) {
-        let mut members = lock(&self.members);
+    pub(crate) fn apply_view(&self, view: GroupView) {
+        let mut membership_version = lock(&self.membership_version);
         // A node that was down may report a stale membership.
-        let is_newer = (view.epoch, view.index) >= *members || view.index > members.1;
+        let is_newer =
+            (view.epoch, view.index) >= *membership_version || view.index > membership_version.1;
         if is_newer && !view.members.is_empty() {
-            *members = (view.epoch, view.index);
+            *membership_version = (view.epoch, view.index);
             for (node, addresses) in &view.members {
-                lock(&self.enter(*node).addresses)
+                lock(&self.get_or_insert_node(*node).addresses)
                     .learned
                     .clone_from(addresses);
             }
-            let first = GroupId::default();
-            let has_others = lock(&self.leaders).keys().any(|group| *group != first);
+            let default_group = GroupId::default();
+            let uses_other_groups = lock(&self.leaders)
+                .keys()
+                .any(|group| *group != default_group);
             let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
             nodes.retain(|node, known_node| {
                 let addresses = lock(&known_node.addresses);
                 let is_configured = addresses.configured.is_some() || !addresses.added.is_empty();
                 drop(addresses);
-                let is_retained = has_others || is_configured || view.members.contains_key(node);
+                let is_retained =
+                    uses_other_groups || is_configured || view.members.contains_key(node);
                 if !is_retained {
-                    known_node.renew();
+                    known_node.reset_connection();
                 }
                 is_retained
             });
         }
-        drop(members);
+        drop(membership_version);
         if let Some(leader) = view.leader {
-            self.leader(GroupId::default()).learn(view.epoch, leader);
+            self.leader(GroupId::default())
+                .record_leader(view.epoch, leader);
         }
     }
 
     /// Returns the leader state of `group`, and tracks it from now on.
-    pub(crate) fn leader(&self, group: GroupId) -> Arc<Leader> {
+    pub(crate) fn leader(&self, group: GroupId) -> Arc<LeaderTracker> {
         Arc::clone(lock(&self.leaders).entry(group).or_default())
     }
 
     /// Moves on from `node`, which is not the leader or is unreachable, to the next node, unless a
     /// third node has become preferred. Returns the node to try next.
-    pub(crate) fn leave(&self, leader: &Leader, node: NodeId) -> NodeId {
-        let after = self.after(node);
+    pub(crate) fn skip_node(&self, leader: &LeaderTracker, node: NodeId) -> NodeId {
+        let next_node = self.next_node(node);
         let mut preferred = lock(&leader.preferred);
         let other = preferred.filter(|other| *other != node);
-        *preferred.insert(other.unwrap_or(after))
+        *preferred.insert(other.unwrap_or(next_node))
     }
 
     /// The node to try first.
-    pub(crate) fn preferred(&self, leader: &Leader) -> Option<NodeId> {
+    pub(crate) fn preferred(&self, leader: &LeaderTracker) -> Option<NodeId> {
         let nodes = self.nodes();
         let preferred = *lock(&leader.preferred);
         preferred
@@ -368,7 +374,7 @@ impl Directory {
     }
 
     /// The node after `node` in ID order, wrapping around.
-    pub(crate) fn after(&self, node: NodeId) -> NodeId {
+    pub(crate) fn next_node(&self, node: NodeId) -> NodeId {
         let nodes = self.nodes();
         let next = nodes.keys().copied().find(|other| *other > node);
         next.or_else(|| nodes.keys().copied().next())
@@ -384,16 +390,16 @@ mod tests {
 
     /// Accepting such a report would hide the real leader for its whole epoch.
     #[test]
-    fn a_leader_that_does_not_own_the_ballot_is_no_news() {
-        let leader = Leader::default();
+    fn a_leader_that_does_not_own_the_ballot_is_ignored() {
+        let leader = LeaderTracker::default();
         let epoch = Epoch::from(Ballot {
             round: 4,
             node: NodeId(2),
             boot: Boot(1),
         });
-        leader.learn(epoch, NodeId(1));
+        leader.record_leader(epoch, NodeId(1));
         assert_eq!(*leader.leadership.borrow(), (Epoch::ZERO, None));
-        leader.learn(epoch, NodeId(2));
+        leader.record_leader(epoch, NodeId(2));
         assert_eq!(*leader.leadership.borrow(), (epoch, Some(NodeId(2))));
     }
 
@@ -401,12 +407,12 @@ mod tests {
     /// same leader twice.
     #[test]
     fn stale_rejection_does_not_depose_a_new_leader() {
-        let (leader, node) = (Leader::default(), NodeId(2));
-        leader.learn(Epoch::of_term(4), node);
-        leader.deposed(node, NodeId(1), Epoch::of_term(3));
-        leader.deposed(node, node, Epoch::of_term(4));
+        let (leader, node) = (LeaderTracker::default(), NodeId(2));
+        leader.record_leader(Epoch::of_term(4), node);
+        leader.on_redirect(node, NodeId(1), Epoch::of_term(3));
+        leader.on_redirect(node, node, Epoch::of_term(4));
         assert_eq!(*leader.leadership.borrow(), (Epoch::of_term(4), Some(node)));
-        leader.deposed(node, NodeId(1), Epoch::of_term(4));
+        leader.on_redirect(node, NodeId(1), Epoch::of_term(4));
         assert_eq!(*leader.leadership.borrow(), (Epoch::of_term(4), None));
     }
 
@@ -414,14 +420,14 @@ mod tests {
     #[tokio::test]
     async fn node_is_deferred_after_a_rejection_and_not_while_it_is_silent() {
         let (known_node, minute) = (KnownNode::default(), Duration::from_secs(60));
-        let may_begin = || known_node.may_begin().now_or_never().is_some();
-        known_node.put_off(minute..=minute);
+        let may_begin = || known_node.wait_for_backoff().now_or_never().is_some();
+        known_node.back_off(minute..=minute);
         assert!(may_begin());
-        known_node.failed("too many clients");
-        known_node.put_off(minute..=minute);
+        known_node.on_connect_failed("too many clients");
+        known_node.back_off(minute..=minute);
         assert!(!may_begin());
         // The node may be a different process now.
-        known_node.renew();
+        known_node.reset_connection();
         assert!(may_begin());
     }
 
@@ -456,17 +462,17 @@ mod tests {
     #[test]
     fn new_member_is_learned_and_configured_addresses_take_precedence() {
         let directory = with_initial_members();
-        directory.learn(view(1, Some(4), 9, &[2, 4]));
+        directory.apply_view(view(1, Some(4), 9, &[2, 4]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));
         assert_eq!(
             directory.node(NodeId(4)).unwrap().hosts(),
             Ok(vec![host(104)])
         );
-        let two = directory.node(NodeId(2)).unwrap();
-        assert_eq!(two.hosts(), Ok(vec![host(2), host(102)]));
+        let node_2 = directory.node(NodeId(2)).unwrap();
+        assert_eq!(node_2.hosts(), Ok(vec![host(2), host(102)]));
         // The application may know better than the group.
         assert!(directory.node(NodeId(1)).is_some());
-        directory.learn(view(2, None, 12, &[2, 5]));
+        directory.apply_view(view(2, None, 12, &[2, 5]));
         assert!(directory.node(NodeId(4)).is_none());
     }
 
@@ -474,18 +480,18 @@ mod tests {
     #[test]
     fn a_node_of_another_group_is_kept_when_one_without_that_group_reports() {
         let directory = with_initial_members();
-        let _seven = directory.leader(GroupId(7));
-        directory.learn(view(0, None, 0, &[2, 4]));
-        directory.learn(view(0, None, 0, &[1, 2, 3]));
+        let _group_7 = directory.leader(GroupId(7));
+        directory.apply_view(view(0, None, 0, &[2, 4]));
+        directory.apply_view(view(0, None, 0, &[1, 2, 3]));
         assert!(directory.node(NodeId(4)).is_some());
     }
 
     #[test]
     fn a_node_may_have_several_addresses_from_the_program() {
         let directory = with_initial_members();
-        directory.add(NodeId(2), host(22));
-        directory.add(NodeId(5), host(5));
-        directory.learn(view(1, None, 9, &[2]));
+        directory.add_address(NodeId(2), host(22));
+        directory.add_address(NodeId(5), host(5));
+        directory.apply_view(view(1, None, 9, &[2]));
         let hosts = |node| directory.node(NodeId(node)).unwrap().hosts();
         assert_eq!(hosts(2), Ok(vec![host(2), host(22), host(102)]));
         assert_eq!(hosts(5), Ok(vec![host(5)]));
@@ -494,16 +500,16 @@ mod tests {
     #[test]
     fn stale_view_changes_nothing() {
         let directory = with_initial_members();
-        directory.learn(view(7, Some(4), 9, &[2, 4]));
-        directory.learn(view(3, Some(2), 0, &[1, 2, 3]));
+        directory.apply_view(view(7, Some(4), 9, &[2, 4]));
+        directory.apply_view(view(3, Some(2), 0, &[1, 2, 3]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));
         assert_eq!(
             directory.node(NodeId(4)).unwrap().hosts(),
             Ok(vec![host(104)])
         );
         // A node that campaigns in isolation has the highest epoch but no followers.
-        directory.learn(view(50, None, 9, &[2, 4]));
-        directory.learn(view(8, Some(2), 9, &[2, 4]));
+        directory.apply_view(view(50, None, 9, &[2, 4]));
+        directory.apply_view(view(8, Some(2), 9, &[2, 4]));
         assert_eq!(preferred(&directory), Some(NodeId(2)));
     }
 }

@@ -8,15 +8,15 @@ use tokio::{
     time::sleep,
 };
 
-/// The shortest [`period`]. It is below any election timeout, so that the client is connected to
+/// The shortest [`silence_period`]. It is below any election timeout, so that the client is connected to
 /// other nodes before one of them leads.
-pub(super) const PERIOD_MIN: Duration = Duration::from_millis(100);
+pub(super) const SILENCE_PERIOD_MIN: Duration = Duration::from_millis(100);
 const PERIOD_ROUND_TRIPS: u32 = 4;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time without a packet after which a node may be down.
-pub(super) fn period(round_trip: Duration) -> Duration {
-    PERIOD_MIN.max(round_trip * PERIOD_ROUND_TRIPS)
+pub(super) fn silence_period(round_trip: Duration) -> Duration {
+    SILENCE_PERIOD_MIN.max(round_trip * PERIOD_ROUND_TRIPS)
 }
 
 /// The evidence that packets give about a node.
@@ -82,21 +82,21 @@ impl Monitor {
         receive_window: u32,
         has_calls: impl Fn() -> bool,
     ) -> Infallible {
-        let received = || connection.stats().udp_rx.datagrams;
+        let received_packets = || connection.stats().udp_rx.datagrams;
         let is_watched = || self.state.receiver_count() > 0;
-        let mut packets = received();
+        let mut packets = received_packets();
         // Count checks instead of time, so that a stall of this process is not blamed on the node.
         let mut quiet_checks = 0;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let before = std::mem::replace(&mut packets, received());
-            if packets != before {
+            let previous_packets = std::mem::replace(&mut packets, received_packets());
+            if packets != previous_packets {
                 quiet_checks = 0;
                 self.set(Liveness::Responsive);
             } else if quiet_checks > 0 || has_calls() || is_watched() {
                 // Once begun, the count outlasts its calls: their timeouts may be too short for it.
                 quiet_checks += 1;
-                let period = period(connection.rtt()).as_nanos();
+                let period = silence_period(connection.rtt()).as_nanos();
                 let checks_per_period = period.div_ceil(CHECK_INTERVAL.as_nanos());
                 if quiet_checks >= 2 * checks_per_period {
                     self.set(Liveness::Silent);
@@ -110,7 +110,7 @@ impl Monitor {
             } else {
                 self.set(Liveness::Unknown);
                 self.activity.notified().await;
-                packets = received();
+                packets = received_packets();
                 if is_watched() {
                     probe(connection, receive_window);
                 }

@@ -16,7 +16,7 @@ pub(crate) mod typed;
 
 use crate::client::connection::ClientConnection;
 use crate::client::connector::Connector;
-use crate::client::directory::{Directory, Leader};
+use crate::client::directory::{Directory, LeaderTracker};
 use crate::error::CallError;
 use crate::transport::call::{self, BACKUPS_SINCE, ClientRequest, ClientResponse, GROUPS_SINCE};
 use crate::transport::deadline;
@@ -26,7 +26,7 @@ use consensus_core::{
     runtime::Management,
     service::{Answer, Manage, Refusal},
 };
-use nearest::Nearest;
+use nearest::NearestNode;
 use route::{LeaderRequest, ResendPolicy};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout_at;
@@ -54,8 +54,8 @@ pub struct Client {
     inner: Arc<Inner>,
     /// The group that calls are addressed to.
     group: GroupId,
-    leader: Arc<Leader>,
-    nearest: Option<Arc<Nearest>>,
+    leader: Arc<LeaderTracker>,
+    nearest: Option<Arc<NearestNode>>,
 }
 
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl Client {
             nearest: self
                 .nearest
                 .as_ref()
-                .map(|nearest| Arc::new(Nearest::new(nearest.node))),
+                .map(|nearest| Arc::new(NearestNode::new(nearest.node))),
         }
     }
 
@@ -119,7 +119,7 @@ impl Client {
     #[must_use]
     pub fn near(&self, node: NodeId) -> Self {
         Self {
-            nearest: Some(Arc::new(Nearest::new(node))),
+            nearest: Some(Arc::new(NearestNode::new(node))),
             ..self.clone()
         }
     }
@@ -129,12 +129,12 @@ impl Client {
     pub fn current_node(&self) -> Option<NodeId> {
         match &self.nearest {
             Some(nearest) if nearest.commands.is_active() => Some(nearest.node),
-            _ => self.preferred(),
+            _ => self.preferred_node(),
         }
     }
 
     /// The node to try first, unless the nearest node serves.
-    pub(crate) fn preferred(&self) -> Option<NodeId> {
+    pub(crate) fn preferred_node(&self) -> Option<NodeId> {
         self.directory().preferred(&self.leader)
     }
 
@@ -142,23 +142,23 @@ impl Client {
     ///
     /// # Errors
     /// If the node's release does not support groups.
-    fn naming(
+    fn address_to_group(
         &self,
         connection: &ClientConnection,
         node: NodeId,
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<impl FnOnce(u64) -> ClientRequest, CallError> {
         let group = self.group;
-        let is_first = group == GroupId::default();
-        if !is_first && connection.version() < GROUPS_SINCE {
+        let is_default_group = group == GroupId::default();
+        if !is_default_group && connection.version() < GROUPS_SINCE {
             let reason = format!("node {node} runs a release that supports only one group");
             return Err(CallError::Denied(reason));
         }
         Ok(move |id| match request(id) {
-            request if is_first => request,
+            request if is_default_group => request,
             request => ClientRequest::Of {
                 group,
-                request: call::Inner(Box::new(request)),
+                request: call::NestedRequest(Box::new(request)),
             },
         })
     }
@@ -189,7 +189,10 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let request = LeaderRequest::Call(client, sequence, body);
-        into_answer(self.send(node, timeout, |id| request.request(id)).await?)
+        into_answer(
+            self.send(node, timeout, |id| request.into_request(id))
+                .await?,
+        )
     }
 
     /// Sends a query to one node, without retrying. A query is a body for which the service's
@@ -271,7 +274,7 @@ impl Client {
     /// # Errors
     /// If no response arrives.
     pub async fn inspect(&self, node: NodeId, timeout: Duration) -> Result<String, CallError> {
-        text(
+        into_text(
             self.send(node, timeout, |id| ClientRequest::Inspect { id })
                 .await?,
         )
@@ -289,7 +292,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<(), CallError> {
         let command = command.to_owned();
-        text(
+        into_text(
             self.send(node, timeout, |id| ClientRequest::Link { id, command })
                 .await?,
         )
@@ -308,14 +311,17 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let request = LeaderRequest::Manage(request);
-        into_answer(self.send(node, timeout, |id| request.request(id)).await?)
+        into_answer(
+            self.send(node, timeout, |id| request.into_request(id))
+                .await?,
+        )
     }
 
     /// The node after `node` in ID order, wrapping around.
     #[must_use]
     #[doc(alias = "next_node")]
     pub fn after(&self, node: NodeId) -> NodeId {
-        self.directory().after(node)
+        self.directory().next_node(node)
     }
 
     /// Sends a backup request to a node.
@@ -325,16 +331,16 @@ impl Client {
         timeout: Duration,
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<Bytes, CallError> {
-        let until = deadline::from_now(timeout);
-        let connection = self.inner.connector.connect(node, until).await?;
+        let deadline = deadline::from_now(timeout);
+        let connection = self.inner.connector.connect(node, deadline).await?;
         if connection.version() < BACKUPS_SINCE {
             let reason = format!(
                 "node {node} runs a release without backups: upgrade it, or name an upgraded node"
             );
             return Err(CallError::Denied(reason));
         }
-        let response = connection.send(self.naming(&connection, node, request)?)?;
-        let response = timeout_at(until, response).await;
+        let response = connection.send(self.address_to_group(&connection, node, request)?)?;
+        let response = timeout_at(deadline, response).await;
         match into_answer(response.unwrap_or(Err(CallError::Timeout))?)? {
             Answer::Done(result) => Ok(result),
             Answer::Refused(refusal) => Err(CallError::Denied(refusal.to_string())),
@@ -348,10 +354,10 @@ impl Client {
         timeout: Duration,
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<ClientResponse, CallError> {
-        let until = deadline::from_now(timeout);
-        let connection = self.inner.connector.connect(node, until).await?;
-        let response = connection.send(self.naming(&connection, node, request)?)?;
-        timeout_at(until, response)
+        let deadline = deadline::from_now(timeout);
+        let connection = self.inner.connector.connect(node, deadline).await?;
+        let response = connection.send(self.address_to_group(&connection, node, request)?)?;
+        timeout_at(deadline, response)
             .await
             .unwrap_or(Err(CallError::Timeout))
     }
@@ -387,7 +393,7 @@ fn into_answer(response: ClientResponse) -> Result<Answer, CallError> {
     }
 }
 
-fn text(response: ClientResponse) -> Result<String, CallError> {
+fn into_text(response: ClientResponse) -> Result<String, CallError> {
     match response {
         ClientResponse::Text { text, .. } => Ok(text),
         ClientResponse::Refused { reason, .. } => Err(CallError::Denied(reason.0.to_string())),

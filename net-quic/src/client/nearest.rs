@@ -7,21 +7,21 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The time until a node that has failed is tried again. It doubles up to [`RETRY_MAX`].
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(4);
+/// The time until a node that has failed is tried again. It doubles up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
 /// A node that redirects twice in a row probably always does, and every trial costs a round trip.
 const RETRY_AFTER_REDIRECTS: Duration = Duration::from_secs(60);
 
 /// The nearest node. A follower may serve queries and redirect commands, so each has its own state.
 #[derive(Debug)]
-pub(super) struct Nearest {
+pub(super) struct NearestNode {
     pub(super) node: NodeId,
     pub(super) queries: Preference,
     pub(super) commands: Preference,
 }
 
-impl Nearest {
+impl NearestNode {
     pub(super) fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -44,16 +44,16 @@ pub(super) struct Preference(Mutex<Option<Suspension>>);
 
 #[derive(Debug)]
 struct Suspension {
-    until: Instant,
-    length: Duration,
+    expires_at: Instant,
+    duration: Duration,
     was_redirected: bool,
 }
 
 impl Suspension {
     fn new() -> Self {
         Self {
-            until: Instant::now() + RETRY_MIN,
-            length: RETRY_MIN,
+            expires_at: Instant::now() + RETRY_DELAY_MIN,
+            duration: RETRY_DELAY_MIN,
             was_redirected: false,
         }
     }
@@ -70,24 +70,24 @@ impl Preference {
 
     /// Whether the next request goes to the nearest node. After a suspension, only one does, as a
     /// trial, and only once the node is connected.
-    pub(super) fn admits(&self, is_connected: impl FnOnce() -> bool) -> bool {
+    pub(super) fn admit_request(&self, is_connected: impl FnOnce() -> bool) -> bool {
         let mut suspension = self.lock();
         let Some(suspension) = &mut *suspension else {
             return true;
         };
         let now = Instant::now();
-        if now < suspension.until {
+        if now < suspension.expires_at {
             return false;
         }
         if !is_connected() {
-            suspension.until = now + RETRY_MIN / 4;
+            suspension.expires_at = now + RETRY_DELAY_MIN / 4;
             return false;
         }
-        suspension.length = match std::mem::take(&mut suspension.was_redirected) {
+        suspension.duration = match std::mem::take(&mut suspension.was_redirected) {
             true => RETRY_AFTER_REDIRECTS,
-            false => RETRY_MAX.min(2 * suspension.length),
+            false => RETRY_DELAY_MAX.min(2 * suspension.duration),
         };
-        suspension.until = now + suspension.length;
+        suspension.expires_at = now + suspension.duration;
         true
     }
 

@@ -4,7 +4,7 @@
 //! Rarely taken paths are boxed futures. An `async fn` would enlarge every call's future, and be
 //! compiled again in every crate that makes a call.
 
-use super::liveness::{self, Liveness, PERIOD_MIN as SILENCE};
+use super::liveness::{self, Liveness, SILENCE_PERIOD_MIN as SILENCE};
 use super::nearest::Preference;
 use super::{Client, into_answer};
 use crate::client::connection::{ClientConnection, PendingResponse};
@@ -31,17 +31,17 @@ use std::{
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 /// A node that is busy but making progress has served a call within half of this time.
-const BUSY: Duration = Duration::from_secs(2);
+const BUSY_PROGRESS_WINDOW: Duration = Duration::from_secs(2);
 /// How many other nodes are asked at a time. Enough to find one that is up and knows the leader,
 /// unless the group runs on a few of many nodes.
-const WITNESSES: usize = 4;
+const WITNESS_BATCH_SIZE: usize = 4;
 /// Pause before another round over the nodes, to give an election time to finish.
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Maximum backoff for a node that closes every connection immediately, and for an unreachable
 /// leader.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A connection that stays open this long shows that the node is up and serving.
-const STABLE_CONNECTION: Duration = Duration::from_millis(50);
+const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(50);
 
 /// A request that only the leader can serve.
 #[derive(Clone)]
@@ -51,7 +51,7 @@ pub(super) enum LeaderRequest {
 }
 
 impl LeaderRequest {
-    pub(super) fn request(self, id: u64) -> ClientRequest {
+    pub(super) fn into_request(self, id: u64) -> ClientRequest {
         match self {
             Self::Call(client, sequence, body) => ClientRequest::Call {
                 id,
@@ -80,16 +80,16 @@ pub(super) enum ResendPolicy {
 /// The redirects that one call has followed, to detect cycles. Nodes in a minority partition
 /// redirect to each other, or to a failed leader, for as long as the partition lasts.
 #[derive(Default)]
-struct Hints {
+struct RedirectHistory {
     /// The `(from, to)` redirects since the last detour.
     followed: Vec<(NodeId, NodeId)>,
     detour: Option<NodeId>,
 }
 
-impl Hints {
+impl RedirectHistory {
     /// Returns the node to try after `target` redirected to `hint`. Each time the redirects form a
     /// cycle, takes a detour to a different node.
-    fn next(&mut self, target: NodeId, hint: NodeId, directory: &Directory) -> NodeId {
+    fn next_target(&mut self, target: NodeId, hint: NodeId, directory: &Directory) -> NodeId {
         if !self.followed.contains(&(target, hint)) {
             self.followed.push((target, hint));
             return hint;
@@ -97,7 +97,7 @@ impl Hints {
         self.followed.clear();
         *self
             .detour
-            .insert(directory.after(self.detour.unwrap_or(target)))
+            .insert(directory.next_node(self.detour.unwrap_or(target)))
     }
 }
 
@@ -106,7 +106,7 @@ struct PendingCall<'a> {
     client: &'a Client,
     node: NodeId,
     connection: &'a ClientConnection,
-    sent: Instant,
+    sent_at: Instant,
     has_ended: bool,
 }
 
@@ -114,10 +114,10 @@ impl Drop for PendingCall<'_> {
     /// If the caller cancels a call to an unresponsive node before it times out, moves the client
     /// on to another node. Otherwise later callers would wait for the same node.
     fn drop(&mut self) {
-        let is_silent = || !self.connection.has_responded_recently(self.sent);
-        let period = || liveness::period(self.connection.round_trip());
-        if !self.has_ended && self.sent.elapsed() >= period() && is_silent() {
-            self.client.leave(self.node);
+        let is_silent = || !self.connection.has_responded_recently(self.sent_at);
+        let period = || liveness::silence_period(self.connection.round_trip());
+        if !self.has_ended && self.sent_at.elapsed() >= period() && is_silent() {
+            self.client.skip_node(self.node);
         }
     }
 }
@@ -131,28 +131,28 @@ impl Client {
         resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let mut now = Instant::now();
-        let until = deadline::after(now, timeout);
+        let deadline = deadline::after(now, timeout);
         let directory = self.directory();
-        let mut failed = CallError::Timeout;
+        let mut last_error = CallError::Timeout;
         // The last target that this client could not connect to, for the error message.
-        let mut absent = None;
+        let mut unreachable_target = None;
         // The last target that was unreachable, so that another node was tried instead.
-        let mut unreached = None;
-        let mut hints = Hints::default();
+        let mut bypassed_node = None;
+        let mut redirects = RedirectHistory::default();
         let leader = &*self.leader;
         let mut node = self.first_target(resend_policy);
-        while let Some(preferred) = node.filter(|_| now < until) {
-            let since = leader.epoch();
+        while let Some(preferred) = node.filter(|_| now < deadline) {
+            let known_epoch = leader.epoch();
             let connected = match self.usable_connection(preferred, resend_policy) {
                 Some(connection) => Ok((preferred, connection)),
                 None => {
                     let connected = tokio::select! {
                         biased;
-                        reached = self.connect_from(preferred, until, resend_policy) => reached,
+                        reached = self.connect_with_fallback(preferred, deadline, resend_policy) => reached,
                         // Nothing has been sent yet, so the new leader can be tried immediately.
-                        next = leader.wait_for_other_leader(preferred, since).boxed() => {
+                        next = leader.wait_for_other_leader(preferred, known_epoch).boxed() => {
                             self.suspend_nearest(preferred);
-                            (node, absent, now) = (Some(next), None, Instant::now());
+                            (node, unreachable_target, now) = (Some(next), None, Instant::now());
                             continue;
                         }
                     };
@@ -163,8 +163,8 @@ impl Client {
             let (target, connection) = match connected {
                 Ok(connected) => connected,
                 Err(error) => {
-                    failed = error;
-                    sleep_until(until.min(Instant::now() + PAUSE)).await;
+                    last_error = error;
+                    sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
                     (node, now) = (directory.preferred(leader), Instant::now());
                     continue;
                 }
@@ -172,52 +172,52 @@ impl Client {
             if target != preferred {
                 // Otherwise the unresponsive node would be tried first whenever its substitute is
                 // not the leader.
-                leader.turn(preferred, target);
+                leader.switch_preferred(preferred, target);
                 self.suspend_nearest(preferred);
-                unreached = Some(preferred);
-            } else if unreached == Some(target) {
-                unreached = None;
+                bypassed_node = Some(preferred);
+            } else if bypassed_node == Some(target) {
+                bypassed_node = None;
             }
-            if now >= until {
+            if now >= deadline {
                 // A request sent now would time out, and its outcome would be unknown.
                 if target != preferred {
-                    absent = directory
+                    unreachable_target = directory
                         .node(preferred)
                         .map(|known_node| (preferred, known_node));
                 }
                 break;
             }
-            let request = |id| operation.clone().request(id);
-            let sent = now;
-            let mut waiting = PendingCall {
+            let request = |id| operation.clone().into_request(id);
+            let sent_at = now;
+            let mut pending_call = PendingCall {
                 client: self,
                 node: target,
                 connection: &connection,
-                sent,
+                sent_at,
                 has_ended: false,
             };
             let result = self
-                .call_presumed_leader(&waiting, request, until, resend_policy)
+                .call_presumed_leader(&pending_call, request, deadline, resend_policy)
                 .await;
-            waiting.has_ended = true;
-            absent = None;
+            pending_call.has_ended = true;
+            unreachable_target = None;
             let next = match result {
                 Ok(Answer::Refused(refusal)) => match refusal {
                     Refusal::NotLeader(Some(hint)) if directory.node(hint).is_some() => {
-                        leader.deposed(target, hint, since);
+                        leader.on_redirect(target, hint, known_epoch);
                         leader.prefer(hint);
                         if let Some(preference) = self.preference(target, resend_policy) {
                             preference.on_redirect();
                         }
-                        if unreached == Some(hint)
+                        if bypassed_node == Some(hint)
                             && let Some(known_node) = directory.node(hint)
                         {
                             if hint == preferred {
-                                known_node.put_off(PAUSE..=PAUSE_MAX);
+                                known_node.back_off(RETRY_DELAY..=RETRY_DELAY_MAX);
                             }
-                            absent = Some((hint, known_node));
+                            unreachable_target = Some((hint, known_node));
                         }
-                        hints.next(target, hint, directory)
+                        redirects.next_target(target, hint, directory)
                     }
                     // Connecting to the leader merely took longer than connecting to a node without
                     // a replica.
@@ -228,20 +228,21 @@ impl Client {
                         leader.prefer(preferred);
                         preferred
                     }
-                    Refusal::NotLeader(_) | Refusal::ShuttingDown => self.leave(target),
+                    Refusal::NotLeader(_) | Refusal::ShuttingDown => self.skip_node(target),
                     // A node that has lost its quorum also reports busy, because all its calls are
                     // stuck. Move on if it has served none recently.
                     Refusal::Busy
-                        if !connection
-                            .has_responded_recently(sent.checked_sub(BUSY).unwrap_or(sent)) =>
+                        if !connection.has_responded_recently(
+                            sent_at.checked_sub(BUSY_PROGRESS_WINDOW).unwrap_or(sent_at),
+                        ) =>
                     {
-                        self.leave(target);
+                        self.skip_node(target);
                         return Ok(Answer::Refused(refusal));
                     }
                     Refusal::DiskFull => {
                         // A node reports a full disk before it checks for leadership, and another
                         // node may have space.
-                        self.leave(target);
+                        self.skip_node(target);
                         return Ok(Answer::Refused(refusal));
                     }
                     other => return Ok(Answer::Refused(other)),
@@ -258,19 +259,19 @@ impl Client {
                     return Ok(response);
                 }
                 Err(error @ CallError::Unreachable { .. }) => {
-                    failed = error;
-                    self.leave(target)
+                    last_error = error;
+                    self.skip_node(target)
                 }
                 Err(error) => {
                     // Stay with a leader that is only slow: being redirected back by the other
                     // nodes would slow it further.
                     let is_unreachable = match error {
-                        CallError::Timeout => !connection.has_responded_recently(sent),
+                        CallError::Timeout => !connection.has_responded_recently(sent_at),
                         CallError::Disconnected(_) => true,
                         _ => false,
                     };
                     if is_unreachable {
-                        self.leave(target);
+                        self.skip_node(target);
                     }
                     return Err(error);
                 }
@@ -278,16 +279,16 @@ impl Client {
             if next <= target {
                 // All nodes were tried, or a redirect led back to an earlier node. Give the
                 // election time to finish.
-                sleep_until(until.min(Instant::now() + PAUSE)).await;
+                sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
             }
             (node, now) = (Some(next), Instant::now());
         }
         // The call was not executed: any attempt with an unknown outcome has returned above.
-        if let Some((node, known_node)) = absent {
-            let reason = known_node.why_absent();
+        if let Some((node, known_node)) = unreachable_target {
+            let reason = known_node.unreachable_reason();
             return Err(CallError::Unreachable { node, reason });
         }
-        match failed {
+        match last_error {
             CallError::Timeout => Ok(Answer::Refused(Refusal::NotLeader(None))),
             other => Err(other),
         }
@@ -302,9 +303,9 @@ impl Client {
                 let attempt = self.inner.connector.connect(*node, Instant::now());
                 matches!(attempt.now_or_never(), Some(Ok(connection)) if !connection.liveness.is_silent())
             };
-            self.preference(*node, policy).is_some_and(|preference| preference.admits(is_connected))
+            self.preference(*node, policy).is_some_and(|preference| preference.admit_request(is_connected))
         });
-        nearest.or_else(|| self.preferred())
+        nearest.or_else(|| self.preferred_node())
     }
 
     /// The preference for `node`, if it is the nearest.
@@ -319,20 +320,20 @@ impl Client {
         })
     }
 
-    fn suspend_nearest(&self, failed: NodeId) {
+    fn suspend_nearest(&self, failed_node: NodeId) {
         if let Some(nearest) = self
             .nearest
             .as_ref()
-            .filter(|nearest| nearest.node == failed)
+            .filter(|nearest| nearest.node == failed_node)
         {
             nearest.on_failure();
         }
     }
 
     /// Moves on from a node that cannot serve. Returns the node to try next.
-    fn leave(&self, node: NodeId) -> NodeId {
+    fn skip_node(&self, node: NodeId) -> NodeId {
         self.suspend_nearest(node);
-        self.directory().leave(&self.leader, node)
+        self.directory().skip_node(&self.leader, node)
     }
 
     fn usable_connection(
@@ -346,10 +347,10 @@ impl Client {
 
     /// Returns a connection to `preferred`, or to a later node if `preferred` is unresponsive. Any node
     /// can redirect to the leader.
-    fn connect_from(
+    fn connect_with_fallback(
         &self,
         preferred: NodeId,
-        until: Instant,
+        deadline: Instant,
         policy: ResendPolicy,
     ) -> BoxFuture<'_, Result<(NodeId, Arc<ClientConnection>), CallError>> {
         Box::pin(async move {
@@ -361,8 +362,8 @@ impl Client {
                     connection.is_some_and(|open| self.should_avoid(*node, &open, policy));
                 (is_avoided, *node < preferred, *node)
             });
-            let connected = race::first(nodes, async |node| {
-                let connection = connector.connect(node, until).await?;
+            let connected = race::first_success(nodes, async |node| {
+                let connection = connector.connect(node, deadline).await?;
                 Ok((node, connection))
             });
             connected
@@ -379,77 +380,83 @@ impl Client {
         &self,
         call: &PendingCall<'_>,
         request: impl FnOnce(u64) -> ClientRequest,
-        until: Instant,
+        deadline: Instant,
         resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
-        let (node, connection, sent_at) = (call.node, call.connection, call.sent);
-        let since = self.leader.epoch();
-        let request = self.naming(connection, node, request)?;
+        let (node, connection, sent_at) = (call.node, call.connection, call.sent_at);
+        let known_epoch = self.leader.epoch();
+        let request = self.address_to_group(connection, node, request)?;
         let mut response = connection.send(request)?;
-        let mut silent = sent_at;
+        let mut search_start = sent_at;
         // If earlier calls have found the node unresponsive, the next leader may be reported at any moment.
         if !connection.liveness.is_suspect() {
-            if let Ok(response) = timeout_at(until.min(sent_at + SILENCE), &mut response).await {
+            if let Ok(response) = timeout_at(deadline.min(sent_at + SILENCE), &mut response).await {
                 return into_answer(response?);
             }
-            silent += liveness::period(connection.round_trip());
+            search_start += liveness::silence_period(connection.round_trip());
         }
-        Box::pin(self.await_late_response(call, response, since, silent..until, resend_policy))
-            .await
+        Box::pin(self.await_late_response(
+            call,
+            response,
+            known_epoch,
+            search_start..deadline,
+            resend_policy,
+        ))
+        .await
     }
 
-    /// Waits for a response that is overdue. During `search`, connects to other nodes so that they
-    /// can report a leader after the epoch `since`.
+    /// Waits for a response that is overdue. During `search_window`, connects to other nodes so that they
+    /// can report a leader after the epoch `known_epoch`.
     async fn await_late_response(
         &self,
         call: &PendingCall<'_>,
         mut response: PendingResponse<'_>,
-        since: Epoch,
-        search: Range<Instant>,
-        repeats: ResendPolicy,
+        known_epoch: Epoch,
+        search_window: Range<Instant>,
+        resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
-        let (node, connection, asked) = (call.node, call.connection, call.sent);
-        let (silent, until) = (search.start, search.end);
+        let (node, connection, sent_at) = (call.node, call.connection, call.sent_at);
+        let (search_start, deadline) = (search_window.start, search_window.end);
         let witnesses = async {
-            sleep_until(silent).await;
+            sleep_until(search_start).await;
             // If the node has restarted, this packet makes the new process reset the connection.
             // Nothing else would be sent for a while.
             self.query_leader(connection, node);
-            self.watch_other_nodes(node, connection, until).await
+            self.watch_other_nodes(node, connection, deadline).await
         };
-        let changed = async {
+        let leader_change = async {
             let misrouted = async {
-                if self.preference(node, repeats).is_some() {
+                if self.preference(node, resend_policy).is_some() {
                     // The nearest node is called on purpose, even if it does not lead.
                     std::future::pending::<()>().await;
                 }
-                sleep_until(silent).await;
-                while connection.has_responded_recently(asked) {
+                sleep_until(search_start).await;
+                while connection.has_responded_recently(sent_at) {
                     sleep(SILENCE).await;
                 }
-                self.other_known_leader(node, until).await
+                self.other_known_leader(node, deadline).await
             };
             let next = tokio::select! {
                 biased;
-                next = self.leader.wait_for_other_leader(node, since) => next,
+                next = self.leader.wait_for_other_leader(node, known_epoch) => next,
                 next = misrouted => next,
             };
-            self.leader.turn(node, next);
+            self.leader.switch_preferred(node, next);
             self.suspend_nearest(node);
-            match repeats {
+            match resend_policy {
                 ResendPolicy::Never => std::future::pending().await,
                 ResendPolicy::Once | ResendPolicy::Query => next,
             }
         };
         tokio::select! {
             biased;
-            response = timeout_at(until, &mut response) => match response {
+            response = timeout_at(deadline, &mut response) => match response {
                 Ok(response) => into_answer(response?),
                 Err(_) => Err(CallError::Timeout),
             },
-            to = changed => Err(CallError::LeaderChanged { from: node, to }),
-            next = self.substitute(node, connection, repeats) => {
-                self.leader.turn(node, next);
+            to = leader_change => Err(CallError::LeaderChanged { from: node, to }),
+            next = self.wait_for_substitute(node, connection, resend_policy) => {
+                self.leader.switch_preferred(node, next);
                 Err(CallError::Disconnected(node))
             }
             never = witnesses => match never {},
@@ -458,11 +465,11 @@ impl Client {
 
     /// Resolves to the known leader if it is reachable and is not `node`. The client is then
     /// waiting on a node that neither leads nor redirects.
-    fn other_known_leader(&self, node: NodeId, until: Instant) -> BoxFuture<'_, NodeId> {
+    fn other_known_leader(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, NodeId> {
         Box::pin(async move {
             loop {
                 let leader = self.leader.wait_for_other_leader(node, Epoch::ZERO).await;
-                match self.inner.connector.connect(leader, until).await {
+                match self.inner.connector.connect(leader, deadline).await {
                     Ok(_) => return leader,
                     // The leader may still be starting.
                     Err(_) => sleep(SILENCE).await,
@@ -476,10 +483,11 @@ impl Client {
     /// resets connections that it does not know.
     fn query_leader(&self, connection: &ClientConnection, node: NodeId) {
         if connection.may_query_leader(self.group)
-            && let Ok(inspect) = self.naming(connection, node, |id| ClientRequest::Inspect { id })
+            && let Ok(inspect) =
+                self.address_to_group(connection, node, |id| ClientRequest::Inspect { id })
         {
             // The response is not needed: the node pushes the leader report separately.
-            let _ = connection.send_aside(inspect);
+            let _ = connection.send_in_background(inspect);
         }
     }
 
@@ -489,24 +497,24 @@ impl Client {
         &'a self,
         node: NodeId,
         call_connection: &'a ClientConnection,
-        until: Instant,
+        deadline: Instant,
     ) -> BoxFuture<'a, Infallible> {
-        Box::pin(self.keep_witnesses(node, call_connection, until))
+        Box::pin(self.maintain_witness_connections(node, call_connection, deadline))
     }
 
-    async fn keep_witnesses(
+    async fn maintain_witness_connections(
         &self,
         node: NodeId,
         call_connection: &ClientConnection,
-        until: Instant,
+        deadline: Instant,
     ) -> Infallible {
         let mut others: Vec<_> = self.nodes().filter(|other| *other != node).collect();
         others.sort_by_key(|other| (*other < node, *other));
         let has_stable_witness = AtomicBool::new(false);
         let witness = async |other| {
-            let mut pause = PAUSE;
+            let mut backoff = RETRY_DELAY;
             loop {
-                let connected = self.inner.connector.connect(other, until).await;
+                let connected = self.inner.connector.connect(other, deadline).await;
                 let Ok(connection) = connected else {
                     sleep(SILENCE).await;
                     continue;
@@ -514,19 +522,22 @@ impl Client {
                 self.query_leader(&connection, other);
                 // Hold the connection until it is lost: a replaced connection closes when no call
                 // holds it.
-                if timeout(STABLE_CONNECTION, connection.lost()).await.is_err() {
+                if timeout(STABLE_CONNECTION_AGE, connection.wait_closed())
+                    .await
+                    .is_err()
+                {
                     has_stable_witness.store(true, Relaxed);
-                    connection.lost().await;
-                    pause = PAUSE;
+                    connection.wait_closed().await;
+                    backoff = RETRY_DELAY;
                 }
                 // Reconnect, because a restarted node may be the next leader, but back off in case
                 // it rejects clients.
-                sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                sleep(backoff).await;
+                backoff = (backoff * 2).min(RETRY_DELAY_MAX);
             }
         };
         let mut witnesses = FuturesUnordered::new();
-        for batch in others.chunks(WITNESSES) {
+        for batch in others.chunks(WITNESS_BATCH_SIZE) {
             witnesses.extend(batch.iter().copied().map(&witness));
             let sent_at = Instant::now();
             if let Ok(Some(never)) = timeout_at(sent_at + SILENCE, witnesses.next()).await {

@@ -15,18 +15,18 @@ use std::{io, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// Timeout of one attempt, after which another node is tried.
-const ATTEMPT: Duration = Duration::from_millis(700);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
 /// Timeout of one attempt if nodes report leader changes. The client then leaves an unresponsive
 /// node as soon as another leads, so a slow node can be given longer. The timeout doubles each time
 /// it expires, because resending a large command slows the node further.
-const ATTEMPT_WITH_LEADER_REPORTS: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS: Duration = Duration::from_secs(5);
 /// Minimum attempt timeout in round trips. Covers client to leader, leader to followers, and their
 /// disks.
 const ATTEMPT_ROUND_TRIPS: u32 = 8;
 /// Pause between attempts, to avoid a tight loop against a node that is down.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum backoff while nodes report that they are busy. Fast retries would add to their load.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The client ID of queries, which need no session.
 pub(super) const QUERY_CLIENT: ClientId = ClientId(0);
@@ -43,15 +43,15 @@ pub(super) const QUERY_CLIENT: ClientId = ClientId(0);
 pub struct Session {
     client: Client,
     id: ClientId,
-    next: u64,
+    next_sequence: u64,
     /// No call has been made since the session was opened or taken from a pool.
     pub(crate) is_new: bool,
-    attempt: Option<Duration>,
+    attempt_timeout: Option<Duration>,
     /// The group has expired the session and will execute no more of its calls.
     pub(crate) has_expired: bool,
     /// The last call may have been executed without confirmation, or was executed by a service that
     /// does not deduplicate.
-    pub(crate) is_unknown: bool,
+    pub(crate) outcome_unknown: bool,
     /// Whether the service deduplicates retried calls.
     deduplicates: bool,
     /// How long a call is retried before the session gives up.
@@ -168,11 +168,12 @@ impl Client {
     pub async fn session_with(&self, options: SessionOptions) -> Result<Session, SessionError> {
         let id = ClientId(u128::from_le_bytes(random::bytes()?));
         let mut session = Session::unopened(self, id, options);
-        let until = deadline::from_now(options.timeout);
-        let mut is_unknown = false;
-        let opened = session.send_with_retries(Sequence(0), Bytes::new(), until, &mut is_unknown);
+        let deadline = deadline::from_now(options.timeout);
+        let mut outcome_unknown = false;
+        let open_call =
+            session.send_with_retries(Sequence(0), Bytes::new(), deadline, &mut outcome_unknown);
         session.deduplicates =
-            opened.await? != REMEMBERS_NO_CALLS || NodeBug::RepeatedCall.is_planted();
+            open_call.await? != REMEMBERS_NO_CALLS || NodeBug::RepeatedCall.is_planted();
         Ok(session)
     }
 
@@ -201,10 +202,10 @@ impl Client {
         options: SessionOptions,
     ) -> Result<Bytes, SessionError> {
         let session = Session::unopened(self, QUERY_CLIENT, options);
-        let until = deadline::from_now(options.timeout);
-        let mut is_unknown = false;
+        let deadline = deadline::from_now(options.timeout);
+        let mut outcome_unknown = false;
         // Any sequence number except 0, which opens a session.
-        let read = session.send_with_retries(Sequence(1), query, until, &mut is_unknown);
+        let read = session.send_with_retries(Sequence(1), query, deadline, &mut outcome_unknown);
         read.await
     }
 }
@@ -214,11 +215,11 @@ impl Session {
         Self {
             client: client.clone(),
             id,
-            next: 1,
+            next_sequence: 1,
             is_new: true,
-            attempt: options.attempt,
+            attempt_timeout: options.attempt,
             has_expired: false,
-            is_unknown: false,
+            outcome_unknown: false,
             deduplicates: true,
             patience: options.timeout,
         }
@@ -235,26 +236,26 @@ impl Session {
         &mut self,
         body: impl Into<Bytes>,
     ) -> impl Future<Output = Result<Bytes, SessionError>> + Send {
-        let is_late = NodeBug::LateSequence.is_planted();
-        if !is_late {
-            self.begin();
+        let allocates_late = NodeBug::LateSequence.is_planted();
+        if !allocates_late {
+            self.allocate_sequence();
         }
         let body = body.into();
         async move {
-            if is_late {
-                self.begin();
+            if allocates_late {
+                self.allocate_sequence();
             }
-            let until = deadline::from_now(self.patience);
-            self.execute(body, until).await
+            let deadline = deadline::from_now(self.patience);
+            self.execute(body, deadline).await
         }
     }
 
     /// Allocates the next sequence number. This must happen outside the call's future, which may be
     /// dropped before it is polled: `repeat` would then return the previous call's result.
-    pub(crate) const fn begin(&mut self) {
-        self.next += 1;
+    pub(crate) const fn allocate_sequence(&mut self) {
+        self.next_sequence += 1;
         self.is_new = false;
-        self.is_unknown = false;
+        self.outcome_unknown = false;
     }
 
     /// Retries the last call; `body` must be the same. Returns the stored result if the call was
@@ -266,80 +267,84 @@ impl Session {
     pub async fn repeat(&mut self, body: impl Into<Bytes>) -> Result<Bytes, SessionError> {
         if self.is_new {
             // The last call belonged to another user of the pool, or there was none.
-            self.begin();
+            self.allocate_sequence();
         }
-        let until = deadline::from_now(self.patience);
-        self.execute(body.into(), until).await
+        let deadline = deadline::from_now(self.patience);
+        self.execute(body.into(), deadline).await
     }
 
-    /// Sends the call whose sequence number was last [allocated](Self::begin).
+    /// Sends the call whose sequence number was last [allocated](Self::allocate_sequence).
     pub(crate) async fn execute(
         &mut self,
         body: Bytes,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Bytes, SessionError> {
         // Mark the outcome as unknown up front, in case this future is dropped.
-        let mut is_unknown = std::mem::replace(&mut self.is_unknown, true);
-        if is_unknown && !self.deduplicates {
+        let mut outcome_unknown = std::mem::replace(&mut self.outcome_unknown, true);
+        if outcome_unknown && !self.deduplicates {
             // Not `Unknown`, because callers respond to that by retrying.
             return Err(SessionError::Refused(Refusal::SessionExpired));
         }
-        let sequence = Sequence(self.next - 1);
+        let sequence = Sequence(self.next_sequence - 1);
         let result = self
-            .send_with_retries(sequence, body, until, &mut is_unknown)
+            .send_with_retries(sequence, body, deadline, &mut outcome_unknown)
             .await;
         let is_done = matches!(result, Ok(_) | Err(SessionError::AnswerTooLong { .. }));
-        self.is_unknown = is_unknown || (is_done && !self.deduplicates);
+        self.outcome_unknown = outcome_unknown || (is_done && !self.deduplicates);
         self.has_expired |= matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
         result
     }
 
-    /// Sends a request, with retries. Sets `is_unknown` if an attempt may have been executed
+    /// Sends a request, with retries. Sets `outcome_unknown` if an attempt may have been executed
     /// without confirmation.
     async fn send_with_retries(
         &self,
         sequence: Sequence,
         body: Bytes,
-        until: Instant,
-        is_unknown: &mut bool,
+        deadline: Instant,
+        outcome_unknown: &mut bool,
     ) -> Result<Bytes, SessionError> {
-        let mut failed = SessionError::Refused(Refusal::NotLeader(None));
-        let (mut next, mut longer) = (PAUSE, 1);
+        let mut last_error = SessionError::Refused(Refusal::NotLeader(None));
+        let (mut next_sequence, mut timeout_multiplier) = (RETRY_DELAY, 1);
         // Set while nodes reject the command itself, so that retrying cannot reveal its outcome.
-        let mut is_rejected_for_good = false;
+        let mut is_permanently_rejected = false;
         loop {
-            let remaining = until.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
-                return Err(match (*is_unknown, is_rejected_for_good) {
+                return Err(match (*outcome_unknown, is_permanently_rejected) {
                     // After `Unknown` the caller would retry forever. `SessionExpired` also says
                     // that the call may have been executed.
                     (true, true) => SessionError::Refused(Refusal::SessionExpired),
                     (true, false) => SessionError::Unknown,
-                    (false, _) => failed,
+                    (false, _) => last_error,
                 });
             }
-            if *is_unknown && !self.deduplicates {
+            if *outcome_unknown && !self.deduplicates {
                 return Err(SessionError::Unknown);
             }
-            let attempt =
-                self.attempt
-                    .unwrap_or_else(|| match self.client.receives_leader_updates() {
-                        true => ATTEMPT_WITH_LEADER_REPORTS,
-                        false => ATTEMPT,
-                    });
-            let timeout = if remaining <= attempt {
+            let attempt_timeout = self.attempt_timeout.unwrap_or_else(|| {
+                match self.client.receives_leader_updates() {
+                    true => ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS,
+                    false => ATTEMPT_TIMEOUT,
+                }
+            });
+            let timeout = if remaining <= attempt_timeout {
                 // Reading the round-trip time would lock the connection.
                 remaining
             } else {
                 let round_trip_allowance = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
-                remaining.min(attempt.max(round_trip_allowance).saturating_mul(longer))
+                remaining.min(
+                    attempt_timeout
+                        .max(round_trip_allowance)
+                        .saturating_mul(timeout_multiplier),
+                )
             };
-            let mut pause = PAUSE;
+            let mut retry_delay = RETRY_DELAY;
             // Add jitter, so that clients that were rejected together do not retry together.
-            let mut grow = || {
-                let grown = next.mul_f64(random::generator().random_range(0.5..1.0));
-                next = (next * 2).min(PAUSE_MAX);
-                grown
+            let mut next_backoff = || {
+                let jittered = next_sequence.mul_f64(random::generator().random_range(0.5..1.0));
+                next_sequence = (next_sequence * 2).min(RETRY_DELAY_MAX);
+                jittered
             };
             let (id, body) = (self.id, body.clone());
             let response = match self.deduplicates {
@@ -350,49 +355,49 @@ impl Session {
             match response {
                 Ok(Answer::Done(result)) => return Ok(result),
                 Ok(Answer::Refused(refusal)) if is_transient(refusal) => {
-                    failed = SessionError::Refused(refusal);
+                    last_error = SessionError::Refused(refusal);
                     if matches!(refusal, Refusal::Busy | Refusal::DiskFull) {
-                        pause = grow();
+                        retry_delay = next_backoff();
                     }
                 }
                 // An earlier attempt may still be executed, so this rejection is not final. The
                 // next leader may know the outcome.
                 Ok(Answer::Refused(refusal))
-                    if *is_unknown
+                    if *outcome_unknown
                         && refusal != Refusal::SessionExpired
                         && !NodeBug::FinalRejection.is_planted() =>
                 {
-                    is_rejected_for_good = true;
-                    pause = grow();
+                    is_permanently_rejected = true;
+                    retry_delay = next_backoff();
                 }
                 Ok(Answer::Refused(refusal)) => return Err(SessionError::Refused(refusal)),
-                Ok(Answer::Unknown) => (*is_unknown, is_rejected_for_good) = (true, false),
+                Ok(Answer::Unknown) => (*outcome_unknown, is_permanently_rejected) = (true, false),
                 Err(CallError::AnswerTooLong { size, limit }) => {
                     return Err(SessionError::AnswerTooLong { size, limit });
                 }
                 Err(CallError::LeaderChanged { .. }) => {
-                    (*is_unknown, is_rejected_for_good) = (true, false);
+                    (*outcome_unknown, is_permanently_rejected) = (true, false);
                     continue;
                 }
                 Err(error) if error.is_unknown() => {
-                    (*is_unknown, is_rejected_for_good) = (true, false);
+                    (*outcome_unknown, is_permanently_rejected) = (true, false);
                     if error == CallError::Timeout {
                         // A large command may still be in transit, and every attempt sends it
                         // again.
-                        longer = longer.saturating_mul(2);
+                        timeout_multiplier = timeout_multiplier.saturating_mul(2);
                     }
                 }
-                Err(CallError::TooLarge { .. } | CallError::Denied(_)) if *is_unknown => {
-                    is_rejected_for_good = true;
-                    pause = grow();
+                Err(CallError::TooLarge { .. } | CallError::Denied(_)) if *outcome_unknown => {
+                    is_permanently_rejected = true;
+                    retry_delay = next_backoff();
                 }
                 // Every node would reject this call, so do not retry.
                 Err(error @ (CallError::TooLarge { .. } | CallError::Denied(_))) => {
                     return Err(SessionError::Unreachable(error));
                 }
-                Err(error) => failed = SessionError::Unreachable(error),
+                Err(error) => last_error = SessionError::Unreachable(error),
             }
-            sleep(pause.min(remaining)).await;
+            sleep(retry_delay.min(remaining)).await;
         }
     }
 }

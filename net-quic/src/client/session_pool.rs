@@ -30,7 +30,7 @@ use tokio::time::Instant;
 pub struct SessionPool {
     client: Client,
     options: SessionOptions,
-    idle: Arc<Mutex<Vec<Session>>>,
+    idle_sessions: Arc<Mutex<Vec<Session>>>,
 }
 
 impl Client {
@@ -47,7 +47,7 @@ impl Client {
         SessionPool {
             client: self.clone(),
             options,
-            idle: Arc::default(),
+            idle_sessions: Arc::default(),
         }
     }
 }
@@ -75,10 +75,10 @@ impl SessionPool {
         body: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, SessionError> {
-        let until = deadline::from_now(timeout);
-        let mut session = self.session_until(until).await?;
-        session.session_mut().begin();
-        session.execute(body.into(), until).await
+        let deadline = deadline::from_now(timeout);
+        let mut session = self.session_until(deadline).await?;
+        session.session_mut().allocate_sequence();
+        session.execute(body.into(), deadline).await
     }
 
     /// Borrows a session for one or a few calls, so that a call with an unknown outcome can be
@@ -99,8 +99,8 @@ impl SessionPool {
     /// # Errors
     /// [`SessionError`], if no session is idle and a new one cannot be opened.
     pub async fn session(&self) -> Result<PooledSession, SessionError> {
-        let until = deadline::from_now(self.options.timeout);
-        self.session_until(until).await
+        let deadline = deadline::from_now(self.options.timeout);
+        self.session_until(deadline).await
     }
 
     /// Sends a query with the pool's options. A query needs no session.
@@ -109,11 +109,11 @@ impl SessionPool {
         self.client.read_with(query, self.options).await
     }
 
-    async fn session_until(&self, until: Instant) -> Result<PooledSession, SessionError> {
-        let idle = self.idle().pop();
-        let session = match idle {
+    async fn session_until(&self, deadline: Instant) -> Result<PooledSession, SessionError> {
+        let idle_sessions = self.idle_sessions().pop();
+        let session = match idle_sessions {
             Some(session) => session,
-            None => self.open(until).await?,
+            None => self.open(deadline).await?,
         };
         Ok(PooledSession {
             session: Some(session),
@@ -121,11 +121,11 @@ impl SessionPool {
         })
     }
 
-    async fn open(&self, until: Instant) -> Result<Session, SessionError> {
+    async fn open(&self, deadline: Instant) -> Result<Session, SessionError> {
         let mut options = self.options;
-        options.timeout = until.saturating_duration_since(Instant::now());
-        let opened = self.client.session_with(options).await;
-        let mut session = opened.map_err(|error| match error {
+        options.timeout = deadline.saturating_duration_since(Instant::now());
+        let open_result = self.client.session_with(options).await;
+        let mut session = open_result.map_err(|error| match error {
             // Only the outcome of opening the session is unknown. The caller's command was never
             // sent, so it must not be retried in an earlier session.
             SessionError::Unknown => SessionError::Refused(Refusal::NotLeader(None)),
@@ -135,8 +135,10 @@ impl SessionPool {
         Ok(session)
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Session>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    fn idle_sessions(&self) -> std::sync::MutexGuard<'_, Vec<Session>> {
+        self.idle_sessions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -158,27 +160,27 @@ impl PooledSession {
         &mut self,
         body: impl Into<Bytes>,
     ) -> impl Future<Output = Result<Bytes, SessionError>> + Send {
-        self.session_mut().begin();
+        self.session_mut().allocate_sequence();
         let body = body.into();
         async move {
-            let until = deadline::from_now(self.pool.options.timeout);
-            self.execute(body, until).await
+            let deadline = deadline::from_now(self.pool.options.timeout);
+            self.execute(body, deadline).await
         }
     }
 
     /// Sends the current call, in a new session if this one has expired.
-    async fn execute(&mut self, body: Bytes, until: Instant) -> Result<Bytes, SessionError> {
+    async fn execute(&mut self, body: Bytes, deadline: Instant) -> Result<Bytes, SessionError> {
         let session = self.session_mut();
-        let result = session.execute(body.clone(), until).await;
-        let is_refused = matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
-        if !is_refused || session.is_unknown {
+        let result = session.execute(body.clone(), deadline).await;
+        let has_expired = matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
+        if !has_expired || session.outcome_unknown {
             return result;
         }
-        let replacement = self.pool.open(until).await?;
+        let replacement = self.pool.open(deadline).await?;
         let session = self.session_mut();
         *session = replacement;
-        session.begin();
-        session.execute(body, until).await
+        session.allocate_sequence();
+        session.execute(body, deadline).await
     }
 
     /// As [`Session::repeat`].
@@ -200,10 +202,12 @@ impl Drop for PooledSession {
     fn drop(&mut self) {
         let session = self.session.take();
         // Discard an expired session.
-        let useful = session.filter(|session| !session.has_expired);
-        self.pool.idle().extend(useful.map(|mut session| {
-            session.is_new = true;
-            session
-        }));
+        let reusable = session.filter(|session| !session.has_expired);
+        self.pool
+            .idle_sessions()
+            .extend(reusable.map(|mut session| {
+                session.is_new = true;
+                session
+            }));
     }
 }

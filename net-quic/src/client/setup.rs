@@ -36,7 +36,7 @@ impl Client {
             directory.set_configured_address(*node, HostAddress::try_from(*address));
         }
         let is_v6 = addresses.values().any(SocketAddr::is_ipv6);
-        Self::of(directory, is_v6, identity, limits, link)
+        Self::from_directory(directory, is_v6, identity, limits, link)
     }
 
     /// Like [`connect`](Self::connect), but accepts host names. They are resolved on every
@@ -67,10 +67,10 @@ impl Client {
         for (node, host) in hosts {
             directory.set_configured_address(node, Ok(host));
         }
-        Self::of(directory, is_v6, identity, limits, link)
+        Self::from_directory(directory, is_v6, identity, limits, link)
     }
 
-    fn of(
+    fn from_directory(
         directory: Directory,
         is_v6: bool,
         identity: &Identity,
@@ -78,7 +78,7 @@ impl Client {
         link: Option<&LinkControl>,
     ) -> Result<Self, NetError> {
         let connector = Connector::new(identity, limits, link, directory)?;
-        connector.show_link();
+        connector.update_link_addresses();
         // Open the socket now, so that a failure is reported here and not by the first call.
         connector.socket(is_v6)?;
         let group = GroupId::default();
@@ -96,7 +96,7 @@ impl Client {
 
     /// Returns a watch on the certificate's expiry, and the connector through which it can be
     /// reloaded.
-    pub(crate) fn certificate(&self) -> (watch::Receiver<SystemTime>, Weak<Connector>) {
+    pub(crate) fn renewal_handles(&self) -> (watch::Receiver<SystemTime>, Weak<Connector>) {
         let connector = &self.inner.connector;
         (connector.watch_expiry(), Arc::downgrade(connector))
     }
@@ -116,7 +116,7 @@ impl Client {
 
     /// Resolves host names with `resolver` from now on.
     pub fn set_resolver(&self, resolver: Arc<dyn Resolver>) {
-        self.inner.connector.names.set_resolver(resolver);
+        self.inner.connector.host_names.set_resolver(resolver);
     }
 
     /// Sets the address of a new or moved node. Not needed for members of a group that this client
@@ -133,12 +133,12 @@ impl Client {
     /// Adds an alternative address for a node, for example from another file. All known addresses
     /// are tried.
     pub fn add_host(&self, node: NodeId, host: HostAddress) {
-        self.directory().add(node, host);
-        self.inner.connector.show_link();
+        self.directory().add_address(node, host);
+        self.inner.connector.update_link_addresses();
     }
 
     fn set_configured_address(&self, node: NodeId, address: ConfiguredAddress) {
         self.directory().set_configured_address(node, address);
-        self.inner.connector.show_link();
+        self.inner.connector.update_link_addresses();
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Client,
     connection::ClientConnection,
-    liveness::{Liveness, PERIOD_MIN},
+    liveness::{Liveness, SILENCE_PERIOD_MIN},
     route::ResendPolicy,
 };
 use consensus_core::NodeId;
@@ -36,7 +36,7 @@ impl Client {
 
     /// Resolves to the nearest responsive node once `node` is to be avoided. If no node responds,
     /// the fault is probably in the client's own network, and the call keeps waiting.
-    pub(super) fn substitute<'a>(
+    pub(super) fn wait_for_substitute<'a>(
         &'a self,
         node: NodeId,
         connection: &'a ClientConnection,
@@ -50,11 +50,11 @@ impl Client {
                     .await;
                 if self.is_only_server(node, policy) {
                     let next_leader = self.leader.wait_for_other_leader(node, self.leader.epoch());
-                    let _ = timeout(PERIOD_MIN, next_leader).await;
+                    let _ = timeout(SILENCE_PERIOD_MIN, next_leader).await;
                     continue;
                 }
                 // Probe the others during the second period, so that the result is ready at its end.
-                match timeout(RECHECK_INTERVAL, self.responsive_other(node)).await {
+                match timeout(RECHECK_INTERVAL, self.wait_for_responsive_node(node)).await {
                     Ok(other) if self.should_avoid(node, connection, policy) => return other,
                     Ok(_) => sleep(RECHECK_INTERVAL).await,
                     Err(_) => {}
@@ -64,7 +64,7 @@ impl Client {
     }
 
     /// Waits until one of the connected nodes other than `node` is responsive.
-    async fn responsive_other(&self, node: NodeId) -> NodeId {
+    async fn wait_for_responsive_node(&self, node: NodeId) -> NodeId {
         let mut others = Vec::new();
         for other in self.nodes().filter(|other| *other != node) {
             others.extend(self.connection(other).map(|open| (other, open)));

@@ -15,7 +15,7 @@ use consensus_core::{
 use std::time::Duration;
 
 /// Longer than a database participant's default work timeout of 20 s.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Atomic transactions over several participants, such as databases.
 ///
@@ -111,7 +111,7 @@ impl Client {
         Transactions {
             client: self.clone(),
             coordinator: Some(coordinator).filter(|node| *node != HOSTED),
-            timeout: TIMEOUT,
+            timeout: DEFAULT_TIMEOUT,
         }
     }
 
@@ -167,11 +167,13 @@ impl Transactions {
                     transaction,
                     reason,
                 }),
-                _ => Err(TransactionError::Unknown(unexpected())),
+                _ => Err(TransactionError::Unknown(unexpected_response())),
             },
             Answer::Refused(Refusal::Malformed) => Err(TransactionError::Participants),
             Answer::Refused(refusal) => Err(TransactionError::Refused(refusal)),
-            Answer::Unknown => Err(TransactionError::Unknown(self.lost(self.coordinator))),
+            Answer::Unknown => Err(TransactionError::Unknown(
+                self.disconnect_error(self.coordinator),
+            )),
         }
     }
 
@@ -188,7 +190,7 @@ impl Transactions {
             Told::Committed { .. } => Ok(Some(Outcome::Commit)),
             Told::Aborted { .. } => Ok(Some(Outcome::Abort)),
             Told::Forgotten { .. } => Ok(None),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -205,7 +207,7 @@ impl Transactions {
     ) -> Result<Vec<(Transaction, Vec<NodeId>)>, CallError> {
         match self.query(Some(participant), &Ask::ListInDoubt {}).await? {
             Told::InDoubt { transactions } => Ok(transactions),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -252,28 +254,28 @@ impl Transactions {
     async fn notify(&self, participant: NodeId, request: &Ask) -> Result<(), CallError> {
         match self.query(Some(participant), request).await? {
             Told::Heard {} => Ok(()),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// Sends a query or an idempotent request to `node`, or to the leader if `node` is `None`.
     async fn query(&self, node: Option<NodeId>, request: &Ask) -> Result<Told, CallError> {
         match self.send(node, request).await? {
-            Answer::Done(encoded) => Told::decode(encoded).map_err(|_| unexpected()),
+            Answer::Done(encoded) => Told::decode(encoded).map_err(|_| unexpected_response()),
             Answer::Refused(Refusal::Malformed) => Err(CallError::Denied(
                 "the node does not support this request: it must run two-phase or three-phase \
                  commit and, if it is a `consensus-node` server, release 0.1.3 or later"
                     .into(),
             )),
             Answer::Refused(refusal) => Err(CallError::Denied(refusal.to_string())),
-            Answer::Unknown => Err(self.lost(node)),
+            Answer::Unknown => Err(self.disconnect_error(node)),
         }
     }
 
     /// The error for a node that stopped, or stopped coordinating, during a call.
-    fn lost(&self, node: Option<NodeId>) -> CallError {
+    fn disconnect_error(&self, node: Option<NodeId>) -> CallError {
         // The preferred node is the one that responded last.
-        let node = node.or_else(|| self.client.preferred());
+        let node = node.or_else(|| self.client.preferred_node());
         node.map_or(CallError::Timeout, CallError::Disconnected)
     }
 
@@ -294,6 +296,6 @@ impl Transactions {
     }
 }
 
-fn unexpected() -> CallError {
+fn unexpected_response() -> CallError {
     CallError::Denied("unexpected response: does the node run an `ExternalService`?".into())
 }

@@ -39,7 +39,7 @@ pub struct TypedClient<T> {
 pub struct TypedSession<T> {
     session: PooledSession,
     /// The encoded command of the last `call`.
-    last: Option<Bytes>,
+    last_command: Option<Bytes>,
     application: PhantomData<fn() -> T>,
 }
 
@@ -127,7 +127,7 @@ impl<T: IndexedApplication> TypedClient<T> {
     pub async fn session(&self) -> Result<TypedSession<T>, SessionError> {
         Ok(TypedSession {
             session: self.sessions.session().await?,
-            last: None,
+            last_command: None,
             application: PhantomData,
         })
     }
@@ -146,7 +146,7 @@ impl<T: IndexedApplication> TypedSession<T> {
         let body = typed::command::<T>(command);
         // Record the command now, because the future may be dropped before it is polled. If
         // encoding failed, `repeat` must not return the reply to the previous command.
-        self.last = body.as_ref().ok().cloned();
+        self.last_command = body.as_ref().ok().cloned();
         let call = body.map(|body| self.session.call(body));
         async move { decode::<T>(call?.await) }
     }
@@ -157,7 +157,10 @@ impl<T: IndexedApplication> TypedSession<T> {
     /// # Errors
     /// [`TypedCallError`].
     pub async fn repeat(&mut self) -> Result<T::Reply, TypedCallError> {
-        let body = self.last.clone().ok_or(TypedCallError::NothingToRepeat)?;
+        let body = self
+            .last_command
+            .clone()
+            .ok_or(TypedCallError::NothingToRepeat)?;
         decode::<T>(self.session.repeat(body).await)
     }
 }

@@ -23,9 +23,9 @@ use std::{
 };
 
 /// The pause before a retry.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The timeout of one attempt to find the leader and change a member's address.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a node is not a member yet.
 #[derive(Debug, thiserror::Error)]
@@ -93,7 +93,7 @@ pub enum JoinError {
 
 /// A node's catch-up progress: its applied index, the snapshots received, and the bytes of an
 /// incoming one.
-fn received<A: LogProtocol>(node: &ReplicaNode<A>) -> (u64, u64, Option<u64>) {
+fn catch_up_progress<A: LogProtocol>(node: &ReplicaNode<A>) -> (u64, u64, Option<u64>) {
     let snapshots = node.snapshots();
     let received_bytes = snapshots.receiving.map(|transfer| transfer.bytes);
     (node.counts().applied, snapshots.received, received_bytes)
@@ -101,14 +101,14 @@ fn received<A: LogProtocol>(node: &ReplicaNode<A>) -> (u64, u64, Option<u64>) {
 
 /// Whether a node's data directory exists. One that is merely unavailable is an error, because it
 /// must not be replaced by a blank one.
-fn has_disk(data: &Path) -> Result<bool, JoinError> {
-    let exists = data.try_exists().map_err(|source| JoinError::Io {
-        path: data.to_owned(),
+fn has_disk(data_dir: &Path) -> Result<bool, JoinError> {
+    let exists = data_dir.try_exists().map_err(|source| JoinError::Io {
+        path: data_dir.to_owned(),
         source,
     })?;
-    match fs::read_link(data) {
+    match fs::read_link(data_dir) {
         Ok(target) if !exists => Err(JoinError::NotMounted {
-            link: data.to_owned(),
+            link: data_dir.to_owned(),
             target,
         }),
         _ => Ok(exists),
@@ -117,21 +117,21 @@ fn has_disk(data: &Path) -> Result<bool, JoinError> {
 
 /// Formats a data directory with `init` under a temporary name, then renames it. A half-created
 /// directory would look like the mount point of a missing volume, and never be formatted.
-fn make_disk(
-    data: &Path,
+fn format_atomically(
+    data_dir: &Path,
     init: impl FnOnce(&Path) -> Result<DiskId, FormatError>,
 ) -> Result<(), JoinError> {
-    let new = naming::unfinished(data);
-    let created = init(&new).map_err(JoinError::from).and_then(|_| {
-        naming::rename(&new, data).map_err(|source| JoinError::Io {
-            path: data.to_owned(),
+    let temp_path = naming::temporary_path(data_dir);
+    let create_result = init(&temp_path).map_err(JoinError::from).and_then(|_| {
+        naming::rename_durably(&temp_path, data_dir).map_err(|source| JoinError::Io {
+            path: data_dir.to_owned(),
             source,
         })
     });
-    if created.is_err() {
-        let _ = fs::remove_dir_all(&new);
+    if create_result.is_err() {
+        let _ = fs::remove_dir_all(&temp_path);
     }
-    created
+    create_result
 }
 
 /// The second line of a `.joined` file while the group still has the node's old address.
@@ -139,13 +139,13 @@ const ADDRESS_UNRECORDED: &str = "the group does not know this address yet";
 
 /// Durably writes the `.joined` file: the member's listen address, and whether the group knows it.
 /// Later starts depend on this file.
-fn note(joined: &Path, address: SocketAddr, is_recorded: bool) -> io::Result<()> {
-    let new = naming::unfinished(joined);
+fn write_joined_file(joined_file: &Path, address: SocketAddr, is_recorded: bool) -> io::Result<()> {
+    let temp_path = naming::temporary_path(joined_file);
     let text = match is_recorded {
         true => address.to_string(),
         false => format!("{address}\n{ADDRESS_UNRECORDED}"),
     };
-    replace_file(&RealFileSystem, &new, joined, text.as_bytes())
+    replace_file(&RealFileSystem, &temp_path, joined_file, text.as_bytes())
 }
 
 impl ClusterDir {
@@ -188,68 +188,70 @@ impl ClusterDir {
         if let Err(source) = HostAddress::try_from(address) {
             return Err(JoinError::Address { node, source });
         }
-        let (data, joined) = (self.data(node), self.joined(node));
-        let has_disk = has_disk(&data)?;
-        self.certify(node)?;
+        let (data_dir, joined_file) = (self.data(node), self.joined_file(node));
+        let has_disk = has_disk(&data_dir)?;
+        self.ensure_certificate(node)?;
         let mut settings = self.settings(node)?;
         if !has_disk {
-            make_disk(&data, |dir| {
+            format_atomically(&data_dir, |dir| {
                 let disk = node::init(dir, settings.cluster, node)?;
                 // This file describes the previous disk, and must not be applied to the new one.
-                let _ = fs::remove_file(&joined);
+                let _ = fs::remove_file(&joined_file);
                 Ok(disk)
             })?;
         }
         (settings.joins, settings.listen) = (Joins::New, Some(address));
-        let running = self
+        let replica = self
             .start_with(settings, self.log_limits(), machine)
             .await?;
-        if self.joined_at(node) == Some(address) && !self.has_unrecorded_address(node) {
-            return Ok(running);
+        if self.joined_address(node) == Some(address) && !self.has_unrecorded_address(node) {
+            return Ok(replica);
         }
-        let is_member = joined.exists();
-        let admitted = match is_member {
-            true => Ok(self.readdress(&running, timeout).await),
-            false => self.admit(&running, timeout).await.map(|()| true),
+        let is_member = joined_file.exists();
+        let admit_result = match is_member {
+            true => Ok(self.try_announce_address(&replica, timeout).await),
+            false => self.add_and_promote(&replica, timeout).await.map(|()| true),
         };
-        let recorded = admitted.and_then(|is_recorded| match note(&joined, address, is_recorded) {
-            Err(error) if is_member => {
-                // The node already votes, so keep it running.
-                tracing::warn!("{}: {error}", joined.display());
-                Ok(())
+        let record_result = admit_result.and_then(|is_recorded| {
+            match write_joined_file(&joined_file, address, is_recorded) {
+                Err(error) if is_member => {
+                    // The node already votes, so keep it running.
+                    tracing::warn!("{}: {error}", joined_file.display());
+                    Ok(())
+                }
+                record_result => record_result.map_err(|source| JoinError::Io {
+                    path: joined_file.clone(),
+                    source,
+                }),
             }
-            recorded => recorded.map_err(|source| JoinError::Io {
-                path: joined.clone(),
-                source,
-            }),
         });
-        if let Err(error) = recorded {
+        if let Err(error) = record_result {
             // The caller may retry immediately, so close the disk first.
-            let _ = running.shutdown().await;
+            let _ = replica.shutdown().await;
             return Err(error);
         }
-        Ok(running)
+        Ok(replica)
     }
 
     /// The file that records that the group has added a node, and its listen address.
-    fn joined(&self, node: NodeId) -> PathBuf {
+    fn joined_file(&self, node: NodeId) -> PathBuf {
         self.dir.join(format!("node-{node}.joined"))
     }
 
     /// The listen address of a node that has joined.
-    pub(super) fn joined_at(&self, node: NodeId) -> Option<SocketAddr> {
-        let text = fs::read_to_string(self.joined(node)).ok()?;
+    pub(super) fn joined_address(&self, node: NodeId) -> Option<SocketAddr> {
+        let text = fs::read_to_string(self.joined_file(node)).ok()?;
         text.lines().next()?.parse().ok()
     }
 
     /// Whether the group still has the old address of a node that has moved.
     fn has_unrecorded_address(&self, node: NodeId) -> bool {
-        let text = fs::read_to_string(self.joined(node));
+        let text = fs::read_to_string(self.joined_file(node));
         text.is_ok_and(|text| text.ends_with(ADDRESS_UNRECORDED))
     }
 
     /// The nodes that have joined from this directory.
-    pub(super) fn all_joined(&self) -> BTreeMap<NodeId, SocketAddr> {
+    pub(super) fn joined_nodes(&self) -> BTreeMap<NodeId, SocketAddr> {
         let Ok(entries) = fs::read_dir(&self.dir) else {
             return BTreeMap::new();
         };
@@ -257,36 +259,40 @@ impl ClusterDir {
             let name = entry.file_name();
             let id = name.to_str()?.strip_prefix("node-")?;
             let node = NodeId(id.strip_suffix(".joined")?.parse().ok()?);
-            Some((node, self.joined_at(node)?))
+            Some((node, self.joined_address(node)?))
         });
         joined.collect()
     }
 
     /// Issues a node's certificate, unless it and its key already exist.
-    fn certify(&self, node: NodeId) -> Result<(), NetError> {
-        let (certificate, key) = self.files(Role::Node(node));
+    fn ensure_certificate(&self, node: NodeId) -> Result<(), NetError> {
+        let (certificate, key) = self.identity_paths(Role::Node(node));
         // Without the CA's key, the start will report the missing file.
         let has_identity = certificate.exists() && key.exists();
         if !has_identity && self.dir.join("ca.key").exists() {
-            let issued = ClusterCa::load(&self.dir)?.issue(Role::Node(node))?;
+            let identity = ClusterCa::load(&self.dir)?.issue(Role::Node(node))?;
             // If saving stops after the certificate, an old key would be mistaken for the matching
             // one.
             let _ = fs::remove_file(&key);
-            issued.save(&certificate, &key)?;
+            identity.save(&certificate, &key)?;
         }
         Ok(())
     }
 
     /// Records a moved member's new address in the group's log. On failure, logs a warning and
     /// returns false; the member still votes.
-    async fn readdress<A: LogProtocol>(&self, running: &ReplicaNode<A>, timeout: Duration) -> bool {
-        let (node, address) = (running.id(), running.address());
-        let announced = tokio::time::timeout(timeout, self.announce_address(running));
-        let announced = announced.await.unwrap_or(Err(JoinError::Manage {
+    async fn try_announce_address<A: LogProtocol>(
+        &self,
+        replica: &ReplicaNode<A>,
+        timeout: Duration,
+    ) -> bool {
+        let (node, address) = (replica.id(), replica.address());
+        let announce_result = tokio::time::timeout(timeout, self.announce_address(replica));
+        let announce_result = announce_result.await.unwrap_or(Err(JoinError::Manage {
             node,
             source: ManageError::Unknown,
         }));
-        if let Err(error) = &announced {
+        if let Err(error) = &announce_result {
             tracing::warn!(
                 "node {node} has moved to {address}, but the group's log could not be updated \
                  ({}), so clients on other machines may not find it when it leads. The next \
@@ -295,24 +301,24 @@ impl ClusterDir {
                 self.dir.display()
             );
         }
-        announced.is_ok()
+        announce_result.is_ok()
     }
 
     /// Writes a member's current address to the group's log, unless it is there. Retries transient
     /// errors indefinitely.
     async fn announce_address<A: LogProtocol>(
         &self,
-        running: &ReplicaNode<A>,
+        replica: &ReplicaNode<A>,
     ) -> Result<(), JoinError> {
-        let (node, address) = (running.id(), running.address());
-        let membership = loop {
-            match running.group() {
+        let (node, address) = (replica.id(), replica.address());
+        let recorded_host = loop {
+            match replica.group() {
                 Some(group) => break group.member(node).and_then(host_of),
-                None => tokio::time::sleep(PAUSE).await,
+                None => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         // Keep a host name that an operator has set, because it can resolve to the new address.
-        if membership.is_some_and(|host| {
+        if recorded_host.is_some_and(|host| {
             host.socket()
                 .is_none_or(|member_address| member_address == address)
         }) {
@@ -325,11 +331,11 @@ impl ClusterDir {
             HostAddress::try_from(address).map_err(|source| JoinError::Address { node, source })?;
         let (change, options) = (
             Change::Move(node, host),
-            ChangeOptions::default().with_timeout(ATTEMPT),
+            ChangeOptions::default().with_timeout(ATTEMPT_TIMEOUT),
         );
         loop {
-            let moved = operator.ensure(&change, &options).await;
-            match moved.map_err(|error| error.response) {
+            let move_result = operator.ensure(&change, &options).await;
+            match move_result.map_err(|error| error.response) {
                 Ok(_) => return Ok(()),
                 Err(source @ (ManageError::Impossible | ManageError::Refused(_)))
                     if !source.is_transient() =>
@@ -337,33 +343,33 @@ impl ClusterDir {
                     return Err(JoinError::Manage { node, source });
                 }
                 // There is no leader yet, or another change is in progress.
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Adds a running node to the group as a learner, and promotes it.
-    async fn admit<A: LogProtocol>(
+    async fn add_and_promote<A: LogProtocol>(
         &self,
-        running: &ReplicaNode<A>,
+        replica: &ReplicaNode<A>,
         timeout: Duration,
     ) -> Result<(), JoinError> {
-        let (group, node) = (self.operator()?, running.id());
-        let failed = |source| JoinError::Manage { node, source };
-        let member = member(node, running.disk(), running.address());
+        let (operator, node) = (self.operator()?, replica.id());
+        let manage_error = |source| JoinError::Manage { node, source };
+        let member = member(node, replica.disk(), replica.address());
         let options = ChangeOptions::default().with_timeout(timeout);
-        let added = group.ensure(&Change::Add(member), &options).await;
-        added.map_err(|error| failed(error.response))?;
+        let add_result = operator.ensure(&Change::Add(member), &options).await;
+        add_result.map_err(|error| manage_error(error.response))?;
         loop {
-            let before = received(running);
-            let promoted = group.ensure(&Change::Promote(node), &options).await;
-            match promoted.map_err(|error| error.response) {
+            let progress_before = catch_up_progress(replica);
+            let promote_result = operator.ensure(&Change::Promote(node), &options).await;
+            match promote_result.map_err(|error| error.response) {
                 Ok(_) => return Ok(()),
                 // A large state takes longer than one step, so continue while data arrives.
                 // `Unknown` means that the timeout expired during a request to the leader.
                 Err(ManageError::NotCaughtUp(_) | ManageError::Unknown)
-                    if received(running) != before => {}
-                Err(error) => return Err(failed(error)),
+                    if catch_up_progress(replica) != progress_before => {}
+                Err(error) => return Err(manage_error(error)),
             }
         }
     }
@@ -379,8 +385,8 @@ mod tests {
     fn an_interrupted_format_is_repeated_by_the_next_call() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        let data = dir.join("data-4");
-        let full = make_disk(&data, |dir| {
+        let data_dir = dir.join("data-4");
+        let disk_full_result = format_atomically(&data_dir, |dir| {
             fs::create_dir_all(dir).unwrap();
             Err(FormatError::Io {
                 operation: "write",
@@ -388,10 +394,13 @@ mod tests {
                 source: io::ErrorKind::StorageFull.into(),
             })
         });
-        assert!(matches!(full, Err(JoinError::Format(_))), "{full:?}");
-        assert!(!data.exists());
-        make_disk(&data, |dir| node::init(dir, ClusterId(7), NodeId(4))).unwrap();
+        assert!(
+            matches!(disk_full_result, Err(JoinError::Format(_))),
+            "{disk_full_result:?}"
+        );
+        assert!(!data_dir.exists());
+        format_atomically(&data_dir, |dir| node::init(dir, ClusterId(7), NodeId(4))).unwrap();
         assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
-        assert!(data.join("identity").exists());
+        assert!(data_dir.join("identity").exists());
     }
 }

@@ -44,40 +44,40 @@ impl ClusterDir {
     ) -> Result<T, ReplaceError> {
         let operator = self.operator()?;
         let replacement = DiskReplacement::prepare(&operator, node, options).await?;
-        let (data, groups, protocol) = (
+        let (data_dir, groups, protocol) = (
             self.data(node),
-            options.groups_of(&operator),
+            options.target_groups(&operator),
             protocol.clone(),
         );
-        let examined = blocking(move || {
-            let directory = OfflineDirectory::resolve(&data)?;
+        let verification = blocking(move || {
+            let directory = OfflineDirectory::resolve(&data_dir)?;
             let _lock = directory.lock()?;
-            let intact = directory
+            let intact_disk = directory
                 .verify::<A>(&groups, &protocol)
                 .unwrap_or_else(|error| {
                     tracing::warn!("replacing the data directory: {}", explain(&error));
                     None
                 });
-            Ok::<_, ReplaceError>((directory, intact))
+            Ok::<_, ReplaceError>((directory, intact_disk))
         });
-        let (directory, intact) = examined.await?;
-        if !intact.is_some_and(|intact| replacement.is_admitted(&intact)) {
-            let configured = self
+        let (directory, intact_disk) = verification.await?;
+        if !intact_disk.is_some_and(|intact_disk| replacement.is_admitted(&intact_disk)) {
+            let configured_address = self
                 .contacts
                 .get(&node)
                 .or(self.addresses.get(&node))
                 .copied();
             let dialable = |address| HostAddress::try_from(address).ok();
-            let address = configured
+            let address = configured_address
                 .and_then(dialable)
                 .or_else(|| replacement.address());
-            let address = address.or_else(|| dialable(self.joined_at(node)?));
+            let address = address.or_else(|| dialable(self.joined_address(node)?));
             replacement
                 .readmit(&directory, &address.ok_or(ReplaceError::NoAddress(node))?)
                 .await?;
         }
-        let started = start.await?;
+        let running_node = start.await?;
         operator.ensure(&Change::Promote(node), options).await?;
-        Ok(started)
+        Ok(running_node)
     }
 }

@@ -25,25 +25,26 @@ use tokio::{
 };
 
 /// A certificate is renewed this long before it expires.
-const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+const RENEWAL_LEAD_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The same for a certificate of a CA that is being replaced. Peers reject certificates of the new
 /// CA until they trust it, so the operator gets as much time as possible to distribute it.
-const EXCHANGED_BEFORE: Duration = Duration::from_secs(24 * 3600);
+const OLD_CA_RENEWAL_LEAD_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The shortest and the longest interval between checks of the directory.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15 * 60));
+const POLL_INTERVAL_BOUNDS: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(15 * 60));
 
 /// How soon a jump of the wall clock is noticed.
-const CLOCK_CHECK: Duration = Duration::from_secs(30);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The delay between first seeing a revocation list and enforcing it. By then every process that
 /// uses this directory has checked it twice and loaded its new key; otherwise it would be cut off
 /// until its next check. With the time until the first check, a revoked key is rejected within an
 /// hour.
-const REVOKED_AFTER: Duration = PAUSE.1.saturating_mul(2);
+const REVOCATION_DELAY: Duration = POLL_INTERVAL_BOUNDS.1.saturating_mul(2);
 
-type Lists = Vec<CertificateRevocationListDer<'static>>;
+type Crls = Vec<CertificateRevocationListDer<'static>>;
 
 /// Switches a node or a client to a new identity.
 pub(super) type Reload<T> = for<'a> fn(&'a T, &'a Identity) -> BoxFuture<'a, Result<(), NetError>>;
@@ -51,31 +52,31 @@ pub(super) type Reload<T> = for<'a> fn(&'a T, &'a Identity) -> BoxFuture<'a, Res
 const RELOAD_NODE: Reload<Endpoint> = |node, identity| Box::pin(node.reload_if_accepted(identity));
 
 /// Polls the cluster directory, and reloads `owner` when it has a new certificate, other CAs or
-/// more revocation lists. `expiry` is the expiry of the owner's certificate, and `revoked` returns
+/// more revocation lists. `expiry` is the expiry of the owner's certificate, and `current_crls` returns
 /// its lists. Returns once the owner is dropped.
 pub(super) async fn watch<T>(
     cluster: ClusterDir,
     role: Role,
     mut expiry: watch::Receiver<SystemTime>,
     owner: Weak<T>,
-    revoked: fn(&T) -> Lists,
+    current_crls: fn(&T) -> Crls,
     reload: Reload<T>,
 ) {
     // React only to changes of the files, because the program may have given `owner` another
     // certificate or other CAs itself.
-    let files = [cluster.files(role).0, cluster.dir.join("ca.pem")];
+    let files = [cluster.identity_paths(role).0, cluster.dir.join("ca.pem")];
     let read = move || -> Result<_, NetError> {
-        let [certificate_file, trusted] = &files;
+        let [certificate_file, ca_file] = &files;
         Ok([
-            identity::certificates(certificate_file)?,
-            identity::certificates(trusted)?,
+            identity::read_certificates(certificate_file)?,
+            identity::read_certificates(ca_file)?,
         ])
     };
-    let mut on_disk = blocking(read).await.ok();
-    let mut lists_seen = SortedMap::new();
-    let (certificate, key) = cluster.files(role);
-    let [trusted, lists] = ["ca.pem", "revoked.pem"].map(|name| cluster.dir.join(name));
-    let paths = vec![certificate, key, trusted, lists];
+    let mut previous_certificates = blocking(read).await.ok();
+    let mut crls_first_seen = SortedMap::new();
+    let (certificate, key) = cluster.identity_paths(role);
+    let [ca_file, lists] = ["ca.pem", "revoked.pem"].map(|name| cluster.dir.join(name));
+    let paths = vec![certificate, key, ca_file, lists];
     let mut watcher = IdentityWatcher::new(move || paths.clone());
     loop {
         let not_after = *expiry.borrow_and_update();
@@ -83,7 +84,7 @@ pub(super) async fn watch<T>(
         let wait = remaining.unwrap_or_default() / 3;
         let wait = wait.min(watcher.retry_in().unwrap_or(wait));
         select! {
-            () = sleep_on_both_clocks(wait.clamp(PAUSE.0, PAUSE.1)) => {}
+            () = sleep_on_both_clocks(wait.clamp(POLL_INTERVAL_BOUNDS.0, POLL_INTERVAL_BOUNDS.1)) => {}
             changed = expiry.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
@@ -91,35 +92,40 @@ pub(super) async fn watch<T>(
         }
         let directory = cluster.clone();
         let read = move || {
-            let loaded = directory.without_lists(role)?;
+            let loaded = directory.load_identity_without_crls(role)?;
             // If the lists are unreadable, the owner keeps its current ones but still gets the
             // certificate.
-            let (lists, unread) = match directory.lists(&loaded) {
+            let (lists, crl_error) = match directory.read_crls(&loaded) {
                 Ok(lists) => (lists, None),
                 Err(error) => (Vec::new(), Some(error)),
             };
-            Ok::<_, NetError>((loaded.revoking(lists), unread))
+            Ok::<_, NetError>((loaded.revoking(lists), crl_error))
         };
         let loaded = watcher.read(read).await;
         let Some(owner) = owner.upgrade() else {
             return;
         };
-        let reloaded = async {
-            let (loaded, unread) = loaded?;
-            let present = [loaded.chain().to_vec(), loaded.trust().to_vec()];
+        let reload_attempt = async {
+            let (loaded, crl_error) = loaded?;
+            let current_certificates = [loaded.chain().to_vec(), loaded.trust().to_vec()];
             // A certificate from another CA or for another key may expire sooner than the current
             // one.
-            let has_changed = on_disk.as_ref().is_some_and(|on_disk| *on_disk != present);
-            let is_longer = loaded.name().not_after > not_after;
-            let (loaded, has_more) = with_lists(loaded, revoked(&owner), &mut lists_seen);
-            if is_longer || has_changed || has_more {
+            let has_changed = previous_certificates
+                .as_ref()
+                .is_some_and(|previous_certificates| {
+                    *previous_certificates != current_certificates
+                });
+            let expires_later = loaded.name().not_after > not_after;
+            let (loaded, has_new_crl) =
+                merge_crls(loaded, current_crls(&owner), &mut crls_first_seen);
+            if expires_later || has_changed || has_new_crl {
                 reload(&owner, &loaded).await?;
             }
-            on_disk = Some(present);
-            unread.map_or(Ok(()), Err)
+            previous_certificates = Some(current_certificates);
+            crl_error.map_or(Ok(()), Err)
         };
         // On an error the owner keeps its current identity.
-        if let Some(error) = watcher.record(reloaded.await) {
+        if let Some(error) = watcher.record(reload_attempt.await) {
             let directory = cluster.dir.display();
             tracing::warn!(
                 "cannot reload all certificate files of {role} from {directory}: {error}"
@@ -128,44 +134,44 @@ pub(super) async fn watch<T>(
     }
 }
 
-/// Waits until `time` has passed on the monotonic clock or on the wall clock. Certificates expire
+/// Waits until `duration` has passed on the monotonic clock or on the wall clock. Certificates expire
 /// by the latter, which jumps when it is corrected or the machine resumes from a suspension.
-async fn sleep_on_both_clocks(time: Duration) {
-    let (end, wall_end) = (Instant::now() + time, platform::wall_clock() + time);
+async fn sleep_on_both_clocks(duration: Duration) {
+    let (end, wall_end) = (Instant::now() + duration, platform::wall_clock() + duration);
     while Instant::now() < end && platform::wall_clock() < wall_end {
-        sleep_until(end.min(Instant::now() + CLOCK_CHECK)).await;
+        sleep_until(end.min(Instant::now() + CLOCK_CHECK_INTERVAL)).await;
     }
 }
 
 /// Merges the owner's lists, which may come from elsewhere, into the identity `found`. Also returns
 /// whether the result has a list that the owner lacks. `first_seen` records when each list in the
 /// directory was first seen.
-fn with_lists(
+fn merge_crls(
     identity: Identity,
-    used: Lists,
+    active_crls: Crls,
     first_seen: &mut SortedMap<Vec<u8>, Instant>,
 ) -> (Identity, bool) {
     let now = Instant::now();
     // Put the newest first, because TLS consults only the first list of each CA.
     let mut lists = identity.revoked().to_vec();
     lists.retain(|list| {
-        let since = *first_seen.entry(list.to_vec()).or_insert(now);
-        used.contains(list) || now - since >= REVOKED_AFTER
+        let first_seen_at = *first_seen.entry(list.to_vec()).or_insert(now);
+        active_crls.contains(list) || now - first_seen_at >= REVOCATION_DELAY
     });
-    let has_more = lists.iter().any(|list| !used.contains(list));
-    for list in used {
+    let has_new_crl = lists.iter().any(|list| !active_crls.contains(list));
+    for list in active_crls {
         if !lists.contains(&list) {
             lists.push(list);
         }
     }
-    (identity.revoking(lists), has_more)
+    (identity.revoking(lists), has_new_crl)
 }
 
-/// Whether a certificate has expired or expires within `time`.
-fn expires_within(certificate: &Path, time: Duration) -> Result<bool, NetError> {
-    let chain = identity::certificates(certificate)?;
+/// Whether a certificate has expired or expires within `duration`.
+fn expires_within(certificate: &Path, duration: Duration) -> Result<bool, NetError> {
+    let chain = identity::read_certificates(certificate)?;
     let name = chain.first().map(Name::of).transpose()?;
-    let threshold = platform::wall_clock() + time;
+    let threshold = platform::wall_clock() + duration;
     Ok(name.is_some_and(|name| name.not_after < threshold))
 }
 
@@ -183,8 +189,8 @@ impl ClusterDir {
     /// # Errors
     /// If the files cannot be read, or the certificate has expired and cannot be renewed.
     pub fn identity(&self, role: Role) -> Result<Identity, NetError> {
-        let identity = self.without_lists(role)?;
-        let lists = self.lists(&identity)?;
+        let identity = self.load_identity_without_crls(role)?;
+        let lists = self.read_crls(&identity)?;
         Ok(identity.revoking(lists))
     }
 
@@ -198,32 +204,32 @@ impl ClusterDir {
         Ok(identity)
     }
 
-    fn without_lists(&self, role: Role) -> Result<Identity, NetError> {
-        let (certificate, key) = self.files(role);
+    fn load_identity_without_crls(&self, role: Role) -> Result<Identity, NetError> {
+        let (certificate, key) = self.identity_paths(role);
         if self.dir.join("ca.key").exists()
-            && expires_within(&certificate, RENEWED_BEFORE)?
-            && let Err(error) = self.renew_in_time(&certificate, &key)
+            && expires_within(&certificate, RENEWAL_LEAD_TIME)?
+            && let Err(error) = self.renew_unless_deferred(&certificate, &key)
         {
             tracing::warn!("the certificate of {role} expires soon and is not renewed: {error}");
         }
         Identity::load(&certificate, &key, &self.dir.join("ca.pem"))
     }
 
-    fn lists(&self, identity: &Identity) -> Result<Lists, NetError> {
+    fn read_crls(&self, identity: &Identity) -> Result<Crls, NetError> {
         let file = self.dir.join("revoked.pem");
-        match pem_file::is_there(&file) {
-            true => revocation::read(&file, identity),
-            false => Ok(Lists::new()),
+        match pem_file::entry_exists(&file) {
+            true => revocation::read_crls(&file, identity),
+            false => Ok(Crls::new()),
         }
     }
 
     /// Renews a certificate, unless that can wait until all nodes trust the new CA.
-    fn renew_in_time(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
+    fn renew_unless_deferred(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
         let authority = ClusterCa::load(&self.dir)?;
-        let trusted = identity::certificates(&self.dir.join("ca.pem"))?;
-        let chain = identity::certificates(certificate)?;
+        let trusted = identity::read_certificates(&self.dir.join("ca.pem"))?;
+        let chain = identity::read_certificates(certificate)?;
         let has_other_issuer = trusted.len() > 1 && !authority.has_issued(&chain[0]);
-        if has_other_issuer && !expires_within(certificate, EXCHANGED_BEFORE)? {
+        if has_other_issuer && !expires_within(certificate, OLD_CA_RENEWAL_LEAD_TIME)? {
             return Ok(());
         }
         authority.renew(certificate, key, VALIDITY).map(drop)
@@ -238,16 +244,16 @@ impl ClusterDir {
     /// certificates are still renewed.
     pub fn renew(&self) -> Result<Vec<Name>, NetError> {
         let authority = ClusterCa::load(&self.dir)?;
-        let unread = |source| NetError::File {
+        let read_error = |source| NetError::File {
             what: "read",
             file: self.dir.clone(),
             source,
         };
-        let entries = fs::read_dir(&self.dir).map_err(unread)?;
+        let entries = fs::read_dir(&self.dir).map_err(read_error)?;
         let mut files = entries
             .map(|entry| Ok(entry?.path()))
             .collect::<io::Result<Vec<_>>>()
-            .map_err(unread)?;
+            .map_err(read_error)?;
         files.retain(|file| {
             let is_certificate = file.extension().is_some_and(|kind| kind == "pem");
             // macOS leaves a `._client.pem` beside `client.pem` on foreign file systems.
@@ -278,27 +284,27 @@ impl ClusterDir {
     /// Outside a tokio runtime.
     #[doc(alias = "watch_certificates")]
     pub fn keep_renewed<A: Runnable>(&self, node: &RunningNode<A>) {
-        let (expiry, owner) = node.certificate();
+        let (expiry, owner) = node.certificate_reload_handles();
         let (cluster, role) = (self.clone(), Role::Node(node.id()));
-        let (revoked, reload) = (Endpoint::revoked, RELOAD_NODE);
-        tokio::spawn(watch(cluster, role, expiry, owner, revoked, reload));
+        let (current_crls, reload) = (Endpoint::crls, RELOAD_NODE);
+        tokio::spawn(watch(cluster, role, expiry, owner, current_crls, reload));
     }
 
     pub(super) fn keep_host_renewed(&self, host: &Host) {
-        let (expiry, owner) = host.certificate();
+        let (expiry, owner) = host.certificate_reload_handles();
         let (cluster, role) = (self.clone(), Role::Node(host.id()));
-        let (revoked, reload) = (Endpoint::revoked, RELOAD_NODE);
-        tokio::spawn(watch(cluster, role, expiry, owner, revoked, reload));
+        let (current_crls, reload) = (Endpoint::crls, RELOAD_NODE);
+        tokio::spawn(watch(cluster, role, expiry, owner, current_crls, reload));
     }
 }
 
 /// Whether a file starts with a CA certificate, such as a saved copy, or with another program's
 /// certificate.
 fn is_foreign_certificate(file: &Path) -> bool {
-    let Ok(all) = identity::certificates(file) else {
+    let Ok(certificates) = identity::read_certificates(file) else {
         return false;
     };
-    let name = all.first().map(Name::of);
+    let name = certificates.first().map(Name::of);
     !name.is_some_and(|name| name.is_ok_and(|name| name.role != Role::Authority))
 }
 
@@ -317,7 +323,7 @@ mod tests {
         let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
         let (role, authority) = (Role::Client, ClusterCa::load(&dir).unwrap());
-        let (certificate, key) = cluster.files(role);
+        let (certificate, key) = cluster.identity_paths(role);
         let revoke = |role| {
             let revoked_identity = authority.issue(role).unwrap();
             authority.revoke(&[&revoked_identity.chain()[0]]).unwrap()
@@ -341,49 +347,56 @@ mod tests {
                 Box::pin(async { Ok(()) })
             },
         ));
-        let until = async |condition: &dyn Fn(&Identity) -> bool| {
+        let wait_until = async |condition: &dyn Fn(&Identity) -> bool| {
             for _ in 0..100 {
-                tokio::time::sleep(PAUSE.1).await;
+                tokio::time::sleep(POLL_INTERVAL_BOUNDS.1).await;
                 if condition(&owner.lock().unwrap()) {
                     return;
                 }
             }
             panic!("{:?}", owner.lock().unwrap());
         };
-        until(&|used| used.trust().len() == 1).await;
+        wait_until(&|used| used.trust().len() == 1).await;
 
         // Like `cargo xtask certs DIR --replace client`, in the directory that all processes use.
-        let (list, replaced) = (revoke(role), Instant::now());
-        fs::write(dir.join("revoked.pem"), identity::pem("X509 CRL", &list)).unwrap();
-        let new = authority.issue(role).unwrap();
-        new.save(&certificate, &key).unwrap();
-        until(&|used| used.chain() == new.chain()).await;
+        let (list, replaced_at) = (revoke(role), Instant::now());
+        fs::write(
+            dir.join("revoked.pem"),
+            identity::encode_pem("X509 CRL", &list),
+        )
+        .unwrap();
+        let new_identity = authority.issue(role).unwrap();
+        new_identity.save(&certificate, &key).unwrap();
+        wait_until(&|used| used.chain() == new_identity.chain()).await;
         assert_eq!(owner.lock().unwrap().revoked().len(), 1, "not yet");
-        until(&|used| used.revoked().len() == 2).await;
+        wait_until(&|used| used.revoked().len() == 2).await;
         assert_eq!(owner.lock().unwrap().revoked(), [list, operator_list]);
         // Until then, another process may not have checked the directory.
-        assert!(replaced.elapsed() >= 2 * PAUSE.1);
+        assert!(replaced_at.elapsed() >= 2 * POLL_INTERVAL_BOUNDS.1);
 
         // The disk with the list is not mounted, which must not block a new key.
         fs::remove_file(dir.join("revoked.pem")).unwrap();
         symlink("unmounted/revoked.pem", dir.join("revoked.pem")).unwrap();
-        let new = authority.issue(role).unwrap();
-        new.save(&certificate, &key).unwrap();
-        until(&|used| used.chain() == new.chain()).await;
+        let new_identity = authority.issue(role).unwrap();
+        new_identity.save(&certificate, &key).unwrap();
+        wait_until(&|used| used.chain() == new_identity.chain()).await;
         assert_eq!(owner.lock().unwrap().revoked().len(), 2);
 
         let cluster = Name::of(authority.certificate()).unwrap().cluster;
         let other = ClusterCa::generate(cluster).unwrap();
-        let both = [authority.certificate(), other.certificate()];
-        let both: String = both.map(|der| identity::pem("CERTIFICATE", der)).concat();
-        fs::write(dir.join("ca.pem"), both).unwrap();
-        until(&|used| used.trust().len() == 2).await;
+        let ca_bundle = [authority.certificate(), other.certificate()];
+        let ca_bundle: String = ca_bundle
+            .map(|der| identity::encode_pem("CERTIFICATE", der))
+            .concat();
+        fs::write(dir.join("ca.pem"), ca_bundle).unwrap();
+        wait_until(&|used| used.trust().len() == 2).await;
 
         // This certificate expires sooner than the one in use.
         let now = SystemTime::now();
-        let new = other.issue_between(role, now - PAUSE.1, now + VALIDITY / 2);
-        let new = new.unwrap();
-        new.save(&certificate, &key).unwrap();
-        until(&|used| used.chain() == new.chain()).await;
+        let new_identity =
+            other.issue_between(role, now - POLL_INTERVAL_BOUNDS.1, now + VALIDITY / 2);
+        let new_identity = new_identity.unwrap();
+        new_identity.save(&certificate, &key).unwrap();
+        wait_until(&|used| used.chain() == new_identity.chain()).await;
     }
 }

@@ -11,7 +11,7 @@ use std::{fmt, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// Pause before retrying a change that was rejected temporarily.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The state that one node should have in its groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,7 +69,7 @@ impl ChangeOptions<'_> {
         self
     }
 
-    pub(crate) fn groups_of(&self, client: &Client) -> Vec<GroupId> {
+    pub(crate) fn target_groups(&self, client: &Client) -> Vec<GroupId> {
         match self.groups.is_empty() {
             true => vec![client.group_id()],
             false => self.groups.clone(),
@@ -138,13 +138,13 @@ impl Client {
         change: &Change,
         options: &ChangeOptions<'_>,
     ) -> Result<Changed, ChangeError> {
-        let changed = change.ensure_in_each(self, options).await?;
+        let changed = change.ensure_in_all_groups(self, options).await?;
         let Change::AddVoter(member) = change else {
             return Ok(changed);
         };
         // Only now, so that all groups catch up concurrently.
         let mut promoted = Change::Promote(member.node)
-            .ensure_in_each(self, options)
+            .ensure_in_all_groups(self, options)
             .await?;
         promoted.is_new |= changed.is_new;
         Ok(promoted)
@@ -152,7 +152,7 @@ impl Client {
 }
 
 impl Change {
-    async fn ensure_in_each(
+    async fn ensure_in_all_groups(
         &self,
         client: &Client,
         options: &ChangeOptions<'_>,
@@ -162,17 +162,17 @@ impl Change {
             _ => Survey::default(),
         };
         let (mut index, mut is_new) = (Index::ZERO, false);
-        for (done, group) in options.groups_of(client).into_iter().enumerate() {
-            (options.progress)(done);
+        for (groups_done, group) in options.target_groups(client).into_iter().enumerate() {
+            (options.progress)(groups_done);
             let changed = self
-                .ensure_in(client, group, options.timeout, &mut survey)
+                .ensure_in_group(client, group, options.timeout, &mut survey)
                 .await?;
             (index, is_new) = (changed.index, is_new || changed.is_new);
         }
         Ok(Changed { index, is_new })
     }
 
-    async fn ensure_in(
+    async fn ensure_in_group(
         &self,
         client: &Client,
         group: GroupId,
@@ -189,19 +189,19 @@ impl Change {
         };
         // The leader would repeat a readmission, and so demote a voter.
         if matches!(self, Self::Readmit(_))
-            && let Some(membership) = survey.members(client, group).await
+            && let Some(membership) = survey.fetch_membership(client, group).await
             && membership.is_settled
-            && self.is_made(&membership)
+            && self.is_reflected_in(&membership)
         {
             return changed(membership.index, false);
         }
-        let (addressed, mut attempts) = (client.group(group), 0);
+        let (group_client, mut attempts) = (client.group(group), 0);
         // A node that was never a member looks the same as one that was just removed.
         let mut is_known_node = !matches!(self, Self::Remove(_));
         let attempt = |remaining| {
             attempts += 1;
             is_known_node |= client.nodes().any(|node| *self == Self::Remove(node));
-            self.make(&addressed, remaining)
+            self.submit(&group_client, remaining)
         };
         match until_known(timeout, attempt).await {
             Ok(index) => return changed(index, true),
@@ -209,15 +209,16 @@ impl Change {
             Err(response) => return failed(response, None),
         }
         // The change is either already made or really impossible. Only the membership tells which.
-        let Some(membership) = survey.members(client, group).await else {
+        let Some(membership) = survey.fetch_membership(client, group).await else {
             return failed(ManageError::Unknown, None);
         };
-        if self.is_made(&membership) && !self.is_void(&membership) {
+        if self.is_reflected_in(&membership) && !self.promotes_lost_disk(&membership) {
             return changed(membership.index, attempts > 1 && is_known_node);
         }
         if self.is_unfinished_removal(&membership) {
-            let members = || async { Survey::default().members(client, group).await };
-            return match self.await_removal(timeout, members).await {
+            let fetch_membership =
+                || async { Survey::default().fetch_membership(client, group).await };
+            return match self.await_removal(timeout, fetch_membership).await {
                 Ok(index) => changed(index, true),
                 Err(response) => failed(response, None),
             };
@@ -229,38 +230,42 @@ impl Change {
         }
     }
 
-    async fn make(&self, group: &Client, timeout: Duration) -> Result<Index, ManageError> {
+    async fn submit(&self, group_client: &Client, timeout: Duration) -> Result<Index, ManageError> {
         match self {
             Self::Add(member) | Self::AddVoter(member) => {
-                group.add_learner(member.clone(), timeout).await
+                group_client.add_learner(member.clone(), timeout).await
             }
-            Self::Readmit(member) => group.readmit(member.clone(), timeout).await,
-            Self::Promote(node) => group.promote(*node, timeout).await,
-            Self::Remove(node) => group.remove(*node, timeout).await,
-            Self::Move(node, to) => readdress(group, *node, to, timeout).await,
+            Self::Readmit(member) => group_client.readmit(member.clone(), timeout).await,
+            Self::Promote(node) => group_client.promote(*node, timeout).await,
+            Self::Remove(node) => group_client.remove(*node, timeout).await,
+            Self::Move(node, address) => {
+                set_member_address(group_client, *node, address, timeout).await
+            }
         }
     }
 
     /// Whether the leader has called this removal impossible although the membership still lists
     /// the node. An earlier attempt has then removed the node, but the group still needs its disk,
     /// or the nodes that responded are stale.
-    fn is_unfinished_removal(&self, group: &Membership) -> bool {
-        matches!(self, Self::Remove(_)) && !self.is_made(group) && self.obstacle(group).is_none()
+    fn is_unfinished_removal(&self, membership: &Membership) -> bool {
+        matches!(self, Self::Remove(_))
+            && !self.is_reflected_in(membership)
+            && self.obstacle(membership).is_none()
     }
 
-    /// Polls `members` until they no longer show an unfinished removal. Returns the index of that
+    /// Polls `fetch_membership` until they no longer show an unfinished removal. Returns the index of that
     /// membership.
     async fn await_removal<F: Future<Output = Option<Membership>>>(
         &self,
         timeout: Duration,
-        members: impl Fn() -> F,
+        fetch_membership: impl Fn() -> F,
     ) -> Result<Index, ManageError> {
         let started_at = Instant::now();
         while started_at.elapsed() < timeout {
-            sleep(PAUSE).await;
-            if let Some(membership) = members()
+            sleep(RETRY_DELAY).await;
+            if let Some(membership) = fetch_membership()
                 .await
-                .filter(|membership| self.is_made(membership))
+                .filter(|membership| self.is_reflected_in(membership))
             {
                 return Ok(membership.index);
             }
@@ -269,46 +274,46 @@ impl Change {
     }
 
     /// Whether the membership already reflects this change.
-    fn is_made(&self, group: &Membership) -> bool {
+    fn is_reflected_in(&self, membership: &Membership) -> bool {
         match self {
             Self::Add(member) | Self::AddVoter(member) | Self::Readmit(member) => {
-                let member_info = group.members.get(&member.node);
+                let member_info = membership.members.get(&member.node);
                 member_info.is_some_and(|member_info| member_info.disk == Some(member.disk))
             }
-            Self::Promote(node) => group
+            Self::Promote(node) => membership
                 .members
                 .get(node)
                 .is_some_and(|member_info| member_info.votes),
-            Self::Remove(node) => !group.members.contains_key(node),
-            Self::Move(node, to) => {
-                let member_info = group.members.get(node);
-                member_info.is_some_and(|member_info| member_info.address.as_ref() == Some(to))
+            Self::Remove(node) => !membership.members.contains_key(node),
+            Self::Move(node, address) => {
+                let member_info = membership.members.get(node);
+                member_info.is_some_and(|member_info| member_info.address.as_ref() == Some(address))
             }
         }
     }
 
     /// Whether this promotes a node that has lost its disk and has not been readmitted yet.
-    fn is_void(&self, group: &Membership) -> bool {
-        matches!(self, Self::Promote(node) if group.left_out.contains(node))
+    fn promotes_lost_disk(&self, membership: &Membership) -> bool {
+        matches!(self, Self::Promote(node) if membership.left_out.contains(node))
     }
 
     /// Why this change is impossible for this membership. `None` if the membership shows no reason.
-    fn obstacle(&self, group: &Membership) -> Option<Obstacle> {
-        let (node, is_new) = match self {
+    fn obstacle(&self, membership: &Membership) -> Option<Obstacle> {
+        let (node, is_addition) = match self {
             Self::Add(member) | Self::AddVoter(member) => (member.node, true),
             Self::Readmit(member) => (member.node, false),
             Self::Promote(node) | Self::Remove(node) | Self::Move(node, _) => (*node, false),
         };
-        let voters = group
+        let voter_count = membership
             .members
             .values()
             .filter(|member_info| member_info.votes)
             .count();
-        match group.members.get(&node) {
-            Some(_) if self.is_void(group) => Some(Obstacle::NotReadmitted(node)),
-            Some(_) if is_new => Some(Obstacle::IdInUse(node)),
-            None if !is_new => Some(Obstacle::NotAMember(node)),
-            Some(member_info) if member_info.votes && voters == 1 => {
+        match membership.members.get(&node) {
+            Some(_) if self.promotes_lost_disk(membership) => Some(Obstacle::NotReadmitted(node)),
+            Some(_) if is_addition => Some(Obstacle::IdInUse(node)),
+            None if !is_addition => Some(Obstacle::NotAMember(node)),
+            Some(member_info) if member_info.votes && voter_count == 1 => {
                 Some(Obstacle::OnlyVoter(node))
             }
             _ => None,
@@ -317,19 +322,19 @@ impl Change {
 }
 
 /// Writes a member's address to the group's log. Retries while another change is in progress.
-async fn readdress(
-    group: &Client,
+async fn set_member_address(
+    group_client: &Client,
     node: NodeId,
-    to: &HostAddress,
+    address: &HostAddress,
     timeout: Duration,
 ) -> Result<Index, ManageError> {
-    let until = crate::transport::deadline::from_now(timeout);
+    let deadline = crate::transport::deadline::from_now(timeout);
     loop {
-        let changes = vec![MemberChange::SetContext(node, to.to_string().into())];
-        let remaining = until.saturating_duration_since(Instant::now());
-        match group.change_members(changes, remaining).await {
-            Err(error) if error.is_transient() && Instant::now() + PAUSE < until => {
-                sleep(PAUSE).await;
+        let changes = vec![MemberChange::SetContext(node, address.to_string().into())];
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match group_client.change_members(changes, remaining).await {
+            Err(error) if error.is_transient() && Instant::now() + RETRY_DELAY < deadline => {
+                sleep(RETRY_DELAY).await;
             }
             result => return result,
         }
@@ -338,13 +343,13 @@ async fn readdress(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::survey::tests::parse, *};
+    use super::{super::survey::tests::parse_status, *};
     use consensus_core::DiskId;
     use serde_json::json;
     use std::net::SocketAddr;
 
-    fn newest<const N: usize>(statuses: [&serde_json::Value; N]) -> Option<Membership> {
-        Membership::newest(&statuses.map(|status| parse(status.clone())))
+    fn newest_membership<const N: usize>(statuses: [&serde_json::Value; N]) -> Option<Membership> {
+        Membership::newest(&statuses.map(|status| parse_status(status.clone())))
     }
 
     #[test]
@@ -362,9 +367,9 @@ mod tests {
         let newer = json!({ "members": {
             "index": 9, "voters": [member_json(1, 1)], "outgoing": [], "learners": [member_json(2, 2)],
         } });
-        let membership = newest([&older, &newer, &json!({})]).expect("two have members");
+        let membership = newest_membership([&older, &newer, &json!({})]).expect("two have members");
         assert_eq!(membership.index, Index(9));
-        let is_made = |change: Change| change.is_made(&membership);
+        let is_made = |change: Change| change.is_reflected_in(&membership);
         assert!(is_made(Change::Promote(NodeId(1))) && !is_made(Change::Promote(NodeId(2))));
         assert!(is_made(Change::Remove(NodeId(4))) && !is_made(Change::Remove(NodeId(1))));
         assert!(is_made(Change::Add(member(2, 2))));
@@ -376,7 +381,10 @@ mod tests {
         assert!(is_made(move_to(4701)) && !is_made(move_to(4702)));
         // The group still lists the lost disk.
         assert!(!is_made(Change::Readmit(member(1, 7))));
-        assert!(newest([&json!({})]).is_none(), "not known is not empty");
+        assert!(
+            newest_membership([&json!({})]).is_none(),
+            "not known is not empty"
+        );
     }
 
     /// Regression: a repeated removal failed as impossible, and left the node in the later groups.
@@ -391,7 +399,7 @@ mod tests {
                 "index": 9, "voters": [{ "node": 2 }, { "node": 3 }], "outgoing": outgoing,
             } })
         };
-        let membership_with = |outgoing| newest([&status(2, outgoing), &status(3, &[])]);
+        let membership_with = |outgoing| newest_membership([&status(2, outgoing), &status(3, &[])]);
         let (removal, second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
         assert!(removal.is_unfinished_removal(&membership_with(&[1]).expect("it has members")));
         let settles_at = Instant::now() + 3 * second / 2;
@@ -413,7 +421,7 @@ mod tests {
         let status = json!({ "members": {
             "index": 9, "voters": [{ "node": 1 }], "outgoing": [], "learners": [{ "node": 2 }],
         } });
-        let membership = newest([&status]).expect("it has members");
+        let membership = newest_membership([&status]).expect("it has members");
         let diagnosis = |change: Change| change.obstacle(&membership).unwrap().to_string();
         assert_eq!(
             diagnosis(Change::Promote(NodeId(5))),
@@ -423,10 +431,11 @@ mod tests {
         // A `--rejoin` that was interrupted before it reached this group.
         let others =
             json!({ "index": 0, "voters": [{ "node": 2 }], "outgoing": [], "learners": [] });
-        let blank = json!({ "node": 1, "leader": null, "members": others });
-        let lost = newest([&status, &blank]).expect("it has members");
+        let blank_node_status = json!({ "node": 1, "leader": null, "members": others });
+        let membership_after_loss =
+            newest_membership([&status, &blank_node_status]).expect("it has members");
         assert_eq!(
-            Change::Promote(NodeId(1)).obstacle(&lost),
+            Change::Promote(NodeId(1)).obstacle(&membership_after_loss),
             Some(Obstacle::NotReadmitted(NodeId(1)))
         );
     }

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// Pause between two searches for a leader.
-const PAUSE: Duration = Duration::from_millis(200);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a disk was not replaced. Repeat the procedure to resume it.
 #[derive(Debug, thiserror::Error)]
@@ -122,8 +122,8 @@ impl<'a> DiskReplacement<'a> {
         node: NodeId,
         options: &'a ChangeOptions<'a>,
     ) -> Result<Self, ReplaceError> {
-        let (groups, until) = (
-            options.groups_of(operator),
+        let (groups, deadline) = (
+            options.target_groups(operator),
             deadline::from_now(options.timeout),
         );
         let (mut survey, mut memberships) = (Survey::without(node), BTreeMap::new());
@@ -131,14 +131,18 @@ impl<'a> DiskReplacement<'a> {
             |candidate: &Membership| candidate.leaders.iter().any(|leader| *leader != node);
         for &group in &groups {
             let membership = loop {
-                if let Some(membership) = survey.members(operator, group).await.filter(has_leader) {
+                if let Some(membership) = survey
+                    .fetch_membership(operator, group)
+                    .await
+                    .filter(has_leader)
+                {
                     break membership;
                 }
-                if Instant::now() >= until {
+                if Instant::now() >= deadline {
                     let group = (groups.len() > 1).then_some(group);
                     return Err(ReplaceError::NoLeader { node, group });
                 }
-                sleep(PAUSE).await;
+                sleep(LEADER_POLL_INTERVAL).await;
                 // Nodes that were down may have started.
                 survey = Survey::without(node);
             };
@@ -172,15 +176,15 @@ impl<'a> DiskReplacement<'a> {
 
     /// Whether the node is a member of all groups with this very disk, which must then be kept.
     #[must_use]
-    pub fn is_admitted(&self, intact: &IntactDisk) -> bool {
+    pub fn is_admitted(&self, intact_disk: &IntactDisk) -> bool {
         let lists_replica = |(group, membership): (&GroupId, &Membership)| {
             let listing = membership
                 .members
                 .get(&self.node)
-                .zip(intact.replicas.get(group));
+                .zip(intact_disk.replicas.get(group));
             listing.is_some_and(|(member, replica)| member.has_disk(*replica))
         };
-        (intact.owner.cluster, intact.owner.node) == (self.operator.cluster(), self.node)
+        (intact_disk.owner.cluster, intact_disk.owner.node) == (self.operator.cluster(), self.node)
             && self.memberships.iter().all(lists_replica)
             && !NodeBug::RepeatedWipe.is_planted()
     }
@@ -196,15 +200,15 @@ impl<'a> DiskReplacement<'a> {
         address: &HostAddress,
     ) -> Result<Readmitted, ReplaceError> {
         let (cluster, node, directory) = (self.operator.cluster(), self.node, directory.clone());
-        let others = |(group, membership): (&GroupId, &Membership)| {
+        let other_voters_of = |(group, membership): (&GroupId, &Membership)| {
             let voters = membership
                 .members
                 .iter()
                 .filter(|(other, info)| **other != node && info.votes);
             (*group, voters.map(|(other, _)| *other).collect())
         };
-        let groups = self.memberships.iter().map(others).collect();
-        let formatted = blocking(move || {
+        let groups = self.memberships.iter().map(other_voters_of).collect();
+        let format_task = blocking(move || {
             directory.archive()?;
             let disk = node::init(directory.path(), cluster, node)?;
             // Before any group changes: if this call is interrupted and the node is started, it
@@ -212,7 +216,7 @@ impl<'a> DiskReplacement<'a> {
             directory.mark_replacement(groups)?;
             Ok::<_, ReplaceError>(disk)
         });
-        let disk = formatted.await?;
+        let disk = format_task.await?;
         let change = Change::Readmit(member_at(node, disk, address));
         let index = self.operator.ensure(&change, self.options).await?.index;
         Ok(Readmitted { disk, index })

@@ -62,14 +62,14 @@ impl Membership {
     pub fn newest(statuses: &[NodeStatus]) -> Option<Self> {
         // A left-out replica starts with the initial members minus itself, so prefer other replicas
         // at the same index. Among those, only the leader knows which voters are still outgoing.
-        let ranked = statuses.iter().filter_map(|status| {
+        let ranked_memberships = statuses.iter().filter_map(|status| {
             let (members, is_leader) = (
                 status.members()?,
                 status.leader() == Some(NodeId(status.node)),
             );
             Some(((members.index, !status.is_left_out(), is_leader), members))
         });
-        let (_, newest) = ranked.max_by_key(|(rank, _)| *rank)?;
+        let (_, newest) = ranked_memberships.max_by_key(|(rank, _)| *rank)?;
         let info = |member: &MemberStatus, votes| {
             let reports = statuses.iter().filter_map(NodeStatus::members);
             let reports =
@@ -91,7 +91,7 @@ impl Membership {
             members: learners
                 .chain(voters.map(|member| info(member, true)))
                 .collect(),
-            left_out: statuses.iter().filter_map(left_out).collect(),
+            left_out: statuses.iter().filter_map(node_if_left_out).collect(),
             is_settled: newest.settled,
             leaders: statuses.iter().filter_map(NodeStatus::leader).collect(),
         })
@@ -102,7 +102,7 @@ fn parse_disk(text: &str) -> Option<DiskId> {
     u128::from_str_radix(text, 16).ok().map(DiskId)
 }
 
-fn left_out(status: &NodeStatus) -> Option<NodeId> {
+fn node_if_left_out(status: &NodeStatus) -> Option<NodeId> {
     status.is_left_out().then_some(NodeId(status.node))
 }
 
@@ -115,8 +115,8 @@ impl Client {
         let (mut survey, mut memberships) = (Survey::default(), Vec::new());
         for group in groups {
             let membership = match groups.len() {
-                1 => survey.members(self, *group).await,
-                _ => survey.once_started(self, *group).await,
+                1 => survey.fetch_membership(self, *group).await,
+                _ => survey.fetch_membership_once_started(self, *group).await,
             };
             memberships.push(membership.ok_or(*group)?);
         }
@@ -130,19 +130,23 @@ const GROUP_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Queries nodes about one group after another, waiting only once for each node that is down.
 #[derive(Default)]
 pub(super) struct Survey {
-    silent: BTreeSet<NodeId>,
+    unresponsive_nodes: BTreeSet<NodeId>,
 }
 
 impl Survey {
     /// A survey that never queries `node`.
     pub(super) fn without(node: NodeId) -> Self {
         Self {
-            silent: [node].into(),
+            unresponsive_nodes: [node].into(),
         }
     }
 
     /// The newest membership of `group` that any node reports, if any.
-    pub(super) async fn members(&mut self, client: &Client, group: GroupId) -> Option<Membership> {
+    pub(super) async fn fetch_membership(
+        &mut self,
+        client: &Client,
+        group: GroupId,
+    ) -> Option<Membership> {
         let group = client.group(group);
         let fetch_status = |node| group.status(node, STATUS_TIMEOUT);
         self.query_each(client.nodes().collect(), fetch_status)
@@ -151,7 +155,11 @@ impl Survey {
 
     /// Like `members`, but waits for the group to start. A node responds before it has started all
     /// its groups.
-    async fn once_started(&mut self, client: &Client, group: GroupId) -> Option<Membership> {
+    async fn fetch_membership_once_started(
+        &mut self,
+        client: &Client,
+        group: GroupId,
+    ) -> Option<Membership> {
         let group = client.group(group);
         let fetch_status = |node| group.status(node, STATUS_TIMEOUT);
         self.poll_until_reported(&client.nodes().collect::<Vec<_>>(), fetch_status)
@@ -163,11 +171,13 @@ impl Survey {
         nodes: &[NodeId],
         fetch_status: impl Fn(NodeId) -> F,
     ) -> Option<Membership> {
-        let until = Instant::now() + GROUP_START_TIMEOUT;
+        let deadline = Instant::now() + GROUP_START_TIMEOUT;
         loop {
             let membership = self.query_each(nodes.to_vec(), &fetch_status).await;
-            let is_down = nodes.iter().all(|node| self.silent.contains(node));
-            if membership.is_some() || is_down || Instant::now() >= until {
+            let all_nodes_down = nodes
+                .iter()
+                .all(|node| self.unresponsive_nodes.contains(node));
+            if membership.is_some() || all_nodes_down || Instant::now() >= deadline {
                 return membership;
             }
             sleep(GROUP_START_TIMEOUT / 100).await;
@@ -176,32 +186,32 @@ impl Survey {
 
     async fn query_each<F: Future<Output = StatusResult>>(
         &mut self,
-        mut remaining: Vec<NodeId>,
+        mut pending_nodes: Vec<NodeId>,
         fetch_status: impl Fn(NodeId) -> F,
     ) -> Option<Membership> {
-        remaining.retain(|node| !self.silent.contains(node));
+        pending_nodes.retain(|node| !self.unresponsive_nodes.contains(node));
         let mut newest = None;
         // Try twice: the first request to a distant node may time out while connecting, and the
         // second reuses the connection.
         for _ in 0..2 {
-            let (mut statuses, mut silent) = (Vec::new(), Vec::new());
+            let (mut statuses, mut unresponsive_nodes) = (Vec::new(), Vec::new());
             // Concurrently, because each node that is down takes a full timeout.
-            let responses = join_all(remaining.iter().map(|node| fetch_status(*node))).await;
-            for (node, response) in remaining.into_iter().zip(responses) {
+            let responses = join_all(pending_nodes.iter().map(|node| fetch_status(*node))).await;
+            for (node, response) in pending_nodes.into_iter().zip(responses) {
                 match response {
                     Ok(status) => statuses.push(status),
                     // The node is running but has no replica of this group.
                     Err(CallError::Denied(_)) => {}
-                    Err(_) => silent.push(node),
+                    Err(_) => unresponsive_nodes.push(node),
                 }
             }
-            remaining = silent;
+            pending_nodes = unresponsive_nodes;
             newest = Membership::newest(&statuses);
             if newest.is_some() {
                 break;
             }
         }
-        self.silent.extend(remaining);
+        self.unresponsive_nodes.extend(pending_nodes);
         newest
     }
 }
@@ -213,7 +223,7 @@ pub(super) mod tests {
     use std::cell::RefCell;
 
     /// Completes the status of a replica.
-    pub(in crate::membership) fn parse(mut status: Value) -> NodeStatus {
+    pub(in crate::membership) fn parse_status(mut status: Value) -> NodeStatus {
         status["algorithm"] = "raft".into();
         status["node"] = status["node"].as_u64().unwrap_or(99).into();
         serde_json::from_value(status).unwrap()
@@ -224,7 +234,7 @@ pub(super) mod tests {
         let has_disk = |records: [Option<&str>; 2]| {
             let statuses = records.map(|disk| {
                 let voter = json!({ "node": 1, "bootstrap_disk": disk });
-                parse(json!({ "members": { "index": 0, "voters": [voter] } }))
+                parse_status(json!({ "members": { "index": 0, "voters": [voter] } }))
             });
             Membership::newest(&statuses).unwrap().members[&NodeId(1)].has_disk(DiskId(7))
         };
@@ -233,18 +243,30 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_replica_is_left_out_when_its_log_does_not_name_it_and_no_leader_does() {
+    fn an_unlisted_replica_without_a_leader_is_left_out() {
         let status = |leader: Option<u16>, voters: &[u16]| {
             let voters: Vec<_> = voters.iter().map(|node| json!({ "node": node })).collect();
-            parse(
+            parse_status(
                 json!({ "node": 3, "leader": leader, "members": { "index": 0, "voters": voters } }),
             )
         };
-        assert_eq!(left_out(&status(None, &[1, 2])), Some(NodeId(3)));
-        assert_eq!(left_out(&status(None, &[1, 2, 3])), None, "an election");
-        assert_eq!(left_out(&status(Some(1), &[1, 2])), None, "it catches up");
-        let starts = parse(json!({ "node": 3, "leader": null, "members": null }));
-        assert_eq!(left_out(&starts), None, "its disk may be sound");
+        assert_eq!(node_if_left_out(&status(None, &[1, 2])), Some(NodeId(3)));
+        assert_eq!(
+            node_if_left_out(&status(None, &[1, 2, 3])),
+            None,
+            "an election"
+        );
+        assert_eq!(
+            node_if_left_out(&status(Some(1), &[1, 2])),
+            None,
+            "it catches up"
+        );
+        let starting_status = parse_status(json!({ "node": 3, "leader": null, "members": null }));
+        assert_eq!(
+            node_if_left_out(&starting_status),
+            None,
+            "its disk may be sound"
+        );
         // The group's membership has not changed since it was created.
         let statuses = [status(Some(1), &[1, 2, 3]), status(None, &[1, 2])];
         let membership = Membership::newest(&statuses).expect("both have members");
@@ -261,7 +283,7 @@ pub(super) mod tests {
             let is_first = queried.borrow_mut().insert(node);
             std::future::ready(match is_first || node == NodeId(2) {
                 true => Err(CallError::Timeout),
-                false => Ok(parse(
+                false => Ok(parse_status(
                     json!({ "members": { "index": 7, "voters": [{ "node": 3 }] } }),
                 )),
             })
@@ -273,32 +295,37 @@ pub(super) mod tests {
             membership.map(|membership| membership.index),
             Some(Index(7))
         );
-        assert_eq!(survey.silent, [NodeId(2)].into(), "it is down");
+        assert_eq!(survey.unresponsive_nodes, [NodeId(2)].into(), "it is down");
     }
 
     /// Regression test: right after the nodes started, `members --add` failed as if the cluster
     /// were down.
     #[tokio::test(start_paused = true)]
-    async fn a_group_that_its_nodes_are_about_to_start_is_waited_for() {
+    async fn the_survey_waits_for_a_starting_group() {
         let (started_at, nodes) = (Instant::now(), [1, 2].map(NodeId));
-        let starts = |after: Duration| {
+        let starts_after = |after: Duration| {
             move |_| {
                 std::future::ready(match started_at.elapsed() < after {
                     true => Err(CallError::Denied("no replica of this group".into())),
-                    false => Ok(parse(
+                    false => Ok(parse_status(
                         json!({ "members": { "index": 7, "voters": [{ "node": 1 }] } }),
                     )),
                 })
             }
         };
         let mut survey = Survey::default();
-        let quick_start = survey.poll_until_reported(&nodes, starts(Duration::from_secs(1)));
+        let quick_start = survey.poll_until_reported(&nodes, starts_after(Duration::from_secs(1)));
         assert!(quick_start.await.is_some());
-        let no_start = survey.poll_until_reported(&nodes, starts(Duration::MAX));
+        let no_start = survey.poll_until_reported(&nodes, starts_after(Duration::MAX));
         assert!(no_start.await.is_none());
         let before = Instant::now();
-        let down = |_| std::future::ready(Err(CallError::Timeout));
-        assert!(survey.poll_until_reported(&nodes, down).await.is_none());
+        let always_times_out = |_| std::future::ready(Err(CallError::Timeout));
+        assert!(
+            survey
+                .poll_until_reported(&nodes, always_times_out)
+                .await
+                .is_none()
+        );
         assert_eq!(before.elapsed(), Duration::ZERO);
     }
 
@@ -312,7 +339,7 @@ pub(super) mod tests {
                 std::future::ready(match node.0 {
                     1 => Err(CallError::Denied("no replica of this group".into())),
                     2 => Err(CallError::Timeout),
-                    _ => Ok(parse(
+                    _ => Ok(parse_status(
                         json!({ "members": { "index": group, "voters": [{ "node": 3 }] } }),
                     )),
                 })

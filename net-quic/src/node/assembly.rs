@@ -1,13 +1,13 @@
 //! Assembles a replica from its protocol, service, snapshot store and status sources.
 
 use super::{
-    GROUP, LogProtocol, RunningNode, StartError,
+    GROUP_ZERO, LogProtocol, RunningNode, StartError,
     backup::Backups,
-    calls::Calls,
+    calls::ReplicaGateway,
     checksums::{self, Checksums},
     directory::DataDirectory,
     disk_state::{self, OpenedLog},
-    full_disk::FullDisk,
+    full_disk::FullDiskMonitor,
     inspect,
     participation::Participation,
     preference, service_options,
@@ -17,7 +17,7 @@ use super::{monitor, readiness::RequiredPeers};
 use crate::{
     Endpoint,
     transport::{
-        snapshots::{Keeper, SnapshotTransfers},
+        snapshots::{SnapshotKeeperAdapter, SnapshotTransfers},
         tenancy::Tenancy,
     },
 };
@@ -31,10 +31,10 @@ use consensus_core::{
 use std::{net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 /// The number of consecutive heartbeats without a request after which a leader proposes to quiesce.
-const QUIESCE_AFTER: u8 = 10;
+const QUIESCE_AFTER_HEARTBEATS: u8 = 10;
 /// The same for a host's groups. With requests spread over thousands of groups, each request wakes
 /// one, and the heartbeats that follow are most of its cost.
-const HOSTED_QUIESCE_AFTER: u8 = 3;
+const HOSTED_QUIESCE_AFTER_HEARTBEATS: u8 = 3;
 
 /// Resolves when a replica has stopped, with the reason if it failed.
 pub(super) type ReplicaExit = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
@@ -69,13 +69,13 @@ impl<A: Runnable, F> MakeService<A> for F where
 }
 
 /// For a service that the caller builds.
-pub(super) fn any_service<A: Runnable>(
+pub(super) fn custom_service<A: Runnable>(
     make_service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> impl MakeService<A> {
     |options: &A::Options, members: &Members, node, boot| {
         let service = make_service(options, members, node, boot);
-        let requested = service_options::requested::<A>(options, members, node);
-        service_options::warn_if_unused(requested, service.configured_limits());
+        let requested_limits = service_options::requested_limits::<A>(options, members, node);
+        service_options::warn_if_unused(requested_limits, service.configured_limits());
         UnboundService::new(service)
     }
 }
@@ -101,11 +101,11 @@ pub(super) struct NodeContext {
     pub(super) boot: Boot,
     pub(super) address: SocketAddr,
     pub(super) endpoint: Arc<Endpoint>,
-    pub(super) report: wal::Report,
+    pub(super) recovery_report: wal::Report,
     pub(super) tenancy: Tenancy,
     /// The node exchanges liveness probes with its peers, without which no group may quiesce.
     pub(super) has_liveness_probes: bool,
-    pub(super) awake: runtime::AwakeGroups,
+    pub(super) awake_groups: runtime::AwakeGroups,
     /// Request durations across all groups.
     #[cfg(feature = "monitor")]
     pub(super) durations: monitor::RequestDurations,
@@ -140,40 +140,40 @@ pub(super) struct Assembly {
     pub(super) members: Members,
     pub(super) options: runtime::Options,
     pub(super) records: GroupRecords,
-    pub(super) durable: Lsn,
+    pub(super) durable_lsn: Lsn,
     pub(super) disk: Box<dyn Disk>,
-    pub(super) reports: Reports,
+    pub(super) disk_reports: Reports,
     pub(super) snapshots: Option<SnapshotStore>,
 }
 
 impl Assembly {
     /// Starts the replica. Also returns its client gateway, which the caller has to register.
-    pub(super) fn run<A: Runnable>(
+    pub(super) fn start<A: Runnable>(
         self,
         protocol: A::Options,
         node_context: NodeContext,
         inbox: Inbox<A::Message>,
         transport: Box<dyn Transport<A::Message>>,
         service: UnboundService<A>,
-    ) -> Result<(RunningNode<A>, Calls), StartError> {
+    ) -> Result<(RunningNode<A>, ReplicaGateway), StartError> {
         let NodeContext {
             node,
             boot,
             address,
             endpoint,
-            report,
+            recovery_report,
             tenancy,
             has_liveness_probes,
-            awake,
+            awake_groups,
             #[cfg(feature = "monitor")]
             durations,
         } = node_context;
         let snapshot_reports = SnapshotReports::default();
-        let transfers: Option<Arc<SnapshotTransfers>> = self
-            .snapshots
-            .map(|store| endpoint.transfers(self.group, store, snapshot_reports.clone()));
+        let transfers: Option<Arc<SnapshotTransfers>> = self.snapshots.map(|store| {
+            endpoint.enable_snapshot_transfers(self.group, store, snapshot_reports.clone())
+        });
         let snapshots = transfers.clone().map(|transfers| Snapshots {
-            keeper: Arc::new(Keeper(transfers)),
+            keeper: Arc::new(SnapshotKeeperAdapter(transfers)),
             reports: snapshot_reports,
         });
         let log = OpenedLog {
@@ -198,11 +198,15 @@ impl Assembly {
         let needs_leader =
             A::config(&protocol, &self.members, node).is_ok_and(|config| A::elects_leader(&config));
         #[cfg(feature = "monitor")]
-        let required_peers = RequiredPeers::of::<A>(&protocol, &self.members, node);
+        let required_peers = RequiredPeers::new::<A>(&protocol, &self.members, node);
         #[cfg(feature = "monitor")]
-        let is_apart = self.options.placement == runtime::Placement::Apart;
-        let isolation =
-            super::isolation::Isolation::new::<A>(&protocol, &self.members, node, &endpoint);
+        let has_separate_service_task = self.options.placement == runtime::Placement::Apart;
+        let isolation = super::isolation::IsolationDetector::new::<A>(
+            &protocol,
+            &self.members,
+            node,
+            &endpoint,
+        );
         let parts = NodeParts {
             node,
             boot,
@@ -210,34 +214,34 @@ impl Assembly {
             protocol,
             options: self.options,
             recovered: Vec::new(),
-            durable: self.durable,
+            durable: self.durable_lsn,
             disk: self.disk,
-            reports: self.reports,
+            reports: self.disk_reports,
             inbox,
             transport: AnyTransport(transport),
         };
         let mut context = runtime::Context::default();
         context.rests_after = has_liveness_probes.then_some(match tenancy {
-            Tenancy::Dedicated => QUIESCE_AFTER,
-            Tenancy::Shared => HOSTED_QUIESCE_AFTER,
+            Tenancy::Dedicated => QUIESCE_AFTER_HEARTBEATS,
+            Tenancy::Shared => HOSTED_QUIESCE_AFTER_HEARTBEATS,
         });
-        context.among = tenancy.is_shared().then_some(&awake);
+        context.among = tenancy.is_shared().then_some(&awake_groups);
         context.own_disk = Some(self.own_disk);
         context.records = Some(&self.records);
         let running = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;
         // The handshake carries one claim per node, that of group 0. Other groups check the
         // sender's identity in each message: see `host::identity`.
-        if self.group == GROUP {
+        if self.group == GROUP_ZERO {
             endpoint.follow_rosters(self.own_disk, running.rosters());
         }
         if let Some(transfers) = &transfers {
-            let (watch, disk) = (running.watch(), running.watch());
-            transfers.follow(move || Index(watch.counts().applied));
-            transfers.register_space_check(move || !disk.status().disk_full);
+            let (watch, disk_watch) = (running.watch(), running.watch());
+            transfers.register_applied_index(move || Index(watch.counts().applied));
+            transfers.register_space_check(move || !disk_watch.status().disk_full);
         }
         // A leader with a full disk cannot append, and would block a group whose followers can.
         if transfers_leadership && let Some(transfers) = &transfers {
-            let full_disk = FullDisk {
+            let full_disk = FullDiskMonitor {
                 group: self.group,
                 watch: running.watch(),
                 handle: running.handle().clone(),
@@ -266,31 +270,31 @@ impl Assembly {
             boot,
             disk: self.own_disk.id(),
             watch: running.watch(),
-            group: running.group(),
+            membership: running.group(),
             stats: endpoint.stats(),
             transfers: transfers.clone(),
             checksums,
             transport_status: Box::new(endpoint.weak_status()),
             round_trips: Box::new(endpoint.weak_round_trips()),
             #[cfg(feature = "monitor")]
-            members: Box::new(endpoint.weak_members()),
+            maintained_peers: Box::new(endpoint.weak_members()),
             #[cfg(feature = "monitor")]
             needs_leader,
             #[cfg(feature = "monitor")]
             required_peers,
             #[cfg(feature = "monitor")]
-            is_apart,
+            has_separate_service_task,
             #[cfg(feature = "monitor")]
-            commits: A::CONTRACT == Contract::AtomicCommit,
+            is_atomic_commit: A::CONTRACT == Contract::AtomicCommit,
         });
         let backups = transfers
             .clone()
             .filter(|_| A::CONTRACT == Contract::ReplicatedLog);
         let backups = backups.map(|transfers| Arc::new(Backups::new(transfers, running.watch())));
-        let calls = Calls {
+        let calls = ReplicaGateway {
             participation,
             node,
-            lose: endpoint.weak_report_replica_lost(self.group),
+            report_unreachable: endpoint.weak_report_replica_lost(self.group),
             group: self.group,
             handle: running.handle().clone(),
             watch: running.watch(),
@@ -305,9 +309,9 @@ impl Assembly {
             address,
             boot,
             disk: self.own_disk.id(),
-            report,
+            recovery_report,
             transfers,
-            freeing: None,
+            close_task: None,
             backups,
             preferences: preference::Preferences::default(),
             status_source,

@@ -26,7 +26,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The most bytes in one response.
 const CHUNK_BYTES_MAX: u32 = 4 << 20;
 /// The polling interval while waiting for the state machine to catch up.
-const PAUSE: Duration = Duration::from_millis(5);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Behind a mutex, because a file need not support concurrent reads.
 type OpenFile = Arc<Mutex<Outgoing>>;
@@ -35,12 +35,12 @@ type OpenFile = Arc<Mutex<Outgoing>>;
 pub(super) struct Backups {
     transfers: Arc<SnapshotTransfers>,
     watch: Watch,
-    reading: Arc<Mutex<SortedMap<SnapshotId, Reading>>>,
+    open_snapshots: Arc<Mutex<SortedMap<SnapshotId, OpenSnapshot>>>,
 }
 
-struct Reading {
+struct OpenSnapshot {
     file: OpenFile,
-    since: Instant,
+    last_read_at: Instant,
     /// Several backups use this snapshot. A lost response may be requested again, so it is unknown
     /// which of them have finished.
     is_shared: bool,
@@ -51,52 +51,60 @@ impl Backups {
         Self {
             transfers,
             watch,
-            reading: Arc::default(),
+            open_snapshots: Arc::default(),
         }
     }
 
-    fn reading(&self) -> MutexGuard<'_, SortedMap<SnapshotId, Reading>> {
-        self.reading.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_open_snapshots(&self) -> MutexGuard<'_, SortedMap<SnapshotId, OpenSnapshot>> {
+        self.open_snapshots
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Called when a backup has finished or given up. If it was the only reader, a newer snapshot
     /// may now replace the file. A shared snapshot is released only after [`IDLE_TIMEOUT`].
     fn release(&self, id: SnapshotId) {
-        let mut reading = self.reading();
-        if reading.get(&id).is_some_and(|read| !read.is_shared) {
-            reading.remove(&id);
+        let mut open_snapshots = self.lock_open_snapshots();
+        if open_snapshots
+            .get(&id)
+            .is_some_and(|snapshot| !snapshot.is_shared)
+        {
+            open_snapshots.remove(&id);
         }
     }
 
-    /// Waits until `from` is applied, and returns a snapshot that includes it. Takes a new snapshot
+    /// Waits until `min_index` is applied, and returns a snapshot that includes it. Takes a new snapshot
     /// if necessary.
     pub(super) async fn snapshot_including(
         &self,
-        from: Index,
+        min_index: Index,
     ) -> Result<(Manifest, OpenFile), BackupError> {
         tokio::select! {
             biased;
-            kept = self.keep_while_it_runs(from) => kept,
-            () = self.node_ended() => Err(BackupError::NotKept("the node has stopped".into())),
+            kept = self.find_or_take_snapshot(min_index) => kept,
+            () = self.wait_for_node_exit() => Err(BackupError::NotKept("the node has stopped".into())),
         }
     }
 
-    async fn node_ended(&self) {
+    async fn wait_for_node_exit(&self) {
         let mut watch = self.watch.clone();
         while watch.changed().await {}
     }
 
     /// Never returns if the node stops meanwhile, for example because its application panicked.
-    async fn keep_while_it_runs(&self, from: Index) -> Result<(Manifest, OpenFile), BackupError> {
-        while self.watch.counts().applied < from.0 {
-            sleep(PAUSE).await;
+    async fn find_or_take_snapshot(
+        &self,
+        min_index: Index,
+    ) -> Result<(Manifest, OpenFile), BackupError> {
+        while self.watch.counts().applied < min_index.0 {
+            sleep(APPLY_POLL_INTERVAL).await;
         }
         if self.watch.counts().applied == 0 {
             return Err(BackupError::Empty);
         }
         let mut snapshot_saves = self.transfers.last_save_error.subscribe();
         let _retained = self.transfers.store.retain_full();
-        if let Some(snapshot) = self.newest(from)?
+        if let Some(snapshot) = self.open_newest_snapshot(min_index)?
             && self.is_intact(snapshot.0.id).await
         {
             return Ok(snapshot);
@@ -108,7 +116,7 @@ impl Backups {
             if let Some(reason) = snapshot_saves.borrow_and_update().clone() {
                 return Err(BackupError::NotKept(reason));
             }
-            if let Some(snapshot) = self.newest(from)? {
+            if let Some(snapshot) = self.open_newest_snapshot(min_index)? {
                 return Ok(snapshot);
             }
         }
@@ -127,14 +135,17 @@ impl Backups {
             error.problem()
         );
         // The new snapshot may have the same ID.
-        self.reading().remove(&id);
+        self.lock_open_snapshots().remove(&id);
         false
     }
 
-    /// The newest full snapshot, if it has everything up to `from`.
-    fn newest(&self, from: Index) -> Result<Option<(Manifest, OpenFile)>, BackupError> {
+    /// The newest full snapshot, if it has everything up to `min_index`.
+    fn open_newest_snapshot(
+        &self,
+        min_index: Index,
+    ) -> Result<Option<(Manifest, OpenFile)>, BackupError> {
         let newest = self.transfers.store.newest_self_contained();
-        let Some(manifest) = newest.filter(|newest| newest.index >= from.max(Index(1))) else {
+        let Some(manifest) = newest.filter(|newest| newest.index >= min_index.max(Index(1))) else {
             return Ok(None);
         };
         match self.open(manifest.id, true) {
@@ -145,42 +156,50 @@ impl Backups {
         }
     }
 
-    /// Opens a snapshot. `from_start` is true for a new backup, and false for a further read.
-    fn open(&self, id: SnapshotId, from_start: bool) -> Result<OpenFile, SnapshotError> {
-        let mut reading = self.reading();
-        reading.retain(|_, reading| reading.since.elapsed() < IDLE_TIMEOUT);
-        let (file, is_shared) = match reading.get(&id) {
-            Some(read) => (Arc::clone(&read.file), read.is_shared || from_start),
+    /// Opens a snapshot. `is_new_backup` is true for a new backup, and false for a further read.
+    fn open(&self, id: SnapshotId, is_new_backup: bool) -> Result<OpenFile, SnapshotError> {
+        let mut open_snapshots = self.lock_open_snapshots();
+        open_snapshots
+            .retain(|_, open_snapshots| open_snapshots.last_read_at.elapsed() < IDLE_TIMEOUT);
+        let (file, is_shared) = match open_snapshots.get(&id) {
+            Some(snapshot) => (
+                Arc::clone(&snapshot.file),
+                snapshot.is_shared || is_new_backup,
+            ),
             None => {
-                self.release_if_unread(id);
+                self.release_when_idle(id);
                 let file = self.transfers.store.outgoing(id)?;
                 (Arc::new(Mutex::new(file)), false)
             }
         };
-        let since = Instant::now();
-        let read = Reading {
+        let last_read_at = Instant::now();
+        let snapshot = OpenSnapshot {
             file: Arc::clone(&file),
-            since,
+            last_read_at,
             is_shared,
         };
-        reading.insert(id, read);
+        open_snapshots.insert(id, snapshot);
         Ok(file)
     }
 
     /// Releases the snapshot on a timer if its client gives up, because no later backup may come to
     /// do so.
-    fn release_if_unread(&self, id: SnapshotId) {
-        let reading = Arc::downgrade(&self.reading);
+    fn release_when_idle(&self, id: SnapshotId) {
+        let open_snapshots = Arc::downgrade(&self.open_snapshots);
         self.transfers.spawn(async move {
             loop {
                 sleep(IDLE_TIMEOUT).await;
-                let Some(reading) = reading.upgrade() else {
+                let Some(open_snapshots) = open_snapshots.upgrade() else {
                     return;
                 };
-                let mut reading = reading.lock().unwrap_or_else(PoisonError::into_inner);
-                let is_read = |reading: &Reading| reading.since.elapsed() < IDLE_TIMEOUT;
-                if !reading.get(&id).is_some_and(is_read) {
-                    reading.remove(&id);
+                let mut open_snapshots = open_snapshots
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
+                let is_recently_read = |open_snapshots: &OpenSnapshot| {
+                    open_snapshots.last_read_at.elapsed() < IDLE_TIMEOUT
+                };
+                if !open_snapshots.get(&id).is_some_and(is_recently_read) {
+                    open_snapshots.remove(&id);
                     return;
                 }
             }
@@ -192,7 +211,7 @@ impl Backups {
         &self,
         id: SnapshotId,
         offset: u64,
-        bytes: u32,
+        max_bytes: u32,
     ) -> Result<Bytes, BackupError> {
         let file = self.open(id, false).map_err(|error| match error {
             // `Missing` tells the operator to repair the log. Here the log is fine, and has merely
@@ -200,16 +219,16 @@ impl Backups {
             SnapshotError::Missing { .. } => BackupError::Outdated,
             error => error.into(),
         })?;
-        let (read, size) = blocking(move || {
+        let (chunk, size) = blocking(move || {
             let file = file.lock().unwrap_or_else(PoisonError::into_inner);
-            let read = file.read(offset, bytes.min(CHUNK_BYTES_MAX) as usize)?;
-            Ok::<_, SnapshotError>((read, file.size()))
+            let chunk = file.read(offset, max_bytes.min(CHUNK_BYTES_MAX) as usize)?;
+            Ok::<_, SnapshotError>((chunk, file.size()))
         })
         .await?;
-        if offset + read.len() as u64 >= size {
+        if offset + chunk.len() as u64 >= size {
             self.release(id);
         }
-        Ok(read.into())
+        Ok(chunk.into())
     }
 }
 
@@ -224,15 +243,15 @@ impl<A: Runnable> RunningNode<A> {
     /// [`BackupError`]. An existing file is left unchanged.
     pub async fn backup(&self, file: &Path) -> Result<Backup, BackupError> {
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept)?;
-        let (manifest, from) = backups
+        let (manifest, snapshot_file) = backups
             .snapshot_including(Index(self.counts().applied))
             .await?;
         let file = file.to_owned();
-        let written = blocking(move || {
+        let result = blocking(move || {
             let mut target = Target::create(&file)?;
-            let from = from.lock().unwrap_or_else(PoisonError::into_inner);
+            let snapshot_file = snapshot_file.lock().unwrap_or_else(PoisonError::into_inner);
             loop {
-                let bytes = from.read(target.written(), CHUNK_BYTES_MAX as usize)?;
+                let bytes = snapshot_file.read(target.written_bytes(), CHUNK_BYTES_MAX as usize)?;
                 if bytes.is_empty() {
                     return target.finish();
                 }
@@ -241,7 +260,7 @@ impl<A: Runnable> RunningNode<A> {
         })
         .await;
         backups.release(manifest.id);
-        written
+        result
     }
 }
 
@@ -254,7 +273,7 @@ mod tests {
 
     /// Nothing was applied since the previous backup, so its snapshot would normally be reused.
     #[tokio::test]
-    async fn a_snapshot_that_the_disk_has_damaged_since_is_not_backed_up() {
+    async fn a_snapshot_corrupted_on_disk_is_not_backed_up() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
@@ -263,7 +282,7 @@ mod tests {
         node.wait_until_ready().await.unwrap();
         let file = dir.join("the.backup");
         let first = node.backup(&file).await.unwrap();
-        let directory = cluster.data(NodeId(1)).join(crate::node::SNAPSHOTS);
+        let directory = cluster.data(NodeId(1)).join(crate::node::SNAPSHOTS_DIR);
         for entry in std::fs::read_dir(directory).unwrap() {
             let entry = entry.unwrap().path();
             let mut bytes = std::fs::read(&entry).unwrap();
@@ -277,7 +296,7 @@ mod tests {
 
     /// A backup over a slow link finishes later than a local one.
     #[tokio::test]
-    async fn a_state_stays_until_the_last_of_its_backups_has_read_it() {
+    async fn a_snapshot_is_retained_until_its_last_backup_finishes() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
@@ -289,10 +308,10 @@ mod tests {
         let (slow, _) = backups.snapshot_including(applied()).await.unwrap();
         let (fast, _) = backups.snapshot_including(applied()).await.unwrap();
         assert_eq!(slow.id, fast.id);
-        let all = u32::try_from(fast.size).unwrap();
+        let snapshot_bytes = u32::try_from(fast.size).unwrap();
         // The first response is lost.
         for _ in 0..2 {
-            backups.read(fast.id, 0, all).await.unwrap();
+            backups.read(fast.id, 0, snapshot_bytes).await.unwrap();
         }
 
         let session = node
@@ -305,8 +324,12 @@ mod tests {
         let store = &backups.transfers.store;
         store.retire_before(newer.id).unwrap();
         assert_eq!(
-            backups.read(slow.id, 0, all).await.unwrap().len(),
-            all as usize
+            backups
+                .read(slow.id, 0, snapshot_bytes)
+                .await
+                .unwrap()
+                .len(),
+            snapshot_bytes as usize
         );
         node.shutdown().await.unwrap();
     }
@@ -314,7 +337,7 @@ mod tests {
     /// A node with a newer snapshot is healthy, so the error must not tell the operator to repair
     /// it.
     #[tokio::test]
-    async fn a_state_that_is_gone_asks_for_another_backup() {
+    async fn reading_a_deleted_snapshot_advises_a_new_backup() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("cluster");
         let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();

@@ -50,13 +50,13 @@ use tokio::{
 };
 
 const FILE: &str = "bootstrap";
-const FILE_NEW: &str = "bootstrap.new";
-const FILE_MAX: u64 = 16 << 20;
+const TEMP_FILE: &str = "bootstrap.new";
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The pause between rounds of queries doubles from the first value to the second. A new connection
 /// starts a round immediately.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const QUERY_BACKOFF_MIN: Duration = Duration::from_millis(2);
+const QUERY_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Nodes that are started together meet well within this time, and log nothing.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
@@ -65,79 +65,92 @@ const OUTGROWN_AFTER: Duration = Duration::from_secs(2);
 
 /// The content of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Record {
+struct BootstrapRecord {
     with_named_disks: BTreeSet<NodeId>,
-    confirmed: BTreeSet<NodeId>,
+    confirmed_by: BTreeSet<NodeId>,
     groups: BTreeSet<GroupId>,
-    grown: BTreeSet<GroupId>,
+    grown_groups: BTreeSet<GroupId>,
 }
 
-impl Record {
-    /// Those of the `others` initial members whose confirmation a replica of `group` still needs.
-    fn unconfirmed_members(&self, group: GroupId, others: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+impl BootstrapRecord {
+    /// Those of the `other_members` initial members whose confirmation a replica of `group` still needs.
+    fn unconfirmed_members(
+        &self,
+        group: GroupId,
+        other_members: &BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
         // Named disks count only all together: two blank nodes that name only the survivor's disk
         // would confirm each other.
-        if others.is_subset(&self.with_named_disks) || self.groups.contains(&group) {
+        if other_members.is_subset(&self.with_named_disks) || self.groups.contains(&group) {
             return BTreeSet::new();
         }
-        others - &self.confirmed
+        other_members - &self.confirmed_by
     }
 
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         let nodes = |nodes: &BTreeSet<NodeId>| -> String {
             nodes.iter().map(|node| format!(" {}", node.0)).collect()
         };
         let groups = |groups: &BTreeSet<GroupId>| -> String {
             groups.iter().map(|group| format!(" {}", group.0)).collect()
         };
-        let (named_nodes, confirmed) = (nodes(&self.with_named_disks), nodes(&self.confirmed));
-        let grown = match self.grown.is_empty() {
+        let (named_nodes, confirmed_by) =
+            (nodes(&self.with_named_disks), nodes(&self.confirmed_by));
+        let grown_groups = match self.grown_groups.is_empty() {
             true => String::new(),
-            false => format!("grown{}\n", groups(&self.grown)),
+            false => format!("grown{}\n", groups(&self.grown_groups)),
         };
         let groups = groups(&self.groups);
-        format!("named{named_nodes}\nconfirmed{confirmed}\ngroups{groups}\n{grown}")
+        format!("named{named_nodes}\nconfirmed{confirmed_by}\ngroups{groups}\n{grown_groups}")
     }
 
     fn parse(text: &str) -> Option<Self> {
-        fn list<N: FromStr, T: Ord>(line: &str, key: &str, id: fn(N) -> T) -> Option<BTreeSet<T>> {
+        fn parse_id_list<N: FromStr, T: Ord>(
+            line: &str,
+            key: &str,
+            id: fn(N) -> T,
+        ) -> Option<BTreeSet<T>> {
             let words = line.strip_prefix(key)?.split_whitespace();
             words.map(|word| word.parse().ok().map(id)).collect()
         }
         let mut lines = text.strip_suffix('\n')?.lines();
         Some(Self {
-            with_named_disks: list(lines.next()?, "named", NodeId)?,
-            confirmed: list(lines.next()?, "confirmed", NodeId)?,
-            groups: list(lines.next()?, "groups", GroupId)?,
-            grown: list(lines.next().unwrap_or("grown"), "grown", GroupId)?,
+            with_named_disks: parse_id_list(lines.next()?, "named", NodeId)?,
+            confirmed_by: parse_id_list(lines.next()?, "confirmed", NodeId)?,
+            groups: parse_id_list(lines.next()?, "groups", GroupId)?,
+            grown_groups: parse_id_list(lines.next().unwrap_or("grown"), "grown", GroupId)?,
         })
     }
 
     fn read(directory: &DataDirectory) -> Result<Option<Self>, StartError> {
-        let bytes = match directory.files.read(&directory.dir.join(FILE), FILE_MAX) {
+        let bytes = match directory
+            .files
+            .read(&directory.dir.join(FILE), FILE_BYTES_MAX)
+        {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(failed("read", directory))?,
+            read => read.map_err(map_io_error("read", directory))?,
         };
         let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
         let damaged = "it is damaged. Replace its content with the three lines `named`, `confirmed` \
                        and `groups`; the node then waits once for all other initial members";
-        let damaged = || failed("read", directory)(io::Error::new(ErrorKind::InvalidData, damaged));
+        let damaged =
+            || map_io_error("read", directory)(io::Error::new(ErrorKind::InvalidData, damaged));
         record.map(Some).ok_or_else(damaged)
     }
 
     fn write(&self, directory: &DataDirectory) -> Result<(), StartError> {
-        let text = self.text();
-        let written = replace_file(
+        let text = self.to_text();
+        let result = replace_file(
             &*directory.files,
             &directory.dir,
-            (FILE, FILE_NEW),
+            (FILE, TEMP_FILE),
             text.as_bytes(),
         );
-        written.map_err(failed("write", directory))
+        result.map_err(map_io_error("write", directory))
     }
 }
 
-fn failed(
+fn map_io_error(
     operation: &'static str,
     directory: &DataDirectory,
 ) -> impl FnOnce(io::Error) -> StartError {
@@ -153,20 +166,20 @@ fn failed(
 
 /// Checks that the file, if any, is intact.
 pub(super) fn verify(directory: &DataDirectory) -> Result<(), StartError> {
-    Record::read(directory).map(drop)
+    BootstrapRecord::read(directory).map(drop)
 }
 
 /// Records that the operator has named the disks of these nodes, if the directory awaits bootstrap.
-pub(super) fn note_named(
+pub(super) fn record_named_disks(
     directory: &DataDirectory,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Result<(), StartError> {
-    let Some(before) = Record::read(directory)? else {
+    let Some(previous_record) = BootstrapRecord::read(directory)? else {
         return Ok(());
     };
-    let mut record = before.clone();
+    let mut record = previous_record.clone();
     record.with_named_disks.extend(nodes);
-    match record == before {
+    match record == previous_record {
         true => Ok(()),
         false => record.write(directory),
     }
@@ -176,7 +189,7 @@ pub(super) fn note_named(
 pub(super) struct Confirmations {
     directory: DataDirectory,
     /// The durable content of the file.
-    stored: Mutex<Record>,
+    stored: Mutex<BootstrapRecord>,
     /// Nodes that have confirmed the first disk since the start. The lock also lets only one replica
     /// at a time ask or write, so that one reply and one write serve a thousand groups.
     received: tokio::sync::Mutex<BTreeSet<NodeId>>,
@@ -192,13 +205,13 @@ impl Confirmations {
         is_blank: bool,
         named_nodes: BTreeSet<NodeId>,
     ) -> Result<Option<Arc<Self>>, StartError> {
-        let record = match Record::read(directory)? {
+        let record = match BootstrapRecord::read(directory)? {
             Some(record) => record,
             None if !is_blank => return Ok(None),
             None => {
-                let record = Record {
+                let record = BootstrapRecord {
                     with_named_disks: named_nodes,
-                    ..Record::default()
+                    ..BootstrapRecord::default()
                 };
                 record.write(directory)?;
                 record
@@ -206,28 +219,28 @@ impl Confirmations {
         };
         Ok(Some(Arc::new(Self {
             directory: directory.clone(),
-            received: record.confirmed.clone().into(),
+            received: record.confirmed_by.clone().into(),
             stored: Mutex::new(record),
         })))
     }
 
-    fn stored(&self) -> MutexGuard<'_, Record> {
+    fn stored(&self) -> MutexGuard<'_, BootstrapRecord> {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes `record` unless it is already stored. The caller holds the lock of `received`.
-    async fn replace(
+    async fn store_if_changed(
         self: &Arc<Self>,
-        record: Record,
-        writers: &Arc<Semaphore>,
+        record: BootstrapRecord,
+        write_permits: &Arc<Semaphore>,
     ) -> Result<(), StartError> {
         if record == *self.stored() {
             return Ok(());
         }
-        let (confirmations, writers) = (Arc::clone(self), Arc::clone(writers));
+        let (confirmations, write_permits) = (Arc::clone(self), Arc::clone(write_permits));
         blocking(move || {
             // After the endpoint has shut down, another node may own the directory.
-            let _permit = writers.try_acquire().map_err(io::Error::other)?;
+            let _permit = write_permits.try_acquire().map_err(io::Error::other)?;
             // Write before updating `stored`: a replica that finds its confirmations there does not
             // wait, so they must be durable by then.
             record.write(&confirmations.directory)?;
@@ -241,8 +254,8 @@ impl Confirmations {
     /// later members may be down.
     pub(super) fn track_growth(self: &Arc<Self>, endpoint: &Endpoint, node: NodeId) {
         let (this, bootstrap) = (Arc::clone(self), Arc::clone(endpoint.bootstrap()));
-        let writers = endpoint.directory_writers();
-        for group in &self.stored().grown {
+        let write_permits = endpoint.directory_writers();
+        for group in &self.stored().grown_groups {
             bootstrap.growth.insert(*group);
         }
         endpoint.spawn(async move {
@@ -250,7 +263,7 @@ impl Confirmations {
             loop {
                 bootstrap.growth.observed.notified().await;
                 sleep(OUTGROWN_AFTER).await;
-                let mut grown_groups = bootstrap.growth.grown();
+                let mut grown_groups = bootstrap.growth.grown_groups();
                 grown_groups.retain(|group| bootstrap.doubt(*group, node) == Some(Doubt::Outgrown));
                 if let Some(group) = grown_groups.first().filter(|_| !has_warned) {
                     tracing::warn!(group = group.0, "{}", Doubt::Outgrown);
@@ -258,8 +271,8 @@ impl Confirmations {
                 }
                 let _only_writer = this.received.lock().await;
                 let mut record = this.stored().clone();
-                record.grown.append(&mut grown_groups);
-                if this.replace(record, &writers).await.is_err() {
+                record.grown_groups.append(&mut grown_groups);
+                if this.store_if_changed(record, &write_permits).await.is_err() {
                     // Retry. Meanwhile the evidence is in memory.
                     bootstrap.growth.observed.notify_one();
                 }
@@ -267,25 +280,25 @@ impl Confirmations {
         });
     }
 
-    /// Holds back the messages of `group` until the `others` initial members have confirmed this
+    /// Holds back the messages of `group` until the `other_members` initial members have confirmed this
     /// node's disk. Must be called before the endpoint has a handler for the group.
-    pub(super) fn await_for(
+    pub(super) fn hold_until_confirmed(
         self: &Arc<Self>,
         endpoint: &Endpoint,
         group: GroupId,
-        others: &BTreeSet<NodeId>,
+        other_members: &BTreeSet<NodeId>,
     ) {
-        let awaited = self.stored().unconfirmed_members(group, others);
-        if awaited.is_empty() || NodeBug::BlankDisk.is_planted() {
+        let awaited_nodes = self.stored().unconfirmed_members(group, other_members);
+        if awaited_nodes.is_empty() || NodeBug::BlankDisk.is_planted() {
             return;
         }
         let bootstrap = Arc::clone(endpoint.bootstrap());
-        let waiter = Waiter {
+        let waiter = ConfirmationWaiter {
             confirmations: Arc::clone(self),
-            hold: bootstrap.hold(group, awaited),
+            hold: bootstrap.hold(group, awaited_nodes),
             bootstrap,
             query: endpoint.disk_query(),
-            writers: endpoint.directory_writers(),
+            write_permits: endpoint.directory_writers(),
             needs_group_entry: false,
         };
         let connections = endpoint.peer_disks();
@@ -294,25 +307,25 @@ impl Confirmations {
 }
 
 /// Collects the confirmations for one replica.
-struct Waiter {
+struct ConfirmationWaiter {
     confirmations: Arc<Confirmations>,
     bootstrap: Arc<Bootstrap>,
     hold: Arc<Hold>,
     query: DiskQuery,
     /// Endpoint shutdown waits for holders of a permit.
-    writers: Arc<Semaphore>,
+    write_permits: Arc<Semaphore>,
     /// A node has confirmed the disk for this group only.
     needs_group_entry: bool,
 }
 
-impl Waiter {
+impl ConfirmationWaiter {
     async fn run<T>(mut self, mut connections: tokio::sync::watch::Receiver<T>) {
-        let (mut pause, mut warn_at) = (PAUSE_MIN, Some(Instant::now() + WARN_AFTER));
+        let (mut backoff, mut warn_at) = (QUERY_BACKOFF_MIN, Some(Instant::now() + WARN_AFTER));
         while self.is_current() {
             self.query_peers().await;
-            let awaited = self.hold.awaited();
-            let obstacle = match awaited.is_empty() {
-                false => describe_wait(&awaited),
+            let awaited_nodes = self.hold.awaited_nodes();
+            let wait_reason = match awaited_nodes.is_empty() {
+                false => describe_wait(&awaited_nodes),
                 // Release the messages only after the write. Otherwise a replica could vote, crash,
                 // and then wait again for a member that is down.
                 true => match self.store().await {
@@ -321,12 +334,12 @@ impl Waiter {
                 },
             };
             if warn_at.take_if(|due| *due <= Instant::now()).is_some() {
-                tracing::warn!(group = self.hold.group.0, "{obstacle}");
+                tracing::warn!(group = self.hold.group.0, "{wait_reason}");
             }
-            pause = match timeout(pause, connections.changed()).await {
-                Ok(Ok(())) => PAUSE_MIN,
+            backoff = match timeout(backoff, connections.changed()).await {
+                Ok(Ok(())) => QUERY_BACKOFF_MIN,
                 Ok(Err(_)) => return,
-                Err(_) => (2 * pause).min(PAUSE_MAX),
+                Err(_) => (2 * backoff).min(QUERY_BACKOFF_MAX),
             };
         }
     }
@@ -339,7 +352,7 @@ impl Waiter {
     }
 
     async fn query_peers(&mut self) {
-        for node in self.hold.awaited() {
+        for node in self.hold.awaited_nodes() {
             let mut received = self.confirmations.received.lock().await;
             let reply = match received.contains(&node) {
                 true => Some(Confirmation::FirstDisk),
@@ -349,14 +362,14 @@ impl Waiter {
                 // The group exists and has decided, so the other nodes need not be asked.
                 Some(Confirmation::Admitted) => {
                     self.needs_group_entry = true;
-                    let awaited = self.hold.awaited().into_iter();
-                    return awaited.for_each(|node| self.hold.confirmed_by(node));
+                    let awaited_nodes = self.hold.awaited_nodes().into_iter();
+                    return awaited_nodes.for_each(|node| self.hold.record_confirmation(node));
                 }
                 Some(Confirmation::FirstDisk) => drop(received.insert(node)),
                 Some(Confirmation::GroupDisk) => self.needs_group_entry = true,
                 Some(Confirmation::OtherDisk) | None => continue,
             }
-            self.hold.confirmed_by(node);
+            self.hold.record_confirmation(node);
         }
     }
 
@@ -364,17 +377,22 @@ impl Waiter {
     async fn store(&self) -> Result<(), StartError> {
         let received = self.confirmations.received.lock().await;
         let mut record = self.confirmations.stored().clone();
-        record.confirmed.extend(received.iter());
+        record.confirmed_by.extend(received.iter());
         record
             .groups
             .extend(self.needs_group_entry.then_some(self.hold.group));
-        self.confirmations.replace(record, &self.writers).await
+        self.confirmations
+            .store_if_changed(record, &self.write_permits)
+            .await
     }
 }
 
 /// Tells an operator why a replica does not serve.
-pub(super) fn describe_wait(awaited: &BTreeSet<NodeId>) -> String {
-    let nodes: Vec<_> = awaited.iter().map(|node| format!("node {node}")).collect();
+pub(super) fn describe_wait(awaited_nodes: &BTreeSet<NodeId>) -> String {
+    let nodes: Vec<_> = awaited_nodes
+        .iter()
+        .map(|node| format!("node {node}"))
+        .collect();
     format!(
         "this node started on a blank disk, and waits for {} to confirm that disk. For a new \
          cluster, start all initial members. If this node has lost its disk, put that back or, if \
@@ -395,11 +413,11 @@ mod tests {
     #[test]
     fn a_replica_waits_for_all_others_unless_all_their_disks_were_named() {
         let awaited_nodes = |named_nodes, confirmed, group| {
-            let record = Record {
+            let record = BootstrapRecord {
                 with_named_disks: nodes(named_nodes),
-                confirmed: nodes(confirmed),
+                confirmed_by: nodes(confirmed),
                 groups: [GroupId(9)].into(),
-                ..Record::default()
+                ..BootstrapRecord::default()
             };
             record.unconfirmed_members(GroupId(group), &nodes(&[2, 3]))
         };
@@ -413,18 +431,18 @@ mod tests {
 
     #[test]
     fn the_file_is_read_back_and_a_truncated_one_is_rejected() {
-        let record = Record {
+        let record = BootstrapRecord {
             with_named_disks: nodes(&[1]),
-            confirmed: nodes(&[2, 30]),
+            confirmed_by: nodes(&[2, 30]),
             groups: [GroupId(90)].into(),
-            ..Record::default()
+            ..BootstrapRecord::default()
         };
-        let text = record.text();
-        assert_eq!(Record::parse(&text), Some(record));
+        let text = record.to_text();
+        assert_eq!(BootstrapRecord::parse(&text), Some(record));
         for length in 0..text.len() {
-            assert_eq!(Record::parse(&text[..length]), None, "{length}");
+            assert_eq!(BootstrapRecord::parse(&text[..length]), None, "{length}");
         }
-        let empty = Record::parse("named\nconfirmed\ngroups\n");
-        assert_eq!(empty, Some(Record::default()));
+        let empty = BootstrapRecord::parse("named\nconfirmed\ngroups\n");
+        assert_eq!(empty, Some(BootstrapRecord::default()));
     }
 }

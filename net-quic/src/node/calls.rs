@@ -27,7 +27,7 @@ fn is_context_too_long(change: &MemberChange) -> bool {
 
 /// Released tools announce a node's listen address, even `0.0.0.0`. Such an address is accepted but
 /// not used.
-fn warn_of_address(change: &MemberChange) {
+fn warn_if_address_unusable(change: &MemberChange) {
     let (node, context) = match change {
         MemberChange::AddLearner(member) => (member.node, &member.context),
         MemberChange::SetContext(node, context) => (*node, context),
@@ -42,21 +42,21 @@ fn warn_of_address(change: &MemberChange) {
 }
 
 /// Forwards client requests from the network to the service.
-pub(super) struct Calls {
+pub(super) struct ReplicaGateway {
     pub(super) group: GroupId,
     pub(super) handle: Handle,
     pub(super) watch: runtime::Watch,
     pub(super) node: NodeId,
     pub(super) participation: Participation,
     /// Reports a peer as unreachable to this replica.
-    pub(super) lose: Box<dyn Fn(NodeId) + Send + Sync>,
+    pub(super) report_unreachable: Box<dyn Fn(NodeId) + Send + Sync>,
     pub(super) backups: Option<Arc<Backups>>,
     #[cfg(feature = "monitor")]
     pub(super) durations: monitor::RequestDurations,
 }
 
 // Not generic over the protocol, so it is compiled once, in this crate.
-impl Calls {
+impl ReplicaGateway {
     /// Starts serving clients.
     pub(super) fn serve(
         self,
@@ -66,7 +66,7 @@ impl Calls {
     ) {
         let (group, watch) = (self.group, self.watch.clone());
         let status_source = Arc::clone(status_source);
-        let inspect = move || status_source.text();
+        let inspect = move || status_source.status_json();
         match tenancy {
             Tenancy::Dedicated => endpoint.serve(self, inspect),
             Tenancy::Shared => endpoint.serve_group(group, self, inspect, watch),
@@ -74,13 +74,15 @@ impl Calls {
     }
 }
 
-impl Gateway for Calls {
+impl Gateway for ReplicaGateway {
     async fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Answer {
         // Boxed, so that the future of every request stays small.
-        if self.participation.is_cut_off() && Box::pin(self.participation.stays_cut_off()).await {
+        if self.participation.is_cut_off()
+            && Box::pin(self.participation.is_cut_off_after_waiting()).await
+        {
             return Answer::Refused(Refusal::NotLeader(None));
         }
-        let traced = trace::RequestTrace::begin(self.group, client, sequence, body.len());
+        let request_trace = trace::RequestTrace::begin(self.group, client, sequence, body.len());
         #[cfg(feature = "monitor")]
         let started_at = self.durations.begin();
         let response = self.handle.call(client, sequence, body).await;
@@ -92,8 +94,8 @@ impl Gateway for Calls {
         if matches!(response, Answer::Done(_)) {
             self.durations.end(started_at);
         }
-        if let Some(traced) = traced {
-            traced.end(&self.watch, &response);
+        if let Some(request_trace) = request_trace {
+            request_trace.end(&self.watch, &response);
         }
         response
     }
@@ -107,7 +109,7 @@ impl Gateway for Calls {
         }
         let (_, leader) = *self.watch.led().borrow();
         if let Some(leader) = leader.filter(|leader| *leader != self.node) {
-            (self.lose)(leader);
+            (self.report_unreachable)(leader);
         }
     }
 
@@ -121,7 +123,7 @@ impl Gateway for Calls {
             return Answer::Refused(Refusal::TooLarge);
         }
         if let Manage::Change(changes) = &operation {
-            changes.iter().for_each(warn_of_address);
+            changes.iter().for_each(warn_if_address_unusable);
         }
         self.handle.manage(operation).await
     }
@@ -144,11 +146,11 @@ impl Gateway for Calls {
         &self,
         snapshot: SnapshotId,
         offset: u64,
-        bytes: u32,
+        max_bytes: u32,
     ) -> Result<Bytes, String> {
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
         let backups = backups.map_err(|error| error.to_string())?;
-        let read = backups.read(snapshot, offset, bytes).await;
-        read.map_err(|error| error.to_string())
+        let read_result = backups.read(snapshot, offset, max_bytes).await;
+        read_result.map_err(|error| error.to_string())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     StartError,
-    directory::{DataDirectory, failed, replace_file},
+    directory::{DataDirectory, map_io_error, replace_file},
 };
 use bytes::Bytes;
 use consensus_core::{Wire, storage::wal::FileSystem};
@@ -32,17 +32,17 @@ impl CheckedFile {
         let path = dir.join(self.name);
         let mut bytes = match files.read(&path, FILE_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => Bytes::from(read.map_err(failed("read", &path))?),
+            read => Bytes::from(read.map_err(map_io_error("read", &path))?),
         };
         let checksum = bytes.split_off(bytes.len().saturating_sub(CHECKSUM_BYTES));
         let is_intact = digest(&SHA256, &bytes).as_ref()[..CHECKSUM_BYTES] == checksum[..];
         match T::decode(bytes) {
             Ok(content) if is_intact => Ok(Some(content)),
             _ => {
-                let damage = format!("it is damaged. {}", self.remedy);
-                Err(failed("read", &path)(io::Error::new(
+                let message = format!("it is damaged. {}", self.remedy);
+                Err(map_io_error("read", &path)(io::Error::new(
                     ErrorKind::InvalidData,
-                    damage,
+                    message,
                 )))
             }
         }
@@ -54,11 +54,11 @@ impl CheckedFile {
         content.encode(&mut bytes);
         let checksum = digest(&SHA256, &bytes);
         bytes.extend_from_slice(&checksum.as_ref()[..CHECKSUM_BYTES]);
-        let temporary = format!("{}.new", self.name);
+        let temp_name = format!("{}.new", self.name);
         replace_file(
             &*directory.files,
             &directory.dir,
-            (self.name, &temporary),
+            (self.name, &temp_name),
             &bytes,
         )
     }

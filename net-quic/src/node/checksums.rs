@@ -38,18 +38,18 @@ pub(super) struct Checksums {
 #[derive(Default)]
 struct State {
     /// In log order.
-    records: VecDeque<Record>,
+    records: VecDeque<ChecksumRecord>,
     /// The next computation. At most one waits, because each holds a view of the state.
-    queued: Option<(Index, Checksum)>,
+    queued_computation: Option<(Index, Checksum)>,
     /// The newest comparison with another node.
     comparison: Option<Comparison>,
     interval: Option<Duration>,
 }
 
-struct Record {
+struct ChecksumRecord {
     index: Index,
     /// `None` until the computation has finished.
-    local: Option<Result<u64, ChecksumError>>,
+    local_checksum: Option<Result<u64, ChecksumError>>,
     reference: Option<Reference>,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Comparison {
 }
 
 impl State {
-    fn record(&mut self, index: Index) -> Option<&mut Record> {
+    fn find_record(&mut self, index: Index) -> Option<&mut ChecksumRecord> {
         self.records.iter_mut().find(|record| record.index == index)
     }
 }
@@ -71,14 +71,14 @@ impl Checker for Checksums {
     fn compute(&self, index: Index, checksum: Result<Checksum, ChecksumError>) {
         let mut state = self.state();
         // Once per reason, because a restart replays every comparison in the log.
-        let previous = state
+        let previous_error = state
             .records
             .back()
-            .and_then(|record| record.local.as_ref()?.as_ref().err());
+            .and_then(|record| record.local_checksum.as_ref()?.as_ref().err());
         if let Some(error) = checksum
             .as_ref()
             .err()
-            .filter(|error| previous != Some(error))
+            .filter(|error| previous_error != Some(error))
         {
             tracing::warn!(
                 group = self.group.0,
@@ -88,17 +88,17 @@ impl Checker for Checksums {
         if state.records.len() == RECORDS_MAX {
             state.records.pop_front();
         }
-        state.records.push_back(Record {
+        state.records.push_back(ChecksumRecord {
             index,
-            local: checksum.as_ref().err().cloned().map(Err),
+            local_checksum: checksum.as_ref().err().cloned().map(Err),
             reference: None,
         });
         if let Ok(checksum) = checksum
-            && let Some((skipped, _)) = state.queued.replace((index, checksum))
-            && let Some(record) = state.record(skipped)
+            && let Some((skipped_index, _)) = state.queued_computation.replace((index, checksum))
+            && let Some(record) = state.find_record(skipped_index)
         {
             let reason = "skipped: the node was still computing an earlier checksum";
-            record.local = Some(Err(ChecksumError::new(reason)));
+            record.local_checksum = Some(Err(ChecksumError::new(reason)));
         }
         self.changed.notify_one();
     }
@@ -106,7 +106,7 @@ impl Checker for Checksums {
     fn compare(&self, reference: Reference) {
         let mut state = self.state();
         // A majority's checksum shows which replica is wrong; the leader's must not replace it.
-        if let Some(record) = state.record(reference.index)
+        if let Some(record) = state.find_record(reference.index)
             && record.reference.is_none_or(|current| !current.is_majority)
         {
             record.reference = Some(reference);
@@ -142,8 +142,8 @@ impl Checksums {
             with: comparison.reference_node.0,
             equal: comparison.is_equal,
         });
-        let record = |record: &Record| {
-            let local = record.local.as_ref();
+        let record = |record: &ChecksumRecord| {
+            let local = record.local_checksum.as_ref();
             ChecksumStatus {
                 index: record.index.0,
                 value: local
@@ -158,10 +158,10 @@ impl Checksums {
         ChecksumsStatus { recent, comparison }
     }
 
-    fn finish(&self, index: Index, local: Result<u64, ChecksumError>) {
+    fn finish_computation(&self, index: Index, local_checksum: Result<u64, ChecksumError>) {
         let mut state = self.state();
-        if let Some(record) = state.record(index) {
-            record.local = Some(local);
+        if let Some(record) = state.find_record(index) {
+            record.local_checksum = Some(local_checksum);
             self.update_comparison(&mut state, index);
         }
     }
@@ -171,11 +171,11 @@ impl Checksums {
         if state.comparison.is_some_and(|newest| newest.index > index) {
             return;
         }
-        let Some(&mut Record {
-            local: Some(Ok(local)),
+        let Some(&mut ChecksumRecord {
+            local_checksum: Some(Ok(local)),
             reference: Some(reference),
             ..
-        }) = state.record(index)
+        }) = state.find_record(index)
         else {
             return;
         };
@@ -216,13 +216,13 @@ impl Checksums {
     async fn run(&self, replica: &Replica) -> Infallible {
         let is_leader = || replica.watch.led().borrow().1 == Some(self.node);
         loop {
-            let (queued, interval) = {
+            let (queued_computation, interval) = {
                 let mut state = self.state();
-                (state.queued.take(), state.interval)
+                (state.queued_computation.take(), state.interval)
             };
-            if let Some((index, checksum)) = queued {
+            if let Some((index, checksum)) = queued_computation {
                 let local_checksum = compute(checksum).await;
-                self.finish(index, local_checksum.clone());
+                self.finish_computation(index, local_checksum.clone());
                 match local_checksum {
                     Ok(value) if is_leader() => {
                         let reference = Reference::of_leader(index, self.node, value);
@@ -296,11 +296,11 @@ mod tests {
 
     const LOCAL_NODE: NodeId = NodeId(2);
 
-    fn computing(indexes: &[u64]) -> Arc<Checksums> {
+    fn checksums_in_progress(indexes: &[u64]) -> Arc<Checksums> {
         let checksums = Checksums::new(GroupId(0), LOCAL_NODE);
         for index in indexes {
             checksums.compute(Index(*index), Ok(Checksum::deferred(|_| Ok(()))));
-            checksums.state().queued = None;
+            checksums.state().queued_computation = None;
         }
         checksums
     }
@@ -311,14 +311,14 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_replica_compares_when_it_has_finished_and_a_failed_one_never() {
-        let checksums = computing(&[5, 9]);
+    fn comparison_waits_for_the_local_checksum_and_skips_a_failed_computation() {
+        let checksums = checksums_in_progress(&[5, 9]);
         checksums.compare(Reference::of_leader(Index(5), NodeId(1), 7));
         checksums.compare(Reference::of_leader(Index(9), NodeId(1), 8));
         assert_eq!(verdict(&checksums), None);
-        checksums.finish(Index(5), Ok(6));
+        checksums.finish_computation(Index(5), Ok(6));
         assert_eq!(verdict(&checksums), Some((5, false)));
-        checksums.finish(Index(9), Err(ChecksumError::new("unreadable")));
+        checksums.finish_computation(Index(9), Err(ChecksumError::new("unreadable")));
         assert_eq!(verdict(&checksums), Some((5, false)));
     }
 
@@ -327,8 +327,8 @@ mod tests {
         let leader = Reference::of_leader(Index(5), LOCAL_NODE, 6);
         let majority = Reference::of_majority(Index(5), NodeId(1), 7);
         for references in [[leader, majority], [majority, leader]] {
-            let checksums = computing(&[5]);
-            checksums.finish(Index(5), Ok(6));
+            let checksums = checksums_in_progress(&[5]);
+            checksums.finish_computation(Index(5), Ok(6));
             for reference in references {
                 checksums.compare(reference);
             }
@@ -338,8 +338,8 @@ mod tests {
 
     #[test]
     fn a_leader_does_not_count_as_equal_to_itself() {
-        let checksums = computing(&[5]);
-        checksums.finish(Index(5), Ok(6));
+        let checksums = checksums_in_progress(&[5]);
+        checksums.finish_computation(Index(5), Ok(6));
         checksums.compare(Reference::of_leader(Index(5), LOCAL_NODE, 6));
         assert_eq!(verdict(&checksums), None);
     }

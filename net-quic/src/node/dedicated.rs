@@ -2,7 +2,7 @@
 //! group 0.
 
 use super::{
-    GROUP, Host, HostSettings, Settings, StartError,
+    GROUP_ZERO, Host, HostSettings, Settings, StartError,
     directory::DataDirectory,
     host::{ReplicaPlan, ReplicaRequest},
 };
@@ -26,14 +26,14 @@ impl DedicatedHost {
     ) -> Result<(Self, ReplicaPlan, A::Options), StartError> {
         let request = ReplicaRequest {
             node: settings.node,
-            group: GROUP,
+            group: GROUP_ZERO,
             initial_members: settings.members.keys().copied().collect(),
             arrival: settings.joins.into(),
             is_hosted: false,
             runtime: settings.runtime,
         };
-        let root = DataDirectory::of(&settings.durability, &settings.files);
-        let request = request.load_join_record(root).await?;
+        let data_dir = DataDirectory::from_durability(&settings.durability, &settings.files);
+        let request = request.load_join_record(data_dir).await?;
         let plan = ReplicaPlan::new::<A>(request, &settings.protocol)?;
         let host = HostSettings {
             cluster: settings.cluster,
@@ -46,7 +46,7 @@ impl DedicatedHost {
             limits: settings.limits,
             link: settings.link,
         };
-        let addresses = addresses(settings.contacts, &host.nodes);
+        let addresses = merge_addresses(settings.contacts, &host.nodes);
         let host = Host::open(host, Some(&plan)).await?;
         Ok((Self { host, addresses }, plan, settings.protocol))
     }
@@ -64,7 +64,7 @@ impl DedicatedHost {
 }
 
 /// Both addresses of a node are tried: `contacts` has the current one, `members` the original.
-fn addresses(
+fn merge_addresses(
     contacts: BTreeMap<NodeId, SocketAddr>,
     members: &BTreeMap<NodeId, SocketAddr>,
 ) -> Addresses {

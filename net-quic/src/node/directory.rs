@@ -15,7 +15,7 @@
 //!   7/snapshots/
 //! ```
 
-use super::{Durability, GROUP, SNAPSHOTS, StartError, joins, session_limit};
+use super::{Durability, GROUP_ZERO, SNAPSHOTS_DIR, StartError, joins, session_limit};
 use consensus_core::{
     ClusterId, GroupId, Lsn, NodeId,
     sorted::SortedMap,
@@ -34,8 +34,8 @@ use std::{
 };
 
 /// The subdirectory of the data directory that holds a host's groups.
-const GROUPS: &str = "groups";
-/// The subdirectory of [`GROUPS`] that records peers' disks: see `host::disks`.
+const GROUPS_DIR: &str = "groups";
+/// The subdirectory of [`GROUPS_DIR`] that records peers' disks: see `host::disks`.
 const PEER_DISKS_DIR: &str = "met";
 
 /// A directory and the file system that it is on.
@@ -45,7 +45,7 @@ pub(super) struct DataDirectory {
     pub(super) dir: PathBuf,
 }
 
-pub(super) fn failed(
+pub(super) fn map_io_error(
     operation: &'static str,
     file: &Path,
 ) -> impl FnOnce(io::Error) -> StartError + use<> {
@@ -61,7 +61,10 @@ pub(super) fn failed(
 
 impl DataDirectory {
     /// The node's data directory, or `None` for an in-memory node.
-    pub(super) fn of(durability: &Durability, files: &Arc<dyn FileSystem>) -> Option<Self> {
+    pub(super) fn from_durability(
+        durability: &Durability,
+        files: &Arc<dyn FileSystem>,
+    ) -> Option<Self> {
         let Durability::Fsync { dir, .. } = durability else {
             return None;
         };
@@ -72,7 +75,7 @@ impl DataDirectory {
     }
 
     /// A directory that a tool examines or prepares while no node runs on it.
-    pub(super) fn real(dir: &Path) -> Self {
+    pub(super) fn on_real_file_system(dir: &Path) -> Self {
         Self {
             files: Arc::new(RealFileSystem),
             dir: dir.to_owned(),
@@ -80,29 +83,29 @@ impl DataDirectory {
     }
 
     /// The subdirectory of this data directory that holds all groups except group 0.
-    pub(super) fn groups(&self) -> Self {
-        self.below(GROUPS)
+    pub(super) fn groups_directory(&self) -> Self {
+        self.subdirectory(GROUPS_DIR)
     }
 
     /// The subdirectory of this `groups` directory that records the first disk of each peer.
     pub(super) fn peer_disks_directory(&self) -> Self {
-        self.below(PEER_DISKS_DIR)
+        self.subdirectory(PEER_DISKS_DIR)
     }
 
     /// The directory of `group` within this data directory.
-    pub(super) fn group(&self, group: GroupId) -> Self {
+    pub(super) fn group_directory(&self, group: GroupId) -> Self {
         match group {
-            GROUP => self.clone(),
-            _ => self.groups().numbered(group),
+            GROUP_ZERO => self.clone(),
+            _ => self.groups_directory().numbered_subdirectory(group),
         }
     }
 
     /// The subdirectory that is named after `group`.
-    pub(super) fn numbered(&self, group: GroupId) -> Self {
-        self.below(&group.0.to_string())
+    pub(super) fn numbered_subdirectory(&self, group: GroupId) -> Self {
+        self.subdirectory(&group.0.to_string())
     }
 
-    fn below(&self, name: &str) -> Self {
+    fn subdirectory(&self, name: &str) -> Self {
         Self {
             files: Arc::clone(&self.files),
             dir: self.dir.join(name),
@@ -110,23 +113,26 @@ impl DataDirectory {
     }
 
     /// Creates the directory if it is missing, and syncs its parent.
-    pub(super) fn make(&self) -> Result<(), StartError> {
+    pub(super) fn create_if_missing(&self) -> Result<(), StartError> {
         match self.files.list(&self.dir) {
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(failed("list", &self.dir)(error)),
+            Err(error) => return Err(map_io_error("list", &self.dir)(error)),
         }
-        let created = self.files.create_dir(&self.dir);
-        created.map_err(failed("create", &self.dir))?;
+        let create_result = self.files.create_dir(&self.dir);
+        create_result.map_err(map_io_error("create", &self.dir))?;
         if let Some(parent) = self.dir.parent() {
-            let synced = self.files.sync_dir(parent);
-            synced.map_err(failed("sync", parent))?;
+            let sync_result = self.files.sync_dir(parent);
+            sync_result.map_err(map_io_error("sync", parent))?;
         }
         Ok(())
     }
 
-    pub(super) fn snapshots(&self, cluster: ClusterId) -> Result<SnapshotStore, StartError> {
-        let dir = self.dir.join(SNAPSHOTS);
+    pub(super) fn open_snapshot_store(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<SnapshotStore, StartError> {
+        let dir = self.dir.join(SNAPSHOTS_DIR);
         Ok(SnapshotStore::open(Arc::clone(&self.files), &dir, cluster)?)
     }
 
@@ -134,39 +140,42 @@ impl DataDirectory {
     pub(super) fn read_bootstrap_records(
         &self,
     ) -> Result<SortedMap<GroupId, Founding>, StartError> {
-        self.groups().by_group()
+        self.groups_directory().read_subdirectory_records()
     }
 
     /// Reads the `founding` file of each subdirectory that is named after a group.
-    pub(super) fn by_group(&self) -> Result<SortedMap<GroupId, Founding>, StartError> {
+    pub(super) fn read_subdirectory_records(
+        &self,
+    ) -> Result<SortedMap<GroupId, Founding>, StartError> {
         let names = match self.files.list(&self.dir) {
             Ok(names) => names,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SortedMap::new()),
-            Err(error) => return Err(failed("list", &self.dir)(error)),
+            Err(error) => return Err(map_io_error("list", &self.dir)(error)),
         };
         // Sort first, because the map is a sorted vector.
         let numbers = names.iter().filter_map(|name| name.parse().ok());
         let groups: BTreeSet<_> = numbers.map(GroupId).collect();
-        let read = groups.into_iter().map(|group| {
-            let bootstrap_record = Founding::read(&*self.files, &self.numbered(group).dir)?;
+        let records = groups.into_iter().map(|group| {
+            let bootstrap_record =
+                Founding::read(&*self.files, &self.numbered_subdirectory(group).dir)?;
             Ok(bootstrap_record.map(|bootstrap_record| (group, bootstrap_record)))
         });
-        read.filter_map(Result::transpose).collect()
+        records.filter_map(Result::transpose).collect()
     }
 
-    /// Reads this group's `founding` file. `is_written` is true if the log has records of the
+    /// Reads this group's `founding` file. `has_records` is true if the log has records of the
     /// group.
     ///
     /// # Errors
     /// [`StartError::NoFounding`] if a hosted group has records but no file. A host writes the file
     /// before the first record, so it has been lost.
-    pub(super) fn founding(
+    pub(super) fn read_bootstrap_record(
         &self,
         group: GroupId,
-        is_written: bool,
+        has_records: bool,
     ) -> Result<Founding, StartError> {
         match Founding::read(&*self.files, &self.dir)? {
-            None if is_written && group != GROUP => {
+            None if has_records && group != GROUP_ZERO => {
                 let file = Founding::file(&self.dir);
                 Err(StartError::NoFounding { group, file })
             }
@@ -180,9 +189,9 @@ impl DataDirectory {
             .iter()
             .filter(|(_, bootstrap_record)| is_tombstone(bootstrap_record));
         for (group, _) in removed {
-            let directory = self.group(*group);
+            let directory = self.group_directory(*group);
             let removed = directory
-                .remove_limit()
+                .remove_session_limit()
                 .and_then(|()| directory.remove_snapshots());
             if let Err(error) = removed {
                 tracing::warn!(
@@ -192,73 +201,73 @@ impl DataDirectory {
         }
     }
 
-    /// The groups other than group 0 that have data here, including those that are `logged` in the
+    /// The groups other than group 0 that have data here, including those that are `logged_groups` in the
     /// WAL but have no directory.
-    pub(super) fn others(
+    pub(super) fn other_groups(
         &self,
-        logged: impl Iterator<Item = GroupId>,
+        logged_groups: impl Iterator<Item = GroupId>,
     ) -> Result<Vec<GroupId>, StartError> {
         let records_by_group = self.read_bootstrap_records()?;
-        let logged =
-            logged.filter(|group| *group != GROUP && !records_by_group.contains_key(group));
-        let mut others: BTreeSet<_> = logged.collect();
+        let logged_groups = logged_groups
+            .filter(|group| *group != GROUP_ZERO && !records_by_group.contains_key(group));
+        let mut other_groups: BTreeSet<_> = logged_groups.collect();
         let live_groups = records_by_group.iter();
         let live_groups =
             live_groups.filter(|(_, bootstrap_record)| bootstrap_record.protocol.is_some());
-        others.extend(live_groups.map(|(group, _)| *group));
-        Ok(others.into_iter().collect())
+        other_groups.extend(live_groups.map(|(group, _)| *group));
+        Ok(other_groups.into_iter().collect())
     }
 
-    /// Durably marks the group as removed, which voids its records up to `last`. Then deletes its
+    /// Durably marks the group as removed, which voids its records up to `last_lsn`. Then deletes its
     /// other files.
-    pub(super) fn remove(&self, last: Lsn) -> Result<(), StartError> {
-        self.make()?;
+    pub(super) fn remove_group(&self, last_lsn: Lsn) -> Result<(), StartError> {
+        self.create_if_missing()?;
         let mut bootstrap_record = Founding::default();
-        bootstrap_record.removed = last;
-        let written = bootstrap_record.write(&*self.files, &self.dir);
-        written.map_err(failed("update of the founding file", &self.dir))?;
+        bootstrap_record.removed = last_lsn;
+        let write_result = bootstrap_record.write(&*self.files, &self.dir);
+        write_result.map_err(map_io_error("update of the founding file", &self.dir))?;
         self.remove_file(&self.dir.join(joins::FILE))?;
-        self.remove_limit()?;
+        self.remove_session_limit()?;
         self.remove_snapshots()
     }
 
     /// Deletes the group's session limit, if any: other nodes may have a new group under the same
     /// ID.
-    fn remove_limit(&self) -> Result<(), StartError> {
-        self.remove_file(&session_limit::file(&self.dir))
+    fn remove_session_limit(&self) -> Result<(), StartError> {
+        self.remove_file(&session_limit::file_path(&self.dir))
     }
 
     fn remove_file(&self, file: &Path) -> Result<(), StartError> {
         match self.files.remove(file) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(failed("remove", file)),
+            result => result.map_err(map_io_error("remove", file)),
         }
     }
 
     /// Deletes a group's snapshots, if it has any.
     pub(super) fn remove_snapshots(&self) -> Result<(), StartError> {
-        let snapshots = self.dir.join(SNAPSHOTS);
-        let names = match self.files.list(&snapshots) {
+        let snapshots_dir = self.dir.join(SNAPSHOTS_DIR);
+        let names = match self.files.list(&snapshots_dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            names => names.map_err(failed("list", &snapshots))?,
+            names => names.map_err(map_io_error("list", &snapshots_dir))?,
         };
         for name in names {
-            let file = snapshots.join(name);
-            let removed = self.files.remove(&file);
-            removed.map_err(failed("remove", &file))?;
+            let file = snapshots_dir.join(name);
+            let result = self.files.remove(&file);
+            result.map_err(map_io_error("remove", &file))?;
         }
         Ok(())
     }
 }
 
-/// Atomically and durably replaces the file `name` in `dir`, by way of the file `temporary`.
+/// Atomically and durably replaces the file `name` in `dir`, by way of the file `temp_name`.
 pub(super) fn replace_file(
     files: &dyn FileSystem,
     dir: &Path,
-    (name, temporary): (&str, &str),
+    (name, temp_name): (&str, &str),
     bytes: &[u8],
 ) -> io::Result<()> {
-    storage::replace_file(files, &dir.join(temporary), &dir.join(name), bytes)
+    storage::replace_file(files, &dir.join(temp_name), &dir.join(name), bytes)
 }
 
 /// Whether a group's replica was removed, and none has been started since.

@@ -25,8 +25,8 @@ use std::{
     path::Path,
 };
 
-const UNSTARTED: &str = "unstarted";
-const UNSTARTED_NEW: &str = "unstarted.new";
+const UNSTARTED_FILE: &str = "unstarted";
+const UNSTARTED_TEMP_FILE: &str = "unstarted.new";
 
 /// The log from which a replica starts.
 #[derive(Clone, Copy)]
@@ -40,7 +40,7 @@ pub(super) struct OpenedLog {
 /// Records that the log in `dir` has entries, although no node has run on it.
 pub(crate) fn mark_unstarted(files: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     let text = b"No node has run on this directory yet.\n";
-    replace_file(files, dir, (UNSTARTED, UNSTARTED_NEW), text)
+    replace_file(files, dir, (UNSTARTED_FILE, UNSTARTED_TEMP_FILE), text)
 }
 
 /// Checks that `machine` was built from `log`, and stores its owner if it has none. Does nothing
@@ -53,8 +53,8 @@ pub(super) fn bind(
     let Some(DataDirectory { files, dir }) = directory else {
         return Ok(());
     };
-    let marker = dir.join(UNSTARTED);
-    let failed = |operation| {
+    let marker = dir.join(UNSTARTED_FILE);
+    let map_io_error = |operation| {
         let file = marker.clone();
         move |source| OpenError::Io {
             operation,
@@ -64,59 +64,61 @@ pub(super) fn bind(
     };
     let is_seeded = match files.read(&marker, 1 << 10) {
         Err(error) if error.kind() == ErrorKind::NotFound => false,
-        read => read.map(|_| true).map_err(failed("read"))?,
+        read => read.map(|_| true).map_err(map_io_error("read"))?,
     };
-    check(machine, log, is_seeded).map_err(|(state, reason)| StartError::ForeignState {
-        state,
-        dir: dir.clone(),
-        reason,
+    check_and_set_owner(machine, log, is_seeded).map_err(|(state, reason)| {
+        StartError::ForeignState {
+            state,
+            dir: dir.clone(),
+            reason,
+        }
     })?;
     if is_seeded {
-        let removed = files.remove(&marker).and_then(|()| files.sync_dir(dir));
-        removed.map_err(failed("delete"))?;
+        let remove_result = files.remove(&marker).and_then(|()| files.sync_dir(dir));
+        remove_result.map_err(map_io_error("delete"))?;
     }
     Ok(())
 }
 
 /// The owner of a state. The text is stored, so it must never change.
-pub(crate) fn owner(group: GroupId, node: NodeId, disk: DiskId) -> String {
+pub(crate) fn format_owner(group: GroupId, node: NodeId, disk: DiskId) -> String {
     format!("group {group} of node {node} on disk {disk}")
 }
 
 /// The error is the state's location and the reason.
-fn check(
+fn check_and_set_owner(
     machine: &mut impl StateMachine,
     log: OpenedLog,
     is_seeded: bool,
 ) -> Result<(), (String, String)> {
     let (applied, on_disk) = (machine.applied(), machine.on_disk());
-    let refuse = |reason| {
+    let reject = |reason| {
         let location = on_disk.as_ref().map(|state| state.location.clone());
         let location = location.unwrap_or_else(|| "the application's state on disk".to_owned());
         Err((location, reason))
     };
-    let owner = owner(log.group, log.node, log.disk);
-    let stored = on_disk.as_ref().map(|state| state.owner.as_deref());
-    let has_never_run = is_seeded || (log.is_blank && stored != Some(Some(&owner)));
+    let owner = format_owner(log.group, log.node, log.disk);
+    let stored_owner = on_disk.as_ref().map(|state| state.owner.as_deref());
+    let has_never_run = is_seeded || (log.is_blank && stored_owner != Some(Some(&owner)));
     // A state without commands is empty, whichever log it was opened for.
     if applied > Index::ZERO && has_never_run {
-        return refuse(format!(
+        return reject(format!(
             "it has applied entries up to {applied}, but no node has run on this directory"
         ));
     }
-    let Some(stored) = stored else {
+    let Some(stored_owner) = stored_owner else {
         return Ok(());
     };
-    match stored {
-        Some(stored) if stored == owner => return Ok(()),
-        Some(stored) if applied > Index::ZERO => {
-            return refuse(format!("it belongs to {stored}, and this is {owner}"));
+    match stored_owner {
+        Some(stored_owner) if stored_owner == owner => return Ok(()),
+        Some(stored_owner) if applied > Index::ZERO => {
+            return reject(format!("it belongs to {stored_owner}, and this is {owner}"));
         }
         _ => machine.set_owner(&owner),
     }
     match machine.on_disk().and_then(|state| state.owner) == Some(owner) {
         true => Ok(()),
-        false => refuse("`on_disk` does not return the owner that `set_owner` was given".into()),
+        false => reject("`on_disk` does not return the owner that `set_owner` was given".into()),
     }
 }
 
@@ -126,12 +128,12 @@ mod tests {
     use bytes::Bytes;
     use consensus_core::OnDisk;
 
-    struct State {
+    struct TestMachine {
         applied: Index,
         on_disk: Option<OnDisk>,
     }
 
-    impl StateMachine for State {
+    impl StateMachine for TestMachine {
         fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
             Bytes::new()
         }
@@ -168,41 +170,44 @@ mod tests {
 
     #[test]
     fn a_state_that_stores_its_owner_opens_only_with_its_own_log() {
-        let mut state = State {
+        let mut state = TestMachine {
             applied: Index(5),
             on_disk: Some(OnDisk::new("state.db", None)),
         };
-        assert_eq!(check(&mut state, LOG, false), Ok(()));
+        assert_eq!(check_and_set_owner(&mut state, LOG, false), Ok(()));
         let owner = "group 3 of node 2 on disk 000000000000000000000000000000ab";
         assert_eq!(state.on_disk().unwrap().owner.as_deref(), Some(owner));
-        assert_eq!(check(&mut state, LOG, false), Ok(()));
+        assert_eq!(check_and_set_owner(&mut state, LOG, false), Ok(()));
 
         let (group, disk) = (GroupId(4), DiskId(0xac));
         for other in [OpenedLog { group, ..LOG }, OpenedLog { disk, ..LOG }] {
-            let (location, reason) = check(&mut state, other, false).unwrap_err();
+            let (location, reason) = check_and_set_owner(&mut state, other, false).unwrap_err();
             assert!(location == "state.db" && reason.contains(owner), "{reason}");
         }
         state.applied = Index::ZERO;
-        assert_eq!(check(&mut state, OpenedLog { disk, ..LOG }, false), Ok(()));
+        assert_eq!(
+            check_and_set_owner(&mut state, OpenedLog { disk, ..LOG }, false),
+            Ok(())
+        );
     }
 
     /// Regression: a node with a slow disk lost power before its first record was durable.
     #[test]
     fn a_blank_log_opens_with_the_state_that_it_owns() {
-        let blank = OpenedLog {
+        let blank_log = OpenedLog {
             is_blank: true,
             ..LOG
         };
-        let mut state = State {
+        let mut state = TestMachine {
             applied: Index::ZERO,
             on_disk: Some(OnDisk::new("state.db", None)),
         };
-        assert_eq!(check(&mut state, blank, false), Ok(()));
+        assert_eq!(check_and_set_owner(&mut state, blank_log, false), Ok(()));
         state.applied = Index(13);
-        assert_eq!(check(&mut state, blank, false), Ok(()));
-        assert!(check(&mut state, blank, true).is_err());
+        assert_eq!(check_and_set_owner(&mut state, blank_log, false), Ok(()));
+        assert!(check_and_set_owner(&mut state, blank_log, true).is_err());
         let disk = DiskId(0xac);
-        assert!(check(&mut state, OpenedLog { disk, ..blank }, false).is_err());
+        assert!(check_and_set_owner(&mut state, OpenedLog { disk, ..blank_log }, false).is_err());
     }
 
     #[test]
@@ -210,7 +215,7 @@ mod tests {
         let try_open = |applied, is_blank, is_seeded| {
             let (applied, on_disk) = (Index(applied), None);
             let log = OpenedLog { is_blank, ..LOG };
-            check(&mut State { applied, on_disk }, log, is_seeded).is_ok()
+            check_and_set_owner(&mut TestMachine { applied, on_disk }, log, is_seeded).is_ok()
         };
         assert!(try_open(0, true, false) && try_open(0, false, true) && try_open(5, false, false));
         assert!(!try_open(5, true, false) && !try_open(5, false, true));

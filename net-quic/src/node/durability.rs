@@ -39,21 +39,24 @@ impl Durability {
         }
     }
 
-    /// The number of command bytes between snapshots: `requested`, capped at 1/32 of the file system's
+    /// The number of command bytes between snapshots: `requested_bytes`, capped at 1/32 of the file system's
     /// capacity. The log grows by this much before any space is reclaimed.
     #[must_use]
-    pub fn snapshot_bytes(&self, requested: usize) -> usize {
+    pub fn snapshot_bytes(&self, requested_bytes: usize) -> usize {
         let Self::Fsync { dir, .. } = self else {
-            return requested;
+            return requested_bytes;
         };
         let capacity = platform::files().capacity(dir).ok().flatten();
-        let share = capacity.map(|bytes| usize::try_from(bytes / 32).unwrap_or(usize::MAX));
-        share.map_or(requested, |share| requested.min(share))
+        let capacity_share =
+            capacity.map(|bytes| usize::try_from(bytes / 32).unwrap_or(usize::MAX));
+        capacity_share.map_or(requested_bytes, |capacity_share| {
+            requested_bytes.min(capacity_share)
+        })
     }
 }
 
 /// An open disk and its recovered records.
-pub(super) struct Opened {
+pub(super) struct OpenedStorage {
     pub(super) disk: SharedDisk,
     pub(super) boot: Boot,
     pub(super) disk_id: DiskId,
@@ -66,30 +69,30 @@ pub(super) struct Opened {
     pub(super) lineage: Option<Arc<LineageStore>>,
 }
 
-impl Opened {
+impl OpenedStorage {
     /// The groups that have ever written a record.
-    pub(super) fn logged(&self) -> Vec<GroupId> {
+    pub(super) fn logged_groups(&self) -> Vec<GroupId> {
         let logged = self.last_lsns.iter().filter(|(_, last)| **last > Lsn::ZERO);
         logged.map(|(group, _)| *group).collect()
     }
 }
 
 /// The subdirectory of the data directory that holds snapshots.
-pub(crate) const SNAPSHOTS: &str = "snapshots";
+pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 
 pub(super) async fn open(
     (durability, files): (Durability, Arc<dyn FileSystem>),
     identity: wal::Identity,
-) -> Result<Opened, StartError> {
+) -> Result<OpenedStorage, StartError> {
     let reports = SharedReports::default();
     let Durability::Fsync { dir, options } = durability else {
         // Without a disk, only the wall clock can order this start after earlier ones.
-        let since = platform::wall_clock()
+        let since_epoch = platform::wall_clock()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
-        return Ok(Opened {
+        return Ok(OpenedStorage {
             disk: SharedDisk::new(MemoryDisk::new(reports.completion()), reports),
-            boot: Boot(since.as_secs() as u32),
+            boot: Boot(since_epoch.as_secs() as u32),
             disk_id: DiskId(u128::from(random_u64()?) << 64 | u128::from(random_u64()?)),
             records: BTreeMap::new(),
             last_lsns: BTreeMap::new(),
@@ -113,7 +116,7 @@ pub(super) async fn open(
     })
     .await?;
     let last_lsns = opened.groups().collect();
-    Ok(Opened {
+    Ok(OpenedStorage {
         disk: SharedDisk::new(opened.wal, reports),
         boot: opened.boot,
         disk_id: opened.disk,
@@ -130,6 +133,6 @@ pub(super) async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, StartError> {
     // Box the closure, so that tokio's task code is not instantiated for each caller.
     let work: Box<dyn FnOnce() -> Result<T, StartError> + Send> = Box::new(work);
-    let done = platform::spawn_blocking(work).await;
-    done.map_err(io::Error::other)?
+    let result = platform::spawn_blocking(work).await;
+    result.map_err(io::Error::other)?
 }

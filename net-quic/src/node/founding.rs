@@ -6,7 +6,7 @@
 //! nothing.
 
 use super::{
-    GROUP, StartError, bootstrap,
+    GROUP_ZERO, StartError, bootstrap,
     directory::{DataDirectory, is_tombstone},
 };
 use crate::Endpoint;
@@ -39,10 +39,10 @@ pub(super) struct ExpectedBootstrap {
 pub(super) struct BootstrapFile {
     files: Arc<dyn FileSystem>,
     dir: PathBuf,
-    founding: Founding,
+    record: Founding,
     /// A mismatch between the file and this start. It is fatal only if the node has written
     /// records.
-    contradiction: Option<StartError>,
+    mismatch: Option<StartError>,
 }
 
 /// The state of a replica's disk after its log has been opened.
@@ -51,31 +51,31 @@ pub(super) struct DiskState<'a> {
     pub(super) disk: DiskId,
     pub(super) boot: Boot,
     /// The LSN of the last record that the replica has ever written.
-    pub(super) durable: Lsn,
+    pub(super) durable_lsn: Lsn,
     pub(super) records: &'a GroupRecords,
     /// The node was added after bootstrap.
-    pub(super) joined: bool,
+    pub(super) has_joined: bool,
     /// Disks of the other initial members, which a hosted group records at its first start.
-    pub(super) others: BTreeMap<NodeId, DiskId>,
+    pub(super) peer_disks: BTreeMap<NodeId, DiskId>,
 }
 
-/// [`initial_members`], instantiated for the protocol that is being started.
+/// [`determine_initial_members`], instantiated for the protocol that is being started.
 pub(super) type InitialMembersOf<'a> =
     &'a dyn Fn(&ExpectedBootstrap, &DiskState<'_>) -> Option<Founders>;
 
 impl BootstrapFile {
-    /// Reads the file and compares it with this start. Writes nothing. `is_written` is true if the
+    /// Reads the file and compares it with this start. Writes nothing. `has_records` is true if the
     /// log has records of the group.
     ///
     /// # Errors
     /// If the file cannot be read, or contradicts the start of a node that has already met a peer.
     pub(super) fn check(
         directory: &DataDirectory,
-        (group, is_written): (GroupId, bool),
+        (group, has_records): (GroupId, bool),
         expected: &ExpectedBootstrap,
     ) -> Result<Self, StartError> {
-        let bootstrap_record = directory.founding(group, is_written)?;
-        let contradiction = contradiction(
+        let bootstrap_record = directory.read_bootstrap_record(group, has_records)?;
+        let mismatch = contradiction(
             &directory.dir,
             &bootstrap_record,
             expected.protocol,
@@ -89,14 +89,14 @@ impl BootstrapFile {
             .disks
             .values()
             .filter(|disk| !is_unknown(disk));
-        let has_met_peers = group == GROUP && known_disks.count() > 1;
-        match contradiction {
+        let has_met_peers = group == GROUP_ZERO && known_disks.count() > 1;
+        match mismatch {
             Some(error) if has_met_peers => Err(error),
-            contradiction => Ok(Self {
+            mismatch => Ok(Self {
                 files: Arc::clone(&directory.files),
                 dir: directory.dir.clone(),
-                founding: bootstrap_record,
-                contradiction,
+                record: bootstrap_record,
+                mismatch,
             }),
         }
     }
@@ -109,19 +109,19 @@ impl BootstrapFile {
         Ok(Self {
             files: Arc::clone(&directory.files),
             dir: directory.dir.clone(),
-            founding: Founding::read(&*directory.files, &directory.dir)?.unwrap_or_default(),
-            contradiction: None,
+            record: Founding::read(&*directory.files, &directory.dir)?.unwrap_or_default(),
+            mismatch: None,
         })
     }
 
     /// The file's content, if group 0 has ever been started in this directory.
-    pub(super) fn of_group_zero(&self) -> Option<Founding> {
-        Some(self.founding.clone()).filter(|bootstrap_record| bootstrap_record.protocol.is_some())
+    pub(super) fn group_zero_record(&self) -> Option<Founding> {
+        Some(self.record.clone()).filter(|bootstrap_record| bootstrap_record.protocol.is_some())
     }
 
     /// The recorded disk IDs, including placeholders for unknown ones.
     pub(super) const fn disks(&self) -> &BTreeMap<NodeId, DiskId> {
-        &self.founding.disks
+        &self.record.disks
     }
 
     /// Passes the recorded disk IDs to `endpoint`, for ranking competing disks and for confirming
@@ -129,28 +129,28 @@ impl BootstrapFile {
     pub(super) fn announce_disks_to(&self, endpoint: &Endpoint) {
         let known_disks = self.known_disks();
         endpoint.set_first_disks(&known_disks);
-        endpoint.bootstrap().record(&known_disks);
+        endpoint.bootstrap().record_first_disks(&known_disks);
     }
 
     pub(super) fn known_disks(&self) -> BTreeMap<NodeId, DiskId> {
-        let mut known_disks = self.founding.disks.clone();
+        let mut known_disks = self.record.disks.clone();
         known_disks.retain(|_, disk| !is_unknown(disk));
         known_disks
     }
 
     /// The mismatch with this start, which is fatal if the node has written records.
     pub(super) fn contradiction(self) -> Option<StartError> {
-        self.contradiction
+        self.mismatch
     }
 
     /// Records up to this LSN belong to replicas that were removed from this node.
-    pub(super) const fn removed(&self) -> Lsn {
-        self.founding.removed
+    pub(super) const fn removed_through(&self) -> Lsn {
+        self.record.removed
     }
 
     /// Whether the last replica was removed from this node, and none has been started since.
     pub(super) fn is_tombstone(&self) -> bool {
-        is_tombstone(&self.founding)
+        is_tombstone(&self.record)
     }
 
     /// Validates the start against the open log, and returns the content that the file should have.
@@ -165,12 +165,12 @@ impl BootstrapFile {
         initial_members: InitialMembersOf<'_>,
         disk_state: &DiskState<'_>,
     ) -> Result<Option<Founding>, StartError> {
-        let mut bootstrap_record = self.founding.clone();
-        let is_bootstrapped = bootstrap_record.protocol.is_some() && self.contradiction.is_none();
-        if let Some(error) = self.contradiction.take() {
+        let mut bootstrap_record = self.record.clone();
+        let is_bootstrapped = bootstrap_record.protocol.is_some() && self.mismatch.is_none();
+        if let Some(error) = self.mismatch.take() {
             // Any record may be a vote or promise that was given under the stored members. Without
             // records, the stored members are discarded and determined again below.
-            if disk_state.durable > Lsn::ZERO {
+            if disk_state.durable_lsn > Lsn::ZERO {
                 return Err(error);
             }
             bootstrap_record.founders = Founders::Unknown;
@@ -178,13 +178,13 @@ impl BootstrapFile {
         // Only the first start records the peers' current disks. On a later start, a peer may be
         // connected with a replacement disk, which must not pass for the initial member.
         if !is_bootstrapped {
-            bootstrap_record.disks.extend(&disk_state.others);
+            bootstrap_record.disks.extend(&disk_state.peer_disks);
         }
         let recorded_disk = bootstrap_record
             .disks
             .insert(disk_state.node, disk_state.disk);
         if let Some(recorded_disk) = recorded_disk
-            .filter(|recorded_disk| *recorded_disk != disk_state.disk && !disk_state.joined)
+            .filter(|recorded_disk| *recorded_disk != disk_state.disk && !disk_state.has_joined)
         {
             return Err(StartError::OtherDisk {
                 dir: self.dir.clone(),
@@ -203,7 +203,7 @@ impl BootstrapFile {
                     Founders::InLog => "with the membership in its log".to_owned(),
                     _ => format!(
                         "with initial members {}",
-                        join_nodes(expected.initial_members.iter())
+                        format_nodes(expected.initial_members.iter())
                     ),
                 };
                 tracing::warn!(
@@ -220,10 +220,10 @@ impl BootstrapFile {
 
     /// Writes the file if its content has changed. Blocks on the disk.
     pub(super) fn write(&mut self, bootstrap_record: Founding) -> Result<(), StartError> {
-        if bootstrap_record != self.founding {
-            let written = bootstrap_record.write(&*self.files, &self.dir);
-            written.map_err(|source| write_error(&self.dir, source))?;
-            self.founding = bootstrap_record;
+        if bootstrap_record != self.record {
+            let result = bootstrap_record.write(&*self.files, &self.dir);
+            result.map_err(|source| write_error(&self.dir, source))?;
+            self.record = bootstrap_record;
         }
         Ok(())
     }
@@ -231,7 +231,7 @@ impl BootstrapFile {
     /// Records those of `disks` that belong to initial members whose disk is not known yet. Blocks
     /// on the disk.
     pub(super) fn add_disks(&mut self, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
-        let mut bootstrap_record = self.founding.clone();
+        let mut bootstrap_record = self.record.clone();
         for (node, disk) in disks {
             let is_initial_member = match &bootstrap_record.founders {
                 Founders::Nodes(initial_members) => initial_members.contains(node),
@@ -261,32 +261,37 @@ fn is_unknown(disk: &DiskId) -> bool {
 fn contradiction(
     dir: &Path,
     bootstrap_record: &Founding,
-    started: &str,
-    configured: &Members,
+    started_protocol: &str,
+    configured_members: &Members,
 ) -> Option<StartError> {
     let protocol = bootstrap_record.protocol.as_ref();
-    if let Some(stored_protocol) = protocol.filter(|stored_protocol| *stored_protocol != started) {
+    if let Some(stored_protocol) =
+        protocol.filter(|stored_protocol| *stored_protocol != started_protocol)
+    {
         return Some(StartError::OtherProtocol {
             dir: dir.to_owned(),
             found: stored_protocol.clone(),
-            started: started.to_owned(),
+            started: started_protocol.to_owned(),
         });
     }
     let Founders::Nodes(initial_members) = &bootstrap_record.founders else {
         return None;
     };
-    let are_same =
-        initial_members.iter().copied().eq(configured.iter()) || NodeBug::OtherMembers.is_planted();
-    (!are_same).then(|| StartError::OtherFounders {
+    let members_match = initial_members
+        .iter()
+        .copied()
+        .eq(configured_members.iter())
+        || NodeBug::OtherMembers.is_planted();
+    (!members_match).then(|| StartError::OtherFounders {
         dir: dir.to_owned(),
-        founders: join_nodes(initial_members.iter().copied()),
-        started: join_nodes(configured.iter()),
+        founders: format_nodes(initial_members.iter().copied()),
+        started: format_nodes(configured_members.iter()),
     })
 }
 
 /// Determines the initial members for a directory that does not record them yet. Returns `None` if
 /// protocol `A` cannot recover the records.
-pub(super) fn initial_members<A: Runnable>(
+pub(super) fn determine_initial_members<A: Runnable>(
     expected: &ExpectedBootstrap,
     options: &A::Options,
     disk_state: &DiskState<'_>,
@@ -308,7 +313,7 @@ pub(super) fn initial_members<A: Runnable>(
 }
 
 /// Checks that a data directory belongs to a node of `protocol` in a group whose initial members
-/// are `initial_members`, as far as the directory records that. Changes nothing.
+/// are `determine_initial_members`, as far as the directory records that. Changes nothing.
 ///
 /// # Errors
 /// The error that a start would return for the mismatch.
@@ -331,17 +336,17 @@ pub fn check(dir: &Path, protocol: &str, initial_members: &Members) -> Result<()
 #[doc(alias = "set_initial_disks")]
 pub fn name_disks(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
     let mut bootstrap_record = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
-    let before = bootstrap_record.clone();
+    let previous_record = bootstrap_record.clone();
     bootstrap_record.disks.extend(disks);
     let directory = DataDirectory {
         files: Arc::new(RealFileSystem),
         dir: dir.to_owned(),
     };
-    if bootstrap_record != before {
+    if bootstrap_record != previous_record {
         write(&bootstrap_record, &directory)?;
     }
     let named_disks = disks.iter().filter(|(_, disk)| !is_unknown(disk));
-    bootstrap::note_named(&directory, named_disks.map(|(node, _)| *node))
+    bootstrap::record_named_disks(&directory, named_disks.map(|(node, _)| *node))
 }
 
 /// Writes a new file that lists the nodes in `disks` as the initial members, with their disks.
@@ -360,8 +365,8 @@ pub(super) fn write(
     bootstrap_record: &Founding,
     directory: &DataDirectory,
 ) -> Result<(), StartError> {
-    let written = bootstrap_record.write(&*directory.files, &directory.dir);
-    written.map_err(|source| write_error(&directory.dir, source))
+    let result = bootstrap_record.write(&*directory.files, &directory.dir);
+    result.map_err(|source| write_error(&directory.dir, source))
 }
 
 fn write_error(dir: &Path, source: std::io::Error) -> StartError {
@@ -372,7 +377,7 @@ fn write_error(dir: &Path, source: std::io::Error) -> StartError {
     })
 }
 
-fn join_nodes(nodes: impl Iterator<Item = NodeId>) -> String {
+fn format_nodes(nodes: impl Iterator<Item = NodeId>) -> String {
     let nodes: Vec<_> = nodes.map(|node| node.to_string()).collect();
     nodes.join(", ")
 }

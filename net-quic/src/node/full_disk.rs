@@ -19,14 +19,14 @@ use tokio::{sync::watch, time::sleep};
 /// How long the disk must stay full. It can fill briefly, because a new snapshot is written before
 /// the old one is deleted. This is also how often a follower with a full disk checks whether it has
 /// been elected, which the log's reserve still allows.
-const FULL_FOR: Duration = Duration::from_millis(500);
+const FULL_DISK_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// The initial backoff after finding no successor.
-const PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// The backoff doubles up to this limit.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// A replica whose disk may become full.
-pub(super) struct FullDisk {
+pub(super) struct FullDiskMonitor {
     pub(super) group: GroupId,
     pub(super) watch: Watch,
     pub(super) handle: Handle,
@@ -34,28 +34,28 @@ pub(super) struct FullDisk {
     pub(super) transfers: Arc<SnapshotTransfers>,
 }
 
-impl FullDisk {
+impl FullDiskMonitor {
     /// Watches the disk until the replica stops. A host's endpoint outlives its replicas.
     pub(super) fn start(self, endpoint: &Endpoint, replica_exit: ReplicaExit) {
         endpoint.spawn(async move {
             tokio::select! {
-                never = self.hand_over() => match never {},
+                never = self.transfer_whenever_full() => match never {},
                 _ = replica_exit => {}
             }
         });
     }
 
     /// Transfers leadership whenever this node leads with a full disk.
-    async fn hand_over(self) -> Infallible {
+    async fn transfer_whenever_full(self) -> Infallible {
         loop {
-            stays_full(|| self.watch.disk_filled(), || self.is_full()).await;
-            let mut pause = PAUSE;
-            while let Some(view) = self.leads_with_full_disk() {
-                if self.find_leader(&view).await {
+            wait_until_persistently_full(|| self.watch.disk_filled(), || self.is_full()).await;
+            let mut backoff = BACKOFF_MIN;
+            while let Some(view) = self.view_if_leading_with_full_disk() {
+                if self.try_transfer_leadership(&view).await {
                     break;
                 }
-                sleep(pause).await;
-                pause = (2 * pause).min(PAUSE_MAX);
+                sleep(backoff).await;
+                backoff = (2 * backoff).min(BACKOFF_MAX);
             }
         }
     }
@@ -65,31 +65,34 @@ impl FullDisk {
     }
 
     /// The log's status, if this node leads with a full disk.
-    fn leads_with_full_disk(&self) -> Option<LogView> {
+    fn view_if_leading_with_full_disk(&self) -> Option<LogView> {
         let status = self.watch.status();
         let log = status.disk_full.then_some(status.log)?;
         log.filter(|view| view.role == LogRole::Leader)
     }
 
     /// Tries each candidate in turn. Returns false if this node still leads with a full disk.
-    async fn find_leader(&self, view: &LogView) -> bool {
+    async fn try_transfer_leadership(&self, view: &LogView) -> bool {
         let members = self.members.borrow().clone();
-        let votes = |node| members.as_ref().is_none_or(|group| group.is_voter(node));
-        let count = members.as_ref().map(|group| group.members.voters.len());
-        let count = count.unwrap_or(view.peers.len() + 1);
+        let is_voter = |node| members.as_ref().is_none_or(|group| group.is_voter(node));
+        let voter_count = members.as_ref().map(|group| group.members.voters.len());
+        let voter_count = voter_count.unwrap_or(view.peers.len() + 1);
         // A voter that needs a snapshot would take too long to catch up.
         let voters = view.peers.iter();
-        let voters = voters.filter(|peer| votes(peer.node) && !peer.snapshot);
+        let voters = voters.filter(|peer| is_voter(peer.node) && !peer.snapshot);
         let voters: Vec<_> = voters.map(|peer| peer.node).collect();
         let space_reports = self.transfers.query_free_space(voters).await;
-        for to in successors(self.group, count, space_reports) {
+        for successor in rank_successors(self.group, voter_count, space_reports) {
             if !self.is_full() {
                 return true;
             }
             let group = self.group.0;
-            match self.handle.manage(Manage::Transfer(Some(to))).await {
+            match self.handle.manage(Manage::Transfer(Some(successor))).await {
                 Answer::Done(_) => {
-                    tracing::warn!(group, "this node's disk is full, so node {to} leads now");
+                    tracing::warn!(
+                        group,
+                        "this node's disk is full, so node {successor} leads now"
+                    );
                     return true;
                 }
                 Answer::Refused(Refusal::NotLeader(_)) => return true,
@@ -97,7 +100,7 @@ impl FullDisk {
                     tracing::info!(
                         group,
                         answer = ?response,
-                        "this node's disk is full, but the leadership transfer to node {to} failed"
+                        "this node's disk is full, but the leadership transfer to node {successor} failed"
                     );
                 }
             }
@@ -106,11 +109,14 @@ impl FullDisk {
     }
 }
 
-/// Waits until the disk fills and is still full after [`FULL_FOR`].
-async fn stays_full<F: Future<Output = ()>>(filled: impl Fn() -> F, is_full: impl Fn() -> bool) {
+/// Waits until the disk fills and is still full after [`FULL_DISK_GRACE_PERIOD`].
+async fn wait_until_persistently_full<F: Future<Output = ()>>(
+    disk_filled: impl Fn() -> F,
+    is_full: impl Fn() -> bool,
+) {
     loop {
-        filled().await;
-        sleep(FULL_FOR).await;
+        disk_filled().await;
+        sleep(FULL_DISK_GRACE_PERIOD).await;
         if is_full() {
             return;
         }
@@ -118,34 +124,34 @@ async fn stays_full<F: Future<Output = ()>>(filled: impl Fn() -> F, is_full: imp
 }
 
 /// Orders the candidates for leadership: first those with free space, then those whose space is
-/// unknown. Returns none if a majority of the `voters`, including this node, is full.
+/// unknown. Returns none if a majority of the `voter_count`, including this node, is full.
 ///
 /// Each group starts at another candidate. Otherwise one node would take over all groups and fill
 /// up next. Log lengths do not matter, because a transfer waits for its target to catch up.
-fn successors(
+fn rank_successors(
     group: GroupId,
-    voters: usize,
+    voter_count: usize,
     space_reports: impl IntoIterator<Item = (NodeId, Option<bool>)>,
 ) -> Vec<NodeId> {
-    let (mut free, mut unknown) = (Vec::new(), Vec::new());
+    let (mut nodes_with_space, mut nodes_with_unknown_space) = (Vec::new(), Vec::new());
     // Count this node's disk.
-    let mut full = 1;
+    let mut full_count = 1;
     for (node, has_space) in space_reports {
         match has_space {
-            Some(true) => free.push(node),
-            Some(false) => full += 1,
-            None => unknown.push(node),
+            Some(true) => nodes_with_space.push(node),
+            Some(false) => full_count += 1,
+            None => nodes_with_unknown_space.push(node),
         }
     }
-    if 2 * full > voters {
+    if 2 * full_count > voter_count {
         return Vec::new();
     }
-    for nodes in [&mut free, &mut unknown] {
+    for nodes in [&mut nodes_with_space, &mut nodes_with_unknown_space] {
         let first = group.0 as usize % nodes.len().max(1);
         nodes.rotate_left(first);
     }
-    free.append(&mut unknown);
-    free
+    nodes_with_space.append(&mut nodes_with_unknown_space);
+    nodes_with_space
 }
 
 #[cfg(test)]
@@ -154,10 +160,10 @@ mod tests {
     use std::{cell::Cell, future::ready};
 
     #[test]
-    fn a_voter_with_room_leads_and_none_when_all_disks_are_full() {
+    fn voters_with_free_space_are_preferred_and_full_voters_are_skipped() {
         let candidates = |group, space_reports: [Option<bool>; 4]| {
             let nodes = [2, 3, 4, 5].map(NodeId).into_iter().zip(space_reports);
-            successors(GroupId(group), 5, nodes)
+            rank_successors(GroupId(group), 5, nodes)
         };
         let (has_space, full) = (Some(true), Some(false));
         assert_eq!(
@@ -182,10 +188,13 @@ mod tests {
     fn no_other_voter_leads_where_most_disks_are_full() {
         let (group, [two, three]) = (GroupId(0), [2, 3].map(NodeId));
         let (has_space, full) = (Some(true), Some(false));
-        assert_eq!(successors(group, 3, [(two, full), (three, has_space)]), []);
-        assert_eq!(successors(group, 2, [(two, full)]), []);
-        let both = [(two, None), (three, has_space)];
-        assert_eq!(successors(group, 3, both), [three, two]);
+        assert_eq!(
+            rank_successors(group, 3, [(two, full), (three, has_space)]),
+            []
+        );
+        assert_eq!(rank_successors(group, 2, [(two, full)]), []);
+        let space_reports = [(two, None), (three, has_space)];
+        assert_eq!(rank_successors(group, 3, space_reports), [three, two]);
     }
 
     /// One full disk must not stop a group that has a majority, for example during a rolling
@@ -193,16 +202,16 @@ mod tests {
     #[test]
     fn one_full_disk_stops_neither_a_group_of_two_nor_one_with_a_node_down() {
         let (group, three, has_space) = (GroupId(0), NodeId(3), Some(true));
-        assert_eq!(successors(group, 2, [(three, has_space)]), [three]);
+        assert_eq!(rank_successors(group, 2, [(three, has_space)]), [three]);
         // A node that is down does not reply.
-        assert_eq!(successors(group, 3, [(three, has_space)]), [three]);
+        assert_eq!(rank_successors(group, 3, [(three, has_space)]), [three]);
     }
 
     /// Otherwise all groups of the node would change leaders and never change back.
     #[tokio::test(start_paused = true)]
-    async fn a_disk_that_is_full_for_a_moment_moves_no_leadership() {
+    async fn a_briefly_full_disk_causes_no_leadership_transfer() {
         let (fill_count, checks) = (Cell::new(0), Cell::new(0));
-        let filled = || {
+        let disk_filled = || {
             fill_count.set(fill_count.get() + 1);
             ready(())
         };
@@ -211,7 +220,7 @@ mod tests {
             checks.set(checks.get() + 1);
             checks.get() > 1
         };
-        stays_full(filled, is_full).await;
+        wait_until_persistently_full(disk_filled, is_full).await;
         assert_eq!((fill_count.get(), checks.get()), (2, 2));
     }
 }

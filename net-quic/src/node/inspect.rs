@@ -26,7 +26,7 @@ pub(super) struct StatusSource {
     pub(super) disk: DiskId,
     pub(super) watch: Watch,
     pub(super) participation: Participation,
-    pub(super) group: watch::Receiver<Option<Arc<Group>>>,
+    pub(super) membership: watch::Receiver<Option<Arc<Group>>>,
     pub(super) stats: Arc<Stats>,
     pub(super) transfers: Option<Arc<SnapshotTransfers>>,
     /// `None` without a replicated log.
@@ -36,7 +36,7 @@ pub(super) struct StatusSource {
     pub(super) round_trips: Box<dyn Fn() -> BTreeMap<NodeId, Duration> + Send + Sync>,
     /// Returns the nodes to which this node maintains a connection.
     #[cfg(feature = "monitor")]
-    pub(super) members: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
+    pub(super) maintained_peers: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
     /// The protocol elects a leader, and cannot serve without one.
     #[cfg(feature = "monitor")]
     pub(super) needs_leader: bool,
@@ -44,10 +44,10 @@ pub(super) struct StatusSource {
     pub(super) required_peers: super::readiness::RequiredPeers,
     /// The application runs on its own task, whose busy time is measured.
     #[cfg(feature = "monitor")]
-    pub(super) is_apart: bool,
+    pub(super) has_separate_service_task: bool,
     /// The protocol is an atomic commit protocol.
     #[cfg(feature = "monitor")]
-    pub(super) commits: bool,
+    pub(super) is_atomic_commit: bool,
 }
 
 impl StatusSource {
@@ -56,12 +56,12 @@ impl StatusSource {
     /// it knows the leader.
     #[cfg(feature = "monitor")]
     pub(super) fn is_removed(&self) -> bool {
-        let group = self.group.borrow();
-        let excludes_node = |group: &Arc<Group>| {
-            let is_initial = group.index == consensus_core::Index::ZERO;
-            !is_initial && !group.members.nodes().contains(&self.node)
+        let membership = self.membership.borrow();
+        let excludes_node = |membership: &Arc<Group>| {
+            let is_initial = membership.index == consensus_core::Index::ZERO;
+            !is_initial && !membership.members.nodes().contains(&self.node)
         };
-        group.as_ref().is_some_and(excludes_node) && self.watch.status().leader.is_none()
+        membership.as_ref().is_some_and(excludes_node) && self.watch.status().leader.is_none()
     }
 
     /// Checks whether the replica can serve clients.
@@ -69,7 +69,7 @@ impl StatusSource {
     /// # Errors
     /// A sentence with the reason why it cannot.
     #[cfg(feature = "monitor")]
-    pub(super) fn is_ready(&self) -> Result<(), String> {
+    pub(super) fn check_ready(&self) -> Result<(), String> {
         let (status, applied) = (self.watch.status(), self.watch.counts().applied);
         if self.watch.has_stopped() {
             return Err("the replica has stopped".to_owned());
@@ -78,7 +78,7 @@ impl StatusSource {
             return Err("the disk is full".to_owned());
         }
         super::readiness::check_disk(&self.watch.counts())?;
-        if let Some(obstacle) = self.participation.obstacle() {
+        if let Some(obstacle) = self.participation.cut_off_reason() {
             return Err(obstacle);
         }
         if self.needs_leader && status.leader.is_none() {
@@ -86,10 +86,13 @@ impl StatusSource {
         }
         let (mut connected, _) = (self.transport_status)();
         self.participation.retain_compatible(&mut connected);
-        let group = self.group.borrow().clone();
-        let members = group.as_deref().filter(|_| status.log.is_some());
-        let log = status.leader.zip(members.map(|group| &group.members));
-        self.required_peers.check(self.node, &connected, log)?;
+        let membership = self.membership.borrow().clone();
+        let maintained_peers = membership.as_deref().filter(|_| status.log.is_some());
+        let leader_and_members = status
+            .leader
+            .zip(maintained_peers.map(|membership| &membership.members));
+        self.required_peers
+            .check(self.node, &connected, leader_and_members)?;
         let transfers = self.transfers.as_ref().map(|transfers| transfers.status());
         let incoming = transfers.and_then(|status| status.receiving);
         let lag = snapshot_lag(incoming, applied).or_else(|| self.watch.lag());
@@ -97,7 +100,7 @@ impl StatusSource {
     }
 
     /// The status as JSON. Fields may be added, but never renamed.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn status_json(&self) -> String {
         let (connected, certificate_expires) = (self.transport_status)();
         let round_trips = (self.round_trips)();
         let status = self.watch.status();
@@ -112,19 +115,23 @@ impl StatusSource {
             ("apply", stages.apply),
         ];
         let round_trips = round_trips.iter().map(|(node, time)| (node, micros(*time)));
-        let group = self.group.borrow().clone();
+        let membership = self.membership.borrow().clone();
         let replica = ReplicaStatus {
             algorithm: self.algorithm.to_owned(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             leader: status.leader.map(|node| node.0),
             status: status.protocol,
-            log: status.log.as_ref().map(|view| log(view, counts.applied)),
-            members: group.map(|group| members(&group, &self.participation)),
-            round_trips_us: by_name(round_trips),
+            log: status
+                .log
+                .as_ref()
+                .map(|view| log_status(view, counts.applied)),
+            members: membership
+                .map(|membership| membership_status(&membership, &self.participation)),
+            round_trips_us: collect_by_name(round_trips),
             timeouts_us: self
                 .watch
                 .timeouts()
-                .map(|set| by_name([(set.option(), micros(set.value()))])),
+                .map(|timeouts| collect_by_name([(timeouts.option(), micros(timeouts.value()))])),
             last: Some(status.last.0),
             durable: Some(status.durable.0),
             snapshots: Some(SnapshotsStatus {
@@ -133,10 +140,10 @@ impl StatusSource {
                 sent: snapshots.sent,
                 failed: snapshots.failed,
                 received: snapshots.received,
-                sending: snapshots.sending.iter().map(transfer).collect(),
-                receiving: snapshots.receiving.as_ref().map(transfer),
+                sending: snapshots.sending.iter().map(transfer_status).collect(),
+                receiving: snapshots.receiving.as_ref().map(transfer_status),
             }),
-            stages_us: by_name(stages),
+            stages_us: collect_by_name(stages),
             // Read after the applied index, so that a checksum at that index is never missing.
             checksums: self.checksums.as_deref().map(Checksums::status),
         };
@@ -148,11 +155,11 @@ impl StatusSource {
             disk_full: Some(status.disk_full),
             connected: connected.iter().map(|node| node.0).collect(),
             certificate_expires_seconds: Some(certificate_expires.as_secs()),
-            counts: by_name(counts.iter()),
-            transport: by_name(self.stats.all()),
+            counts: collect_by_name(counts.iter()),
+            transport: collect_by_name(self.stats.all()),
             settings: Some(participation.settings),
             settings_differ: participation.differences,
-            bootstrap_awaits: participation.awaited,
+            bootstrap_awaits: participation.awaited_members,
             replica: Some(replica),
             host: None,
         };
@@ -164,11 +171,11 @@ impl StatusSource {
 /// behind at once, however recently it kept up.
 #[cfg(feature = "monitor")]
 fn snapshot_lag(incoming: Option<Transfer>, applied: u64) -> Option<Lag> {
-    let missing = incoming?.index.0.saturating_sub(applied);
-    (missing > 0).then_some(Lag::Entries(missing))
+    let missing_entries = incoming?.index.0.saturating_sub(applied);
+    (missing_entries > 0).then_some(Lag::Entries(missing_entries))
 }
 
-pub(super) fn by_name<T>(
+pub(super) fn collect_by_name<T>(
     values: impl IntoIterator<Item = (impl ToString, T)>,
 ) -> BTreeMap<String, T> {
     let values = values.into_iter();
@@ -177,7 +184,7 @@ pub(super) fn by_name<T>(
         .collect()
 }
 
-fn members(group: &Group, participation: &Participation) -> MembershipStatus {
+fn membership_status(group: &Group, participation: &Participation) -> MembershipStatus {
     let address = |member: &Member| {
         // Show the address as the log has it, even if it is not connectable.
         let socket = crate::address_of(member).map(|address| address.to_string());
@@ -185,13 +192,13 @@ fn members(group: &Group, participation: &Participation) -> MembershipStatus {
     };
     let member = |member: &Member| {
         let has_disk_id = member.disk != DiskId::default();
-        let recorded = participation
+        let recorded_disk = participation
             .bootstrap_disk(member.node)
             .filter(|_| !has_disk_id);
         MemberStatus {
             node: member.node.0,
             disk: has_disk_id.then(|| member.disk.to_string()),
-            bootstrap_disk: recorded.map(|disk| disk.to_string()),
+            bootstrap_disk: recorded_disk.map(|disk| disk.to_string()),
             address: address(member),
         }
     };
@@ -205,7 +212,7 @@ fn members(group: &Group, participation: &Participation) -> MembershipStatus {
     }
 }
 
-fn transfer(transfer: &Transfer) -> TransferStatus {
+fn transfer_status(transfer: &Transfer) -> TransferStatus {
     TransferStatus {
         peer: transfer.peer.0,
         bytes: transfer.bytes,
@@ -223,7 +230,7 @@ pub(super) fn last_and_committed(view: &LogView, applied: u64) -> (u64, u64) {
     (view.last.0.max(applied), view.commit.0.max(applied))
 }
 
-fn log(view: &LogView, applied: u64) -> LogStatus {
+fn log_status(view: &LogView, applied: u64) -> LogStatus {
     let (last, committed) = last_and_committed(view, applied);
     let peer = |peer: &PeerView| PeerStatus {
         node: peer.node.0,
@@ -249,7 +256,7 @@ mod tests {
     use super::*;
     use consensus_core::{Epoch, Index, contract::replicated_log::LogRole};
 
-    fn view() -> LogView {
+    fn follower_view() -> LogView {
         LogView {
             role: LogRole::Follower,
             epoch: Epoch::default(),
@@ -264,8 +271,8 @@ mod tests {
     /// An applied index above the commit index would look like a bug to an operator.
     #[test]
     fn applied_entries_are_shown_as_committed() {
-        assert_eq!(last_and_committed(&view(), 9), (9, 9));
-        assert_eq!(last_and_committed(&view(), 4), (8, 5));
+        assert_eq!(last_and_committed(&follower_view(), 9), (9, 9));
+        assert_eq!(last_and_committed(&follower_view(), 4), (8, 5));
     }
 
     /// A rolling update would otherwise stop the next node while this one has an old state.

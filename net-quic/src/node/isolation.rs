@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep};
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) struct Isolation {
+pub(super) struct IsolationDetector {
     node: NodeId,
     dependencies: Vec<Dependency>,
     is_connected: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
-    started: Instant,
+    started_at: Instant,
 }
 
-impl Isolation {
+impl IsolationDetector {
     pub(super) fn new<A: Algorithm>(
         options: &A::Options,
         members: &Members,
@@ -42,7 +42,7 @@ impl Isolation {
             node,
             dependencies,
             is_connected: Box::new(endpoint.weak_is_connected()),
-            started: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 
@@ -58,7 +58,7 @@ impl Isolation {
 
     /// Waits for the first connections of a node that has just started.
     pub(super) async fn wait_for_startup(&self, watch: &Watch) {
-        while self.started.elapsed() < STARTUP_GRACE && self.is_isolated(watch) {
+        while self.started_at.elapsed() < STARTUP_GRACE && self.is_isolated(watch) {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -10,7 +10,7 @@
 
 use super::{
     StartError,
-    directory::{DataDirectory, failed, replace_file},
+    directory::{DataDirectory, map_io_error, replace_file},
 };
 use consensus_core::{DiskId, GroupId, Index, NodeId, admission::OwnDisk};
 use std::{
@@ -19,8 +19,8 @@ use std::{
 };
 
 pub(super) const FILE: &str = "joined";
-pub(super) const FILE_NEW: &str = "joined.new";
-const FILE_MAX: u64 = 4 << 10;
+pub(super) const TEMP_FILE: &str = "joined.new";
+const FILE_BYTES_MAX: u64 = 4 << 10;
 
 /// How a node became a member of its group. Only its first start needs this: a data directory
 /// remembers that it has joined.
@@ -96,7 +96,7 @@ pub(super) struct JoinRecord {
 }
 
 impl JoinRecord {
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         let arrival = match self.arrival {
             Arrival::InitialMember => unreachable!("an initial member has not joined"),
             Arrival::NewNode => "new".to_owned(),
@@ -128,24 +128,25 @@ impl JoinRecord {
             arrival,
             assumed_members: members,
         })
-        .filter(|record| record.text() == text)
+        .filter(|record| record.to_text() == text)
     }
 
     /// Blocks on the disk.
     pub(super) fn read(directory: &DataDirectory) -> Result<Option<Self>, StartError> {
         let file = directory.dir.join(FILE);
-        let bytes = match directory.files.read(&file, FILE_MAX) {
+        let bytes = match directory.files.read(&file, FILE_BYTES_MAX) {
             // Opening the log reports a path that is no directory.
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
             {
                 return Ok(None);
             }
-            read => read.map_err(failed("read", &file))?,
+            read => read.map_err(map_io_error("read", &file))?,
         };
         let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
         let damaged = "it is damaged: make its two lines equal, or have the group readmit the node";
-        let damaged = || failed("read", &file)(io::Error::new(ErrorKind::InvalidData, damaged));
+        let damaged =
+            || map_io_error("read", &file)(io::Error::new(ErrorKind::InvalidData, damaged));
         record.map(Some).ok_or_else(damaged)
     }
 
@@ -154,8 +155,8 @@ impl JoinRecord {
         &self,
         DataDirectory { files, dir }: &DataDirectory,
     ) -> Result<(), StartError> {
-        let written = replace_file(&**files, dir, (FILE, FILE_NEW), self.text().as_bytes());
-        written.map_err(failed("write", &dir.join(FILE)))
+        let result = replace_file(&**files, dir, (FILE, TEMP_FILE), self.to_text().as_bytes());
+        result.map_err(map_io_error("write", &dir.join(FILE)))
     }
 }
 
@@ -166,7 +167,8 @@ impl Joins {
     /// # Errors
     /// If the record cannot be read.
     pub fn stored(dir: &Path, group: GroupId) -> Result<Option<Self>, StartError> {
-        let record = JoinRecord::read(&DataDirectory::real(dir).group(group))?;
+        let record =
+            JoinRecord::read(&DataDirectory::on_real_file_system(dir).group_directory(group))?;
         Ok(record.map(|record| match record.arrival {
             Arrival::InitialMember => Self::Founds,
             Arrival::NewNode => Self::New,
@@ -187,7 +189,7 @@ mod tests {
                 arrival,
                 assumed_members: members,
             };
-            let text = record.text();
+            let text = record.to_text();
             assert_eq!(JoinRecord::parse(&text), Some(record));
             for bit in 0..8 * text.len() {
                 let mut bytes = text.clone().into_bytes();

@@ -67,19 +67,20 @@ async fn supervise<R: Future<Output = bool>, F: Future<Output = ()>>(
     mut task: impl FnMut(Epoch) -> F,
 ) {
     loop {
-        let current = *leader.borrow_and_update();
+        let current_leadership = *leader.borrow_and_update();
         // The channel keeps only its newest value, so a short loss of leadership may be missed.
         // Comparing epochs detects it, because every election has a new epoch.
-        let ignores_loss = current.1 == Some(node) && NodeBug::UncancelledLeaderTask.is_planted();
-        let changed = async {
+        let ignores_loss =
+            current_leadership.1 == Some(node) && NodeBug::UncancelledLeaderTask.is_planted();
+        let leadership_changed = async {
             leader
-                .wait_for(|now| *now != current && !ignores_loss)
+                .wait_for(|latest| *latest != current_leadership && !ignores_loss)
                 .await
                 .is_ok()
         };
         let work = async {
-            if current.1 == Some(node) && is_ready().await {
-                task(current.0).await;
+            if current_leadership.1 == Some(node) && is_ready().await {
+                task(current_leadership.0).await;
             }
             pending::<()>().await;
         };
@@ -87,7 +88,7 @@ async fn supervise<R: Future<Output = bool>, F: Future<Output = ()>>(
         // budget could hide the change for one poll.
         tokio::select! {
             biased;
-            is_running = unconstrained(changed) => if !is_running { return },
+            is_running = unconstrained(leadership_changed) => if !is_running { return },
             () = work => {}
         }
     }
@@ -111,9 +112,9 @@ mod tests {
     }
 
     /// A task that never completes, and logs each poll and its cancellation.
-    struct Probe<'a>(u64, &'a RefCell<Vec<String>>);
+    struct LoggingTask<'a>(u64, &'a RefCell<Vec<String>>);
 
-    impl Probe<'_> {
+    impl LoggingTask<'_> {
         async fn run(self) {
             poll_fn(|_| {
                 self.1.borrow_mut().push(format!("poll {}", self.0));
@@ -123,7 +124,7 @@ mod tests {
         }
     }
 
-    impl Drop for Probe<'_> {
+    impl Drop for LoggingTask<'_> {
         fn drop(&mut self) {
             self.1.borrow_mut().push(format!("cancel {}", self.0));
         }
@@ -133,23 +134,26 @@ mod tests {
     fn the_task_follows_leadership_even_if_a_loss_is_never_observed() {
         let (sender, leader) = watch::channel(leadership(1, Some(2)));
         let log = RefCell::default();
-        let task = |epoch: Epoch| Probe(epoch.round(), &log).run();
+        let task = |epoch: Epoch| LoggingTask(epoch.round(), &log).run();
         let mut supervisor = pin!(supervise(NODE, leader, || ready(true), task));
-        let mut after = |changes: &[_]| {
+        let mut events_after = |changes: &[_]| {
             for change in changes {
                 sender.send_replace(*change);
             }
             assert_eq!(supervisor.as_mut().now_or_never(), None);
             log.take().join(", ")
         };
-        assert_eq!(after(&[]), "");
-        assert_eq!(after(&[leadership(2, Some(1))]), "poll 2");
-        assert_eq!(after(&[leadership(2, Some(1))]), "poll 2");
+        assert_eq!(events_after(&[]), "");
+        assert_eq!(events_after(&[leadership(2, Some(1))]), "poll 2");
+        assert_eq!(events_after(&[leadership(2, Some(1))]), "poll 2");
         let lost_and_regained = [leadership(3, Some(2)), leadership(4, Some(1))];
-        assert_eq!(after(&lost_and_regained), "cancel 2, poll 4");
-        assert_eq!(after(&[leadership(4, None)]), "cancel 4");
-        assert_eq!(after(&[leadership(5, Some(1)), leadership(6, Some(3))]), "");
-        assert_eq!(after(&[leadership(7, Some(1))]), "poll 7");
+        assert_eq!(events_after(&lost_and_regained), "cancel 2, poll 4");
+        assert_eq!(events_after(&[leadership(4, None)]), "cancel 4");
+        assert_eq!(
+            events_after(&[leadership(5, Some(1)), leadership(6, Some(3))]),
+            ""
+        );
+        assert_eq!(events_after(&[leadership(7, Some(1))]), "poll 7");
 
         // The node stops right after it has won another election.
         sender.send_replace(leadership(8, Some(1)));
@@ -161,7 +165,7 @@ mod tests {
     #[test]
     fn the_task_waits_for_the_state_and_runs_once_per_epoch() {
         let (sender, leader) = watch::channel(leadership(1, Some(1)));
-        let (is_ready, runs) = (Cell::new(false), Cell::new(0));
+        let (is_ready, run_count) = (Cell::new(false), Cell::new(0));
         let caught_up = || {
             poll_fn(|_| match is_ready.get() {
                 true => Poll::Ready(true),
@@ -169,13 +173,13 @@ mod tests {
             })
         };
         let task = |_| {
-            runs.set(runs.get() + 1);
+            run_count.set(run_count.get() + 1);
             ready(())
         };
         let mut supervisor = pin!(supervise(NODE, leader, caught_up, task));
         let mut poll = || {
             assert_eq!(supervisor.as_mut().now_or_never(), None);
-            runs.get()
+            run_count.get()
         };
         assert_eq!(poll(), 0);
         is_ready.set(true);

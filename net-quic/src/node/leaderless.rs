@@ -8,43 +8,47 @@ use std::time::Duration;
 use tokio::{sync::watch, time::timeout};
 
 /// Longer than several elections on a busy machine.
-const WARNED_AFTER: Duration = Duration::from_secs(30);
+const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(30);
 
 /// The leader according to the protocol. The application may learn of it much later.
 type LeaderWatch = watch::Receiver<(Epoch, Option<NodeId>)>;
 
 /// Spawns a task that logs the warning while the node runs.
-pub(super) fn log(leadership: LeaderWatch) {
+pub(super) fn spawn_warning_task(leadership: LeaderWatch) {
     tokio::spawn(watch_leader(leadership, || {
         tracing::warn!(
-            "no leader has been known here for {WARNED_AFTER:?}: a majority of the group's nodes \
+            "no leader has been known here for {LEADERLESS_WARNING_DELAY:?}: a majority of the group's nodes \
              must be running and connected to each other; if the group has removed this node, \
              stop it"
         );
     }));
 }
 
-/// Calls `warn` once per leaderless period that exceeds [`WARNED_AFTER`]. Returns when the node
+/// Calls `warn` once per leaderless period that exceeds [`LEADERLESS_WARNING_DELAY`]. Returns when the node
 /// stops.
 async fn watch_leader(mut leadership: LeaderWatch, warn: impl Fn()) {
     loop {
-        let elected_in_time = timeout(WARNED_AFTER, until(&mut leadership, true)).await;
-        let runs = match elected_in_time {
-            Ok(runs) => runs,
+        let elected_in_time = timeout(
+            LEADERLESS_WARNING_DELAY,
+            wait_for_leader_presence(&mut leadership, true),
+        )
+        .await;
+        let is_running = match elected_in_time {
+            Ok(is_running) => is_running,
             Err(_) => {
                 warn();
-                until(&mut leadership, true).await
+                wait_for_leader_presence(&mut leadership, true).await
             }
         };
-        if !runs || !until(&mut leadership, false).await {
+        if !is_running || !wait_for_leader_presence(&mut leadership, false).await {
             return;
         }
     }
 }
 
-/// Waits until the presence of a leader equals `is_known`. Returns false if the node has stopped.
-async fn until(leadership: &mut LeaderWatch, is_known: bool) -> bool {
-    let changed = leadership.wait_for(|(_, leader)| leader.is_some() == is_known);
+/// Waits until the presence of a leader equals `has_leader`. Returns false if the node has stopped.
+async fn wait_for_leader_presence(leadership: &mut LeaderWatch, has_leader: bool) -> bool {
+    let changed = leadership.wait_for(|(_, leader)| leader.is_some() == has_leader);
     changed.await.is_ok()
 }
 
@@ -56,16 +60,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn long_leaderless_period_logs_one_warning() {
         let (leadership_tx, leadership) = watch::channel((Epoch::ZERO, None));
-        let (warned, mut warnings) = mpsc::unbounded_channel();
-        tokio::spawn(watch_leader(leadership, move || warned.send(()).unwrap()));
+        let (warning_tx, mut warnings) = mpsc::unbounded_channel();
+        tokio::spawn(watch_leader(leadership, move || {
+            warning_tx.send(()).unwrap()
+        }));
         assert_eq!(warnings.recv().await, Some(()), "none since the start");
 
-        let two = Some(NodeId(2));
+        let node_2 = Some(NodeId(2));
         for (leader, duration) in [
-            (None, 2 * WARNED_AFTER),
-            (two, 2 * WARNED_AFTER),
-            (None, WARNED_AFTER / 2),
-            (two, 2 * WARNED_AFTER),
+            (None, 2 * LEADERLESS_WARNING_DELAY),
+            (node_2, 2 * LEADERLESS_WARNING_DELAY),
+            (None, LEADERLESS_WARNING_DELAY / 2),
+            (node_2, 2 * LEADERLESS_WARNING_DELAY),
         ] {
             leadership_tx.send_replace((Epoch::ZERO, leader));
             sleep(duration).await;

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 /// The group ID that is reserved for liveness probes.
-pub(super) const RESERVED: GroupId = GroupId(u32::MAX);
+pub(super) const LIVENESS_GROUP: GroupId = GroupId(u32::MAX);
 /// The interval between probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A peer is reported as failed after this much silence plus two round trips.
@@ -53,7 +53,7 @@ enum PeerEvent {
     Lost(LostPeer),
     /// The node is reachable again. It may have restarted, and a learner cannot find the leader by
     /// itself.
-    Back(NodeId),
+    Reachable(NodeId),
 }
 
 /// When each node's last probe arrived. A node that was reported as failed has no entry.
@@ -66,16 +66,20 @@ impl LastSeen {
     }
 
     /// Removes and returns the nodes that have timed out.
-    fn silent(&self, now: Instant, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<NodeId> {
-        let mut silent = Vec::new();
+    fn take_timed_out(
+        &self,
+        now: Instant,
+        round_trips: &BTreeMap<NodeId, Duration>,
+    ) -> Vec<NodeId> {
+        let mut timed_out = Vec::new();
         self.lock().retain(|node, seen_at| {
             // A lost probe blocks those behind it until it has been retransmitted.
-            let repeat = 2 * round_trips.get(node).copied().unwrap_or_default();
-            let is_silent = now.duration_since(*seen_at) > FAILURE_TIMEOUT + repeat;
-            silent.extend(is_silent.then_some(*node));
+            let retransmit_allowance = 2 * round_trips.get(node).copied().unwrap_or_default();
+            let is_silent = now.duration_since(*seen_at) > FAILURE_TIMEOUT + retransmit_allowance;
+            timed_out.extend(is_silent.then_some(*node));
             !is_silent
         });
-        silent
+        timed_out
     }
 
     /// Resets all timers after this process has stalled, which says nothing about its peers.
@@ -95,7 +99,7 @@ impl Inbound<LivenessMessage> for InboundHandler {
         match probe {
             LivenessMessage::Alive => {
                 if self.last_seen.lock().insert(from, Instant::now()).is_none() {
-                    let _ = self.events.send(PeerEvent::Back(from));
+                    let _ = self.events.send(PeerEvent::Reachable(from));
                 }
             }
             LivenessMessage::Ended { group } => {
@@ -124,17 +128,24 @@ impl LivenessMonitor {
         let (event_sender, events) = mpsc::unbounded_channel();
         let (exits_tx, exits) = mpsc::unbounded_channel();
         let last_seen = LastSeen::default();
-        let arrivals = InboundHandler {
+        let inbound_handler = InboundHandler {
             last_seen: last_seen.clone(),
             events: event_sender,
         };
-        let peers = endpoint.peers(RESERVED, arrivals);
+        let peers = endpoint.peers(LIVENESS_GROUP, inbound_handler);
         let (connected, round_trips) = (endpoint.weak_status(), endpoint.weak_round_trips());
-        let report = endpoint.weak_report_unreachable(RESERVED);
+        let report_unreachable = endpoint.weak_report_unreachable(LIVENESS_GROUP);
         endpoint.spawn(async move {
             let connected = || connected().0;
-            let probes = (connected, round_trips);
-            run(peers, &last_seen, (events, exits), probes, report).await;
+            let connection_queries = (connected, round_trips);
+            run(
+                peers,
+                &last_seen,
+                (events, exits),
+                connection_queries,
+                report_unreachable,
+            )
+            .await;
         });
         Self {
             replica_exits: exits_tx,
@@ -142,7 +153,7 @@ impl LivenessMonitor {
     }
 
     /// Tells the peers that this node's replica of `group` has stopped or started.
-    pub(super) fn interrupted(&self, group: GroupId) {
+    pub(super) fn report_interruption(&self, group: GroupId) {
         let _ = self.replica_exits.send(group);
     }
 }
@@ -158,14 +169,14 @@ async fn run(
         impl Fn() -> Vec<NodeId>,
         impl Fn() -> BTreeMap<NodeId, Duration>,
     ),
-    report: impl Fn(NodeId, Option<GroupId>),
+    report_unreachable: impl Fn(NodeId, Option<GroupId>),
 ) {
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last = Instant::now();
+    let mut last_tick_at = Instant::now();
     // A message that the failed node sent earlier may quiesce a group again, so each report is
     // repeated once.
-    let mut repeats: VecDeque<(Instant, LostPeer)> = VecDeque::new();
+    let mut repeat_reports: VecDeque<(Instant, LostPeer)> = VecDeque::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {
@@ -174,16 +185,16 @@ async fn run(
                 }
                 peers.flush();
                 let now = Instant::now();
-                if now.duration_since(last) > FAILURE_TIMEOUT / 2 {
+                if now.duration_since(last_tick_at) > FAILURE_TIMEOUT / 2 {
                     last_seen.reset_timers(now);
                 }
-                last = now;
-                for node in last_seen.silent(now, &round_trips()) {
-                    report(node, None);
-                    repeats.push_back((now + FAILURE_TIMEOUT, (node, None)));
+                last_tick_at = now;
+                for node in last_seen.take_timed_out(now, &round_trips()) {
+                    report_unreachable(node, None);
+                    repeat_reports.push_back((now + FAILURE_TIMEOUT, (node, None)));
                 }
-                while let Some((_, (node, group))) = repeats.pop_front_if(|(due, _)| *due <= now) {
-                    report(node, group);
+                while let Some((_, (node, group))) = repeat_reports.pop_front_if(|(due, _)| *due <= now) {
+                    report_unreachable(node, group);
                 }
             }
             Some(group) = exits.recv() => {
@@ -199,10 +210,10 @@ async fn run(
             }
             Some(events) = events.recv() => match events {
                 PeerEvent::Lost((node, group)) => {
-                    report(node, group);
-                    repeats.push_back((Instant::now() + FAILURE_TIMEOUT, (node, group)));
+                    report_unreachable(node, group);
+                    repeat_reports.push_back((Instant::now() + FAILURE_TIMEOUT, (node, group)));
                 }
-                PeerEvent::Back(node) => report(node, None),
+                PeerEvent::Reachable(node) => report_unreachable(node, None),
             }
         }
     }
@@ -215,20 +226,23 @@ mod tests {
     #[test]
     fn a_silent_node_is_reported_once_until_it_responds_again() {
         let (last_seen, now) = (LastSeen::default(), Instant::now());
-        let silent = |time| last_seen.silent(time, &BTreeMap::new());
+        let timed_out = |time| last_seen.take_timed_out(time, &BTreeMap::new());
         last_seen
             .lock()
             .extend([(NodeId(2), now), (NodeId(3), now + FAILURE_TIMEOUT)]);
-        assert_eq!(silent(now + FAILURE_TIMEOUT), []);
-        assert_eq!(silent(now + FAILURE_TIMEOUT + PROBE_INTERVAL), [NodeId(2)]);
-        assert_eq!(silent(now + FAILURE_TIMEOUT + PROBE_INTERVAL), []);
+        assert_eq!(timed_out(now + FAILURE_TIMEOUT), []);
+        assert_eq!(
+            timed_out(now + FAILURE_TIMEOUT + PROBE_INTERVAL),
+            [NodeId(2)]
+        );
+        assert_eq!(timed_out(now + FAILURE_TIMEOUT + PROBE_INTERVAL), []);
         last_seen.reset_timers(now + 9 * FAILURE_TIMEOUT);
-        assert_eq!(silent(now + 9 * FAILURE_TIMEOUT), []);
+        assert_eq!(timed_out(now + 9 * FAILURE_TIMEOUT), []);
     }
 
     /// Otherwise all idle groups that the two nodes share would be woken repeatedly.
     #[test]
-    fn a_packet_that_is_lost_on_a_long_link_is_no_silence() {
+    fn a_lost_packet_on_a_slow_link_is_not_a_failure() {
         let (last_seen, now) = (LastSeen::default(), Instant::now());
         last_seen
             .lock()
@@ -236,9 +250,15 @@ mod tests {
         let round_trip = Duration::from_millis(600);
         let round_trips = [(NodeId(2), round_trip), (NodeId(3), PROBE_INTERVAL / 10)].into();
         // The next probe is lost and retransmitted.
-        let overdue = now + PROBE_INTERVAL + 2 * round_trip;
-        assert_eq!(last_seen.silent(overdue, &round_trips), [NodeId(3)]);
-        let lost = now + FAILURE_TIMEOUT + 2 * round_trip + PROBE_INTERVAL;
-        assert_eq!(last_seen.silent(lost, &round_trips), [NodeId(2)]);
+        let retransmitted_at = now + PROBE_INTERVAL + 2 * round_trip;
+        assert_eq!(
+            last_seen.take_timed_out(retransmitted_at, &round_trips),
+            [NodeId(3)]
+        );
+        let failed_at = now + FAILURE_TIMEOUT + 2 * round_trip + PROBE_INTERVAL;
+        assert_eq!(
+            last_seen.take_timed_out(failed_at, &round_trips),
+            [NodeId(2)]
+        );
     }
 }

@@ -33,6 +33,6 @@ impl<A: Runnable> RunningNode<A> {
     /// Such a node cannot tell a new cluster from the loss of its disk. It stops serving as soon as
     /// a member that was added later connects, and this call gives those members the time.
     pub fn await_later_members(&self) {
-        self.endpoint.bootstrap().growth.listen();
+        self.endpoint.bootstrap().growth.start_listening_period();
     }
 }

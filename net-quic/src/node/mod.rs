@@ -72,7 +72,7 @@ mod tuning;
 
 pub use application::{application_settings, stored_application};
 pub use durability::Durability;
-pub(crate) use durability::SNAPSHOTS;
+pub(crate) use durability::SNAPSHOTS_DIR;
 pub use error::StartError;
 pub(crate) use founding::write_initial_members;
 pub use founding::{check, name_disks};
@@ -112,7 +112,7 @@ use std::{
 use tokio::{task::JoinHandle, time::timeout};
 
 /// Group 0: the only group of a single-group node.
-pub(crate) const GROUP: GroupId = GroupId(0);
+pub(crate) const GROUP_ZERO: GroupId = GroupId(0);
 
 /// Formats an empty or missing data directory for a node. An operator or tool does this once; a
 /// start never does.
@@ -137,10 +137,10 @@ pub struct RunningNode<A: Runnable> {
     address: SocketAddr,
     boot: Boot,
     disk: DiskId,
-    report: wal::Report,
+    recovery_report: wal::Report,
     transfers: Option<Arc<SnapshotTransfers>>,
     /// The task that releases the directory and the address after the node has failed.
-    freeing: Option<JoinHandle<()>>,
+    close_task: Option<JoinHandle<()>>,
     backups: Option<Arc<Backups>>,
     preferences: preference::Preferences,
     status_source: Arc<inspect::StatusSource>,
@@ -190,7 +190,7 @@ pub async fn start_with<A: Runnable>(
     settings: Settings<A>,
     service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> Result<RunningNode<A>, StartError> {
-    start_dedicated(settings, assembly::any_service(service)).await
+    start_dedicated(settings, assembly::custom_service(service)).await
 }
 
 async fn start_dedicated<A: Runnable>(
@@ -199,11 +199,17 @@ async fn start_dedicated<A: Runnable>(
 ) -> Result<RunningNode<A>, StartError> {
     let (dedicated, plan, protocol) = DedicatedHost::open(settings).await?;
     let host = &dedicated.host;
-    let started = host
-        .start_planned(plan, protocol, Arc::default(), service, Wiring::group_zero)
+    let start_result = host
+        .start_planned(
+            plan,
+            protocol,
+            Arc::default(),
+            service,
+            Wiring::connect_group_zero,
+        )
         .await;
-    dedicated.finish(started.is_ok()).await;
-    started
+    dedicated.finish(start_result.is_ok()).await;
+    start_result
 }
 
 fn random_u64() -> Result<u64, io::Error> {
@@ -239,7 +245,7 @@ impl<A: Runnable> RunningNode<A> {
     /// What recovery found and repaired when the log was opened.
     #[must_use]
     pub const fn report(&self) -> &wal::Report {
-        &self.report
+        &self.recovery_report
     }
 
     /// An in-process handle for client requests, which bypasses the network.
@@ -320,7 +326,9 @@ impl<A: Runnable> RunningNode<A> {
     }
 
     /// The certificate's expiry time, and the endpoint on which to reload it.
-    pub(crate) fn certificate(&self) -> (tokio::sync::watch::Receiver<SystemTime>, Weak<Endpoint>) {
+    pub(crate) fn certificate_reload_handles(
+        &self,
+    ) -> (tokio::sync::watch::Receiver<SystemTime>, Weak<Endpoint>) {
         (self.endpoint.watch_expiry(), Arc::downgrade(&self.endpoint))
     }
 
@@ -349,10 +357,10 @@ impl<A: Runnable> RunningNode<A> {
         let result = self.stopped().await;
         // Use a task, because the caller may cancel this future and wait again, or wait outside the
         // node's runtime.
-        let close_task = self.freeing.get_or_insert_with(|| {
+        let close_task = self.close_task.get_or_insert_with(|| {
             let endpoint = Arc::clone(&self.endpoint);
-            let freed = free(self.transfers.clone(), endpoint, self.tenancy);
-            self.endpoint.runtime().spawn(freed)
+            let release = release_resources(self.transfers.clone(), endpoint, self.tenancy);
+            self.endpoint.runtime().spawn(release)
         });
         if !close_task.is_finished() {
             let _ = close_task.await;
@@ -383,7 +391,7 @@ impl<A: Runnable> RunningNode<A> {
             transfer_leadership(&self.endpoint, vec![self.handle().clone()]).await;
         }
         let result = self.running.shutdown().await;
-        free(self.transfers, self.endpoint, self.tenancy).await;
+        release_resources(self.transfers, self.endpoint, self.tenancy).await;
         result
     }
 }
@@ -392,12 +400,12 @@ impl<A: Runnable> RunningNode<A> {
 /// group in which no other node can take over is leaderless for an election timeout, as after a
 /// crash.
 fn transfer_leadership(endpoint: &Endpoint, replicas: Vec<Handle>) -> BoxFuture<'static, ()> {
-    let farthest = endpoint
+    let round_trip_max = endpoint
         .round_trips()
         .into_values()
         .max()
         .unwrap_or_default();
-    let round_trip = farthest + AwakeGroups::queue_of(replicas.len());
+    let round_trip = round_trip_max + AwakeGroups::queue_of(replicas.len());
     Box::pin(async move {
         let transfers = replicas
             .iter()
@@ -408,7 +416,7 @@ fn transfer_leadership(endpoint: &Endpoint, replicas: Vec<Handle>) -> BoxFuture<
 
 /// Waits until a stopped replica no longer writes to its directory, and a dedicated host has
 /// released its address. Boxed so that it is not compiled again in every crate that starts a node.
-fn free(
+fn release_resources(
     transfers: Option<Arc<SnapshotTransfers>>,
     endpoint: Arc<Endpoint>,
     tenancy: Tenancy,
@@ -416,10 +424,10 @@ fn free(
     let endpoint = (!tenancy.is_shared()).then_some(endpoint);
     Box::pin(async move {
         if let Some(transfers) = transfers {
-            transfers.end_writing().await;
+            transfers.stop_writing_and_wait().await;
         }
         if let Some(endpoint) = endpoint {
-            endpoint.end().await;
+            endpoint.shutdown().await;
         }
     })
 }

@@ -1,8 +1,8 @@
 //! Examines and replaces the data directory of a node that is not running.
 
 use super::{
-    GROUP, SNAPSHOTS, StartError, bootstrap,
-    directory::{DataDirectory, failed},
+    GROUP_ZERO, SNAPSHOTS_DIR, StartError, bootstrap,
+    directory::{DataDirectory, map_io_error},
     joins::{self, Arrival, JoinRecord},
     session_limit, stored,
 };
@@ -24,15 +24,15 @@ use std::{
 };
 
 /// A longer chain of symlinks is assumed to be a loop.
-const LINKS_MAX: usize = 40;
+const SYMLINKS_MAX: usize = 40;
 
 /// The files in a directory that was formatted but never used.
-const BLANK: [&str; 5] = [
+const BLANK_DIRECTORY_FILES: [&str; 5] = [
     "identity",
     "identity.new",
     "lock",
     joins::FILE,
-    joins::FILE_NEW,
+    joins::TEMP_FILE,
 ];
 
 /// The data directory of a stopped node. It need not exist. All methods block on the disk.
@@ -48,15 +48,15 @@ pub struct IntactDisk {
 }
 
 impl OfflineDirectory {
-    /// Follows symlinks from `data` to the disk that the operator chose. Replacing the link itself
+    /// Follows symlinks from `data_dir` to the disk that the operator chose. Replacing the link itself
     /// would put the new directory on a different disk.
     ///
     /// # Errors
     /// [`ReplaceError::NotMounted`].
-    pub fn resolve(data: &Path) -> Result<Self, ReplaceError> {
+    pub fn resolve(data_dir: &Path) -> Result<Self, ReplaceError> {
         // Drop any trailing slash, or the suffix of an archive would name a subdirectory.
-        let mut directory: PathBuf = data.components().collect();
-        for _ in 0..LINKS_MAX {
+        let mut directory: PathBuf = data_dir.components().collect();
+        for _ in 0..SYMLINKS_MAX {
             let Ok(target) = fs::read_link(&directory) else {
                 break;
             };
@@ -65,7 +65,7 @@ impl OfflineDirectory {
             // The disk may not be mounted, and a later mount would hide a directory created here.
             if directory.symlink_metadata().is_err() {
                 return Err(ReplaceError::NotMounted {
-                    link: data.to_owned(),
+                    link: data_dir.to_owned(),
                     target: directory,
                 });
             }
@@ -88,11 +88,13 @@ impl OfflineDirectory {
         let file = self.0.join("lock");
         // Lock the directory too, because the lock file may have been deleted while the node runs.
         // Some file systems cannot lock directories.
-        let directory = RealFileSystem
+        let directory_lock = RealFileSystem
             .lock_dir(&self.0)
             .unwrap_or(Some(Box::new(())));
         match RealFileSystem.lock(&file) {
-            Ok(Some(lock)) if directory.is_some() => Ok(Some(Box::new((lock, directory)))),
+            Ok(Some(lock)) if directory_lock.is_some() => {
+                Ok(Some(Box::new((lock, directory_lock))))
+            }
             Ok(_) => Err(OpenError::Locked {
                 dir: self.0.clone(),
             }
@@ -125,30 +127,30 @@ impl OfflineDirectory {
     /// # Errors
     /// If a node has the directory open, or it cannot be renamed.
     pub fn archive(&self) -> Result<(), ReplaceError> {
-        let data = &self.0;
-        if !data.exists() {
+        let data_dir = &self.0;
+        if !data_dir.exists() {
             return Ok(());
         }
         let _lock = self.lock()?;
         // It may be the mount point of a new disk, which cannot be renamed.
-        if let Some(contents) = blank_contents(data).map_err(io_error("read", data))? {
+        if let Some(contents) = blank_contents(data_dir).map_err(io_error("read", data_dir))? {
             return contents.iter().try_for_each(|path| {
-                let removed = match path.is_dir() {
+                let remove_result = match path.is_dir() {
                     true => fs::remove_dir(path),
                     false => fs::remove_file(path),
                 };
-                removed.map_err(io_error("delete", path))
+                remove_result.map_err(io_error("delete", path))
             });
         }
         let archive = self.archive_name(self.archives().len() + 1);
         // The rename becomes durable when formatting syncs the common parent directory.
-        fs::rename(data, &archive).map_err(|source| ReplaceError::Rename {
-            dir: data.clone(),
+        fs::rename(data_dir, &archive).map_err(|source| ReplaceError::Rename {
+            dir: data_dir.clone(),
             source,
         })?;
         // A directory from an earlier release may be world-readable, and holds application data.
-        let restricted = fs::set_permissions(&archive, fs::Permissions::from_mode(0o700));
-        restricted.map_err(io_error("restrict access to", &archive))
+        let chmod_result = fs::set_permissions(&archive, fs::Permissions::from_mode(0o700));
+        chmod_result.map_err(io_error("restrict access to", &archive))
     }
 
     /// Records that the replicas of these groups replace earlier ones, each among other members.
@@ -157,15 +159,15 @@ impl OfflineDirectory {
         groups: BTreeMap<GroupId, Vec<NodeId>>,
     ) -> Result<(), StartError> {
         let (root, arrival) = (
-            DataDirectory::real(&self.0),
+            DataDirectory::on_real_file_system(&self.0),
             Arrival::Replacement { unnamed_from: None },
         );
         for (group, members) in groups {
-            if group != GROUP {
-                root.groups().make()?;
+            if group != GROUP_ZERO {
+                root.groups_directory().create_if_missing()?;
             }
-            let directory = root.group(group);
-            directory.make()?;
+            let directory = root.group_directory(group);
+            directory.create_if_missing()?;
             JoinRecord {
                 arrival,
                 assumed_members: members,
@@ -194,31 +196,35 @@ impl OfflineDirectory {
         if log.boot == Boot::default() {
             return Ok(None);
         }
-        let root = DataDirectory::real(&self.0);
+        let root = DataDirectory::on_real_file_system(&self.0);
         bootstrap::verify(&root)?;
         super::old_copy::verify(&root)?;
         for directory in [
             root.clone(),
-            root.groups(),
-            root.groups().peer_disks_directory(),
+            root.groups_directory(),
+            root.groups_directory().peer_disks_directory(),
         ] {
-            directory.founding(GROUP, false)?;
-            directory.by_group()?;
+            directory.read_bootstrap_record(GROUP_ZERO, false)?;
+            directory.read_subdirectory_records()?;
         }
         // `check_stored` reads only the records and the snapshot of group 0.
-        let others = groups.iter().filter(|group| **group != GROUP);
-        let others = others.map(|group| (*group, Lsn::ZERO)).collect();
-        let mut records = wal::read_short_groups(&RealFileSystem, &self.0, &others, usize::MAX)?;
+        let other_groups = groups.iter().filter(|group| **group != GROUP_ZERO);
+        let other_groups = other_groups.map(|group| (*group, Lsn::ZERO)).collect();
+        let mut records =
+            wal::read_short_groups(&RealFileSystem, &self.0, &other_groups, usize::MAX)?;
         let mut replicas = BTreeMap::new();
         for &group in groups {
-            let directory = root.group(group);
-            let bootstrap_record = directory.founding(group, false)?;
-            let joined = JoinRecord::read(&directory)?;
+            let directory = root.group_directory(group);
+            let bootstrap_record = directory.read_bootstrap_record(group, false)?;
+            let join_record = JoinRecord::read(&directory)?;
             let limit = session_limit::read(&RealFileSystem, &directory.dir);
-            limit.map_err(failed("read", &session_limit::file(&directory.dir)))?;
-            let members = match (bootstrap_record.founders, joined) {
+            limit.map_err(map_io_error(
+                "read",
+                &session_limit::file_path(&directory.dir),
+            ))?;
+            let members = match (bootstrap_record.founders, join_record) {
                 (Founders::Nodes(nodes), _) => Members::new(nodes),
-                (_, Some(joined)) => Members::new(joined.assumed_members),
+                (_, Some(join_record)) => Members::new(join_record.assumed_members),
                 (Founders::InLog, None) => Members::new([owner.node]),
                 (Founders::Unknown, None) => continue,
             };
@@ -229,7 +235,7 @@ impl OfflineDirectory {
             if let Some(history) = stored::replay::<A>(&log, records, &members, options)?
                 && let Some(manifest) = history.snapshot
             {
-                Backup::in_folder(&directory.dir.join(SNAPSHOTS), &manifest)?;
+                Backup::in_folder(&directory.dir.join(SNAPSHOTS_DIR), &manifest)?;
             }
             replicas.insert(group, super::host::identity(disk, bootstrap_record.removed));
         }
@@ -246,7 +252,7 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> R
 }
 
 /// Everything below `dir` except `lost+found`, each directory after its contents. `None` if a file
-/// is not one of [`BLANK`].
+/// is not one of [`BLANK_DIRECTORY_FILES`].
 fn blank_contents(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     let mut contents = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -260,7 +266,10 @@ fn blank_contents(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
                 return Ok(None);
             };
             contents.extend(nested);
-        } else if !BLANK.iter().any(|name| entry.file_name() == *name) {
+        } else if !BLANK_DIRECTORY_FILES
+            .iter()
+            .any(|name| entry.file_name() == *name)
+        {
             return Ok(None);
         }
         contents.push(entry.path());

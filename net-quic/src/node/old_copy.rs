@@ -7,7 +7,7 @@
 use super::{
     StartError,
     checked_file::{CheckedFile, is_disk_full},
-    directory::{DataDirectory, failed},
+    directory::{DataDirectory, map_io_error},
     random_u64,
 };
 use crate::{
@@ -34,14 +34,14 @@ use std::{
 };
 use tokio::time::timeout;
 
-const LINEAGE: CheckedFile = CheckedFile {
+const LINEAGE_FILE: CheckedFile = CheckedFile {
     name: "lineage",
     remedy: "Delete it; this node then forgets how far its peers had written",
 };
 /// Keeps the node from starting, and holds the evidence as text.
-const MARKER: &str = "old-copy";
+const MARKER_FILE: &str = "old-copy";
 /// Created by an operator who has repaired the consequences of the lost records.
-const ACCEPTANCE: &str = "accept-old-copy";
+const ACCEPTANCE_FILE: &str = "accept-old-copy";
 const MARKER_BYTES_MAX: u64 = 1 << 20;
 
 /// How often positions are stored while they change. Each time costs two syncs.
@@ -69,22 +69,24 @@ codec! {
 /// The error that a start would return: [`DiskFailure::OldCopy`], or a file that cannot be read.
 pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
     check_marker(&RealFileSystem, dir)?;
-    LINEAGE.read::<Stored>(&RealFileSystem, dir).map(drop)
+    LINEAGE_FILE.read::<Stored>(&RealFileSystem, dir).map(drop)
 }
 
 /// Checks that the record of the starts, if any, is intact.
 pub(super) fn verify(directory: &DataDirectory) -> Result<(), StartError> {
-    LINEAGE
+    LINEAGE_FILE
         .read::<Stored>(&*directory.files, &directory.dir)
         .map(drop)
 }
 
 fn check_marker(files: &dyn FileSystem, dir: &Path) -> Result<(), StartError> {
     match (
-        read_text(files, &dir.join(MARKER))?,
-        read_text(files, &dir.join(ACCEPTANCE))?,
+        read_text(files, &dir.join(MARKER_FILE))?,
+        read_text(files, &dir.join(ACCEPTANCE_FILE))?,
     ) {
-        (Some(evidence), None) => Err(NodeError::from(old_copy(dir, evidence.trim())).into()),
+        (Some(evidence), None) => {
+            Err(NodeError::from(old_copy_failure(dir, evidence.trim())).into())
+        }
         _ => Ok(()),
     }
 }
@@ -95,11 +97,11 @@ fn read_text(files: &dyn FileSystem, path: &Path) -> Result<Option<String>, Star
         // Opening the log explains a path that is no readable directory.
         Err(_) if path.parent().is_some_and(|dir| files.list(dir).is_err()) => Ok(None),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed("read", path)(error)),
+        Err(error) => Err(map_io_error("read", path)(error)),
     }
 }
 
-fn old_copy(dir: &Path, evidence: &str) -> DiskFailure {
+fn old_copy_failure(dir: &Path, evidence: &str) -> DiskFailure {
     DiskFailure::OldCopy {
         dir: dir.display().to_string(),
         evidence: match evidence {
@@ -121,7 +123,7 @@ pub(super) struct LineageStore {
     reports: SharedReports,
     disk: OnceLock<DiskId>,
     /// The last durable record of each group. Their sum is the node's position.
-    durable: Mutex<BTreeMap<GroupId, Lsn>>,
+    durable_lsns: Mutex<BTreeMap<GroupId, Lsn>>,
     /// The file's content. Locked during each write, so that none outlasts the log.
     stored: Mutex<Option<Stored>>,
 }
@@ -138,7 +140,7 @@ impl LineageStore {
             directory,
             reports,
             disk: OnceLock::new(),
-            durable: Mutex::default(),
+            durable_lsns: Mutex::default(),
             stored: Mutex::default(),
         }))
     }
@@ -154,7 +156,7 @@ impl LineageStore {
     /// Adds this start to the stored lineage. Blocks on the disk.
     pub(super) fn record_start(&self, log: &Opened) -> Result<(), StartError> {
         let (files, dir) = (&*self.directory.files, &self.directory.dir);
-        let is_accepted = read_text(files, &dir.join(ACCEPTANCE))?.is_some();
+        let is_accepted = read_text(files, &dir.join(ACCEPTANCE_FILE))?.is_some();
         // Two copies of a directory reach the same boot number. The nonce distinguishes their
         // starts.
         let start = Start {
@@ -162,40 +164,41 @@ impl LineageStore {
             nonce: random_u64()?,
             position: log.groups().map(|(_, last)| last.0).sum(),
         };
-        let (mut own_lineage, peers) = match LINEAGE.read(files, dir)? {
+        let (mut own_lineage, peers) = match LINEAGE_FILE.read(files, dir)? {
             Some(Stored::Lineages {
                 disk,
-                own: before,
+                own: previous_lineage,
                 peers,
             }) if disk == log.disk => {
-                let own_lineage = before.followed_by(start);
+                let own_lineage = previous_lineage.followed_by(start);
                 // The log's files were restored without this one.
                 if let (Relation::Copy(evidence), false) =
-                    (own_lineage.relation_to(&before), is_accepted)
+                    (own_lineage.relation_to(&previous_lineage), is_accepted)
                 {
-                    let evidence = format!("its file `{}` shows that {evidence}", LINEAGE.name);
+                    let evidence =
+                        format!("its file `{}` shows that {evidence}", LINEAGE_FILE.name);
                     self.write_marker(&evidence)
-                        .map_err(failed("write", &dir.join(MARKER)))?;
-                    return Err(NodeError::from(old_copy(dir, &evidence)).into());
+                        .map_err(map_io_error("write", &dir.join(MARKER_FILE)))?;
+                    return Err(NodeError::from(old_copy_failure(dir, &evidence)).into());
                 }
                 (own_lineage, peers)
             }
             _ => (Lineage::new(start), Vec::new()),
         };
         own_lineage.generation += u64::from(is_accepted);
-        *lock(&self.durable) = log.groups().collect();
+        *lock(&self.durable_lsns) = log.groups().collect();
         self.disk.get_or_init(|| log.disk);
         self.witness.start(own_lineage, peers);
         match self.store() {
             // The node must start in order to free space. The periodic write tries again.
             Err(error) if is_disk_full(&error) && !is_accepted => {}
-            stored => stored.map_err(failed("write", &dir.join(LINEAGE.name)))?,
+            result => result.map_err(map_io_error("write", &dir.join(LINEAGE_FILE.name)))?,
         }
         if is_accepted {
             // The new generation is durable by now. Remove the marker first: after a crash between
             // the two removals, a marker without the acceptance would stop the node again.
-            self.remove(MARKER)?;
-            self.remove(ACCEPTANCE)?;
+            self.remove_file(MARKER_FILE)?;
+            self.remove_file(ACCEPTANCE_FILE)?;
             tracing::warn!(
                 "the operator has accepted that {} is an old copy",
                 dir.display()
@@ -204,18 +207,18 @@ impl LineageStore {
         Ok(())
     }
 
-    fn remove(&self, name: &str) -> Result<(), StartError> {
+    fn remove_file(&self, name: &str) -> Result<(), StartError> {
         let DataDirectory { files, dir } = &self.directory;
         let path = dir.join(name);
         match files.remove(&path).and_then(|()| files.sync_dir(dir)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(failed("delete", &path)),
+            result => result.map_err(map_io_error("delete", &path)),
         }
     }
 
     /// Keeps the files current until `endpoint` closes, and fails all replicas once a peer has
     /// shown that this node runs on a copy.
-    pub(super) fn follow(self: Arc<Self>, endpoint: &Endpoint) {
+    pub(super) fn spawn_store_task(self: Arc<Self>, endpoint: &Endpoint) {
         endpoint.spawn(async move {
             let mut has_warned = false;
             loop {
@@ -237,7 +240,7 @@ impl LineageStore {
                     _ => {}
                 }
                 if let Some(evidence) = evidence {
-                    let failure = old_copy(&self.directory.dir, evidence);
+                    let failure = old_copy_failure(&self.directory.dir, evidence);
                     tracing::error!("{failure}");
                     return self.reports.completion().failed(failure);
                 }
@@ -264,7 +267,7 @@ impl LineageStore {
             peers: self.witness.peers(),
         };
         if stored.as_ref() != Some(&current) {
-            LINEAGE.write(&self.directory, &current)?;
+            LINEAGE_FILE.write(&self.directory, &current)?;
             *stored = Some(current);
         }
         Ok(())
@@ -273,7 +276,7 @@ impl LineageStore {
     /// Makes the name durable first, because that alone keeps the node stopped.
     fn write_marker(&self, evidence: &str) -> io::Result<()> {
         let DataDirectory { files, dir } = &self.directory;
-        let file = files.create(&dir.join(MARKER))?;
+        let file = files.create(&dir.join(MARKER_FILE))?;
         files.sync_dir(dir)?;
         file.write_at(format!("{evidence}\n").as_bytes(), 0)?;
         file.sync()
@@ -289,10 +292,10 @@ struct CountingCompletion<C> {
 impl<C: Completion> Completion for CountingCompletion<C> {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         // First, because the report releases the messages that this position must cover.
-        let before = lock(&self.store.durable).insert(group, lsn);
+        let previous_lsn = lock(&self.store.durable_lsns).insert(group, lsn);
         self.store
             .witness
-            .advance(lsn.0 - before.unwrap_or_default().0);
+            .advance(lsn.0 - previous_lsn.unwrap_or_default().0);
         self.inner.durable(group, lsn);
     }
 
@@ -337,7 +340,7 @@ mod tests {
         let mut peer = Lineage::new(start(4, 13, 5));
         (own_lineage.position, peer.position, peer.generation) = (90, 6, 1);
         let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer)]);
-        let stored = LINEAGE.read(&RealFileSystem, &dir).unwrap();
+        let stored = LINEAGE_FILE.read(&RealFileSystem, &dir).unwrap();
         assert_eq!(
             stored,
             Some(Stored::Lineages {

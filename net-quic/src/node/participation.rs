@@ -1,6 +1,6 @@
 //! Whether a replica takes part in its group, for client requests, readiness and the status.
 
-use super::{bootstrap::describe_wait, isolation::Isolation};
+use super::{bootstrap::describe_wait, isolation::IsolationDetector};
 use crate::{
     Endpoint,
     transport::{bootstrap::Bootstrap, cluster_settings::ClusterSettings, growth::Doubt},
@@ -14,7 +14,7 @@ use std::{
 use tokio::time::timeout;
 
 /// How long a client request waits for bootstrap before the client is sent to another node.
-const REQUEST_WAITS: Duration = Duration::from_secs(1);
+const BOOTSTRAP_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The settings of a replica of `A` that are compared with those of its peers, by name: the
 /// algorithm and its [`cluster_settings`](Algorithm::cluster_settings). A node's status shows them
@@ -38,7 +38,7 @@ pub(super) struct Participation {
     watch: Watch,
     bootstrap: Arc<Bootstrap>,
     settings: Arc<ClusterSettings>,
-    isolation: Arc<Isolation>,
+    isolation: Arc<IsolationDetector>,
 }
 
 impl Participation {
@@ -48,7 +48,7 @@ impl Participation {
         group: GroupId,
         contract: Contract,
         watch: Watch,
-        isolation: Isolation,
+        isolation: IsolationDetector,
     ) -> Self {
         Self {
             node,
@@ -62,8 +62,8 @@ impl Participation {
     }
 
     /// The initial members whose confirmation the replica waits for. None after bootstrap.
-    fn awaited(&self) -> Option<BTreeSet<NodeId>> {
-        Some(self.bootstrap.hold_of(self.group)?.awaited())
+    fn awaited_members(&self) -> Option<BTreeSet<NodeId>> {
+        Some(self.bootstrap.hold_of(self.group)?.awaited_nodes())
     }
 
     /// Why the replica's log may not be that of its group.
@@ -73,10 +73,12 @@ impl Participation {
     }
 
     /// Why the replica cannot serve, if one of the conditions holds.
-    pub(super) fn obstacle(&self) -> Option<String> {
-        match self.awaited() {
-            Some(awaited) if awaited.is_empty() => Some("bootstrap is completing".to_owned()),
-            Some(awaited) => Some(describe_wait(&awaited)),
+    pub(super) fn cut_off_reason(&self) -> Option<String> {
+        match self.awaited_members() {
+            Some(awaited_members) if awaited_members.is_empty() => {
+                Some("bootstrap is completing".to_owned())
+            }
+            Some(awaited_members) => Some(describe_wait(&awaited_members)),
             None => {
                 if let Some(uncertainty) = self.doubt() {
                     return Some(uncertainty.to_string());
@@ -102,48 +104,52 @@ impl Participation {
         // keep the client waiting for a quorum, or respond from an empty local state.
         match self.contract {
             Contract::ReplicatedLog => self.doubt().is_some(),
-            _ => self.obstacle().is_some() || self.isolation.is_isolated(&self.watch),
+            _ => self.cut_off_reason().is_some() || self.isolation.is_isolated(&self.watch),
         }
     }
 
     /// Gives a bootstrap or a start a moment. Returns whether the replica is still cut off.
-    pub(super) async fn stays_cut_off(&self) -> bool {
-        let _ = timeout(REQUEST_WAITS, self.bootstrap.released(self.group)).await;
+    pub(super) async fn is_cut_off_after_waiting(&self) -> bool {
+        let _ = timeout(
+            BOOTSTRAP_WAIT_TIMEOUT,
+            self.bootstrap.wait_until_released(self.group),
+        )
+        .await;
         self.isolation.wait_for_startup(&self.watch).await;
         self.is_cut_off()
     }
 
     /// The disk with which `node` bootstrapped the group, if this node has recorded it.
     pub(super) fn bootstrap_disk(&self, node: NodeId) -> Option<DiskId> {
-        self.bootstrap.disk_of(self.group, node)
+        self.bootstrap.bootstrap_disk(self.group, node)
     }
 
     /// Fields of the replica's status.
     pub(super) fn status(&self) -> ParticipationStatus {
-        let awaited = self.awaited().unwrap_or_default();
-        status(&self.settings, Some(self.group), &awaited)
+        let awaited_members = self.awaited_members().unwrap_or_default();
+        status(&self.settings, Some(self.group), &awaited_members)
     }
 }
 
 pub(super) struct ParticipationStatus {
     pub(super) settings: BTreeMap<String, String>,
     pub(super) differences: Vec<String>,
-    pub(super) awaited: Vec<u16>,
+    pub(super) awaited_members: Vec<u16>,
 }
 
 /// Fields of the status of a replica, or without a `group` of a whole host.
 pub(super) fn status(
     settings: &ClusterSettings,
     group: Option<GroupId>,
-    awaited: &BTreeSet<NodeId>,
+    awaited_members: &BTreeSet<NodeId>,
 ) -> ParticipationStatus {
     let differences = match group {
         Some(_) => settings.differences(group).into_values().collect(),
         None => settings.all_differences(),
     };
     ParticipationStatus {
-        settings: settings.local(group),
+        settings: settings.local_values(group),
         differences: Vec::from_iter(differences),
-        awaited: awaited.iter().map(|node| node.0).collect(),
+        awaited_members: awaited_members.iter().map(|node| node.0).collect(),
     }
 }

@@ -7,21 +7,22 @@
 use super::{
     StartError, application,
     checked_file::{CheckedFile, is_disk_full},
-    directory::{DataDirectory, failed},
+    directory::{DataDirectory, map_io_error},
 };
-use crate::transport::cluster_settings::Values;
+use crate::transport::cluster_settings::SettingValues;
 use consensus_core::{
     codec, options::PERMANENT_SETTINGS, platform::NodeBug, storage::wal::FileSystem,
 };
 use std::path::Path;
 
-const SETTINGS: CheckedFile = CheckedFile {
+const SETTINGS_FILE: CheckedFile = CheckedFile {
     name: "settings",
     remedy: "Delete it, and start the node with the settings of the other nodes",
 };
 
 fn is_permanent(name: &str) -> bool {
-    PERMANENT_SETTINGS.contains(&name) || [application::KIND, application::NAME].contains(&name)
+    PERMANENT_SETTINGS.contains(&name)
+        || [application::KIND_SETTING, application::NAME_SETTING].contains(&name)
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,8 +38,11 @@ codec! {
 
 /// The permanent settings in a group's directory. `None` if no release after
 /// 0.1.2 has run on it.
-pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> Result<Option<Values>, StartError> {
-    let stored = SETTINGS.read(files, dir)?;
+pub(crate) fn read(
+    files: &dyn FileSystem,
+    dir: &Path,
+) -> Result<Option<SettingValues>, StartError> {
+    let stored = SETTINGS_FILE.read(files, dir)?;
     Ok(stored.map(|Stored::Settings { values }| values.into_iter().collect()))
 }
 
@@ -46,28 +50,30 @@ pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> Result<Option<Values>,
 /// replica `has_records`, a mistake may still be corrected. Blocks on the disk.
 pub(super) fn check(
     directory: &DataDirectory,
-    settings: &Values,
+    settings: &SettingValues,
     has_records: bool,
-) -> Result<Values, StartError> {
+) -> Result<SettingValues, StartError> {
     let stored = read(&*directory.files, &directory.dir)?.unwrap_or_default();
-    let stored_application = application::name_in(&stored);
-    let changed = stored.iter().find_map(|(name, stored)| {
-        let started = settings.get(name).filter(|started| *started != stored)?;
-        if [application::KIND, application::NAME].contains(&name.as_str()) {
+    let stored_application = application::name_from_settings(&stored);
+    let mismatch = stored.iter().find_map(|(name, stored)| {
+        let configured_value = settings
+            .get(name)
+            .filter(|configured_value| *configured_value != stored)?;
+        if [application::KIND_SETTING, application::NAME_SETTING].contains(&name.as_str()) {
             return Some(StartError::OtherApplication {
                 dir: directory.dir.clone(),
                 stored: stored_application.clone()?,
-                started: application::name_in(settings)?,
+                started: application::name_from_settings(settings)?,
             });
         }
         Some(StartError::OtherSetting {
             dir: directory.dir.clone(),
             name: name.clone(),
             stored: stored.clone(),
-            started: started.clone(),
+            started: configured_value.clone(),
         })
     });
-    match changed {
+    match mismatch {
         Some(error) if has_records && !NodeBug::ChangedSetting.is_planted() => Err(error),
         _ => Ok(stored),
     }
@@ -76,24 +82,30 @@ pub(super) fn check(
 /// Like [`check`], and then stores the permanent ones among `settings`.
 pub(super) fn store(
     directory: &DataDirectory,
-    settings: &Values,
+    settings: &SettingValues,
     has_records: bool,
 ) -> Result<(), StartError> {
-    let mut permanent = settings.clone();
-    permanent.retain(|name, _| is_permanent(name));
-    let stored = check(directory, settings, has_records)?;
+    let mut permanent_settings = settings.clone();
+    permanent_settings.retain(|name, _| is_permanent(name));
+    let stored_settings = check(directory, settings, has_records)?;
     // A rollback to a program without a name must not erase the recorded one.
-    if let Some(name) = stored.get(application::NAME).filter(|_| has_records) {
-        permanent.insert(application::NAME.to_owned(), name.clone());
+    if let Some(name) = stored_settings
+        .get(application::NAME_SETTING)
+        .filter(|_| has_records)
+    {
+        permanent_settings.insert(application::NAME_SETTING.to_owned(), name.clone());
     }
-    if stored == permanent {
+    if stored_settings == permanent_settings {
         return Ok(());
     }
-    let values = permanent.into_iter().collect();
-    match SETTINGS.write(directory, &Stored::Settings { values }) {
+    let values = permanent_settings.into_iter().collect();
+    match SETTINGS_FILE.write(directory, &Stored::Settings { values }) {
         // An upgraded node must start in order to free space. Its next start tries again.
         Err(error) if is_disk_full(&error) && has_records => Ok(()),
-        written => written.map_err(failed("write", &directory.dir.join(SETTINGS.name))),
+        result => result.map_err(map_io_error(
+            "write",
+            &directory.dir.join(SETTINGS_FILE.name),
+        )),
     }
 }
 

@@ -31,45 +31,45 @@ const STABLE_CHECKS_MAX: u32 = 900;
 
 /// Decides when to transfer leadership. It reads no clock, and counts periodic checks instead.
 #[derive(Debug, Default)]
-struct Preference {
+struct PreferenceState {
     weights: BTreeMap<NodeId, u32>,
     /// The checking task is running. It exits when the weights are cleared.
-    is_watched: bool,
+    is_task_running: bool,
     /// For each peer, the number of consecutive checks at which it was caught up.
-    caught_up: SortedMap<NodeId, u32>,
+    caught_up_checks: SortedMap<NodeId, u32>,
     /// This node's last index at the previous check. `None` if it did not lead then.
-    last: Option<Index>,
+    previous_last_index: Option<Index>,
     /// The number of transfers since the backoff was reset.
     transfer_count: u32,
     /// The number of consecutive checks at which this node did not lead.
-    followed: u32,
+    follower_checks: u32,
     /// Candidates that were skipped because their disks were full. Others are tried first.
-    full: SortedSet<NodeId>,
+    full_disk_nodes: SortedSet<NodeId>,
 }
 
-impl Preference {
+impl PreferenceState {
     fn weight(&self, node: NodeId) -> u32 {
         self.weights.get(&node).copied().unwrap_or_default()
     }
 
-    fn is_best(&self, node: NodeId) -> bool {
+    fn has_highest_weight(&self, node: NodeId) -> bool {
         let own_weight = self.weight(node);
         self.weights.values().all(|weight| *weight <= own_weight)
     }
 
     /// Performs one check as leader, given the connected voters. Returns the node to transfer to.
-    fn check<'a>(
+    fn on_leader_check<'a>(
         &mut self,
         local_node: NodeId,
-        last: Index,
+        previous_last_index: Index,
         voters: impl IntoIterator<Item = &'a PeerView>,
     ) -> Option<NodeId> {
-        self.followed = 0;
-        let before = self.last.replace(last);
-        let needed = STABLE_CHECKS
+        self.follower_checks = 0;
+        let before = self.previous_last_index.replace(previous_last_index);
+        let checks_needed = STABLE_CHECKS
             .saturating_mul(1 << self.transfer_count.min(10))
             .min(STABLE_CHECKS_MAX);
-        let (mut caught_up, mut steady) = (SortedMap::new(), Vec::new());
+        let (mut caught_up_checks, mut stable_peers) = (SortedMap::new(), Vec::new());
         for peer in voters {
             // Compare with the previous check's last index, which a healthy follower reaches under
             // any load.
@@ -78,52 +78,57 @@ impl Preference {
             if !has_caught_up {
                 continue;
             }
-            let checks = self.caught_up.get(&peer.node).copied().unwrap_or_default();
+            let checks = self
+                .caught_up_checks
+                .get(&peer.node)
+                .copied()
+                .unwrap_or_default();
             let checks = checks.saturating_add(1);
-            caught_up.insert(peer.node, checks);
+            caught_up_checks.insert(peer.node, checks);
             // A hung node may stay connected for a while, so require activity. A healthy node on a
             // slow link is sometimes inactive, so that does not reset its count.
-            if checks >= needed && peer.active != Some(false) {
-                steady.push(peer.node);
+            if checks >= checks_needed && peer.active != Some(false) {
+                stable_peers.push(peer.node);
             }
         }
-        self.caught_up = caught_up;
-        let better = steady.into_iter();
-        let better = better.filter(|node| self.weight(*node) > self.weight(local_node));
-        let best = better.max_by_key(|node| {
-            let has_room = !self.full.contains(node);
+        self.caught_up_checks = caught_up_checks;
+        let preferred_peers = stable_peers.into_iter();
+        let preferred_peers =
+            preferred_peers.filter(|node| self.weight(*node) > self.weight(local_node));
+        let best = preferred_peers.max_by_key(|node| {
+            let has_room = !self.full_disk_nodes.contains(node);
             // Break ties by the lowest node ID.
             (has_room, self.weight(*node), Reverse(*node))
         })?;
-        if self.full.contains(&best) {
+        if self.full_disk_nodes.contains(&best) {
             // All candidates have been tried, so start a new round.
-            self.full.clear();
+            self.full_disk_nodes.clear();
         }
         self.transfer_count += 1;
-        self.caught_up.clear();
+        self.caught_up_checks.clear();
         Some(best)
     }
 
     /// Records that a transfer was skipped because the disk of `node` is full.
-    fn note_full(&mut self, node: NodeId) {
+    fn record_full_disk(&mut self, node: NodeId) {
         // No transfer took place, so undo the backoff.
         self.transfer_count = self.transfer_count.saturating_sub(1);
-        self.full.insert(node);
+        self.full_disk_nodes.insert(node);
     }
 
     /// Counts the checks that a follower skipped while it `waited` for a change. After a long wait,
     /// the next check is due immediately.
-    fn follows_for(&mut self, waited: Duration) {
+    fn count_follower_checks(&mut self, waited: Duration) {
         let checks = waited.div_duration_f32(CHECK_INTERVAL) as u32;
         (0..checks.clamp(1, STABLE_CHECKS_MAX)).for_each(|_| self.on_follower_check());
     }
 
     fn on_follower_check(&mut self) {
-        self.caught_up.clear();
-        self.full.clear();
-        self.last = None;
-        self.followed = self.followed.saturating_add(1);
-        if self.followed >= STABLE_CHECKS_MAX {
+        self.caught_up_checks.clear();
+        self.full_disk_nodes.clear();
+        self.previous_last_index = None;
+        self.follower_checks = self.follower_checks.saturating_add(1);
+        if self.follower_checks >= STABLE_CHECKS_MAX {
             // The preferred node has been stable for long enough to reset the backoff.
             self.transfer_count = 0;
         }
@@ -133,13 +138,13 @@ impl Preference {
 /// A running node's leader preferences, shared with the checking task.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Preferences {
-    preference: Arc<Mutex<Preference>>,
+    preference: Arc<Mutex<PreferenceState>>,
     /// Notified when the weights change.
     changed: Arc<Notify>,
 }
 
 impl Preferences {
-    fn with<T>(&self, work: impl FnOnce(&mut Preference) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut PreferenceState) -> T) -> T {
         work(
             &mut self
                 .preference
@@ -151,16 +156,16 @@ impl Preferences {
     /// Waits until the weights or the node's status change, so that thousands of idle groups do not
     /// wake for every check. Returns the time waited.
     async fn wait_for_change(&self, watch: &mut Watch) -> Duration {
-        let since = Instant::now();
+        let started_at = Instant::now();
         tokio::select! {
             _ = watch.changed() => {}
             () = self.changed.notified() => {}
         }
-        since.elapsed()
+        started_at.elapsed()
     }
 
     /// Spawns the task that checks periodically and transfers leadership.
-    fn watch(
+    fn spawn_check_task(
         self,
         endpoint: &Endpoint,
         (local_node, mut watch): (NodeId, Watch),
@@ -175,17 +180,17 @@ impl Preferences {
             checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 checks.tick().await;
-                let is_watched = self.with(|now| {
-                    now.is_watched = !now.weights.is_empty();
-                    now.is_watched
+                let is_task_running = self.with(|state| {
+                    state.is_task_running = !state.weights.is_empty();
+                    state.is_task_running
                 });
-                if !is_watched {
+                if !is_task_running {
                     return;
                 }
                 let status = watch.status();
                 let Some(view) = status.log.filter(|view| view.role == LogRole::Leader) else {
                     let waited = self.wait_for_change(&mut watch).await;
-                    self.with(|now| now.follows_for(waited));
+                    self.with(|state| state.count_follower_checks(waited));
                     continue;
                 };
                 if status.disk_full {
@@ -193,14 +198,14 @@ impl Preferences {
                     continue;
                 }
                 let group = group.borrow().clone();
-                let votes =
+                let is_voter =
                     |peer: &&PeerView| group.as_ref().is_none_or(|group| group.is_voter(peer.node));
                 let connected = round_trips();
-                let voters = view.peers.iter().filter(votes);
+                let voters = view.peers.iter().filter(is_voter);
                 let voters = voters.filter(|peer| connected.contains_key(&peer.node));
-                let to = self.with(|now| now.check(local_node, view.last, voters));
+                let to = self.with(|state| state.on_leader_check(local_node, view.last, voters));
                 let Some(to) = to else {
-                    if self.with(|now| now.is_best(local_node)) {
+                    if self.with(|state| state.has_highest_weight(local_node)) {
                         self.wait_for_change(&mut watch).await;
                     }
                     continue;
@@ -210,7 +215,7 @@ impl Preferences {
                     && transfers.query_free_space([to]).await.get(&to) == Some(&Some(false))
                 {
                     tracing::debug!(%to, "not transferring leadership to the preferred node: its disk is full");
-                    self.with(|now| now.note_full(to));
+                    self.with(|state| state.record_full_disk(to));
                     continue;
                 }
                 match handle.manage(Manage::Transfer(Some(to))).await {
@@ -245,19 +250,19 @@ impl<A: Runnable> RunningNode<A> {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn prefer_leaders(&self, weights: BTreeMap<NodeId, u32>) {
-        let is_watched = self.preferences.with(|now| {
-            if now.weights != weights {
-                now.weights = weights;
+        let is_task_running = self.preferences.with(|state| {
+            if state.weights != weights {
+                state.weights = weights;
                 self.preferences.changed.notify_one();
             }
-            std::mem::replace(&mut now.is_watched, true)
+            std::mem::replace(&mut state.is_task_running, true)
         });
-        if !is_watched {
+        if !is_task_running {
             let preferences = self.preferences.clone();
             let (handle, group) = (self.handle().clone(), self.running.group());
             let node = (self.id(), self.running.watch());
             let transfers = self.transfers.clone();
-            preferences.watch(&self.endpoint, node, handle, group, transfers);
+            preferences.spawn_check_task(&self.endpoint, node, handle, group, transfers);
         }
     }
 }
@@ -278,19 +283,19 @@ mod tests {
         }
     }
 
-    fn preferring(node: u16) -> Preference {
-        Preference {
+    fn preferring(node: u16) -> PreferenceState {
+        PreferenceState {
             weights: [(NodeId(node), 1)].into(),
-            ..Preference::default()
+            ..PreferenceState::default()
         }
     }
 
     /// Returns the number of checks until the transfer to node 3, which lags by `lag` entries.
-    fn checks(preference: &mut Preference, lag: u64) -> Option<u32> {
+    fn checks_until_transfer(preference: &mut PreferenceState, lag: u64) -> Option<u32> {
         (1..=2 * STABLE_CHECKS_MAX).find(|check| {
             let last = u64::from(*check) * 100;
             let peers = [peer(2, last), peer(3, last.saturating_sub(lag))];
-            preference.check(LOCAL_NODE, Index(last), &peers) == Some(NodeId(3))
+            preference.on_leader_check(LOCAL_NODE, Index(last), &peers) == Some(NodeId(3))
         })
     }
 
@@ -299,8 +304,8 @@ mod tests {
     #[test]
     fn a_group_whose_log_is_empty_gets_its_preferred_leader() {
         let mut preference = preferring(3);
-        let mut checks =
-            (0..=STABLE_CHECKS).map(|_| preference.check(LOCAL_NODE, Index::ZERO, &[peer(3, 0)]));
+        let mut checks = (0..=STABLE_CHECKS)
+            .map(|_| preference.on_leader_check(LOCAL_NODE, Index::ZERO, &[peer(3, 0)]));
         assert_eq!(
             checks.position(|to| to == Some(NodeId(3))),
             Some(STABLE_CHECKS as usize)
@@ -309,11 +314,11 @@ mod tests {
 
     /// Rounding up would count a status per second as two checks, and halve the 15 minutes.
     #[test]
-    fn a_follower_counts_a_look_for_each_second_of_its_wait_and_one_at_least() {
+    fn a_follower_counts_one_check_per_second_waited_and_at_least_one() {
         for (millis, checks) in [(100, 1), (1_010, 1), (60_500, 60)] {
-            let mut preference = Preference::default();
-            preference.follows_for(Duration::from_millis(millis));
-            assert_eq!(preference.followed, checks, "{millis} ms");
+            let mut preference = PreferenceState::default();
+            preference.count_follower_checks(Duration::from_millis(millis));
+            assert_eq!(preference.follower_checks, checks, "{millis} ms");
         }
     }
 
@@ -321,14 +326,24 @@ mod tests {
     fn a_preferred_node_leads_once_it_has_kept_up_for_a_while() {
         // Under load no follower ever has the newest entry. Having the entries of the previous
         // check is enough.
-        assert_eq!(checks(&mut preferring(3), 50), Some(STABLE_CHECKS + 1));
-        assert_eq!(checks(&mut preferring(3), 500), None, "it is behind");
+        assert_eq!(
+            checks_until_transfer(&mut preferring(3), 50),
+            Some(STABLE_CHECKS + 1)
+        );
+        assert_eq!(
+            checks_until_transfer(&mut preferring(3), 500),
+            None,
+            "it is behind"
+        );
     }
 
     #[test]
     fn leadership_is_not_transferred_to_an_equal_or_lower_priority() {
-        assert_eq!(checks(&mut preferring(1), 0), None);
-        assert_eq!(checks(&mut Preference::default(), 0), None);
+        assert_eq!(checks_until_transfer(&mut preferring(1), 0), None);
+        assert_eq!(
+            checks_until_transfer(&mut PreferenceState::default(), 0),
+            None
+        );
     }
 
     #[test]
@@ -336,7 +351,7 @@ mod tests {
         let mut preference = preferring(3);
         let mut delays = Vec::new();
         for _ in 0..9 {
-            delays.extend(checks(&mut preference, 0));
+            delays.extend(checks_until_transfer(&mut preference, 0));
             preference.on_follower_check();
         }
         let expected = [10, 20, 40, 80, 160, 320, 640, 900, 900].map(|checks| checks + 1);
@@ -348,24 +363,27 @@ mod tests {
     fn backoff_resets_after_a_long_leadership() {
         let mut preference = preferring(3);
         for _ in 0..5 {
-            assert!(checks(&mut preference, 0).is_some());
+            assert!(checks_until_transfer(&mut preference, 0).is_some());
             preference.on_follower_check();
         }
         (0..STABLE_CHECKS_MAX).for_each(|_| preference.on_follower_check());
-        assert_eq!(checks(&mut preference, 0), Some(STABLE_CHECKS + 1));
+        assert_eq!(
+            checks_until_transfer(&mut preference, 0),
+            Some(STABLE_CHECKS + 1)
+        );
     }
 
     /// Otherwise the best node would be asked forever, while the least preferred one kept leading.
     #[test]
     fn the_next_preferred_node_is_tried_when_the_disk_of_the_best_is_full() {
-        let mut preference = Preference {
+        let mut preference = PreferenceState {
             weights: [(NodeId(2), 2), (NodeId(3), 1)].into(),
-            ..Preference::default()
+            ..PreferenceState::default()
         };
         let peers = [peer(2, 100), peer(3, 100)];
         let attempts = (0..=4 * STABLE_CHECKS).filter_map(|_| {
-            let to = preference.check(LOCAL_NODE, Index(100), &peers)?;
-            preference.note_full(to);
+            let to = preference.on_leader_check(LOCAL_NODE, Index(100), &peers)?;
+            preference.record_full_disk(to);
             Some(to)
         });
         assert_eq!(attempts.collect::<Vec<_>>(), [2, 3, 2, 3].map(NodeId));
@@ -377,7 +395,10 @@ mod tests {
         for check in 1..=STABLE_CHECKS + 5 {
             let last = u64::from(check) * 100;
             let connected = (check != STABLE_CHECKS).then(|| peer(3, last));
-            assert_eq!(preference.check(LOCAL_NODE, Index(last), &connected), None);
+            assert_eq!(
+                preference.on_leader_check(LOCAL_NODE, Index(last), &connected),
+                None
+            );
         }
     }
 
@@ -389,7 +410,7 @@ mod tests {
             let mut preferred = peer(3, 100);
             preferred.active = Some(is_responsive(*check));
             preference
-                .check(LOCAL_NODE, Index(100), &[preferred])
+                .on_leader_check(LOCAL_NODE, Index(100), &[preferred])
                 .is_some()
         })
     }

@@ -10,18 +10,18 @@ use consensus_core::{
 use std::time::Duration;
 
 /// A disk that takes this long for a write contributes to no quorum. A busy disk stays far below.
-const DISK_HANGS_AFTER: Duration = Duration::from_secs(5);
+const DISK_HANG_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// # Errors
 /// A sentence with the age of a write that the disk does not complete.
 pub(super) fn check_disk(counts: &Counts) -> Result<(), String> {
-    let waited = Duration::from_nanos(counts.disk_waiting_ns);
-    if waited < DISK_HANGS_AFTER || NodeBug::ReadyWithHungDisk.is_planted() {
+    let write_age = Duration::from_nanos(counts.disk_waiting_ns);
+    if write_age < DISK_HANG_THRESHOLD || NodeBug::ReadyWithHungDisk.is_planted() {
         return Ok(());
     }
     Err(format!(
         "a disk write has been pending for {} s",
-        waited.as_secs()
+        write_age.as_secs()
     ))
 }
 
@@ -33,14 +33,14 @@ pub(super) struct RequiredPeers {
 }
 
 impl RequiredPeers {
-    pub(super) fn of<A: Algorithm>(options: &A::Options, members: &Members, node: NodeId) -> Self {
+    pub(super) fn new<A: Algorithm>(options: &A::Options, members: &Members, node: NodeId) -> Self {
         Self {
             dependencies: A::dependencies(options, members, node),
             has_majority_quorums: A::needed(options, members) <= majority(members.count()),
         }
     }
 
-    /// Checks the connections of `node`. `log` is the leader and the membership of its replicated
+    /// Checks the connections of `node`. `leader_and_members` is the leader and the membership of its replicated
     /// log, if it knows both.
     ///
     /// # Errors
@@ -49,13 +49,13 @@ impl RequiredPeers {
         &self,
         node: NodeId,
         connected: &[NodeId],
-        log: Option<(NodeId, &Membership)>,
+        leader_and_members: Option<(NodeId, &Membership)>,
     ) -> Result<(), String> {
         let is_reachable = |peer| peer == node || connected.contains(&peer);
         for dependency in &self.dependencies {
             dependency.check(is_reachable)?;
         }
-        let Some((leader, members)) = log else {
+        let Some((leader, members)) = leader_and_members else {
             return Ok(());
         };
         // A known leader does not prove that there is a quorum: a leader without a quorum check
@@ -92,15 +92,15 @@ mod tests {
             ..Membership::default()
         };
         let members = Members::new((1..=5).map(NodeId)).unwrap();
-        let raft = RequiredPeers::of::<raft::Raft>(&Default::default(), &members, NodeId(1));
+        let raft = RequiredPeers::new::<raft::Raft>(&Default::default(), &members, NodeId(1));
         let flexible = multipaxos::Options {
             phase1: Some(4),
             phase2: Some(2),
             ..Default::default()
         };
-        let flexible = RequiredPeers::of::<multipaxos::MultiPaxos>(&flexible, &members, NodeId(1));
+        let flexible = RequiredPeers::new::<multipaxos::MultiPaxos>(&flexible, &members, NodeId(1));
         // Node 1 leads, and node 6 is a learner.
-        for (required, node, connected, is_ready) in [
+        for (required_peers, node, connected, is_ready) in [
             (&raft, 1, &[2, 3][..], true),
             (&raft, 1, &[2, 6], false),
             (&flexible, 1, &[2], true),
@@ -110,11 +110,12 @@ mod tests {
             (&raft, 6, &[2, 3], false),
         ] {
             let connected: Vec<_> = connected.iter().copied().map(NodeId).collect();
-            let ready = required.check(NodeId(node), &connected, Some((NodeId(1), &membership)));
+            let readiness =
+                required_peers.check(NodeId(node), &connected, Some((NodeId(1), &membership)));
             assert_eq!(
-                ready.is_ok(),
+                readiness.is_ok(),
                 is_ready,
-                "{node} with {connected:?}: {ready:?}"
+                "{node} with {connected:?}: {readiness:?}"
             );
         }
     }

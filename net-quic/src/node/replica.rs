@@ -29,7 +29,7 @@ pub struct ReplicaNode<A: LogProtocol> {
 /// between dial attempts.
 const LEADER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval during that wait.
-const LEADER_CONNECT_POLL: Duration = Duration::from_millis(20);
+const LEADER_CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An upper bound on the overhead of a peer message that carries one command.
 const MESSAGE_OVERHEAD_MAX: usize = 64 << 10;
@@ -55,19 +55,24 @@ pub async fn start_replica<A: LogProtocol, S: StateMachine + Send + 'static>(
 ) -> Result<ReplicaNode<A>, StartError> {
     let (dedicated, plan, protocol) = DedicatedHost::open(settings).await?;
     let host = &dedicated.host;
-    let started = host
-        .start_machine(plan, protocol, limits, machine, Wiring::group_zero)
+    let start_result = host
+        .start_machine(plan, protocol, limits, machine, Wiring::connect_group_zero)
         .await;
-    dedicated.finish(started.is_ok()).await;
-    started.inspect(|node| super::leaderless::log(node.status_source.watch.led()))
+    dedicated.finish(start_result.is_ok()).await;
+    start_result
+        .inspect(|node| super::leaderless::spawn_warning_task(node.status_source.watch.led()))
 }
 
 /// Lowers `limits` to fit the frame size and the disk's capacity.
-pub(super) fn fitted_limits(mut limits: Limits, frame: u32, durability: &Durability) -> Limits {
-    let max_bytes = (frame as usize).saturating_sub(MESSAGE_OVERHEAD_MAX);
+pub(super) fn clamp_limits(
+    mut limits: Limits,
+    frame_bytes_max: u32,
+    durability: &Durability,
+) -> Limits {
+    let max_bytes = (frame_bytes_max as usize).saturating_sub(MESSAGE_OVERHEAD_MAX);
     if limits.command_bytes_max > max_bytes {
         tracing::warn!(
-            "commands above {max_bytes} bytes are rejected, because the frame limit is {frame} bytes"
+            "commands above {max_bytes} bytes are rejected, because the frame limit is {frame_bytes_max} bytes"
         );
         limits.command_bytes_max = max_bytes;
     }
@@ -109,10 +114,12 @@ impl<A: LogProtocol> ReplicaNode<A> {
     /// A Multi-Paxos follower cannot query the commit index, so it waits for the highest one
     /// that its peers have announced.
     pub async fn wait_until_ready(&self) -> Option<Progress> {
-        let mut ready = self.watch.wait_until_ready().await?;
-        let announced = self.node.running.watch().leader_committed();
-        if let Some(announced) = announced.filter(|_| ready.leadership.leader != Some(self.id())) {
-            ready = self.watch.wait_until_applied(announced).await?;
+        let mut progress = self.watch.wait_until_ready().await?;
+        let announced_commit = self.node.running.watch().leader_committed();
+        if let Some(announced_commit) =
+            announced_commit.filter(|_| progress.leadership.leader != Some(self.id()))
+        {
+            progress = self.watch.wait_until_applied(announced_commit).await?;
         }
         // A Multi-Paxos node may have learned of the leader from a third node. If that node stopped
         // now, this one and the leader could not form a quorum until they are connected.
@@ -124,12 +131,12 @@ impl<A: LogProtocol> ReplicaNode<A> {
                 if leader.is_none_or(is_connected) {
                     return;
                 }
-                sleep(LEADER_CONNECT_POLL).await;
+                sleep(LEADER_CONNECT_POLL_INTERVAL).await;
             }
         };
         // The link may be down permanently.
         let _ = timeout(LEADER_CONNECT_TIMEOUT, leader_connected).await;
-        Some(ready)
+        Some(progress)
     }
 
     /// Waits until the node stops by itself, which happens only on a failure. It can then be

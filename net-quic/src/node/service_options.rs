@@ -21,7 +21,7 @@ const TRANSACTIONS_MAX: usize = 1024;
 const OUTCOMES_MAX: usize = 1024;
 
 /// The limits that `options` give the built-in service, unless they are its defaults.
-pub(super) fn requested<A: Runnable>(
+pub(super) fn requested_limits<A: Runnable>(
     options: &A::Options,
     members: &Members,
     node: NodeId,
@@ -31,8 +31,8 @@ pub(super) fn requested<A: Runnable>(
     limits(options).filter(|requested| Some(*requested) != limits(&A::Options::default()))
 }
 
-pub(super) fn warn_if_unused(requested: Option<ServiceLimits>, used: Option<ServiceLimits>) {
-    if let Some(requested) = requested.filter(|_| requested != used) {
+pub(super) fn warn_if_unused(requested: Option<ServiceLimits>, used_limits: Option<ServiceLimits>) {
+    if let Some(requested) = requested.filter(|_| requested != used_limits) {
         tracing::warn!(
             "some of the protocol's options configure only its built-in service, which this node \
              does not run; configure the node's own service instead: {requested:?}"
@@ -67,18 +67,18 @@ pub(crate) async fn start_participant<A: Runnable<Request = Request, Event = Eve
     resource: impl Resource + 'static,
 ) -> Result<RunningNode<A>, StartError> {
     let service = |options: &A::Options, members: &Members, node, _: Boot| {
-        let (requested, mut used) = (
-            requested::<A>(options, members, node),
+        let (requested, mut used_limits) = (
+            requested_limits::<A>(options, members, node),
             atomic_commit::Limits::default(),
         );
         let mut calls_max = TRANSACTIONS_MAX;
         if let Some(ServiceLimits::Commit(limits)) = requested
-            && limits.calls_max != used.calls_max
+            && limits.calls_max != used_limits.calls_max
         {
-            (calls_max, used.calls_max) = (limits.calls_max, limits.calls_max);
+            (calls_max, used_limits.calls_max) = (limits.calls_max, limits.calls_max);
         }
         // The other limits are those of the bank.
-        warn_if_unused(requested, Some(ServiceLimits::Commit(used)));
+        warn_if_unused(requested, Some(ServiceLimits::Commit(used_limits)));
         // The protocol knows which node coordinates.
         let service = ExternalService::new(None, resource, calls_max, OUTCOMES_MAX);
         UnboundService::new(Box::new(service))

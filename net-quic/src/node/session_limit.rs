@@ -33,15 +33,15 @@ use std::{
 use tokio::time::sleep;
 
 const FILE: &str = "sessions";
-const FILE_NEW: &str = "sessions.new";
+const TEMP_FILE: &str = "sessions.new";
 /// The file holds only two numbers.
-const FILE_MAX: u64 = 64;
+const FILE_BYTES_MAX: u64 = 64;
 
 /// The delay before retrying a failed write.
-const PAUSE: Duration = Duration::from_secs(1);
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The number is written twice to detect corruption.
-fn text(sessions_max: usize) -> String {
+fn format_limit(sessions_max: usize) -> String {
     format!("{sessions_max} {sessions_max}\n")
 }
 
@@ -51,7 +51,7 @@ fn parse(bytes: &[u8]) -> Option<usize> {
 }
 
 /// The path of the file in the data directory `dir`.
-pub(crate) fn file(dir: &Path) -> PathBuf {
+pub(crate) fn file_path(dir: &Path) -> PathBuf {
     dir.join(FILE)
 }
 
@@ -60,15 +60,16 @@ pub(crate) fn file(dir: &Path) -> PathBuf {
 /// # Errors
 /// If the file is corrupt, or on an I/O error.
 pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> io::Result<Option<usize>> {
-    let bytes = match files.read(&file(dir), FILE_MAX) {
+    let bytes = match files.read(&file_path(dir), FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Vec::new(),
         read => read?,
     };
-    let damaged = "it is damaged. It holds the group's session limit twice, such as `100000 100000`, and is the \
+    let damage_message = "it is damaged. It holds the group's session limit twice, such as `100000 100000`, and is the \
      same on every node: copy it from another one";
-    let stored = parse(&bytes).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))?;
-    Ok(Some(stored))
+    let stored_limit =
+        parse(&bytes).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damage_message))?;
+    Ok(Some(stored_limit))
 }
 
 /// Durably writes the limit.
@@ -76,7 +77,12 @@ pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> io::Result<Option<usiz
 /// # Errors
 /// On an I/O error.
 pub(crate) fn write(files: &dyn FileSystem, dir: &Path, sessions_max: usize) -> io::Result<()> {
-    replace_file(files, dir, (FILE, FILE_NEW), text(sessions_max).as_bytes())
+    replace_file(
+        files,
+        dir,
+        (FILE, TEMP_FILE),
+        format_limit(sessions_max).as_bytes(),
+    )
 }
 
 /// A starting replica's session limit, which may still have to be learned and persisted.
@@ -86,7 +92,7 @@ pub(super) struct PendingLimit {
     limit: Arc<SessionLimit>,
     query: Option<LimitQuery>,
     /// The directory to write the limit to, if it has no file yet.
-    unsaved_in: Option<DataDirectory>,
+    save_directory: Option<DataDirectory>,
 }
 
 /// Creates a replica's service with the limit stored in `directory`, if any. A replica without records
@@ -94,35 +100,36 @@ pub(super) struct PendingLimit {
 ///
 /// # Errors
 /// If the stored limit cannot be read.
-pub(super) async fn begin<S: StateMachine + 'static>(
+pub(super) async fn create_service<S: StateMachine + 'static>(
     directory: Option<DataDirectory>,
     limit_query: Option<LimitQuery>,
     node: NodeId,
     machine: S,
     mut limits: Limits,
 ) -> Result<(Replica<S>, ReplicaWatch, PendingLimit), StartError> {
-    let mut unsaved_in = None;
+    let mut save_directory = None;
     if let Some(directory) = directory {
-        let read = run_blocking(move || match read(&*directory.files, &directory.dir) {
-            Ok(stored) => Ok((stored, directory)),
+        let read_task = run_blocking(move || match read(&*directory.files, &directory.dir) {
+            Ok(stored_limit) => Ok((stored_limit, directory)),
             Err(source) => Err(StartError::Log(OpenError::Io {
                 operation: "read",
-                file: file(&directory.dir),
+                file: file_path(&directory.dir),
                 source,
             })),
         });
-        let (stored, directory) = read.await?;
-        if let Some(sessions_max) = stored.filter(|_| !NodeBug::ForgottenSessionLimit.is_planted())
+        let (stored_limit, directory) = read_task.await?;
+        if let Some(sessions_max) =
+            stored_limit.filter(|_| !NodeBug::ForgottenSessionLimit.is_planted())
         {
             limits.sessions_max = original_limit(sessions_max, limits.sessions_max);
         } else {
-            unsaved_in = Some(directory);
+            save_directory = Some(directory);
         }
     }
     let (replica, watch) = Replica::new(node, machine, limits);
     // An initial member reports its limit to peers only after the group has applied an entry under
     // it.
-    let limit = SessionLimit::new(replica.sessions_max(), unsaved_in.is_none());
+    let limit = SessionLimit::new(replica.sessions_max(), save_directory.is_none());
     if limit_query.is_none() {
         limit.accept_messages();
     }
@@ -130,17 +137,17 @@ pub(super) async fn begin<S: StateMachine + 'static>(
         limits,
         limit: Arc::new(limit),
         query: limit_query,
-        unsaved_in,
+        save_directory,
     };
     Ok((replica, watch, pending))
 }
 
-/// Returns the group's original limit, and warns if the `configured` limit differs.
-fn original_limit(sessions_max: usize, configured: usize) -> usize {
-    if sessions_max != configured {
+/// Returns the group's original limit, and warns if the `configured_max` limit differs.
+fn original_limit(sessions_max: usize, configured_max: usize) -> usize {
+    if sessions_max != configured_max {
         tracing::warn!(
             "`sessions_max` stays {sessions_max}, the group's original limit: changing it to \
-             {configured} could lose acknowledged commands"
+             {configured_max} could lose acknowledged commands"
         );
     }
     sessions_max
@@ -157,19 +164,23 @@ impl PendingLimit {
 
     /// Learns the limit if necessary, and persists it. A node's own limit is persisted only once an
     /// entry has been applied; until then an initial member may restart with another.
-    pub(super) fn settle(self, transfers: Option<&Arc<SnapshotTransfers>>, watch: &ReplicaWatch) {
+    pub(super) fn resolve_and_persist(
+        self,
+        transfers: Option<&Arc<SnapshotTransfers>>,
+        watch: &ReplicaWatch,
+    ) {
         let Some(transfers) = transfers.map(Arc::clone) else {
             return;
         };
         transfers.register_limit(self.limit());
-        let Some(directory) = self.unsaved_in else {
+        let Some(directory) = self.save_directory else {
             return;
         };
-        let (limit, configured, watch) = (self.limit, self.limits.sessions_max, watch.clone());
+        let (limit, configured_max, watch) = (self.limit, self.limits.sessions_max, watch.clone());
         let limit_query = self.query.filter(|_| !limit.is_open());
-        let task = Arc::clone(&transfers);
-        task.spawn(async move {
-            let written = |sessions_max| {
+        let spawner = Arc::clone(&transfers);
+        spawner.spawn(async move {
+            let write_job = |sessions_max| {
                 let (transfers, directory) = (Arc::clone(&transfers), directory.clone());
                 move || transfers.write(|_| write(&*directory.files, &directory.dir, sessions_max))
             };
@@ -182,8 +193,8 @@ impl PendingLimit {
                 if let Some(sessions_max) = peer_limit {
                     // Persist before the first entry arrives. After a crash, a node with records
                     // would no longer know that it has to ask.
-                    if retry_write(written(original_limit(sessions_max, configured))).await {
-                        limit.learn(sessions_max);
+                    if retry_write(write_job(original_limit(sessions_max, configured_max))).await {
+                        limit.adopt(sessions_max);
                     }
                     return;
                 }
@@ -194,7 +205,7 @@ impl PendingLimit {
                 return;
             }
             limit.confirm();
-            retry_write(written(limit.max())).await;
+            retry_write(write_job(limit.max())).await;
         });
     }
 }
@@ -215,7 +226,7 @@ impl Announcer {
                 // A blank replica announces the limit that it proceeds with. If that differs from
                 // the group's, the replica stays blank and can be restarted with another.
                 tokio::select! {
-                    () = limit.opened() => announce(),
+                    () = limit.wait_until_open() => announce(),
                     applied = &mut applied => return applied.map_or((), |_| announce()),
                 }
             }
@@ -230,13 +241,13 @@ impl Announcer {
 /// Retries `write` until it succeeds. Returns false if the replica stops first, which `write`
 /// signals with `None`.
 async fn retry_write(write: impl Fn() -> Option<io::Result<()>> + Clone + Send + 'static) -> bool {
-    let mut is_reported = false;
+    let mut has_warned = false;
     loop {
         match blocking(write.clone()).await {
             None => return false,
             Some(Ok(())) => return true,
-            Some(Err(error)) if !is_reported => {
-                is_reported = true;
+            Some(Err(error)) if !has_warned => {
+                has_warned = true;
                 tracing::warn!(
                     "cannot store the session limit, retrying; do not change `sessions_max` until \
                      this succeeds: {error}"
@@ -244,7 +255,7 @@ async fn retry_write(write: impl Fn() -> Option<io::Result<()>> + Clone + Send +
             }
             Some(Err(_)) => {}
         }
-        sleep(PAUSE).await;
+        sleep(WRITE_RETRY_DELAY).await;
     }
 }
 
@@ -269,8 +280,8 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_limit_is_seen() {
-        assert_eq!(parse(text(100_000).as_bytes()), Some(100_000));
+    fn a_damaged_limit_is_rejected() {
+        assert_eq!(parse(format_limit(100_000).as_bytes()), Some(100_000));
         for damaged in ["", "2", "100000 100001\n", "100000 10", "x x\n"] {
             assert_eq!(parse(damaged.as_bytes()), None, "{damaged}");
         }

@@ -1,7 +1,7 @@
 //! Offline checks of a data directory, which predict whether a node would start on it.
 
 use super::{
-    GROUP, SNAPSHOTS, StartError,
+    GROUP_ZERO, SNAPSHOTS_DIR, StartError,
     directory::DataDirectory,
     founding::{BootstrapFile, ExpectedBootstrap},
 };
@@ -20,7 +20,7 @@ use consensus_core::{
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The groups that have unreleased records in the log.
-fn logged(log: &Inspection) -> impl Iterator<Item = GroupId> {
+fn logged_groups(log: &Inspection) -> impl Iterator<Item = GroupId> {
     let mut last_lsns = BTreeMap::<GroupId, Lsn>::new();
     let mut released = BTreeMap::<GroupId, Lsn>::new();
     for segment in &log.segments {
@@ -29,8 +29,8 @@ fn logged(log: &Inspection) -> impl Iterator<Item = GroupId> {
         released.extend(&segment.released);
     }
     let is_retained = move |(group, last): &(GroupId, Lsn)| {
-        let before = released.get(group);
-        before.is_none_or(|before| last >= before)
+        let released_before = released.get(group);
+        released_before.is_none_or(|released_before| last >= released_before)
     };
     last_lsns
         .into_iter()
@@ -38,7 +38,7 @@ fn logged(log: &Inspection) -> impl Iterator<Item = GroupId> {
         .map(|(group, _)| group)
 }
 
-fn directory(log: &Inspection) -> DataDirectory {
+fn data_directory(log: &Inspection) -> DataDirectory {
     DataDirectory {
         files: Arc::new(RealFileSystem),
         dir: log.dir.clone(),
@@ -48,7 +48,7 @@ fn directory(log: &Inspection) -> DataDirectory {
 /// The groups other than group 0 that have data in a node's directory. Log records alone are
 /// enough, as in a copy that omits the subdirectories.
 pub(crate) fn other_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
-    directory(log).others(logged(log))
+    data_directory(log).other_groups(logged_groups(log))
 }
 
 /// The groups that have data in a node's directory. The node need not be running. A node without a
@@ -60,9 +60,9 @@ pub fn stored_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
     let bootstrap_record = Founding::read(&RealFileSystem, &log.dir)?;
     let was_started =
         bootstrap_record.is_some_and(|bootstrap_record| bootstrap_record.protocol.is_some());
-    let has_first = was_started || logged(log).any(|group| group == GROUP);
-    let first = has_first.then_some(GROUP).into_iter();
-    Ok(first.chain(other_groups(log)?).collect())
+    let has_group_zero = was_started || logged_groups(log).any(|group| group == GROUP_ZERO);
+    let group_zero = has_group_zero.then_some(GROUP_ZERO).into_iter();
+    Ok(group_zero.chain(other_groups(log)?).collect())
 }
 
 /// Checks whether replicas of `groups` could start from this directory. Changes nothing. For group
@@ -81,18 +81,25 @@ pub fn check_stored<A: Runnable>(
         protocol: A::NAME,
         initial_members: initial_members.clone(),
     };
-    let written: Vec<_> = logged(log).collect();
+    let groups_with_records: Vec<_> = logged_groups(log).collect();
     let settings = super::cluster_settings::<A>(options);
     for group in groups {
-        let is_written = written.contains(&group);
-        let bootstrap_file =
-            BootstrapFile::check(&directory(log).group(group), (group, is_written), &expected)?;
-        let contradiction = bootstrap_file.contradiction().filter(|_| is_written);
+        let has_records = groups_with_records.contains(&group);
+        let bootstrap_file = BootstrapFile::check(
+            &data_directory(log).group_directory(group),
+            (group, has_records),
+            &expected,
+        )?;
+        let contradiction = bootstrap_file.contradiction().filter(|_| has_records);
         contradiction.map_or(Ok(()), Err)?;
-        super::permanent::check(&directory(log).group(group), &settings, is_written)?;
+        super::permanent::check(
+            &data_directory(log).group_directory(group),
+            &settings,
+            has_records,
+        )?;
         // Only a single-group node can have shards, and only its records show their number.
-        if group == GROUP {
-            recover::<A>(log, initial_members, options)?;
+        if group == GROUP_ZERO {
+            check_recoverable::<A>(log, initial_members, options)?;
         }
     }
     Ok(())
@@ -105,8 +112,8 @@ pub fn check_stored<A: Runnable>(
 #[doc(hidden)]
 pub fn check_application(log: &Inspection, name: &str) -> Result<(), StartError> {
     let settings = super::application_settings(name);
-    for group in logged(log) {
-        super::permanent::check(&directory(log).group(group), &settings, true)?;
+    for group in logged_groups(log) {
+        super::permanent::check(&data_directory(log).group_directory(group), &settings, true)?;
     }
     Ok(())
 }
@@ -121,10 +128,13 @@ pub fn stored_members<A: Runnable>(
     initial_members: &Members,
     options: &A::Options,
 ) -> Option<Vec<NodeId>> {
-    let history = history::<A>(log, group, initial_members, options).ok()??;
-    let appended = history.runs.iter().flat_map(Run::memberships).last();
-    let in_snapshot = || Some(history.snapshot.as_ref()?.newest().1.clone());
-    let Some(newest) = appended.map(|(_, members)| members).or_else(in_snapshot) else {
+    let history = recover_history::<A>(log, group, initial_members, options).ok()??;
+    let last_appended_membership = history.runs.iter().flat_map(Run::memberships).last();
+    let snapshot_membership = || Some(history.snapshot.as_ref()?.newest().1.clone());
+    let Some(newest) = last_appended_membership
+        .map(|(_, members)| members)
+        .or_else(snapshot_membership)
+    else {
         return Some(initial_members.iter().collect());
     };
     let members = [newest.voters, newest.outgoing, newest.learners].concat();
@@ -132,7 +142,7 @@ pub fn stored_members<A: Runnable>(
 }
 
 /// Recovers the protocol from the records of `group`, and returns its replicated log.
-fn history<A: Runnable>(
+fn recover_history<A: Runnable>(
     log: &Inspection,
     group: GroupId,
     initial_members: &Members,
@@ -145,7 +155,7 @@ fn history<A: Runnable>(
     replay::<A>(log, records, initial_members, options)
 }
 
-/// Like [`history`], for records that have been read.
+/// Like [`recover_history`], for records that have been read.
 pub(super) fn replay<A: Runnable>(
     log: &Inspection,
     records: Vec<Recovered>,
@@ -167,15 +177,15 @@ pub(super) fn replay<A: Runnable>(
     Ok(protocol.history())
 }
 
-fn recover<A: Runnable>(
+fn check_recoverable<A: Runnable>(
     log: &Inspection,
     initial_members: &Members,
     options: &A::Options,
 ) -> Result<(), StartError> {
-    let history = history::<A>(log, GROUP, initial_members, options)?;
+    let history = recover_history::<A>(log, GROUP_ZERO, initial_members, options)?;
     // The log has only the entries after the snapshot.
     if let Some(manifest) = history.and_then(|history| history.snapshot) {
-        let dir = log.dir.join(SNAPSHOTS);
+        let dir = log.dir.join(SNAPSHOTS_DIR);
         let id = manifest.id;
         Backup::in_folder(&dir, &manifest).map_err(|error| match error {
             SnapshotError::Io { file, .. } if !file.exists() => SnapshotError::Missing { dir, id },

@@ -38,7 +38,7 @@ impl<A: LogProtocol> ReplicaNode<A> {
             node: self.id(),
             handle: self.handle().clone(),
             client: ClientId(u128::from(random_u64()?) << 64 | u128::from(random_u64()?)),
-            is_open: false,
+            is_session_open: false,
             sequence: 0,
         };
         tokio::spawn(keeper.run(self.leaderships(), period, encode_tick));
@@ -51,7 +51,7 @@ struct Timekeeper {
     handle: Handle,
     client: ClientId,
     /// Whether the session is believed to be open.
-    is_open: bool,
+    is_session_open: bool,
     sequence: u64,
 }
 
@@ -76,7 +76,7 @@ impl Timekeeper {
                 _ = ticks.tick() => if let Some((epoch, since)) = leader_since {
                     // Open the session before reading the clock, because a lease granted meanwhile
                     // counts from this tick.
-                    self.open().await;
+                    self.open_session().await;
                     let led = since.elapsed().as_millis() as u64;
                     self.propose_tick(encode_tick(Tick { epoch, led })).await;
                 }
@@ -84,10 +84,10 @@ impl Timekeeper {
         }
     }
 
-    async fn open(&mut self) {
-        if !self.is_open {
-            let opened = self.handle.call(self.client, Sequence(0), Bytes::new());
-            self.is_open = !matches!(opened.await, Answer::Refused(_));
+    async fn open_session(&mut self) {
+        if !self.is_session_open {
+            let response = self.handle.call(self.client, Sequence(0), Bytes::new());
+            self.is_session_open = !matches!(response.await, Answer::Refused(_));
         }
     }
 
@@ -98,7 +98,7 @@ impl Timekeeper {
             .handle
             .call(self.client, Sequence(self.sequence), command);
         if response.await == Answer::Refused(Refusal::SessionExpired) {
-            self.is_open = false;
+            self.is_session_open = false;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The cluster's certificate authority.
 
 use crate::error::{NameError, NetError};
-use crate::pki::identity::{self, Identity, Name, Role, dns, uri};
+use crate::pki::identity::{self, Identity, Name, Role, dns_name, identity_uri};
 use crate::pki::{pem_file, verify};
 use consensus_core::ClusterId;
 use consensus_core::platform;
@@ -26,11 +26,11 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certific
 pub const VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Certificates are backdated by this much to tolerate clock skew between machines.
-const CLOCK_ALLOWANCE: Duration = Duration::from_secs(3600);
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3600);
 
 /// How far the local clock may lag before a renewal is rejected. A smaller lag only shortens the
 /// renewed certificate's lifetime by the same amount.
-const CLOCK_BEHIND: Duration = Duration::from_secs(24 * 3600);
+const CLOCK_LAG_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The certificate authority of a cluster. The holder of its key can act as any node of the
 /// cluster.
@@ -56,9 +56,9 @@ impl ClusterCa {
     pub fn generate(cluster: ClusterId) -> Result<Self, NetError> {
         let key = generate_key()?;
         let now = platform::wall_clock();
-        let mut params = authority(cluster, &key);
-        validity(&mut params, now - CLOCK_ALLOWANCE, now + 40 * VALIDITY);
-        params.serial_number = Some(serial()?);
+        let mut params = ca_params(cluster, &key);
+        set_validity(&mut params, now - CLOCK_SKEW_ALLOWANCE, now + 40 * VALIDITY);
+        params.serial_number = Some(random_serial()?);
         let certificate = params.self_signed(&key)?.into();
         Ok(Self {
             cluster,
@@ -73,7 +73,7 @@ impl ClusterCa {
     /// If the system's random number generator fails.
     pub fn issue(&self, role: Role) -> Result<Identity, NetError> {
         let now = platform::wall_clock();
-        self.issue_between(role, now - CLOCK_ALLOWANCE, now + VALIDITY)
+        self.issue_between(role, now - CLOCK_SKEW_ALLOWANCE, now + VALIDITY)
     }
 
     /// Issues a certificate with a new key, valid from `not_before` to `not_after`.
@@ -115,10 +115,10 @@ impl ClusterCa {
             .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
         // Serialize concurrent renewals: the second must read the certificate that the first wrote.
-        let _locked = lock(directory);
-        let old = identity::certificates(certificate)?;
-        let old = old.first().ok_or(NameError::Unparsable)?;
-        let name = Name::of(old)?;
+        let _lock_guard = lock_directory(directory);
+        let old_certificate = identity::read_certificates(certificate)?;
+        let old_certificate = old_certificate.first().ok_or(NameError::Unparsable)?;
+        let name = Name::of(old_certificate)?;
         // Reject CA certificates too: the renewed one could not sign, and would overwrite someone's
         // saved copy.
         if name.cluster != self.cluster || name.role == Role::Authority {
@@ -130,37 +130,37 @@ impl ClusterCa {
                 ),
             });
         }
-        let pair = KeyPair::try_from(&identity::private_key(key)?);
-        let pair = pair.map_err(|_| NetError::Pem {
+        let key_pair = KeyPair::try_from(&identity::read_private_key(key)?);
+        let key_pair = key_pair.map_err(|_| NetError::Pem {
             file: key.to_owned(),
             what: "private key of a kind that this authority signs (PKCS#8)",
         })?;
         let now = platform::wall_clock();
-        let valid_since = not_before_of(old)?;
+        let valid_since = not_before_of(old_certificate)?;
         // Renewal preserves `not_before`, so only the directory's mtime shows when the certificate
         // was last renewed.
-        let changed = fs::metadata(directory).and_then(|directory| directory.modified());
+        let directory_mtime = fs::metadata(directory).and_then(|directory| directory.modified());
         let validity_starts = [
             (certificate, valid_since),
             (Path::new("ca.pem"), not_before_of(&self.certificate)?),
-            (directory, changed.unwrap_or(valid_since)),
+            (directory, directory_mtime.unwrap_or(valid_since)),
         ];
         let not_yet_valid = validity_starts
             .into_iter()
-            .find(|(_, since)| *since > now + CLOCK_BEHIND);
+            .find(|(_, since)| *since > now + CLOCK_LAG_MAX);
         if let Some((file, since)) = not_yet_valid {
             return Err(NetError::ClockBehind {
                 file: file.to_owned(),
-                since: verify::day_of(since),
-                now: verify::day_of(now),
+                since: verify::format_date(since),
+                now: verify::format_date(now),
             });
         }
         // Never move `not_before` forward: with a fast local clock, a valid certificate would be
         // replaced by one that other nodes reject as not yet valid.
-        let from = valid_since.min(now - CLOCK_ALLOWANCE);
-        let new = self.sign(name.role, &pair, (from, now + validity))?;
+        let not_before = valid_since.min(now - CLOCK_SKEW_ALLOWANCE);
+        let new_certificate = self.sign(name.role, &key_pair, (not_before, now + validity))?;
         // Preserve the file's other blocks, which may include the only copy of the key.
-        let (others, has_key) = pem_file::beside_first_certificate(certificate)?;
+        let (other_pem_blocks, has_key) = pem_file::blocks_except_first_certificate(certificate)?;
         let mode = match fs::metadata(certificate) {
             // Keep the mode: it may deliberately let other users read the certificate, who have the
             // key in a separate file.
@@ -168,10 +168,10 @@ impl ClusterCa {
             _ if has_key => 0o600,
             _ => 0o644,
         };
-        archive_replaced(old, &certificate.with_extension("old.pem"))?;
-        let text = identity::pem("CERTIFICATE", &new) + &others;
-        identity::write(certificate, &text, mode)?;
-        Ok(Name::of(&new)?)
+        archive_replaced(old_certificate, &certificate.with_extension("old.pem"))?;
+        let text = identity::encode_pem("CERTIFICATE", &new_certificate) + &other_pem_blocks;
+        identity::write_atomically(certificate, &text, mode)?;
+        Ok(Name::of(&new_certificate)?)
     }
 
     fn sign(
@@ -181,21 +181,21 @@ impl ClusterCa {
         (not_before, not_after): (SystemTime, SystemTime),
     ) -> Result<CertificateDer<'static>, NetError> {
         let mut params = CertificateParams::default();
-        validity(&mut params, not_before, not_after);
-        params.serial_number = Some(serial()?);
+        set_validity(&mut params, not_before, not_after);
+        params.serial_number = Some(random_serial()?);
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.distinguished_name = common_name(&role.to_string());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        params.subject_alt_names = vec![SanType::URI(uri(self.cluster, role).try_into()?)];
+        params.subject_alt_names = vec![SanType::URI(identity_uri(self.cluster, role).try_into()?)];
         if let Role::Node(node) = role {
             let usage = ExtendedKeyUsagePurpose::ServerAuth;
             params.extended_key_usages.insert(0, usage);
-            let name = SanType::DnsName(dns(self.cluster, node).try_into()?);
+            let name = SanType::DnsName(dns_name(self.cluster, node).try_into()?);
             params.subject_alt_names.push(name);
         }
-        let authority = authority(self.cluster, &self.key);
+        let authority = ca_params(self.cluster, &self.key);
         let issuer = Issuer::from_params(&authority, &self.key);
         Ok(params.signed_by(key, &issuer)?.into())
     }
@@ -213,7 +213,7 @@ impl ClusterCa {
         self.revoke_more(to_revoke, &[])
     }
 
-    /// Like `revoke`, but also includes the entries of this CA's `earlier` CRLs, except for the
+    /// Like `revoke`, but also includes the entries of this CA's `earlier_crls` CRLs, except for the
     /// CA's own certificate. CRLs of other CAs are ignored.
     ///
     /// # Errors
@@ -221,24 +221,25 @@ impl ClusterCa {
     pub fn revoke_more(
         &self,
         to_revoke: &[&CertificateDer<'_>],
-        earlier: &[CertificateRevocationListDer<'_>],
+        earlier_crls: &[CertificateRevocationListDer<'_>],
     ) -> Result<CertificateRevocationListDer<'static>, NetError> {
         let now = platform::wall_clock();
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
-        let since = |instant: SystemTime| instant.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch =
+            |instant: SystemTime| instant.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut revoked_at_by_serial = BTreeMap::new();
         // Never list the CA's own certificate: every peer that presents its full chain would be
         // rejected.
         let (_, ca_certificate) =
             X509Certificate::from_der(&self.certificate).map_err(|_| NameError::Unparsable)?;
-        for list in earlier {
-            let (_, parsed) = CertificateRevocationList::from_der(list).map_err(|error| {
+        for crl in earlier_crls {
+            let (_, parsed) = CertificateRevocationList::from_der(crl).map_err(|error| {
                 NetError::Tls(format!("a list of revoked certificates: {error}"))
             })?;
-            if self.has_signed(list) {
-                let others = parsed.iter_revoked_certificates();
-                for candidate in
-                    others.filter(|candidate| candidate.raw_serial() != ca_certificate.raw_serial())
+            if self.has_signed(crl) {
+                let revoked_entries = parsed.iter_revoked_certificates();
+                for candidate in revoked_entries
+                    .filter(|candidate| candidate.raw_serial() != ca_certificate.raw_serial())
                 {
                     let time = candidate.revocation_date.to_datetime();
                     revoked_at_by_serial.insert(candidate.raw_serial().to_vec(), time);
@@ -249,7 +250,7 @@ impl ClusterCa {
             let (_, parsed) =
                 X509Certificate::from_der(certificate).map_err(|_| NameError::Unparsable)?;
             let time = revoked_at_by_serial.entry(parsed.raw_serial().to_vec());
-            time.or_insert(epoch + since(now));
+            time.or_insert(epoch + since_epoch(now));
         }
         let revoked_certs = revoked_at_by_serial.into_iter();
         let revoked_certs = revoked_certs.map(|(number, revocation_time)| RevokedCertParams {
@@ -259,16 +260,16 @@ impl ClusterCa {
             invalidity_date: None,
         });
         let params = CertificateRevocationListParams {
-            this_update: epoch + since(now - CLOCK_ALLOWANCE),
-            next_update: epoch + since(now + VALIDITY),
-            crl_number: serial()?,
+            this_update: epoch + since_epoch(now - CLOCK_SKEW_ALLOWANCE),
+            next_update: epoch + since_epoch(now + VALIDITY),
+            crl_number: random_serial()?,
             issuing_distribution_point: None,
             revoked_certs: revoked_certs.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let authority = authority(self.cluster, &self.key);
-        let list = params.signed_by(&Issuer::from_params(&authority, &self.key))?;
-        Ok(list.into())
+        let authority = ca_params(self.cluster, &self.key);
+        let crl = params.signed_by(&Issuer::from_params(&authority, &self.key))?;
+        Ok(crl.into())
     }
 
     /// Whether this CA, rather than another CA of the cluster, issued `certificate`. Compares
@@ -290,13 +291,13 @@ impl ClusterCa {
     /// Whether this CA, rather than another CA of the cluster, signed the CRL. Compares issuer
     /// names only.
     #[must_use]
-    pub fn has_signed(&self, list: &CertificateRevocationListDer<'_>) -> bool {
+    pub fn has_signed(&self, crl: &CertificateRevocationListDer<'_>) -> bool {
         match (
             X509Certificate::from_der(&self.certificate),
-            CertificateRevocationList::from_der(list),
+            CertificateRevocationList::from_der(crl),
         ) {
-            (Ok((_, ca_certificate)), Ok((_, list))) => {
-                ca_certificate.subject().as_raw() == list.issuer().as_raw()
+            (Ok((_, ca_certificate)), Ok((_, crl))) => {
+                ca_certificate.subject().as_raw() == crl.issuer().as_raw()
             }
             _ => false,
         }
@@ -313,14 +314,14 @@ impl ClusterCa {
     /// # Errors
     /// If a file cannot be written.
     pub fn save(&self, directory: &Path) -> Result<(), NetError> {
-        let text = identity::pem("CERTIFICATE", &self.certificate);
-        identity::write(&directory.join("ca.pem"), &text, 0o644)?;
+        let text = identity::encode_pem("CERTIFICATE", &self.certificate);
+        identity::write_atomically(&directory.join("ca.pem"), &text, 0o644)?;
         self.save_key(directory)
     }
 
     fn save_key(&self, directory: &Path) -> Result<(), NetError> {
-        let text = identity::pem("PRIVATE KEY", self.key.serialized_der());
-        identity::write(&directory.join("ca.key"), &text, 0o600)
+        let text = identity::encode_pem("PRIVATE KEY", self.key.serialized_der());
+        identity::write_atomically(&directory.join("ca.key"), &text, 0o600)
     }
 
     /// Starts a CA rotation for the cluster of `directory/ca.pem`, after `ca.key` has leaked or been
@@ -339,27 +340,27 @@ impl ClusterCa {
     /// written, or if on a repeated call `ca.key` exists but cannot be read. The existing CA then
     /// stays in use.
     pub fn replace(directory: &Path) -> Result<Self, NetError> {
-        let _locked = lock(directory);
+        let _lock_guard = lock_directory(directory);
         let file = directory.join("ca.pem");
-        let mut trusted = identity::certificates(&file)?;
+        let mut trusted = identity::read_certificates(&file)?;
         // Fail if the key exists but is unreadable: it may belong to the new CA, which nodes
         // already trust.
-        if trusted.len() > 1 && pem_file::is_there(&directory.join("ca.key")) {
-            let present = Self::load(directory)?;
-            if trusted.last() == Some(&present.certificate) {
-                return Ok(present);
+        if trusted.len() > 1 && pem_file::entry_exists(&directory.join("ca.key")) {
+            let current_ca = Self::load(directory)?;
+            if trusted.last() == Some(&current_ca.certificate) {
+                return Ok(current_ca);
             }
         }
-        let old = trusted.first().ok_or(NameError::Unparsable)?;
-        let new = Self::generate(Name::of(old)?.cluster)?;
-        trusted.push(new.certificate.clone());
+        let old_certificate = trusted.first().ok_or(NameError::Unparsable)?;
+        let new_ca = Self::generate(Name::of(old_certificate)?.cluster)?;
+        trusted.push(new_ca.certificate.clone());
         let blocks = trusted
             .iter()
-            .map(|candidate| identity::pem("CERTIFICATE", candidate));
+            .map(|candidate| identity::encode_pem("CERTIFICATE", candidate));
         // Write the key last, so that the old CA stays usable if this is interrupted.
-        identity::write(&file, &blocks.collect::<String>(), 0o644)?;
-        new.save_key(directory)?;
-        Ok(new)
+        identity::write_atomically(&file, &blocks.collect::<String>(), 0o644)?;
+        new_ca.save_key(directory)?;
+        Ok(new_ca)
     }
 
     /// Loads the files that [`save`](Self::save) wrote.
@@ -368,14 +369,14 @@ impl ClusterCa {
     /// If a file cannot be read or has unexpected content, or the key is accessible to other users.
     pub fn load(directory: &Path) -> Result<Self, NetError> {
         let (file, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
-        let key = identity::private_key(&key_file)?;
+        let key = identity::read_private_key(&key_file)?;
         let key = KeyPair::try_from(&key).map_err(|_| NetError::Pem {
             file: key_file.clone(),
             what: "private key of the authority (PKCS#8)",
         })?;
         // During a rotation the file also holds the old CA, so select the certificate by its key.
-        let all = identity::certificates(&file)?.into_iter();
-        let mut matching = all.filter(|candidate| {
+        let certificates = identity::read_certificates(&file)?.into_iter();
+        let mut matching = certificates.filter(|candidate| {
             X509Certificate::from_der(candidate).is_ok_and(|(_, candidate)| {
                 candidate.public_key().raw == key.subject_public_key_info()
             })
@@ -397,7 +398,7 @@ impl ClusterCa {
 ///
 /// Takes no lock if the file system lacks locking, or in a node's data directory, which the node
 /// keeps locked while it runs. Concurrent changes may then overwrite each other.
-fn lock(directory: &Path) -> Option<File> {
+fn lock_directory(directory: &Path) -> Option<File> {
     if directory.join("lock").exists() {
         return None;
     }
@@ -415,22 +416,25 @@ fn not_before_of(certificate: &CertificateDer<'_>) -> Result<SystemTime, NetErro
 
 /// Appends a certificate that is about to be replaced to the archive in `file`, and prunes expired
 /// ones.
-fn archive_replaced(old: &CertificateDer<'static>, file: &Path) -> Result<(), NetError> {
-    let exists = pem_file::is_there(file);
-    let mut all = match exists {
-        true => identity::certificates(file)?,
+fn archive_replaced(
+    old_certificate: &CertificateDer<'static>,
+    file: &Path,
+) -> Result<(), NetError> {
+    let exists = pem_file::entry_exists(file);
+    let mut certificates = match exists {
+        true => identity::read_certificates(file)?,
         false => Vec::new(),
     };
-    all.retain(|candidate| candidate != old);
-    all.push(old.clone());
+    certificates.retain(|candidate| candidate != old_certificate);
+    certificates.push(old_certificate.clone());
     // A node with a slow clock accepts an expired certificate for a little longer.
-    let now = platform::wall_clock() - CLOCK_ALLOWANCE;
+    let expiry_cutoff = platform::wall_clock() - CLOCK_SKEW_ALLOWANCE;
     let is_valid = |candidate: &&CertificateDer<'_>| {
-        Name::of(candidate).is_ok_and(|name| name.not_after > now)
+        Name::of(candidate).is_ok_and(|name| name.not_after > expiry_cutoff)
     };
-    let valid = all.iter().filter(is_valid);
+    let valid = certificates.iter().filter(is_valid);
     let text: String = valid
-        .map(|candidate| identity::pem("CERTIFICATE", candidate))
+        .map(|candidate| identity::encode_pem("CERTIFICATE", candidate))
         .collect();
     match text.is_empty() && !exists {
         true => Ok(()),
@@ -440,14 +444,14 @@ fn archive_replaced(old: &CertificateDer<'static>, file: &Path) -> Result<(), Ne
             file: file.to_owned(),
             source,
         }),
-        false => identity::write(file, &text, 0o644),
+        false => identity::write_atomically(file, &text, 0o644),
     }
 }
 
 /// The CA certificate's parameters, except its validity; the issuer is rebuilt from them. The
 /// subject includes a hash of the key, so that one CA's CRL does not apply to the certificates of
 /// another CA of the same cluster.
-fn authority(cluster: ClusterId, key: &KeyPair) -> CertificateParams {
+fn ca_params(cluster: ClusterId, key: &KeyPair) -> CertificateParams {
     let digest = ring::digest::digest(&ring::digest::SHA256, key.public_key_raw());
     let fingerprint: String = digest.as_ref()[..8]
         .iter()
@@ -457,7 +461,7 @@ fn authority(cluster: ClusterId, key: &KeyPair) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.distinguished_name = common_name(&format!("consensus cluster {cluster} {fingerprint}"));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    if let Ok(name) = uri(cluster, Role::Authority).try_into() {
+    if let Ok(name) = identity_uri(cluster, Role::Authority).try_into() {
         params.subject_alt_names = vec![SanType::URI(name)];
     }
     params
@@ -477,7 +481,7 @@ fn generate_key() -> Result<KeyPair, NetError> {
     Ok(KeyPair::generate_for(&PKCS_ED25519)?)
 }
 
-fn serial() -> Result<SerialNumber, NetError> {
+fn random_serial() -> Result<SerialNumber, NetError> {
     let mut bytes: [u8; 16] = crate::random::bytes().map_err(|error| {
         NetError::Tls(format!(
             "the operating system has no random numbers: {error}"
@@ -487,9 +491,9 @@ fn serial() -> Result<SerialNumber, NetError> {
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-fn validity(params: &mut CertificateParams, not_before: SystemTime, not_after: SystemTime) {
+fn set_validity(params: &mut CertificateParams, not_before: SystemTime, not_after: SystemTime) {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    let since = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    params.not_before = epoch + since(not_before);
-    params.not_after = epoch + since(not_after);
+    let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    params.not_before = epoch + since_epoch(not_before);
+    params.not_after = epoch + since_epoch(not_after);
 }

@@ -12,12 +12,15 @@ pub(super) const SUPPORTED_KEYS: &str =
     "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
 /// Explains why verification of a certificate chain failed.
-pub(super) fn certificate(error: &Error) -> String {
+pub(super) fn explain_certificate_error(error: &Error) -> String {
     use CertificateError as E;
     let error = match error {
         Error::InvalidCertificate(error) => error,
         Error::InvalidCertRevocationList(error) => {
-            return format!("its CA's revocation list is unusable: {}", list(error));
+            return format!(
+                "its CA's revocation list is unusable: {}",
+                explain_crl_error(error)
+            );
         }
         error => return error.to_string(),
     };
@@ -45,7 +48,12 @@ pub(super) fn certificate(error: &Error) -> String {
         | E::UnsupportedSignatureAlgorithmForPublicKeyContext {
             signature_algorithm_id: id,
             ..
-        } => return format!("it or an intermediate CA {}", unsupported_signature(id)),
+        } => {
+            return format!(
+                "it or an intermediate CA {}",
+                explain_unsupported_signature(id)
+            );
+        }
         E::Revoked => "it has been revoked: issue a new key and certificate",
         E::Expired | E::ExpiredContext { .. } => {
             "it or an intermediate CA has expired: renew the expired certificate"
@@ -81,7 +89,7 @@ pub(super) fn certificate(error: &Error) -> String {
 }
 
 /// Explains why a certificate revocation list cannot be used.
-pub(super) fn list(error: &CertRevocationListError) -> String {
+pub(super) fn explain_crl_error(error: &CertRevocationListError) -> String {
     use CertRevocationListError as E;
     let text = match error {
         E::UnsupportedSignatureAlgorithmContext {
@@ -91,7 +99,7 @@ pub(super) fn list(error: &CertRevocationListError) -> String {
         | E::UnsupportedSignatureAlgorithmForPublicKeyContext {
             signature_algorithm_id: id,
             ..
-        } => return format!("the list {}", unsupported_signature(id)),
+        } => return format!("the list {}", explain_unsupported_signature(id)),
         E::BadSignature => {
             "the list's signature does not verify with the key of the CA that it names: have that \
              CA sign it again, with SHA-256 or SHA-384"
@@ -113,7 +121,7 @@ pub(super) fn list(error: &CertRevocationListError) -> String {
 }
 
 /// `id` is the content of an X.509 `AlgorithmIdentifier`, which starts with the algorithm's OID.
-fn unsupported_signature(id: &[u8]) -> String {
+fn explain_unsupported_signature(id: &[u8]) -> String {
     let name = match Oid::from_der(id) {
         Ok((_, oid)) => oid2sn(&oid, oid_registry()).map_or_else(|_| oid.to_string(), Into::into),
         Err(_) => "an unknown algorithm".to_owned(),

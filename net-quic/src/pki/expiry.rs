@@ -11,47 +11,57 @@ use tokio::{
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long before expiry each warning is logged.
-const WARNINGS: [Duration; 3] = [
+const WARNING_THRESHOLDS: [Duration; 3] = [
     Duration::from_secs(30 * DAY.as_secs()),
     Duration::from_secs(7 * DAY.as_secs()),
     DAY,
 ];
 
 /// Returns the delay until the next warning (zero if it is due now) and that warning's threshold.
-/// `remaining` is the remaining lifetime, and `warned` the threshold of the last warning.
-fn next(remaining: Duration, warned: Option<Duration>) -> Option<(Duration, Duration)> {
+/// `remaining` is the remaining lifetime, and `last_threshold` the threshold of the last warning.
+fn next_warning(
+    remaining: Duration,
+    last_threshold: Option<Duration>,
+) -> Option<(Duration, Duration)> {
     // If more time is left than at the last warning, the clock was ahead then: ignore that warning.
-    let warned = warned.filter(|warned| remaining <= *warned);
-    let mut upcoming = WARNINGS
-        .into_iter()
-        .filter(|before| warned.is_none_or(|warned| *before < warned));
+    let last_threshold = last_threshold.filter(|last_threshold| remaining <= *last_threshold);
+    let mut upcoming = WARNING_THRESHOLDS.into_iter().filter(|threshold| {
+        last_threshold.is_none_or(|last_threshold| *threshold < last_threshold)
+    });
     // If several warnings are due, log only the most urgent.
-    let due = WARNINGS
+    let due_threshold = WARNING_THRESHOLDS
         .into_iter()
         .rev()
-        .find(|before| remaining <= *before);
-    match due {
-        Some(due) if warned.is_none_or(|warned| due < warned) => Some((Duration::ZERO, due)),
+        .find(|threshold| remaining <= *threshold);
+    match due_threshold {
+        Some(due_threshold)
+            if last_threshold.is_none_or(|last_threshold| due_threshold < last_threshold) =>
+        {
+            Some((Duration::ZERO, due_threshold))
+        }
         _ => upcoming
-            .find(|before| *before < remaining)
-            .map(|before| (remaining - before, before)),
+            .find(|threshold| *threshold < remaining)
+            .map(|threshold| (remaining - threshold, threshold)),
     }
 }
 
 /// Warns 30, 7 and 1 days before the certificate of `owner` expires, starting over whenever the
 /// certificate changes. Returns when the sender is dropped.
-pub(crate) async fn watch(mut expiry: watch::Receiver<SystemTime>, owner: &'static str) {
-    let mut warned = None;
+pub(crate) async fn warn_before_expiry(
+    mut expiry: watch::Receiver<SystemTime>,
+    owner: &'static str,
+) {
+    let mut last_threshold = None;
     loop {
         let not_after = *expiry.borrow_and_update();
         let remaining = not_after
             .duration_since(platform::wall_clock())
             .unwrap_or_default();
-        let due = next(remaining, warned);
+        let warning = next_warning(remaining, last_threshold);
         // The wall clock can jump, so read it again at least once a day.
-        let wait = due.map_or(DAY, |(wait, _)| wait.min(DAY));
-        if let Some((Duration::ZERO, before)) = due {
-            warned = Some(before);
+        let wait = warning.map_or(DAY, |(wait, _)| wait.min(DAY));
+        if let Some((Duration::ZERO, threshold)) = warning {
+            last_threshold = Some(threshold);
             tracing::warn!(
                 seconds = remaining.as_secs(),
                 "the certificate of {owner} expires soon: issue another and reload it"
@@ -61,7 +71,7 @@ pub(crate) async fn watch(mut expiry: watch::Receiver<SystemTime>, owner: &'stat
         select! {
             () = sleep_until(Instant::now() + wait) => {}
             changed = expiry.changed() => match changed {
-                Ok(()) => warned = None,
+                Ok(()) => last_threshold = None,
                 Err(_) => return,
             }
         }
@@ -73,12 +83,13 @@ mod tests {
     use super::*;
 
     /// The warning times, in days before expiry, for a certificate with `days` left.
-    fn warnings(days: u64) -> Vec<u64> {
-        let (mut remaining, mut warned, mut warnings) = (DAY * days as u32, None, Vec::new());
-        while let Some((wait, before)) = next(remaining, warned) {
+    fn warning_days(days: u64) -> Vec<u64> {
+        let (mut remaining, mut last_threshold, mut warnings) =
+            (DAY * days as u32, None, Vec::new());
+        while let Some((wait, threshold)) = next_warning(remaining, last_threshold) {
             remaining -= wait;
             if wait.is_zero() {
-                warned = Some(before);
+                last_threshold = Some(threshold);
                 warnings.push(remaining.as_secs() / DAY.as_secs());
             }
         }
@@ -87,15 +98,21 @@ mod tests {
 
     #[test]
     fn warnings_come_30_days_7_days_and_1_day_before_expiry() {
-        assert_eq!(warnings(90), [30, 7, 1]);
-        assert_eq!(warnings(20), [20, 7, 1]);
-        assert_eq!(warnings(1), [1]);
-        assert_eq!(warnings(0), [0]);
+        assert_eq!(warning_days(90), [30, 7, 1]);
+        assert_eq!(warning_days(20), [20, 7, 1]);
+        assert_eq!(warning_days(1), [1]);
+        assert_eq!(warning_days(0), [0]);
     }
 
     #[test]
     fn wrong_clock_reading_suppresses_no_later_warning() {
-        assert_eq!(next(60 * DAY, Some(DAY)), Some((30 * DAY, 30 * DAY)));
-        assert_eq!(next(5 * DAY, Some(DAY)), Some((Duration::ZERO, 7 * DAY)));
+        assert_eq!(
+            next_warning(60 * DAY, Some(DAY)),
+            Some((30 * DAY, 30 * DAY))
+        );
+        assert_eq!(
+            next_warning(5 * DAY, Some(DAY)),
+            Some((Duration::ZERO, 7 * DAY))
+        );
     }
 }

@@ -68,27 +68,27 @@ impl Name {
             Ok(None) => &[],
             Err(_) => return Err(NameError::Unparsable),
         };
-        let ours: Vec<&str> = names
+        let consensus_uris: Vec<&str> = names
             .iter()
             .filter_map(|name| match name {
                 GeneralName::URI(uri) => uri.strip_prefix("consensus://"),
                 _ => None,
             })
             .collect();
-        let [uri] = ours[..] else {
-            return Err(NameError::NotOneName(ours.len()));
+        let [uri] = consensus_uris[..] else {
+            return Err(NameError::NotOneName(consensus_uris.len()));
         };
         let (cluster, role) =
             parse_uri(uri).ok_or_else(|| NameError::Malformed(format!("consensus://{uri}")))?;
         Ok(Self {
             cluster,
             role,
-            not_after: end(&parsed),
+            not_after: not_after_of(&parsed),
         })
     }
 }
 
-fn end(certificate: &X509Certificate<'_>) -> SystemTime {
+fn not_after_of(certificate: &X509Certificate<'_>) -> SystemTime {
     let seconds = u64::try_from(certificate.validity().not_after.timestamp());
     UNIX_EPOCH + Duration::from_secs(seconds.unwrap_or(0))
 }
@@ -106,7 +106,7 @@ fn chain_expiry(chain: &[CertificateDer<'_>], trust: &[CertificateDer<'_>]) -> O
     let leaf = parse(chain.first()?)?;
     let others: Vec<_> = chain.iter().skip(1).filter_map(parse).collect();
     let mut remaining: Vec<_> = others.iter().collect();
-    let (mut earliest, mut issuer) = (end(&leaf), leaf.issuer().as_raw());
+    let (mut earliest, mut issuer) = (not_after_of(&leaf), leaf.issuer().as_raw());
     while !trusted
         .iter()
         .any(|candidate| candidate.subject().as_raw() == issuer)
@@ -115,16 +115,19 @@ fn chain_expiry(chain: &[CertificateDer<'_>], trust: &[CertificateDer<'_>]) -> O
         let is_issuer = |candidate: &&X509Certificate<'_>| candidate.subject().as_raw() == issuer;
         let (issuers, others) = remaining.into_iter().partition::<Vec<_>, _>(is_issuer);
         remaining = others;
-        let Some(next) = issuers.into_iter().max_by_key(|candidate| end(candidate)) else {
+        let Some(issuer_certificate) = issuers
+            .into_iter()
+            .max_by_key(|candidate| not_after_of(candidate))
+        else {
             break;
         };
-        earliest = earliest.min(end(next));
-        issuer = next.issuer().as_raw();
+        earliest = earliest.min(not_after_of(issuer_certificate));
+        issuer = issuer_certificate.issuer().as_raw();
     }
     Some(earliest)
 }
 
-/// Accepts exactly the format of [`uri`], and no other spelling of the same identity.
+/// Accepts exactly the format of [`identity_uri`], and no other spelling of the same identity.
 fn parse_uri(text: &str) -> Option<(ClusterId, Role)> {
     let (cluster, role) = text.split_once('/')?;
     let cluster = ClusterId(u128::from_str_radix(cluster, 16).ok()?);
@@ -134,17 +137,17 @@ fn parse_uri(text: &str) -> Option<(ClusterId, Role)> {
         "authority" => Role::Authority,
         _ => Role::Node(NodeId(role.strip_prefix("node/")?.parse().ok()?)),
     };
-    (format!("consensus://{text}") == uri(cluster, role)).then_some((cluster, role))
+    (format!("consensus://{text}") == identity_uri(cluster, role)).then_some((cluster, role))
 }
 
 /// The URI in a certificate's subject alternative name.
-pub(crate) fn uri(cluster: ClusterId, role: Role) -> String {
+pub(crate) fn identity_uri(cluster: ClusterId, role: Role) -> String {
     format!("consensus://{cluster}/{role}")
 }
 
 /// The server name to dial, so that TLS verifies the node ID and not only the CA. It never resolves
 /// in DNS.
-pub(crate) fn dns(cluster: ClusterId, node: NodeId) -> String {
+pub(crate) fn dns_name(cluster: ClusterId, node: NodeId) -> String {
     format!("n{node}.{cluster}.consensus.invalid")
 }
 
@@ -154,7 +157,7 @@ pub struct Identity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     trust: Vec<CertificateDer<'static>>,
-    revoked: Vec<CertificateRevocationListDer<'static>>,
+    crls: Vec<CertificateRevocationListDer<'static>>,
 }
 
 // Not derived: a key must never reach a log.
@@ -163,7 +166,7 @@ impl fmt::Debug for Identity {
         f.debug_struct("Identity")
             .field("name", &self.name)
             .field("trusted", &self.trust.len())
-            .field("revoked", &self.revoked.len())
+            .field("revoked", &self.crls.len())
             .finish_non_exhaustive()
     }
 }
@@ -175,7 +178,7 @@ impl Clone for Identity {
             chain: self.chain.clone(),
             key: self.key.clone_key(),
             trust: self.trust.clone(),
-            revoked: self.revoked.clone(),
+            crls: self.crls.clone(),
         }
     }
 }
@@ -191,13 +194,13 @@ impl Identity {
         key: PrivateKeyDer<'static>,
         trust: Vec<CertificateDer<'static>>,
     ) -> Result<Self, NetError> {
-        let first = chain.first().ok_or(NameError::Unparsable)?;
+        let leaf = chain.first().ok_or(NameError::Unparsable)?;
         let identity = Self {
-            name: Name::of(first)?,
+            name: Name::of(leaf)?,
             chain,
             key,
             trust: Vec::new(),
-            revoked: Vec::new(),
+            crls: Vec::new(),
         };
         Ok(identity.trusting(trust))
     }
@@ -209,8 +212,8 @@ impl Identity {
     /// other users. A key that root owns may be readable by a group, as in a mounted Kubernetes
     /// Secret. Also if the certificate does not match the key or fails [`verify`](Self::verify).
     pub fn load(certificate: &Path, key: &Path, trust: &Path) -> Result<Self, NetError> {
-        let (chain, authorities) = (certificates(certificate)?, certificates(trust)?);
-        let identity = Self::new(chain, private_key(key)?, authorities);
+        let (chain, authorities) = (read_certificates(certificate)?, read_certificates(trust)?);
+        let identity = Self::new(chain, read_private_key(key)?, authorities);
         let identity = identity.map_err(|error| match error {
             NetError::NotOurs(source) => NetError::NotOurs(NameError::InFile {
                 file: certificate.to_owned(),
@@ -218,12 +221,12 @@ impl Identity {
             }),
             error => error,
         })?;
-        let files = verify::Files {
+        let files = verify::IdentityFiles {
             certificate,
             key,
             trust,
         };
-        verify::loaded(&identity, &files)?;
+        verify::check_loaded(&identity, &files)?;
         Ok(identity)
     }
 
@@ -233,26 +236,26 @@ impl Identity {
     /// # Errors
     /// If such a peer would currently reject the certificate.
     pub fn verify(&self) -> Result<(), NetError> {
-        verify::identity(self)
+        verify::check_identity(self)
     }
 
     /// Every error that prevents [`load`](Self::load) from loading these files. Empty if it
     /// succeeds.
     #[must_use]
     pub fn problems(certificate: &Path, key: &Path, trust: &Path) -> Vec<NetError> {
-        let read = [
-            certificates(certificate).err(),
-            private_key(key).err(),
-            certificates(trust).err(),
+        let possible_errors = [
+            read_certificates(certificate).err(),
+            read_private_key(key).err(),
+            read_certificates(trust).err(),
         ];
-        let unread: Vec<_> = read.into_iter().flatten().collect();
-        if unread.is_empty() {
+        let read_errors: Vec<_> = possible_errors.into_iter().flatten().collect();
+        if read_errors.is_empty() {
             return Self::load(certificate, key, trust)
                 .err()
                 .into_iter()
                 .collect();
         }
-        unread
+        read_errors
     }
 
     /// Makes this identity reject the certificates revoked by the CRLs in a PEM file.
@@ -260,8 +263,8 @@ impl Identity {
     /// # Errors
     /// If the file cannot be read, holds no CRL, or holds a CRL with which handshakes would fail.
     pub fn with_crl_file(self, file: &Path) -> Result<Self, NetError> {
-        let lists = revocation::read(file, &self)?;
-        Ok(self.revoking(lists))
+        let crls = revocation::read_crls(file, &self)?;
+        Ok(self.revoking(crls))
     }
 
     /// Writes the certificate and the key as PEM, the key with mode 0600. If both paths refer to
@@ -272,22 +275,22 @@ impl Identity {
     pub fn save(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
         let mut text = String::new();
         for der in &self.chain {
-            text.push_str(&pem("CERTIFICATE", der));
+            text.push_str(&encode_pem("CERTIFICATE", der));
         }
         let label = match &self.key {
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
-        let secret = pem(label, self.key.secret_der());
+        let key_pem = encode_pem(label, self.key.secret_der());
         if !is_same_file(certificate, key) {
-            write(certificate, &text, 0o644)?;
+            write_atomically(certificate, &text, 0o644)?;
             // Check again: a symlink that was dangling may resolve now that the certificate exists.
             if !is_same_file(certificate, key) {
-                return write(key, &secret, 0o600);
+                return write_atomically(key, &key_pem, 0o600);
             }
         }
-        write(key, &(text + &secret), 0o600)
+        write_atomically(key, &(text + &key_pem), 0o600)
     }
 
     /// The identity that the certificate asserts.
@@ -318,8 +321,8 @@ impl Identity {
     #[must_use]
     #[doc(alias = "with_root_certificates")]
     pub fn trusting(mut self, trust: Vec<CertificateDer<'static>>) -> Self {
-        if let Some(end) = chain_expiry(&self.chain, &trust) {
-            self.name.not_after = end;
+        if let Some(expiry) = chain_expiry(&self.chain, &trust) {
+            self.name.not_after = expiry;
         }
         self.trust = trust;
         self
@@ -328,7 +331,7 @@ impl Identity {
     /// The certificate revocation lists (CRLs).
     #[must_use]
     pub fn revoked(&self) -> &[CertificateRevocationListDer<'static>] {
-        &self.revoked
+        &self.crls
     }
 
     /// Makes this identity reject the certificates revoked by these CRLs. Each CRL must be signed
@@ -337,20 +340,20 @@ impl Identity {
     /// one issued.
     #[must_use]
     #[doc(alias = "with_crls")]
-    pub fn revoking(mut self, lists: Vec<CertificateRevocationListDer<'static>>) -> Self {
-        self.revoked = lists;
+    pub fn revoking(mut self, crls: Vec<CertificateRevocationListDer<'static>>) -> Self {
+        self.crls = crls;
         self
     }
 }
 
 /// Reads all certificates in a PEM file. Fails if there is none.
-pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, NetError> {
-    let all = pem_file::all(file, pem_file::CERTIFICATES, "certificate")?;
-    let checked = all
+pub(crate) fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, NetError> {
+    let blocks = pem_file::read_matching_blocks(file, pem_file::CERTIFICATE_LABELS, "certificate")?;
+    let checked = blocks
         .into_iter()
         .map(|(line, der)| match X509Certificate::from_der(&der) {
             Ok(([], _)) => Ok(der.into()),
-            _ => Err(pem_file::problem_at(
+            _ => Err(pem_file::error_at_line(
                 file,
                 line,
                 "this is not a certificate",
@@ -361,8 +364,8 @@ pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// Reads the private key in a PEM file, in any format that OpenSSL writes. The file must not be
 /// accessible to other users.
-pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetError> {
-    let metadata = fs::metadata(file).map_err(|source| pem_file::unread(file, source))?;
+pub(crate) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetError> {
+    let metadata = fs::metadata(file).map_err(|source| pem_file::read_error(file, source))?;
     let mode = metadata.permissions().mode() & 0o7777;
     if !key_access::is_private(&metadata) {
         let file = file.to_owned();
@@ -382,10 +385,10 @@ pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetErro
         .into_iter()
         .filter(|b| b.label.ends_with("PRIVATE KEY"));
     let keys: Vec<_> = keys.collect();
-    let refuse = |line, problem| Err(pem_file::problem_at(file, line, problem));
+    let reject = |line, problem| Err(pem_file::error_at_line(file, line, problem));
     match &keys[..] {
         [] => Err(missing_key()),
-        [key] if key.is_encrypted => refuse(
+        [key] if key.is_encrypted => reject(
             key.line,
             "the private key is encrypted, and a node cannot prompt for a password: decrypt it \
              with `openssl pkey -in OLD -out NEW`, and make it readable only by its owner",
@@ -394,12 +397,12 @@ pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetErro
             "PRIVATE KEY" => Ok(PrivatePkcs8KeyDer::from(key.der.clone()).into()),
             "EC PRIVATE KEY" => Ok(PrivateSec1KeyDer::from(key.der.clone()).into()),
             "RSA PRIVATE KEY" => Ok(PrivatePkcs1KeyDer::from(key.der.clone()).into()),
-            _ => refuse(
+            _ => reject(
                 key.line,
                 "the private key has an unsupported format: write it as `PRIVATE KEY` (PKCS#8)",
             ),
         },
-        [_, second, ..] => refuse(second.line, "a second private key: which one is meant?"),
+        [_, second, ..] => reject(second.line, "a second private key: which one is meant?"),
     }
 }
 
@@ -432,20 +435,24 @@ fn is_same_file(first: &Path, second: &Path) -> bool {
 /// Replaces a file atomically: a concurrent reader sees either the old or the new content, and a
 /// key is never readable by others in between. The old file's owner is preserved if this process
 /// may change ownership, so that a node running as another user can read a file that root renewed.
-pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), NetError> {
+pub(crate) fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(), NetError> {
     // Write through a symlink instead of replacing it.
     let target = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-    let new = naming::unfinished(&target);
-    let old = fs::metadata(&target).ok();
+    let temp_path = naming::temporary_path(&target);
+    let old_metadata = fs::metadata(&target).ok();
     let attempt = || {
         let mut options = fs::OpenOptions::new();
-        let out = options.write(true).create_new(true).mode(mode).open(&new)?;
-        let has_group = old
+        let out = options
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&temp_path)?;
+        let is_group_preserved = old_metadata
             .as_ref()
-            .is_none_or(|old| fchown(&out, None, Some(old.gid())).is_ok());
+            .is_none_or(|old_metadata| fchown(&out, None, Some(old_metadata.gid())).is_ok());
         // If the group could not be preserved, do not pass its permissions on to another group.
-        let is_for_all = mode & 0o007 != 0;
-        let mode = if has_group || is_for_all {
+        let is_world_accessible = mode & 0o007 != 0;
+        let mode = if is_group_preserved || is_world_accessible {
             mode
         } else {
             mode & 0o700
@@ -455,13 +462,13 @@ pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), NetError> 
         if !is_exposed(mode) {
             check_mode_preserved(out.metadata()?.permissions().mode())?;
         }
-        if let Some(old) = &old {
-            let _ = fchown(&out, Some(old.uid()), None);
+        if let Some(old_metadata) = &old_metadata {
+            let _ = fchown(&out, Some(old_metadata.uid()), None);
         }
-        install_file(out, &new, &target, text.as_bytes())
+        install_file(out, &temp_path, &target, text.as_bytes())
     };
     attempt().map_err(|source| {
-        let _ = fs::remove_file(&new);
+        let _ = fs::remove_file(&temp_path);
         NetError::File {
             what: "write",
             file: file.to_owned(),
@@ -471,7 +478,7 @@ pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), NetError> 
 }
 
 /// Encodes `der` as PEM.
-pub(crate) fn pem(label: &str, der: &[u8]) -> String {
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
     pem::encode(&pem::Pem::new(label, der))
 }
 
@@ -492,13 +499,15 @@ mod tests {
     fn certificate(name: &str, issuer: &str, last_year: i32) -> CertificateDer<'static> {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
-        let mut other = params.clone();
+        let mut issuer_params = params.clone();
         params.distinguished_name.push(DnType::CommonName, name);
-        other.distinguished_name.push(DnType::CommonName, issuer);
+        issuer_params
+            .distinguished_name
+            .push(DnType::CommonName, issuer);
         params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
-        let name = uri(ClusterId(7), Role::Client).try_into().unwrap();
+        let name = identity_uri(ClusterId(7), Role::Client).try_into().unwrap();
         params.subject_alt_names = vec![SanType::URI(name)];
-        let signed = params.signed_by(&key, &Issuer::from_params(&other, &key));
+        let signed = params.signed_by(&key, &Issuer::from_params(&issuer_params, &key));
         signed.unwrap().into()
     }
 
@@ -509,16 +518,16 @@ mod tests {
         let leaf = certificate("client", "between", 2060);
         // A renewal may leave the old certificate in the file.
         let [old, renewed] = [2020, 2050].map(|year| certificate("between", "root", year));
-        let end = |candidate| Name::of(candidate).unwrap().not_after;
+        let expiry_of = |candidate| Name::of(candidate).unwrap().not_after;
         let chain = vec![leaf.clone(), old, renewed.clone(), root.clone()];
-        let end_by = |trusted: &CertificateDer<'static>| {
+        let expiry_when_trusting = |trusted: &CertificateDer<'static>| {
             let key = PrivatePkcs8KeyDer::from(Vec::new()).into();
             let identity = Identity::new(chain.clone(), key, vec![trusted.clone()]);
             identity.unwrap().name().not_after
         };
-        assert_eq!(end_by(&root), end(&renewed));
-        assert_eq!(end_by(&other), end(&renewed));
+        assert_eq!(expiry_when_trusting(&root), expiry_of(&renewed));
+        assert_eq!(expiry_when_trusting(&other), expiry_of(&renewed));
         // Verifiers ignore the rest of the chain once they reach a trusted CA.
-        assert_eq!(end_by(&renewed), end(&leaf));
+        assert_eq!(expiry_when_trusting(&renewed), expiry_of(&leaf));
     }
 }

@@ -37,8 +37,8 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
-pub(crate) const CERTIFICATES: &[&str] = &["CERTIFICATE", "X509 CERTIFICATE"];
-pub(crate) const LISTS: &[&str] = &["X509 CRL"];
+pub(crate) const CERTIFICATE_LABELS: &[&str] = &["CERTIFICATE", "X509 CERTIFICATE"];
+pub(crate) const CRL_LABELS: &[&str] = &["X509 CRL"];
 /// Labels that are ignored in any file, because people keep everything in one.
 const IGNORED_LABELS: &[&str] = &["EC PARAMETERS", "DH PARAMETERS", "PUBLIC KEY"];
 
@@ -47,7 +47,7 @@ const IGNORED_LABELS: &[&str] = &["EC PARAMETERS", "DH PARAMETERS", "PUBLIC KEY"
 ///
 /// # Errors
 /// As [`read()`], or if the file has no wanted block or has an unsupported one.
-pub(crate) fn all(
+pub(crate) fn read_matching_blocks(
     file: &Path,
     labels: &[&str],
     description: &'static str,
@@ -59,7 +59,7 @@ pub(crate) fn all(
     let mut matching = Vec::new();
     for block in blocks {
         let label = &block.label[..];
-        let is_known = [CERTIFICATES, LISTS, IGNORED_LABELS]
+        let is_known = [CERTIFICATE_LABELS, CRL_LABELS, IGNORED_LABELS]
             .iter()
             .any(|l| l.contains(&label));
         if labels.contains(&label) {
@@ -69,7 +69,7 @@ pub(crate) fn all(
                 "a block of {label} cannot be read here, write it as {}",
                 labels[0]
             );
-            return Err(problem_at(file, block.line, problem));
+            return Err(error_at_line(file, block.line, problem));
         }
     }
     if matching.is_empty() {
@@ -87,12 +87,12 @@ pub(crate) fn all(
 ///
 /// # Errors
 /// As [`read()`].
-pub(crate) fn beside_first_certificate(file: &Path) -> Result<(String, bool), NetError> {
+pub(crate) fn blocks_except_first_certificate(file: &Path) -> Result<(String, bool), NetError> {
     let mut blocks = match read(file)? {
         Content::Der(_) => Vec::new(),
         Content::Blocks(blocks) => blocks,
     };
-    let is_certificate = |block: &Block| CERTIFICATES.contains(&&block.label[..]);
+    let is_certificate = |block: &Block| CERTIFICATE_LABELS.contains(&&block.label[..]);
     if let Some(first) = blocks.iter().position(is_certificate) {
         blocks.remove(first);
     }
@@ -101,7 +101,7 @@ pub(crate) fn beside_first_certificate(file: &Path) -> Result<(String, bool), Ne
     Ok((text.collect(), has_key))
 }
 
-pub(crate) fn problem_at(file: &Path, line: usize, problem: impl Into<String>) -> NetError {
+pub(crate) fn error_at_line(file: &Path, line: usize, problem: impl Into<String>) -> NetError {
     NetError::PemBlock {
         file: file.to_owned(),
         line,
@@ -111,13 +111,13 @@ pub(crate) fn problem_at(file: &Path, line: usize, problem: impl Into<String>) -
 
 /// Whether an optional file exists. A dangling symlink, such as one to an unmounted disk, counts as
 /// existing: its content is unreadable, not absent, and must not be skipped.
-pub(crate) fn is_there(file: &Path) -> bool {
+pub(crate) fn entry_exists(file: &Path) -> bool {
     let metadata = file.symlink_metadata();
     !metadata.is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 /// Builds the error for a file that could not be read.
-pub(crate) fn unread(file: &Path, source: io::Error) -> NetError {
+pub(crate) fn read_error(file: &Path, source: io::Error) -> NetError {
     NetError::File {
         what: "read",
         file: file.to_owned(),
@@ -137,7 +137,7 @@ pub(crate) fn unread(file: &Path, source: io::Error) -> NetError {
 /// # Errors
 /// If the file cannot be read or contains an incomplete block.
 pub(crate) fn read(file: &Path) -> Result<Content, NetError> {
-    let bytes = fs::read(file).map_err(|source| unread(file, source))?;
+    let bytes = fs::read(file).map_err(|source| read_error(file, source))?;
     // DER starts with an ASN.1 SEQUENCE tag, 0x30, which is also ASCII `0`. Tell it from text by
     // the next bytes: a long-form length, or (for small keys) a short-form length that matches the
     // file size, followed by an INTEGER tag.
@@ -149,10 +149,10 @@ pub(crate) fn read(file: &Path) -> Result<Content, NetError> {
     if is_der {
         return Ok(Content::Der(bytes));
     }
-    let blocks = blocks(&normalize(&bytes));
+    let blocks = parse_blocks(&normalize(&bytes));
     blocks
         .map(Content::Blocks)
-        .map_err(|(line, problem)| problem_at(file, line, problem))
+        .map_err(|(line, problem)| error_at_line(file, line, problem))
 }
 
 /// Decodes the text, strips byte order marks and normalizes line endings to `\n`. Comments between
@@ -166,7 +166,7 @@ fn normalize(bytes: &[u8]) -> String {
 }
 
 /// Splits text into blocks. An error holds the line number and the problem.
-fn blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
+fn parse_blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
     let mut blocks = Vec::new();
     let mut rest = text;
     let line_of = |rest: &str| text[..text.len() - rest.len()].matches('\n').count() + 1;
@@ -175,7 +175,7 @@ fn blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
             .map_err(|(after, reason)| (line_of(rest) + after, reason))?;
         let block = &rest[offset..];
         let line = line_of(block);
-        let no_end = |label: &str| {
+        let unterminated_error = |label: &str| {
             (
                 line,
                 format!("a block of {label} begins here and has no end"),
@@ -184,10 +184,12 @@ fn blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
         let (label, body) = block[BEGIN.len()..]
             .split_once(DASHES)
             .filter(|(label, _)| !label.contains('\n'))
-            .ok_or_else(|| no_end("something"))?;
-        let (body, after) = body.split_once(END).ok_or_else(|| no_end(label))?;
+            .ok_or_else(|| unterminated_error("something"))?;
+        let (body, after) = body
+            .split_once(END)
+            .ok_or_else(|| unterminated_error(label))?;
         if body.contains(BEGIN) {
-            return Err(no_end(label));
+            return Err(unterminated_error(label));
         }
         let after = after
             .strip_prefix(label)
@@ -219,8 +221,8 @@ fn check_between_blocks(text: &str) -> Result<(), (usize, String)> {
                 format!("{description}: it is `-----BEGIN CERTIFICATE-----`"),
             ));
         }
-        let is_data = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
-        if trimmed.len() >= 60 && trimmed.bytes().all(is_data) {
+        let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
+        if trimmed.len() >= 60 && trimmed.bytes().all(is_base64) {
             return Err((number, "these lines belong to no block".to_owned()));
         }
     }

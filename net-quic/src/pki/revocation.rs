@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate, X509Name};
 
 /// The close reason sent to the peer.
-pub(crate) const REVOKED: &str = "the certificate was revoked";
+pub(crate) const REVOKED_REASON: &str = "the certificate was revoked";
 
 /// Minimum length of a random serial number. Shorter ones are assumed to be sequential, so other
 /// CAs may have issued them too.
@@ -19,28 +19,32 @@ const RANDOM_SERIAL_BYTES_MIN: usize = 8;
 
 /// Revoked certificates.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Revoked(
+pub(crate) struct RevokedCertificates(
     BTreeSet<CertificateKey>,
     /// The CRLs that revoke them.
     pub(crate) Vec<CertificateRevocationListDer<'static>>,
 );
 
-impl Revoked {
+impl RevokedCertificates {
     /// Parses CRLs without checking their signatures, which TLS does at each handshake. For each
     /// certificate, TLS consults only the first CRL of its issuer.
     ///
     /// # Errors
     /// If a CRL cannot be parsed.
-    pub(crate) fn of(lists: &[CertificateRevocationListDer<'static>]) -> Result<Self, NetError> {
+    pub(crate) fn from_crls(
+        crls: &[CertificateRevocationListDer<'static>],
+    ) -> Result<Self, NetError> {
         let mut revoked = BTreeSet::new();
-        for list in lists {
-            let (_, list) = CertificateRevocationList::from_der(list).map_err(|error| {
+        for crl in crls {
+            let (_, crl) = CertificateRevocationList::from_der(crl).map_err(|error| {
                 NetError::Tls(format!("a list of revoked certificates: {error}"))
             })?;
-            let marks = list.iter_revoked_certificates();
-            revoked.extend(marks.map(|entry| certificate_key(entry.raw_serial(), list.issuer())));
+            let revoked_entries = crl.iter_revoked_certificates();
+            revoked.extend(
+                revoked_entries.map(|entry| certificate_key(entry.raw_serial(), crl.issuer())),
+            );
         }
-        Ok(Self(revoked, lists.to_vec()))
+        Ok(Self(revoked, crls.to_vec()))
     }
 
     /// Whether any of these certificates is revoked. Unparsable certificates count as not revoked.
@@ -62,51 +66,55 @@ type CertificateKey = (Vec<u8>, Vec<u8>);
 fn certificate_key(serial: &[u8], authority: &X509Name<'_>) -> CertificateKey {
     // An encoder may add leading zeros.
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
-    let number = serial[zeros..].to_vec();
-    let authority = match number.len() < RANDOM_SERIAL_BYTES_MIN {
+    let serial_number = serial[zeros..].to_vec();
+    let authority = match serial_number.len() < RANDOM_SERIAL_BYTES_MIN {
         true => authority.as_raw().to_vec(),
         false => Vec::new(),
     };
-    (number, authority)
+    (serial_number, authority)
 }
 
 /// Reads all CRLs in a PEM file, for use by `identity`.
 ///
 /// # Errors
 /// If there is none, or one would prevent a start or make handshakes fail.
-pub(crate) fn read(
+pub(crate) fn read_crls(
     file: &Path,
     identity: &Identity,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, NetError> {
-    let roots = tls::roots(identity)?;
-    let mut lists = Vec::new();
-    for (line, der) in pem_file::all(file, pem_file::LISTS, "list of revoked certificates")? {
+    let roots = tls::root_store(identity)?;
+    let mut crls = Vec::new();
+    for (line, der) in
+        pem_file::read_matching_blocks(file, pem_file::CRL_LABELS, "list of revoked certificates")?
+    {
         let der = CertificateRevocationListDer::from(der);
         let Ok(([], parsed)) = CertificateRevocationList::from_der(&der) else {
             let problem = "this is not a list of revoked certificates";
-            return Err(pem_file::problem_at(file, line, problem));
+            return Err(pem_file::error_at_line(file, line, problem));
         };
         // The TLS library has its own, stricter parser.
         let builder =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), tls::crypto());
-        let checked = match builder.with_crls([der.clone()]).build() {
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), tls::crypto_provider());
+        let check_result = match builder.with_crls([der.clone()]).build() {
             Err(VerifierBuilderError::InvalidCrl(error)) => Err(error),
             _ => check_issuer(&parsed, identity),
         };
-        checked.map_err(|error| pem_file::problem_at(file, line, diagnosis::list(&error)))?;
-        lists.push(der);
+        check_result.map_err(|error| {
+            pem_file::error_at_line(file, line, diagnosis::explain_crl_error(&error))
+        })?;
+        crls.push(der);
     }
-    Ok(lists)
+    Ok(crls)
 }
 
 /// Checks the CRL against its issuer, as TLS does in each handshake with a certificate of that
 /// issuer. A CRL of an unknown issuer passes: it may be left over from a CA that was replaced.
 fn check_issuer(
-    list: &CertificateRevocationList<'_>,
+    crl: &CertificateRevocationList<'_>,
     identity: &Identity,
 ) -> Result<(), CertRevocationListError> {
-    let algorithms = tls::crypto().signature_verification_algorithms.all;
-    let (signed, signature) = (list.tbs_cert_list.as_ref(), &list.signature_value.data);
+    let algorithms = tls::crypto_provider().signature_verification_algorithms.all;
+    let (signed_bytes, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
     let mut result = Ok(());
     for der in identity
         .trust()
@@ -116,7 +124,7 @@ fn check_issuer(
         let Ok((_, issuer)) = X509Certificate::from_der(der) else {
             continue;
         };
-        if issuer.subject().as_raw() != list.issuer().as_raw() {
+        if issuer.subject().as_raw() != crl.issuer().as_raw() {
             continue;
         }
         let key = &issuer.public_key().subject_public_key.data;
@@ -124,7 +132,11 @@ fn check_issuer(
         // TLS ignores the key usage of a trust anchor.
         let may_sign = identity.trust().contains(der)
             || !matches!(issuer.key_usage(), Ok(Some(usage)) if !usage.value.crl_sign());
-        if !algorithms.any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok()) {
+        if !algorithms.any(|algorithm| {
+            algorithm
+                .verify_signature(key, signed_bytes, signature)
+                .is_ok()
+        }) {
             // Keep looking: a renewed CA may have the same name and another key.
             result = Err(CertRevocationListError::BadSignature);
         } else if may_sign {
@@ -152,21 +164,21 @@ mod tests {
         Issuer::new(params, KeyPair::generate().unwrap())
     }
 
-    fn issue(issuer: &Authority, number: &[u8]) -> CertificateDer<'static> {
+    fn issue(issuer: &Authority, serial_number: &[u8]) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
-        params.serial_number = Some(SerialNumber::from_slice(number));
+        params.serial_number = Some(SerialNumber::from_slice(serial_number));
         let certificate = params.signed_by(&KeyPair::generate().unwrap(), issuer);
         certificate.unwrap().into()
     }
 
-    fn revoke(issuer: &Authority, number: &[u8]) -> CertificateRevocationListDer<'static> {
+    fn revoke(issuer: &Authority, serial_number: &[u8]) -> CertificateRevocationListDer<'static> {
         let params = CertificateRevocationListParams {
             this_update: date_time_ymd(2026, 1, 1),
             next_update: date_time_ymd(2027, 1, 1),
             crl_number: SerialNumber::from(1),
             issuing_distribution_point: None,
             revoked_certs: vec![RevokedCertParams {
-                serial_number: SerialNumber::from_slice(number),
+                serial_number: SerialNumber::from_slice(serial_number),
                 revocation_time: date_time_ymd(2026, 1, 1),
                 reason_code: None,
                 invalidity_date: None,
@@ -179,17 +191,17 @@ mod tests {
     /// `openssl ca` assigns sequential serials. Regression test: the new CA's third certificate was
     /// rejected because the old CA had revoked its own third.
     #[test]
-    fn authorities_that_count_their_certificates_revoke_only_their_own() {
+    fn a_sequential_serial_is_revoked_only_by_its_issuer() {
         let [old, new] = ["old", "new"].map(authority);
-        let is_revoked = |lists: &[_], certificate| {
-            let revoked = Revoked::of(lists).unwrap();
+        let is_revoked = |crls: &[_], certificate| {
+            let revoked = RevokedCertificates::from_crls(crls).unwrap();
             revoked.contains_any(&[certificate])
         };
-        let lists = [revoke(&old, &[3]), revoke(&new, &[4])];
-        assert!(is_revoked(&lists, issue(&old, &[3])));
-        assert!(is_revoked(&lists, issue(&new, &[4])));
-        assert!(!is_revoked(&lists, issue(&new, &[3])));
-        assert!(!is_revoked(&lists, issue(&old, &[4])));
+        let crls = [revoke(&old, &[3]), revoke(&new, &[4])];
+        assert!(is_revoked(&crls, issue(&old, &[3])));
+        assert!(is_revoked(&crls, issue(&new, &[4])));
+        assert!(!is_revoked(&crls, issue(&new, &[3])));
+        assert!(!is_revoked(&crls, issue(&old, &[4])));
 
         let serial = [7; 16];
         assert!(is_revoked(&[revoke(&new, &serial)], issue(&old, &serial)));

@@ -17,14 +17,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 /// The ALPN protocol of peers.
-pub(crate) const PEER: &[u8] = b"consensus/1";
+pub(crate) const PEER_ALPN: &[u8] = b"consensus/1";
 /// The ALPN protocol of clients.
-pub(crate) const CLIENT: &[u8] = b"consensus-client/1";
+pub(crate) const CLIENT_ALPN: &[u8] = b"consensus-client/1";
 /// The ALPN protocol of a node that asks whether its new certificate is accepted.
-pub(crate) const PROBE: &[u8] = b"consensus-probe/1";
+pub(crate) const PROBE_ALPN: &[u8] = b"consensus-probe/1";
 
 /// TLS 1.3 cipher suites only. All are strong enough, so the cheapest comes first.
-pub(crate) fn crypto() -> Arc<CryptoProvider> {
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     let mut provider = provider::default_provider();
     provider.cipher_suites = vec![
         provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -36,15 +36,15 @@ pub(crate) fn crypto() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-pub(crate) fn roots(identity: &Identity) -> Result<Arc<RootCertStore>, NetError> {
+pub(crate) fn root_store(identity: &Identity) -> Result<Arc<RootCertStore>, NetError> {
     let mut roots = RootCertStore::empty();
     for authority in identity.trust() {
-        roots.add(authority.clone()).map_err(tls)?;
+        roots.add(authority.clone()).map_err(tls_error)?;
     }
     Ok(Arc::new(roots))
 }
 
-fn tls(error: impl std::fmt::Display) -> NetError {
+fn tls_error(error: impl std::fmt::Display) -> NetError {
     NetError::Tls(error.to_string())
 }
 
@@ -52,56 +52,65 @@ fn tls(error: impl std::fmt::Display) -> NetError {
 pub(super) fn client_verifier(
     identity: &Identity,
 ) -> Result<Arc<dyn ClientCertVerifier>, NetError> {
-    WebPkiClientVerifier::builder_with_provider(roots(identity)?, crypto())
+    WebPkiClientVerifier::builder_with_provider(root_store(identity)?, crypto_provider())
         .with_crls(identity.revoked().to_vec())
         // During a CA rotation, one CA may have a CRL while the other has none.
         .allow_unknown_revocation_status()
         .build()
-        .map_err(tls)
+        .map_err(tls_error)
 }
 
 /// Verifies the certificates of the nodes that `identity` dials.
 pub(super) fn server_verifier(identity: &Identity) -> Result<Arc<WebPkiServerVerifier>, NetError> {
-    WebPkiServerVerifier::builder_with_provider(roots(identity)?, crypto())
+    WebPkiServerVerifier::builder_with_provider(root_store(identity)?, crypto_provider())
         .with_crls(identity.revoked().to_vec())
         .allow_unknown_revocation_status()
         .build()
-        .map_err(tls)
+        .map_err(tls_error)
 }
 
 /// Server configuration. Every dialer must present a certificate of the cluster. Early data,
 /// tickets and resumption are disabled: a resumed session restores the stored chain without
 /// verifying it, which would bypass rotation and revocation.
-pub(crate) fn server(identity: &Identity) -> Result<QuicServerConfig, NetError> {
-    let mut config = rustls::ServerConfig::builder_with_details(crypto(), Arc::new(WallClock))
-        .with_protocol_versions(&[&TLS13])
-        .map_err(tls)?
-        .with_client_cert_verifier(client_verifier(identity)?)
-        .with_single_cert(identity.chain().to_vec(), identity.key().clone_key())
-        .map_err(tls)?;
+pub(crate) fn server_config(identity: &Identity) -> Result<QuicServerConfig, NetError> {
+    let mut config =
+        rustls::ServerConfig::builder_with_details(crypto_provider(), Arc::new(WallClock))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(tls_error)?
+            .with_client_cert_verifier(client_verifier(identity)?)
+            .with_single_cert(identity.chain().to_vec(), identity.key().clone_key())
+            .map_err(tls_error)?;
     config.max_early_data_size = 0;
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.alpn_protocols = vec![PEER.to_vec(), PROBE.to_vec(), CLIENT.to_vec()];
-    QuicServerConfig::try_from(config).map_err(tls)
+    config.alpn_protocols = vec![
+        PEER_ALPN.to_vec(),
+        PROBE_ALPN.to_vec(),
+        CLIENT_ALPN.to_vec(),
+    ];
+    QuicServerConfig::try_from(config).map_err(tls_error)
 }
 
 /// Client configuration.
-pub(crate) fn client(identity: &Identity, alpn: &[u8]) -> Result<QuicClientConfig, NetError> {
-    let mut config = rustls::ClientConfig::builder_with_details(crypto(), Arc::new(WallClock))
-        .with_protocol_versions(&[&TLS13])
-        .map_err(tls)?
-        .with_webpki_verifier(server_verifier(identity)?)
-        .with_client_auth_cert(identity.chain().to_vec(), identity.key().clone_key())
-        .map_err(tls)?;
+pub(crate) fn client_config(
+    identity: &Identity,
+    alpn: &[u8],
+) -> Result<QuicClientConfig, NetError> {
+    let mut config =
+        rustls::ClientConfig::builder_with_details(crypto_provider(), Arc::new(WallClock))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(tls_error)?
+            .with_webpki_verifier(server_verifier(identity)?)
+            .with_client_auth_cert(identity.chain().to_vec(), identity.key().clone_key())
+            .map_err(tls_error)?;
     config.enable_early_data = false;
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![alpn.to_vec()];
-    if alpn == PROBE {
+    if alpn == PROBE_ALPN {
         // Release 0.1.1 would abort the handshake before it has seen the certificate.
-        config.alpn_protocols.push(CLIENT.to_vec());
+        config.alpn_protocols.push(CLIENT_ALPN.to_vec());
     }
-    QuicClientConfig::try_from(config).map_err(tls)
+    QuicClientConfig::try_from(config).map_err(tls_error)
 }
 
 /// Gives rustls and quinn the same wall clock as the rest of the node.

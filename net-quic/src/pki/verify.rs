@@ -2,8 +2,8 @@
 //! the cause, instead of rejected connections.
 
 use crate::error::{NameError, NetError};
-use crate::pki::identity::{Identity, Role, dns};
-use crate::pki::{diagnosis, revocation::Revoked, tls};
+use crate::pki::identity::{Identity, Role, dns_name};
+use crate::pki::{diagnosis, revocation::RevokedCertificates, tls};
 use rustls::{
     CertificateError, Error, InconsistentKeys,
     client::{danger::ServerCertVerifier as _, verify_server_name},
@@ -24,7 +24,7 @@ use x509_parser::{
 const RSA_BITS_MIN: usize = 2048;
 
 /// The files that an identity was loaded from.
-pub(crate) struct Files<'a> {
+pub(crate) struct IdentityFiles<'a> {
     pub(crate) certificate: &'a Path,
     pub(crate) key: &'a Path,
     pub(crate) trust: &'a Path,
@@ -34,14 +34,14 @@ pub(crate) struct Files<'a> {
 ///
 /// # Errors
 /// If no node would currently accept the identity.
-pub(crate) fn loaded(identity: &Identity, files: &Files<'_>) -> Result<(), NetError> {
-    let first = identity.chain().first().ok_or(NameError::Unparsable)?;
+pub(crate) fn check_loaded(identity: &Identity, files: &IdentityFiles<'_>) -> Result<(), NetError> {
+    let leaf = identity.chain().first().ok_or(NameError::Unparsable)?;
     let unusable = |problem| NetError::UnusableCertificate {
         file: Some(files.certificate.to_owned()),
         problem,
     };
     let key = identity.key().clone_key();
-    let key = tls::crypto().key_provider.load_private_key(key);
+    let key = tls::crypto_provider().key_provider.load_private_key(key);
     let key = key.map_err(|_| {
         NetError::Tls(format!(
             "{}: the private key is damaged or of an unsupported type: use {}",
@@ -58,10 +58,10 @@ pub(crate) fn loaded(identity: &Identity, files: &Files<'_>) -> Result<(), NetEr
                 key: files.key.to_owned(),
             });
         }
-        Err(error) => return Err(unusable(diagnosis::certificate(&error))),
+        Err(error) => return Err(unusable(diagnosis::explain_certificate_error(&error))),
     }
-    check_validity_period(first, files.certificate)?;
-    match rejection(identity)? {
+    check_validity_period(leaf, files.certificate)?;
+    match find_rejection(identity)? {
         None => Ok(()),
         Some(Rejection::Other(problem)) => Err(unusable(problem)),
         Some(Rejection::UnknownIssuer) => Err(NetError::Unsigned {
@@ -72,8 +72,8 @@ pub(crate) fn loaded(identity: &Identity, files: &Files<'_>) -> Result<(), NetEr
 }
 
 /// Implements [`Identity::verify`].
-pub(crate) fn identity(identity: &Identity) -> Result<(), NetError> {
-    let problem = match rejection(identity)? {
+pub(crate) fn check_identity(identity: &Identity) -> Result<(), NetError> {
+    let problem = match find_rejection(identity)? {
         None => return Ok(()),
         Some(Rejection::Other(problem)) => problem,
         Some(Rejection::UnknownIssuer) => {
@@ -88,12 +88,12 @@ pub(crate) fn identity(identity: &Identity) -> Result<(), NetError> {
 ///
 /// # Errors
 /// If `new` has another certificate, and peers would reject that certificate.
-pub(crate) fn replacement(current: &Identity, new: &Identity) -> Result<(), NetError> {
+pub(crate) fn check_replacement(current: &Identity, new: &Identity) -> Result<(), NetError> {
     // New CAs and revocation lists must apply even if the certificate in use has stopped working.
     if new.chain() == current.chain() {
         return Ok(());
     }
-    match rejection(new)? {
+    match find_rejection(new)? {
         // A program may give an identity the CAs of its peers only, without its own issuer.
         None | Some(Rejection::UnknownIssuer) => Ok(()),
         Some(Rejection::Other(problem)) => {
@@ -114,27 +114,27 @@ enum Rejection {
 ///
 /// # Errors
 /// If the CAs or the revocation lists cannot be used.
-fn rejection(identity: &Identity) -> Result<Option<Rejection>, NetError> {
-    let [first, others @ ..] = identity.chain() else {
+fn find_rejection(identity: &Identity) -> Result<Option<Rejection>, NetError> {
+    let [leaf, intermediates @ ..] = identity.chain() else {
         return Err(NameError::Unparsable.into());
     };
     let (name, now) = (identity.name(), tls::now());
     let mut results = Vec::new();
     // TLS consults only one list per issuer, whereas nodes apply them all.
-    if Revoked::of(identity.revoked())?.contains_any(identity.chain()) {
+    if RevokedCertificates::from_crls(identity.revoked())?.contains_any(identity.chain()) {
         results.push(Err(CertificateError::Revoked.into()));
     }
-    let as_client = tls::client_verifier(identity)?.verify_client_cert(first, others, now);
+    let as_client = tls::client_verifier(identity)?.verify_client_cert(leaf, intermediates, now);
     results.push(as_client.map(drop));
     if let Role::Node(node) = name.role {
-        let server = ServerName::try_from(dns(name.cluster, node));
-        let server = server.map_err(|error| NetError::Tls(error.to_string()))?;
+        let server_name = ServerName::try_from(dns_name(name.cluster, node));
+        let server_name = server_name.map_err(|error| NetError::Tls(error.to_string()))?;
         let verifier = tls::server_verifier(identity)?;
-        let as_server = verifier.verify_server_cert(first, others, &server, &[], now);
+        let as_server = verifier.verify_server_cert(leaf, intermediates, &server_name, &[], now);
         results.push(as_server.map(drop));
         // The verifier checks the name only once it has found the issuer.
-        let parsed = ParsedCertificate::try_from(first);
-        results.push(parsed.and_then(|parsed| verify_server_name(&parsed, &server)));
+        let parsed = ParsedCertificate::try_from(leaf);
+        results.push(parsed.and_then(|parsed| verify_server_name(&parsed, &server_name)));
     }
     let mut rejection = None;
     for error in results.into_iter().filter_map(Result::err) {
@@ -151,7 +151,7 @@ fn rejection(identity: &Identity) -> Result<Option<Rejection>, NetError> {
                 rejection = Some(Rejection::UnknownIssuer);
                 continue;
             }
-            error => diagnosis::certificate(&error),
+            error => diagnosis::explain_certificate_error(&error),
         };
         return Ok(Some(Rejection::Other(problem)));
     }
@@ -181,27 +181,27 @@ fn check_validity_period(certificate: &CertificateDer<'_>, file: &Path) -> Resul
     }
     Err(NetError::NotValidNow {
         file: file.to_owned(),
-        from: minute(validity.not_before),
-        until: minute(validity.not_after),
-        now: minute(now),
+        from: format_asn1_time(validity.not_before),
+        until: format_asn1_time(validity.not_after),
+        now: format_asn1_time(now),
     })
 }
 
 /// Formats the date of `time`.
-pub(crate) fn day_of(time: SystemTime) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let seconds = i64::try_from(since.as_secs()).unwrap_or(0);
-    ASN1Time::from_timestamp(seconds).map_or_else(|_| format!("second {seconds}"), day)
+pub(crate) fn format_date(time: SystemTime) -> String {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let seconds = i64::try_from(since_epoch.as_secs()).unwrap_or(0);
+    ASN1Time::from_timestamp(seconds).map_or_else(|_| format!("second {seconds}"), format_asn1_date)
 }
 
 /// Formats a time to the minute, to tell apart times on the same day: 2026-12-31 18:10 UTC.
-fn minute(time: ASN1Time) -> String {
+fn format_asn1_time(time: ASN1Time) -> String {
     let time = time.to_datetime();
     let (hour, minute) = (time.hour(), time.minute());
     format!("{} {hour:02}:{minute:02} UTC", time.date())
 }
 
 /// Formats a date as 2026-12-31.
-fn day(time: ASN1Time) -> String {
+fn format_asn1_date(time: ASN1Time) -> String {
     time.to_datetime().date().to_string()
 }

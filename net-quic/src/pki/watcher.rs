@@ -12,11 +12,11 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 /// valid.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
-type Paths = dyn Fn() -> Vec<PathBuf> + Send + Sync;
+type ListPaths = dyn Fn() -> Vec<PathBuf> + Send + Sync;
 
 /// Reads consistent versions of identity files, and schedules the retry of a failed reload.
 pub struct IdentityWatcher {
-    paths: Arc<Paths>,
+    paths: Arc<ListPaths>,
     /// The files that the paths resolved to when they were last read.
     targets: Vec<Option<PathBuf>>,
     /// `None` if the last reload succeeded.
@@ -41,22 +41,22 @@ impl IdentityWatcher {
 
     /// Takes the current links as read, for a caller that is about to read the files itself. Blocks.
     pub fn mark_read(&mut self) {
-        self.targets = resolve(&*self.paths);
+        self.targets = resolve_symlinks(&*self.paths);
     }
 
     /// Whether a symbolic link was swapped since the files were last read.
     pub async fn is_relinked(&self) -> bool {
         let paths = Arc::clone(&self.paths);
-        blocking(move || resolve(&*paths)).await != self.targets
+        blocking(move || resolve_symlinks(&*paths)).await != self.targets
     }
 
     /// Runs `read` on a blocking thread, and again if a link was swapped meanwhile.
     pub async fn read<T: Send + 'static>(&mut self, read: impl Fn() -> T + Send + 'static) -> T {
         let paths = Arc::clone(&self.paths);
         let read_one_version = move || loop {
-            let (before, contents) = (resolve(&*paths), read());
-            if resolve(&*paths) == before {
-                return (before, contents);
+            let (targets_before, contents) = (resolve_symlinks(&*paths), read());
+            if resolve_symlinks(&*paths) == targets_before {
+                return (targets_before, contents);
             }
         };
         let (targets, contents) = blocking(read_one_version).await;
@@ -84,7 +84,7 @@ impl IdentityWatcher {
     }
 }
 
-fn resolve(paths: &Paths) -> Vec<Option<PathBuf>> {
+fn resolve_symlinks(paths: &ListPaths) -> Vec<Option<PathBuf>> {
     let target = |path| fs::canonicalize(path).ok();
     paths().into_iter().map(target).collect()
 }

@@ -3,7 +3,7 @@
 use super::{
     HostSurvivor, RecoveryError, RegisterSurvivors, Survivor,
     existing::TempDirectory,
-    failed, group_dir,
+    group_dir, map_io_error,
     seed::{self, SeedData},
     with_state,
 };
@@ -11,7 +11,7 @@ use crate::{
     ClusterDir,
     backup::{Backup, GroupsBackup},
     naming,
-    node::{GROUP, LogProtocol},
+    node::{GROUP_ZERO, LogProtocol},
 };
 use consensus_core::{
     DiskId, Index, NodeId, StateMachine,
@@ -86,12 +86,12 @@ impl<'a> RecoveryOptions<'a> {
         mut self,
         mut open: impl FnMut(&Survivor) -> io::Result<Option<S>> + 'a,
     ) -> Self {
-        self.seed_from_state = Some(Box::new(move |survivor, after, draft| {
+        self.seed_from_state = Some(Box::new(move |survivor, recovered_through, temp_dir| {
             let dir = group_dir(survivor.dir(), survivor.group());
-            let state = open(survivor).map_err(failed("opening the state of", &dir))?;
-            let state = state.filter(|state| Some(state.applied()) > after);
+            let state = open(survivor).map_err(map_io_error("opening the state of", &dir))?;
+            let state = state.filter(|state| Some(state.applied()) > recovered_through);
             state
-                .map(|state| with_state::seed_data::<A, S>(survivor, state, draft))
+                .map(|state| with_state::seed_data::<A, S>(survivor, state, temp_dir))
                 .transpose()
         }));
         self
@@ -109,7 +109,7 @@ impl<'a> RecoveryOptions<'a> {
     fn seed_data(
         &mut self,
         survivors: &[Survivor],
-        draft: &Path,
+        temp_dir: &Path,
     ) -> Result<SeedData, RecoveryError> {
         let best = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
         let origin = |survivor: &Survivor| (survivor.cluster(), survivor.group());
@@ -121,11 +121,11 @@ impl<'a> RecoveryOptions<'a> {
             return best.seed_data();
         };
         let mut seed_data =
-            seed_from_state(best, None, draft)?.map_or_else(|| best.seed_data(), Ok)?;
+            seed_from_state(best, None, temp_dir)?.map_or_else(|| best.seed_data(), Ok)?;
         // A node whose log is full keeps applying, so the shortest log may have the newest state.
         for other in survivors.iter().filter(|other| !std::ptr::eq(*other, best)) {
-            let last = Some(seed_data.history.last());
-            seed_data = seed_from_state(other, last, draft)?.unwrap_or(seed_data);
+            let last_index = Some(seed_data.history.last());
+            seed_data = seed_from_state(other, last_index, temp_dir)?.unwrap_or(seed_data);
         }
         Ok(seed_data)
     }
@@ -150,9 +150,9 @@ pub fn create_cluster<A: Runnable>(
         return Err(RecoveryError::Exists(dir.to_owned()));
     }
     // Holds the snapshots that are taken of states on disk.
-    let draft = TempDirectory(naming::unfinished(dir));
+    let temp_dir = TempDirectory(naming::temporary_path(dir));
     let groups = match source {
-        Source::Backup(backup) => vec![SeedData::of_backup::<A>(GROUP, backup)],
+        Source::Backup(backup) => vec![SeedData::of_backup::<A>(GROUP_ZERO, backup)],
         Source::GroupsBackup(backup) => {
             let groups = backup.groups().iter();
             groups
@@ -162,13 +162,13 @@ pub fn create_cluster<A: Runnable>(
         Source::Survivors(survivors) => {
             let mut survivors = survivors.to_vec();
             Survivor::share_session_limit(&mut survivors);
-            let mut seed_data = options.seed_data(&survivors, &draft.0)?;
-            seed_data.group = GROUP;
+            let mut seed_data = options.seed_data(&survivors, &temp_dir.0)?;
+            seed_data.group = GROUP_ZERO;
             vec![seed_data]
         }
         Source::Hosts(hosts) => {
-            let groups = HostSurvivor::by_group(hosts)?.into_iter();
-            let groups = groups.map(|survivors| options.seed_data(&survivors, &draft.0));
+            let groups = HostSurvivor::survivors_by_group(hosts)?.into_iter();
+            let groups = groups.map(|survivors| options.seed_data(&survivors, &temp_dir.0));
             groups.collect::<Result<_, _>>()?
         }
         Source::Registers(survivors) if survivors.is_quorum() || options.allows_minority => {
@@ -177,7 +177,7 @@ pub fn create_cluster<A: Runnable>(
         Source::Registers(_) => return Err(RecoveryError::NoQuorum),
     };
     let never_cancelled = AtomicBool::new(false);
-    write::<A>(
+    write_cluster::<A>(
         options.cancelled.unwrap_or(&never_cancelled),
         groups,
         dir,
@@ -185,8 +185,8 @@ pub fn create_cluster<A: Runnable>(
     )
 }
 
-fn write<A: Runnable>(
-    stopped: &AtomicBool,
+fn write_cluster<A: Runnable>(
+    cancelled: &AtomicBool,
     mut groups: Vec<SeedData>,
     dir: &Path,
     addresses: &[SocketAddr],
@@ -210,10 +210,10 @@ fn write<A: Runnable>(
     for group in &mut groups {
         group.history = std::mem::take(&mut group.history).founded_by(&members);
     }
-    let cluster = ClusterDir::at(dir, addresses);
+    let cluster = ClusterDir::from_path(dir, addresses);
     let is_new = cluster.create(|staging| {
         for node in nodes {
-            seed::seed::<A>(stopped, &staging.data(node), &groups)?;
+            seed::seed_directory::<A>(cancelled, &staging.data(node), &groups)?;
         }
         Ok::<_, RecoveryError>(())
     })?;

@@ -62,8 +62,8 @@ pub fn bootstrap_with<A: LogProtocol, S: StateMachine + 'static>(
     if applied > Index::ZERO {
         return Err(RecoveryError::HasLog(applied));
     }
-    let draft = TempDirectory(naming::unfinished(dir));
-    let backup = write_snapshot::<A, S>(state, &draft.0)?;
+    let temp_dir = TempDirectory(naming::temporary_path(dir));
+    let backup = write_snapshot::<A, S>(state, &temp_dir.0)?;
     create_cluster::<A>(
         Source::Backup(&backup),
         dir,
@@ -82,7 +82,7 @@ impl Drop for TempDirectory {
 }
 
 /// The first log index, which the initial state covers.
-const FIRST: Index = Index(1);
+const FIRST_INDEX: Index = Index(1);
 
 /// Wraps a state so that it reports the first entry as applied. An on-disk state machine is then
 /// not reset to this state when its node restarts.
@@ -94,7 +94,7 @@ impl<S: StateMachine> StateMachine for InitialState<S> {
     }
 
     fn applied(&self) -> Index {
-        FIRST
+        FIRST_INDEX
     }
 
     fn application_name(&self) -> &'static str {
@@ -121,25 +121,25 @@ fn write_snapshot<A: LogProtocol, S: StateMachine + 'static>(
     let mut service = LogService::new(NodeId(1), InitialState(state), Limits::default());
     // A node without data requests the first entry, and is sent the snapshot only if the snapshot
     // covers that entry. So apply a no-op there.
-    let mut no_commands = Commands::default();
-    no_commands.push(b"");
-    let first = no_commands.place(Place {
-        first: FIRST,
+    let mut noop_commands = Commands::default();
+    noop_commands.push(b"");
+    let first_entry = noop_commands.place(Place {
+        first: FIRST_INDEX,
         epoch,
         previous: Epoch::ZERO,
         kind: EntryKind::Noop,
     });
-    let (committed, mut out) = (Event::Committed(first), Outbox::default());
+    let (committed, mut out) = (Event::Committed(first_entry), Outbox::default());
     Service::<A>::event(&mut service, Time::ZERO, committed, &mut out);
     let manifest = Manifest {
         id: SnapshotId(1),
-        index: FIRST,
+        index: FIRST_INDEX,
         epoch,
         members: Membership::default(),
         coming: Vec::new(),
         size: 0,
     };
     let store = SnapshotStore::open(Arc::new(RealFileSystem), directory, ClusterId::default())?;
-    let saved = store.keep(&manifest, service.frozen())?;
-    Ok(Backup::in_folder(directory, &saved)?)
+    let saved_manifest = store.keep(&manifest, service.frozen())?;
+    Ok(Backup::in_folder(directory, &saved_manifest)?)
 }

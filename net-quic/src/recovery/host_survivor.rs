@@ -1,12 +1,12 @@
 //! Reads a surviving node with many groups, and picks the best survivor of each group.
 
 use super::{
-    GROUPS, RecoveryError, Survivor, failed, group_dir,
-    stopped_node::{StoppedNode, read_founding},
+    GROUPS_DIR, RecoveryError, Survivor, group_dir, map_io_error,
+    stopped_node::{StoppedNode, read_bootstrap_record},
 };
 use crate::{
     backup::Backup,
-    node::{GROUP, SNAPSHOTS},
+    node::{GROUP_ZERO, SNAPSHOTS_DIR},
 };
 use consensus_core::{ClusterId, GroupId, Index, Lsn, NodeId, runtime::Runnable};
 use std::{
@@ -49,17 +49,17 @@ impl HostSurvivor {
     }
 
     fn read_log<A: Runnable>(dir: &Path, may_be_damaged: bool) -> Result<Self, RecoveryError> {
-        let mut stopped = StoppedNode::open(dir)?;
+        let mut stopped_node = StoppedNode::open(dir)?;
         let mut damage = Vec::new();
-        if let Some(problem) = stopped.log.problem.take() {
+        if let Some(problem) = stopped_node.log.problem.take() {
             if !may_be_damaged {
                 return Err(problem.into());
             }
             damage.push(problem.to_string());
         }
         let is_damaged = !damage.is_empty();
-        let candidates = candidates(&stopped)?;
-        let mut records = match stopped.records(candidates.clone(), is_damaged) {
+        let candidates = candidate_groups(&stopped_node)?;
+        let mut records = match stopped_node.read_records(candidates.clone(), is_damaged) {
             // No prefix of the log is intact, so only snapshots are left.
             Err(_) if is_damaged => BTreeMap::new(),
             records => records?,
@@ -67,9 +67,9 @@ impl HostSurvivor {
         let mut groups = BTreeMap::new();
         for group in candidates {
             let directory = group_dir(dir, group);
-            let bootstrap_record = read_founding(&directory)?;
+            let bootstrap_record = read_bootstrap_record(&directory)?;
             let records = records.remove(&group).unwrap_or_default();
-            let newest_snapshot = || Backup::newest_in(&directory.join(SNAPSHOTS));
+            let newest_snapshot = || Backup::newest_in(&directory.join(SNAPSHOTS_DIR));
             // A removed replica leaves a file without a protocol. If that file is unreadable too,
             // only the group's data shows whether it exists.
             let has_replica = bootstrap_record.protocol.is_some()
@@ -79,9 +79,14 @@ impl HostSurvivor {
                 continue;
             }
             let is_lost = bootstrap_record.protocol.is_none() && records.is_empty();
-            let logged =
-                Survivor::of_records::<A>(&stopped, group, bootstrap_record, records, is_damaged);
-            let logged = match logged {
+            let log_survivor = Survivor::of_records::<A>(
+                &stopped_node,
+                group,
+                bootstrap_record,
+                records,
+                is_damaged,
+            );
+            let log_survivor = match log_survivor {
                 Ok(survivor) if !is_damaged && !is_lost => {
                     groups.insert(group, Some(survivor));
                     continue;
@@ -96,17 +101,18 @@ impl HostSurvivor {
                 Err(error) => return Err(error),
             };
             let is_covered = |snapshot: &Backup| {
-                let logged = logged.as_ref();
-                logged.is_some_and(|logged| logged.covers(snapshot.manifest()))
+                let log_survivor = log_survivor.as_ref();
+                log_survivor.is_some_and(|log_survivor| log_survivor.covers(snapshot.manifest()))
             };
             let snapshot = newest_snapshot().filter(|snapshot| !is_covered(snapshot));
-            let snapshot = snapshot.map(|backup| Survivor::of_snapshot(&stopped, group, backup));
-            groups.insert(group, snapshot.or(logged));
+            let snapshot =
+                snapshot.map(|backup| Survivor::of_snapshot(&stopped_node, group, backup));
+            groups.insert(group, snapshot.or(log_survivor));
         }
         Ok(Self {
             dir: dir.to_owned(),
-            cluster: stopped.log.cluster,
-            node: stopped.log.node,
+            cluster: stopped_node.log.cluster,
+            node: stopped_node.log.node,
             groups,
             damage,
         })
@@ -120,7 +126,7 @@ impl HostSurvivor {
     /// If the hosts belong to different clusters or have no group, or if no replica of some group
     /// is intact.
     pub fn best(hosts: &[Self]) -> Result<Vec<Survivor>, RecoveryError> {
-        let groups = Self::by_group(hosts)?;
+        let groups = Self::survivors_by_group(hosts)?;
         let best = groups
             .iter()
             .filter_map(|survivors| Survivor::best(survivors));
@@ -128,7 +134,7 @@ impl HostSurvivor {
     }
 
     /// The survivors of each group, at least one. Fails like [`best`](Self::best).
-    pub(super) fn by_group(hosts: &[Self]) -> Result<Vec<Vec<Survivor>>, RecoveryError> {
+    pub(super) fn survivors_by_group(hosts: &[Self]) -> Result<Vec<Vec<Survivor>>, RecoveryError> {
         if let Some(other) = hosts.iter().find(|host| host.cluster != hosts[0].cluster) {
             let dirs = [hosts[0].dir.clone(), other.dir.clone()];
             return Err(RecoveryError::DifferentClusters(dirs));
@@ -171,19 +177,21 @@ impl HostSurvivor {
 
 /// Group 0, and the groups that have log records or a directory. A copy may lack the directories,
 /// and a damaged log the records.
-fn candidates(StoppedNode { log, .. }: &StoppedNode) -> Result<BTreeSet<GroupId>, RecoveryError> {
-    let logged = log
+fn candidate_groups(
+    StoppedNode { log, .. }: &StoppedNode,
+) -> Result<BTreeSet<GroupId>, RecoveryError> {
+    let logged_groups = log
         .segments
         .iter()
         .flat_map(|segment| segment.records.keys());
-    let mut groups: BTreeSet<_> = logged.copied().chain([GROUP]).collect();
-    let dir = log.dir.join(GROUPS);
+    let mut groups: BTreeSet<_> = logged_groups.copied().chain([GROUP_ZERO]).collect();
+    let dir = log.dir.join(GROUPS_DIR);
     let entries = match fs::read_dir(&dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(groups),
-        entries => entries.map_err(failed("listing", &dir))?,
+        entries => entries.map_err(map_io_error("listing", &dir))?,
     };
     for entry in entries {
-        let name = entry.map_err(failed("listing", &dir))?.file_name();
+        let name = entry.map_err(map_io_error("listing", &dir))?.file_name();
         groups.extend(
             name.to_str()
                 .and_then(|name| name.parse().ok())

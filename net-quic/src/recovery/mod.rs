@@ -45,7 +45,7 @@ pub use host_survivor::HostSurvivor;
 pub use registers::RegisterSurvivors;
 pub use survivor::Survivor;
 
-use crate::{backup::SnapshotError, cluster_dir::ClusterDirError, node::GROUP};
+use crate::{backup::SnapshotError, cluster_dir::ClusterDirError, node::GROUP_ZERO};
 use consensus_core::{GroupId, Index, storage::wal::OpenError};
 use std::{
     io,
@@ -53,7 +53,7 @@ use std::{
 };
 
 /// The subdirectory of a host's data directory that holds all groups except group 0.
-const GROUPS: &str = "groups";
+const GROUPS_DIR: &str = "groups";
 
 /// Why recovery failed. No cluster was created, and the old one is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -173,15 +173,15 @@ pub enum RecoveryError {
     NoQuorum,
 }
 
-/// The directory of `group` within the data directory `data`.
-fn group_dir(data: &Path, group: GroupId) -> PathBuf {
+/// The directory of `group` within the data directory `data_dir`.
+fn group_dir(data_dir: &Path, group: GroupId) -> PathBuf {
     match group {
-        GROUP => data.to_owned(),
-        _ => data.join(GROUPS).join(group.0.to_string()),
+        GROUP_ZERO => data_dir.to_owned(),
+        _ => data_dir.join(GROUPS_DIR).join(group.0.to_string()),
     }
 }
 
-fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
+fn map_io_error(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
     let file = file.to_owned();
     move |source| RecoveryError::Io {
         operation,

@@ -3,9 +3,9 @@
 use super::{
     RecoveryError,
     seed::SeedData,
-    stopped_node::{StoppedNode, read_founding},
+    stopped_node::{StoppedNode, read_bootstrap_record},
 };
-use crate::node::{GROUP, check_not_old_copy, other_groups, permanent};
+use crate::node::{GROUP_ZERO, check_not_old_copy, other_groups, permanent};
 use bytes::Bytes;
 use consensus_core::{
     Boot, DecodeError, Members, NodeId, Wire as _,
@@ -31,7 +31,7 @@ pub struct RegisterSurvivors {
     dir: PathBuf,
     protocol: &'static str,
     records: Vec<Bytes>,
-    intact: BTreeSet<NodeId>,
+    intact_nodes: BTreeSet<NodeId>,
     quorum: Option<usize>,
     warnings: Vec<String>,
 }
@@ -49,27 +49,28 @@ impl RegisterSurvivors {
         options: &A::Options,
     ) -> Result<Self, RecoveryError> {
         // All are locked at once: a quorum proves nothing if one node could accept more meanwhile.
-        let open = |dir: &PathBuf| Ok((StoppedNode::open(dir)?, read_founding(dir)?));
+        let open = |dir: &PathBuf| Ok((StoppedNode::open(dir)?, read_bootstrap_record(dir)?));
         let nodes: Vec<_> = dirs
             .iter()
             .map(open)
             .collect::<Result<_, RecoveryError>>()?;
-        let first = &nodes.first().ok_or(RecoveryError::NoGroups)?.0.log;
-        let (mut acceptors, mut intact, mut warnings) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let first_log = &nodes.first().ok_or(RecoveryError::NoGroups)?.0.log;
+        let (mut acceptors, mut intact_nodes, mut warnings) =
+            (Vec::new(), BTreeSet::new(), Vec::new());
         for (node, bootstrap_record) in &nodes {
             let log = &node.log;
-            if log.cluster != first.cluster {
+            if log.cluster != first_log.cluster {
                 return Err(RecoveryError::DifferentClusters([
-                    first.dir.clone(),
+                    first_log.dir.clone(),
                     log.dir.clone(),
                 ]));
             }
             acceptors.push(read_acceptor::<A>(node, bootstrap_record)?);
-            if let Some(reason) = missing_writes(node, &nodes) {
+            if let Some(reason) = possible_loss_reason(node, &nodes) {
                 let dir = log.dir.display();
                 warnings.push(format!("{dir} does not count towards the quorum: {reason}"));
             } else {
-                intact.insert(log.node);
+                intact_nodes.insert(log.node);
             }
         }
         let members =
@@ -79,17 +80,20 @@ impl RegisterSurvivors {
                     Founders::Nodes(members) => Some(members.len()),
                     Founders::Unknown | Founders::InLog => None,
                 });
-        let stored: Vec<_> = dirs
+        let stored_settings: Vec<_> = dirs
             .iter()
             .map(|dir| permanent::read(&RealFileSystem, dir))
             .collect();
         // Unreadable settings are unknown. Only those that were never stored are assumed.
-        let settings = if stored.iter().all(|settings| matches!(settings, Ok(None))) {
-            let assumed = A::cluster_settings(options).into_iter();
-            let assumed: Vec<_> = assumed
+        let settings = if stored_settings
+            .iter()
+            .all(|settings| matches!(settings, Ok(None)))
+        {
+            let assumed_settings = A::cluster_settings(options).into_iter();
+            let assumed_settings: Vec<_> = assumed_settings
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect();
-            let assignments: Vec<_> = assumed
+            let assignments: Vec<_> = assumed_settings
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
                 .collect();
@@ -97,13 +101,13 @@ impl RegisterSurvivors {
                 "no directory records the quorum sizes; assuming {}",
                 assignments.join(", ")
             ));
-            Some(assumed.into_iter().collect())
+            Some(assumed_settings.into_iter().collect())
         } else {
-            stored.into_iter().flatten().flatten().next()
+            stored_settings.into_iter().flatten().flatten().next()
         };
         let records = A::merge(&acceptors).map_err(|key| {
             let reason = format!("the nodes hold different values of key {key:?} under one ballot");
-            invalid(&first.dir, reason)
+            invalid_records_error(&first_log.dir, reason)
         })?;
         let encode = |record: &A::Record| {
             let mut bytes = Vec::new();
@@ -111,10 +115,10 @@ impl RegisterSurvivors {
             bytes.into()
         };
         Ok(Self {
-            dir: first.dir.clone(),
+            dir: first_log.dir.clone(),
             protocol: A::NAME,
             records: records.iter().map(encode).collect(),
-            intact,
+            intact_nodes,
             quorum: members
                 .zip(settings)
                 .and_then(|(members, settings)| A::recovery_quorum(members, &settings)),
@@ -137,7 +141,7 @@ impl RegisterSurvivors {
     /// The number of different nodes that count towards the quorum.
     #[must_use]
     pub fn intact(&self) -> usize {
-        self.intact.len()
+        self.intact_nodes.len()
     }
 
     /// The number of keys that have a value.
@@ -155,12 +159,12 @@ impl RegisterSurvivors {
     pub(super) fn seed_data<A: Runnable>(&self) -> Result<SeedData, RecoveryError> {
         check_protocol::<A>(&self.dir, self.protocol)?;
         Ok(SeedData {
-            group: GROUP,
+            group: GROUP_ZERO,
             history: History::default(),
             snapshot: None,
             sessions_max: None,
-            registers: Some(self.records.clone()),
-            application: crate::node::stored_application(&self.dir, GROUP)
+            register_records: Some(self.records.clone()),
+            application: crate::node::stored_application(&self.dir, GROUP_ZERO)
                 .ok()
                 .flatten(),
         })
@@ -168,7 +172,10 @@ impl RegisterSurvivors {
 }
 
 /// Why `node` may lack values that it has accepted, if there is a reason.
-fn missing_writes(node: &StoppedNode, all: &[(StoppedNode, Founding)]) -> Option<String> {
+fn possible_loss_reason(
+    node: &StoppedNode,
+    all_nodes: &[(StoppedNode, Founding)],
+) -> Option<String> {
     let log = &node.log;
     if let Some(problem) = &log.problem {
         return Some(problem.to_string());
@@ -176,11 +183,11 @@ fn missing_writes(node: &StoppedNode, all: &[(StoppedNode, Founding)]) -> Option
     if let Err(error) = check_not_old_copy(&log.dir) {
         return Some(crate::explain(&error));
     }
-    let mut recorded = all
+    let mut recorded_disks = all_nodes
         .iter()
         .filter_map(|(_, bootstrap_record)| bootstrap_record.disks.get(&log.node));
-    let original = recorded.find(|disk| **disk != log.disk)?;
-    Some(format!("node {} had disk {original}", log.node))
+    let original_disk = recorded_disks.find(|disk| **disk != log.disk)?;
+    Some(format!("node {} had disk {original_disk}", log.node))
 }
 
 fn read_acceptor<A: Runnable>(
@@ -189,27 +196,27 @@ fn read_acceptor<A: Runnable>(
 ) -> Result<A, RecoveryError> {
     let (log, dir) = (&node.log, &node.log.dir);
     check_protocol::<A>(dir, bootstrap_record.protocol.as_deref().unwrap_or(A::NAME))?;
-    let groups = other_groups(log).map_err(|error| invalid(dir, error))?;
+    let groups = other_groups(log).map_err(|error| invalid_records_error(dir, error))?;
     if !groups.is_empty() {
-        return Err(invalid(
+        return Err(invalid_records_error(
             dir,
             "it has several groups, and registers are recovered only from single-group nodes",
         ));
     }
     let is_damaged = log.problem.is_some();
-    let records = match node.records([GROUP].into(), is_damaged) {
+    let records = match node.read_records([GROUP_ZERO].into(), is_damaged) {
         // No prefix of the log is intact.
         Err(_) if is_damaged => Vec::new(),
-        records => records?.remove(&GROUP).unwrap_or_default(),
+        records => records?.remove(&GROUP_ZERO).unwrap_or_default(),
     };
     let decode = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
     let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode).collect();
-    let records = records.map_err(|error| invalid(dir, error))?;
+    let records = records.map_err(|error| invalid_records_error(dir, error))?;
     // An acceptor's state depends on neither the members nor the options.
-    let members = Members::new([log.node]).map_err(|error| invalid(dir, error))?;
+    let members = Members::new([log.node]).map_err(|error| invalid_records_error(dir, error))?;
     let config = A::config(&A::Options::default(), &members, log.node);
-    let config = config.map_err(|error| invalid(dir, error))?;
-    A::recover(config, Boot::OFFLINE, records).map_err(|error| invalid(dir, error))
+    let config = config.map_err(|error| invalid_records_error(dir, error))?;
+    A::recover(config, Boot::OFFLINE, records).map_err(|error| invalid_records_error(dir, error))
 }
 
 fn check_protocol<A: Runnable>(dir: &Path, stored_protocol: &str) -> Result<(), RecoveryError> {
@@ -223,7 +230,7 @@ fn check_protocol<A: Runnable>(dir: &Path, stored_protocol: &str) -> Result<(), 
     }
 }
 
-fn invalid(dir: &Path, reason: impl ToString) -> RecoveryError {
+fn invalid_records_error(dir: &Path, reason: impl ToString) -> RecoveryError {
     RecoveryError::Records {
         dir: dir.to_owned(),
         reason: reason.to_string(),

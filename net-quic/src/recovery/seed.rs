@@ -1,10 +1,10 @@
 //! Writes the initial snapshots and log into a formatted data directory.
 
-use super::{GROUPS, RecoveryError, failed, group_dir};
+use super::{GROUPS_DIR, RecoveryError, group_dir, map_io_error};
 use crate::{
     backup::Backup,
     naming,
-    node::{GROUP, SNAPSHOTS, application, disk_state, session_limit},
+    node::{GROUP_ZERO, SNAPSHOTS_DIR, application, disk_state, session_limit},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -30,7 +30,7 @@ use std::{
 };
 
 /// Bytes of records per WAL append.
-const BATCH: usize = 8 << 20;
+const BATCH_BYTES: usize = 8 << 20;
 
 /// The initial state of a new group.
 pub(super) struct SeedData {
@@ -41,7 +41,7 @@ pub(super) struct SeedData {
     /// it.
     pub(super) sessions_max: Option<usize>,
     /// The encoded records of a register protocol, which has no `history`.
-    pub(super) registers: Option<Vec<Bytes>>,
+    pub(super) register_records: Option<Vec<Bytes>>,
     /// The application, if the old data directory records it. A snapshot also contains it.
     pub(super) application: Option<String>,
 }
@@ -55,7 +55,7 @@ impl SeedData {
             history: History::of_snapshot(manifest),
             snapshot: Some(backup.clone()),
             sessions_max: None,
-            registers: None,
+            register_records: None,
             application: None,
         }
     }
@@ -70,41 +70,48 @@ impl SeedData {
     }
 }
 
-/// Writes `groups` into `data`, a directory of a new [`ClusterDir`](crate::ClusterDir) on which no
-/// node has run. Returns early once `stopped` is true.
-pub(super) fn seed<A: Runnable>(
-    stopped: &AtomicBool,
-    data: &Path,
+/// Writes `groups` into `data_dir`, a directory of a new [`ClusterDir`](crate::ClusterDir) on which no
+/// node has run. Returns early once `cancelled` is true.
+pub(super) fn seed_directory<A: Runnable>(
+    cancelled: &AtomicBool,
+    data_dir: &Path,
     groups: &[SeedData],
 ) -> Result<(), RecoveryError> {
     let files = RealFileSystem;
-    let (identity, _) = wal::whose(data)?;
+    let (identity, _) = wal::whose(data_dir)?;
     // The file names the initial members and their disks, which are the same for every group.
-    let mut bootstrap_record = Founding::read(&files, data)?.unwrap_or_default();
+    let mut bootstrap_record = Founding::read(&files, data_dir)?.unwrap_or_default();
     bootstrap_record.protocol = Some(A::NAME.to_owned());
-    let progress = Progress::default();
-    let mut opened = Wal::open(data, identity, wal::Options::default(), progress.clone())?;
+    let progress = WalProgress::default();
+    let mut opened_wal = Wal::open(
+        data_dir,
+        identity,
+        wal::Options::default(),
+        progress.clone(),
+    )?;
     let mut last_lsns = Vec::new();
     for seed_data in groups {
-        let (group, dir) = (seed_data.group, group_dir(data, seed_data.group));
-        if group != GROUP {
-            for dir in [&data.join(GROUPS), &dir] {
-                let created = files.create_dir(dir).and_then(|()| naming::sync_name(dir));
-                created.map_err(failed("creating", dir))?;
+        let (group, dir) = (seed_data.group, group_dir(data_dir, seed_data.group));
+        if group != GROUP_ZERO {
+            for dir in [&data_dir.join(GROUPS_DIR), &dir] {
+                let create_result = files
+                    .create_dir(dir)
+                    .and_then(|()| naming::sync_parent_dir(dir));
+                create_result.map_err(map_io_error("creating", dir))?;
             }
         }
-        let history = copy_snapshot(stopped, &dir, identity.cluster, seed_data)?;
-        let mut batch = Append::new(group, opened.durable(group).next());
+        let history = copy_snapshot(cancelled, &dir, identity.cluster, seed_data)?;
+        let mut batch = Append::new(group, opened_wal.durable(group).next());
         let mut push = |encode: &dyn Fn(&mut Vec<u8>)| {
-            if batch.bytes.len() >= BATCH {
+            if batch.bytes.len() >= BATCH_BYTES {
                 let next = Append::new(group, batch.last().next());
-                opened
+                opened_wal
                     .wal
-                    .append(forced(std::mem::replace(&mut batch, next)));
+                    .append(into_forced(std::mem::replace(&mut batch, next)));
             }
             batch.push(encode);
         };
-        if let Some(records) = &seed_data.registers {
+        if let Some(records) = &seed_data.register_records {
             for record in records {
                 push(&|out| out.extend_from_slice(record));
             }
@@ -114,32 +121,35 @@ pub(super) fn seed<A: Runnable>(
             }
         }
         last_lsns.push((group, batch.last()));
-        opened.wal.append(forced(batch));
+        opened_wal.wal.append(into_forced(batch));
         if let Some(sessions_max) = seed_data.sessions_max {
-            let written = session_limit::write(&files, &dir, sessions_max);
-            written.map_err(failed("writing the session limit into", &dir))?;
+            let write_result = session_limit::write(&files, &dir, sessions_max);
+            write_result.map_err(map_io_error("writing the session limit into", &dir))?;
         }
         if let Some(name) = seed_data.application()? {
-            let written = application::record(&dir, &name).map_err(io::Error::other);
-            written.map_err(failed("recording the application in", &dir))?;
+            let write_result = application::record(&dir, &name).map_err(io::Error::other);
+            write_result.map_err(map_io_error("recording the application in", &dir))?;
         }
-        if seed_data.registers.is_none() {
-            let marked = disk_state::mark_unstarted(&files, &dir);
-            marked.map_err(failed("marking as new", &dir))?;
+        if seed_data.register_records.is_none() {
+            let mark_result = disk_state::mark_unstarted(&files, &dir);
+            mark_result.map_err(map_io_error("marking as new", &dir))?;
         }
-        let written = bootstrap_record.write(&files, &dir);
-        written.map_err(failed("writing the initial members into", &dir))?;
+        let write_result = bootstrap_record.write(&files, &dir);
+        write_result.map_err(map_io_error("writing the initial members into", &dir))?;
     }
     // Dropping the WAL writes and syncs pending appends.
-    drop(opened);
+    drop(opened_wal);
     let status = progress.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_durable =
-        |(group, last): &(GroupId, Lsn)| status.durable.get(group).unwrap_or(&Lsn::ZERO) >= last;
+    let is_durable = |(group, last): &(GroupId, Lsn)| {
+        status.durable_lsns.get(group).unwrap_or(&Lsn::ZERO) >= last
+    };
     match &status.failure {
         None if last_lsns.iter().all(is_durable) => Ok(()),
         failure => {
             let reason = failure.clone().unwrap_or("the disk is full".to_owned());
-            Err(failed("writing the log in", data)(io::Error::other(reason)))
+            Err(map_io_error("writing the log in", data_dir)(
+                io::Error::other(reason),
+            ))
         }
     }
 }
@@ -147,32 +157,33 @@ pub(super) fn seed<A: Runnable>(
 /// Copies the group's snapshot, if it has one, into its directory `dir`. Returns the history that
 /// refers to the copy.
 fn copy_snapshot(
-    stopped: &AtomicBool,
+    cancelled: &AtomicBool,
     dir: &Path,
     cluster: ClusterId,
     seed_data: &SeedData,
 ) -> Result<History, RecoveryError> {
     let mut history = seed_data.history.clone();
     if let (Some(manifest), Some(backup)) = (&mut history.snapshot, &seed_data.snapshot) {
-        let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir.join(SNAPSHOTS), cluster)?;
+        let store =
+            SnapshotStore::open(Arc::new(RealFileSystem), &dir.join(SNAPSHOTS_DIR), cluster)?;
         let mut damage = None::<SnapshotError>;
         let chunks = backup.chunks()?;
-        let chunks = chunks.take_while(|_| !stopped.load(Relaxed));
+        let chunks = chunks.take_while(|_| !cancelled.load(Relaxed));
         let chunks = chunks.map_while(|chunk| chunk.map_err(|error| damage = Some(error)).ok());
-        let saved = store.keep(manifest, chunks)?;
+        let saved_manifest = store.keep(manifest, chunks)?;
         if let Some(damage) = damage {
             return Err(damage.into());
         }
-        *manifest = saved;
+        *manifest = saved_manifest;
     }
     // This also catches a snapshot that was truncated by the cancellation above.
-    match stopped.load(Relaxed) {
+    match cancelled.load(Relaxed) {
         true => Err(RecoveryError::Stopped),
         false => Ok(history),
     }
 }
 
-fn forced(append: Append) -> Append {
+fn into_forced(append: Append) -> Append {
     Append {
         forced: true,
         ..append
@@ -181,18 +192,18 @@ fn forced(append: Append) -> Append {
 
 /// Collects the WAL's completion reports.
 #[derive(Clone, Default)]
-struct Progress(Arc<Mutex<WalStatus>>);
+struct WalProgress(Arc<Mutex<WalStatus>>);
 
 #[derive(Default)]
 struct WalStatus {
-    durable: BTreeMap<GroupId, Lsn>,
+    durable_lsns: BTreeMap<GroupId, Lsn>,
     failure: Option<String>,
 }
 
-impl Completion for Progress {
+impl Completion for WalProgress {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         let mut status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let durable = status.durable.entry(group).or_default();
+        let durable = status.durable_lsns.entry(group).or_default();
         *durable = lsn.max(*durable);
     }
 

@@ -1,13 +1,13 @@
 //! Reads a surviving node of a cluster that has lost its quorum.
 
 use super::{
-    RecoveryError, failed, group_dir,
+    RecoveryError, group_dir, map_io_error,
     seed::SeedData,
-    stopped_node::{StoppedNode, read_founding},
+    stopped_node::{StoppedNode, read_bootstrap_record},
 };
 use crate::{
     backup::Backup,
-    node::{GROUP, SNAPSHOTS, other_groups, session_limit, stored_application},
+    node::{GROUP_ZERO, SNAPSHOTS_DIR, other_groups, session_limit, stored_application},
 };
 use consensus_core::{
     Boot, ClusterId, DecodeError, GroupId, Index, Members, NodeId, Wire as _,
@@ -68,20 +68,20 @@ impl Survivor {
     }
 
     fn read_log<A: Runnable>(dir: &Path, may_be_damaged: bool) -> Result<Self, RecoveryError> {
-        let mut stopped = StoppedNode::open(dir)?;
-        let problem = stopped.log.problem.take();
+        let mut stopped_node = StoppedNode::open(dir)?;
+        let problem = stopped_node.log.problem.take();
         let is_damaged = problem.is_some();
         let records = match is_damaged && !may_be_damaged {
             true => Vec::new(),
             false => {
-                let mut records = stopped.records([GROUP].into(), is_damaged)?;
-                records.remove(&GROUP).unwrap_or_default()
+                let mut records = stopped_node.read_records([GROUP_ZERO].into(), is_damaged)?;
+                records.remove(&GROUP_ZERO).unwrap_or_default()
             }
         };
         if let Some(problem) = problem.filter(|_| records.is_empty()) {
             return Err(problem.into());
         }
-        let groups = other_groups(&stopped.log).map_err(|error| RecoveryError::Records {
+        let groups = other_groups(&stopped_node.log).map_err(|error| RecoveryError::Records {
             dir: dir.to_owned(),
             reason: error.to_string(),
         })?;
@@ -91,19 +91,28 @@ impl Survivor {
                 groups,
             });
         }
-        let bootstrap_record = read_founding(dir)?;
-        Self::of_records::<A>(&stopped, GROUP, bootstrap_record, records, is_damaged)
+        let bootstrap_record = read_bootstrap_record(dir)?;
+        Self::of_records::<A>(
+            &stopped_node,
+            GROUP_ZERO,
+            bootstrap_record,
+            records,
+            is_damaged,
+        )
     }
 
     /// Recovers the node's replica of `group` from its records.
     pub(super) fn of_records<A: Runnable>(
-        stopped: &StoppedNode,
+        stopped_node: &StoppedNode,
         group: GroupId,
         bootstrap_record: Founding,
         mut records: Vec<Recovered>,
         is_damaged: bool,
     ) -> Result<Self, RecoveryError> {
-        let (dir, node) = (group_dir(&stopped.log.dir, group), stopped.log.node);
+        let (dir, node) = (
+            group_dir(&stopped_node.log.dir, group),
+            stopped_node.log.node,
+        );
         if let Some(stored_protocol) = bootstrap_record.protocol.filter(|name| name != A::NAME) {
             let expected = A::NAME;
             return Err(RecoveryError::OtherProtocol {
@@ -133,9 +142,9 @@ impl Survivor {
         let replica = replica.map_err(|error| invalid_records(error.to_string()))?;
         let history = replica.history().ok_or(RecoveryError::NoLog(A::NAME))?;
         let manifest = history.snapshot.as_ref();
-        let snapshot = manifest.map(|m| Backup::in_folder(&dir.join(SNAPSHOTS), m));
+        let snapshot = manifest.map(|m| Backup::in_folder(&dir.join(SNAPSHOTS_DIR), m));
         Ok(Self::new(
-            stopped,
+            stopped_node,
             group,
             history,
             snapshot.transpose()?,
@@ -144,9 +153,13 @@ impl Survivor {
     }
 
     /// The state of a replica of which only `snapshot` is left.
-    pub(super) fn of_snapshot(stopped: &StoppedNode, group: GroupId, snapshot: Backup) -> Self {
+    pub(super) fn of_snapshot(
+        stopped_node: &StoppedNode,
+        group: GroupId,
+        snapshot: Backup,
+    ) -> Self {
         let history = History::of_snapshot(snapshot.manifest().clone());
-        Self::new(stopped, group, history, Some(snapshot), true)
+        Self::new(stopped_node, group, history, Some(snapshot), true)
     }
 
     fn new(
@@ -193,10 +206,10 @@ impl Survivor {
     /// entries under an old epoch.
     #[must_use]
     pub fn best(survivors: &[Self]) -> Option<&Self> {
-        let committed = survivors.iter().map(Self::committed).max();
+        let committed_max = survivors.iter().map(Self::committed).max();
         survivors
             .iter()
-            .filter(|survivor| Some(survivor.last()) >= committed)
+            .filter(|survivor| Some(survivor.last()) >= committed_max)
             .max_by_key(|survivor| (survivor.history.accepted, survivor.last()))
     }
 
@@ -271,8 +284,10 @@ impl Survivor {
             // The snapshot also contains the limit.
             Err(_) if self.snapshot.is_some() => None,
             Err(error) => {
-                let file = session_limit::file(&group_dir(&self.dir, self.group));
-                return Err(failed("reading", &file)(io::Error::other(error.clone())));
+                let file = session_limit::file_path(&group_dir(&self.dir, self.group));
+                return Err(map_io_error("reading", &file)(io::Error::other(
+                    error.clone(),
+                )));
             }
         };
         Ok(SeedData {
@@ -280,7 +295,7 @@ impl Survivor {
             history: self.history.clone(),
             snapshot: self.snapshot.clone(),
             sessions_max,
-            registers: None,
+            register_records: None,
             // A damaged record must not prevent a recovery. The first start replaces it.
             application: stored_application(&self.dir, self.group).ok().flatten(),
         })
@@ -310,22 +325,22 @@ mod tests {
         log::{Commands, Place},
     };
 
-    fn survivor(node: u16, entries: u64, accepted: u64, committed: u64) -> Survivor {
+    fn survivor(node: u16, entry_count: u64, accepted_term: u64, committed: u64) -> Survivor {
         let mut commands = Commands::default();
-        (0..entries).for_each(|_| commands.push(b"x"));
+        (0..entry_count).for_each(|_| commands.push(b"x"));
         let position = Place {
             first: Index(1),
             ..Place::default()
         };
         let mut history = History::default();
         assert!(history.follow_with(&commands.place(position)));
-        history.accepted = Epoch::of_term(accepted);
+        history.accepted = Epoch::of_term(accepted_term);
         history.committed = Index(committed);
         Survivor {
             dir: PathBuf::new(),
             cluster: ClusterId(7),
             node: NodeId(node),
-            group: GROUP,
+            group: GROUP_ZERO,
             history,
             snapshot: None,
             sessions_max: Ok(None),
@@ -372,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_log_lacks_nothing_that_is_known_to_be_committed() {
+    fn the_best_log_contains_all_known_committed_entries() {
         let best_node = |survivors: [Survivor; 2]| Survivor::best(&survivors).map(Survivor::node);
         // One log was learned under an old epoch; the other is shorter but accepted under a newer
         // one.

@@ -7,7 +7,7 @@
 //! all the same: a protocol delivers nothing while its disk still holds entries that it has
 //! overwritten. Only a damaged log can end before such an overwrite.
 
-use super::{RecoveryError, Survivor, failed, group_dir, seed::SeedData};
+use super::{RecoveryError, Survivor, group_dir, map_io_error, seed::SeedData};
 use crate::{
     backup::Backup,
     node::{LogProtocol, disk_state},
@@ -28,11 +28,11 @@ use consensus_core::{
 use std::{fs, path::Path, sync::Arc};
 
 /// The initial state of a new group. If `state` has commands that the survivor's log lacks, it
-/// starts from a snapshot of the state, which is written into `draft`.
+/// starts from a snapshot of the state, which is written into `temp_dir`.
 pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     survivor: &Survivor,
     state: S,
-    draft: &Path,
+    temp_dir: &Path,
 ) -> Result<SeedData, RecoveryError> {
     let mut seed_data = survivor.seed_data()?;
     // A state without commands is empty, whichever log it was opened for.
@@ -43,17 +43,17 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     if survivor.is_damaged() && state.applied() > survivor.committed() {
         // The records behind the damage may have overwritten any uncommitted entry.
         let end = survivor.committed().next();
-        let committed = history
+        let committed_runs = history
             .runs
             .iter()
             .filter_map(|run| run.cut(run.first()..end));
-        history.runs = committed.collect();
+        history.runs = committed_runs.collect();
     }
-    let is_ahead = state.applied() > history.last() && !NodeBug::IgnoredState.is_planted();
-    if !is_ahead && !survivor.needs_state() {
+    let is_state_ahead = state.applied() > history.last() && !NodeBug::IgnoredState.is_planted();
+    if !is_state_ahead && !survivor.needs_state() {
         return Ok(seed_data);
     }
-    let service = replay::<A, S>(survivor, state, &seed_data)?;
+    let service = rebuild_sessions::<A, S>(survivor, state, &seed_data)?;
     let (index, history) = (service.applied(), &mut seed_data.history);
     let last_run = history.runs.iter().rfind(|run| run.first() <= index);
     let epoch = match (last_run, &history.snapshot) {
@@ -72,8 +72,8 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
         size: 0,
     };
 
-    let directory = draft.join(survivor.group().0.to_string());
-    fs::create_dir_all(&directory).map_err(failed("creating", &directory))?;
+    let directory = temp_dir.join(survivor.group().0.to_string());
+    fs::create_dir_all(&directory).map_err(map_io_error("creating", &directory))?;
     let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory, ClusterId::default())?;
     let manifest = store.keep(&manifest, service.frozen())?;
     seed_data.snapshot = Some(Backup::in_folder(&directory, &manifest)?);
@@ -86,7 +86,7 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     Ok(seed_data)
 }
 
-fn wrong_state(survivor: &Survivor, reason: String) -> RecoveryError {
+fn wrong_state_error(survivor: &Survivor, reason: String) -> RecoveryError {
     RecoveryError::WrongState {
         dir: group_dir(survivor.dir(), survivor.group()),
         reason,
@@ -95,18 +95,18 @@ fn wrong_state(survivor: &Survivor, reason: String) -> RecoveryError {
 
 fn check_owner(survivor: &Survivor, state: &impl StateMachine) -> Result<(), RecoveryError> {
     let (_, disk) = wal::whose(survivor.dir())?;
-    let expected = disk_state::owner(survivor.group(), survivor.node(), disk);
+    let expected = disk_state::format_owner(survivor.group(), survivor.node(), disk);
     match state.on_disk().and_then(|state| state.owner) {
         Some(owner) if owner != expected => {
             let reason = format!("it belongs to {owner}, and this is {expected}");
-            Err(wrong_state(survivor, reason))
+            Err(wrong_state_error(survivor, reason))
         }
         _ => Ok(()),
     }
 }
 
 /// Rebuilds the sessions as of the state's last command. No command is applied to the state.
-fn replay<A: LogProtocol, S: StateMachine + 'static>(
+fn rebuild_sessions<A: LogProtocol, S: StateMachine + 'static>(
     survivor: &Survivor,
     state: S,
     seed_data: &SeedData,
@@ -121,7 +121,7 @@ fn replay<A: LogProtocol, S: StateMachine + 'static>(
         if let Err(reason) = service.restore_sessions(chunks.into_iter(), &mut out) {
             if survivor.needs_state() {
                 let reason = format!("{reason}; the state has applied entries up to {applied}");
-                return Err(wrong_state(survivor, reason));
+                return Err(wrong_state_error(survivor, reason));
             }
             // The snapshot precedes the first command, and has supplied the session limit. The
             // state is ahead of the log, so the sessions themselves expire anyway.

@@ -2,7 +2,7 @@
 
 use super::{
     Node, World,
-    observed::{AnyState, Fingerprint, Observed},
+    observed::{AnyState, Fingerprint, ObservedState},
     state::lock,
 };
 use crate::{Client, ClusterDir, node::LogProtocol};
@@ -65,7 +65,7 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Bootstraps a cluster on machines 1 to `nodes`. Each start of a node calls `state`. A state
+    /// Bootstraps a cluster on machines 1 to `nodes`. Each start of a node calls `make_state`. A state
     /// on disk belongs next to the node's data, for example at
     /// `dir.data(node).with_extension("sqlite")`.
     ///
@@ -74,7 +74,7 @@ impl TestCluster {
     pub fn start<A: LogProtocol, S: StateMachine + Send + 'static>(
         world: &World,
         nodes: u16,
-        state: impl Fn(&ClusterDir, NodeId) -> S + 'static,
+        make_state: impl Fn(&ClusterDir, NodeId) -> S + 'static,
     ) -> Self {
         let nodes = (1..=nodes).map(NodeId);
         let addresses: Vec<_> = nodes.clone().map(|node| world.address(node)).collect();
@@ -85,11 +85,13 @@ impl TestCluster {
             dir: dir.with_snapshot_every(SNAPSHOT_BYTES),
             replicas: Rc::default(),
         };
-        let state = Rc::new(state);
+        let make_state = Rc::new(make_state);
         for id in nodes {
-            let (cluster, state) = (cluster.clone(), Rc::clone(&state));
+            let (cluster, make_state) = (cluster.clone(), Rc::clone(&make_state));
             world.install(id, async move |node| {
-                cluster.serve::<A, S>(node, state(&cluster.dir, id)).await
+                cluster
+                    .serve::<A, S>(node, make_state(&cluster.dir, id))
+                    .await
             });
         }
         cluster
@@ -102,12 +104,12 @@ impl TestCluster {
     ) -> Result<(), Box<dyn Error>> {
         let id = node.id();
         let state = Arc::new(Mutex::new(state));
-        let observed: Weak<Mutex<S>> = Arc::downgrade(&state);
-        let mut replica = self.dir.start::<A, _>(id, Observed(state)).await?;
+        let weak_state: Weak<Mutex<S>> = Arc::downgrade(&state);
+        let mut replica = self.dir.start::<A, _>(id, ObservedState(state)).await?;
         let watch = replica.watch().clone();
         self.replicas
             .borrow_mut()
-            .insert(id, (watch.clone(), observed));
+            .insert(id, (watch.clone(), weak_state));
         let _registration = Registration(self, id);
         node.report_leadership(move || {
             let leadership = watch.progress().leadership;
@@ -191,18 +193,18 @@ impl TestCluster {
         for (node, state) in &states {
             let state = (&**state as &dyn Any).downcast_ref::<Mutex<S>>();
             let state = lock(state.expect("the cluster was started with states of this type"));
-            let mut copy = S::default();
-            if let Err(reason) = copy.restore(state.snapshot()) {
+            let mut restored_state = S::default();
+            if let Err(reason) = restored_state.restore(state.snapshot()) {
                 fail(format!(
                     "the snapshot of node {node} cannot be restored: {reason}"
                 ));
             }
-            if copy != *state {
+            if restored_state != *state {
                 fail(format!(
-                    "node {node} has {state:?}, but its snapshot restores {copy:?}"
+                    "node {node} has {state:?}, but its snapshot restores {restored_state:?}"
                 ));
             }
-            let (first, expected) = first.get_or_insert((node, copy));
+            let (first, expected) = first.get_or_insert((node, restored_state));
             if *expected != *state {
                 fail(format!(
                     "at index {index}, node {first} has {expected:?} and node {node} {state:?}"

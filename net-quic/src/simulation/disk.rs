@@ -23,11 +23,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, Weak},
 };
 
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 
 /// The capacity that a disk without a [`Volume`] reports. A node derives its segment size from
 /// it, so short runs fill many segments.
-const CAPACITY: u64 = 4 << 20;
+const DEFAULT_CAPACITY_BYTES: u64 = 4 << 20;
 
 /// Creating a file on a [`Volume`] needs this much free space, as on XFS.
 const CREATION_BYTES: u64 = 32 << 10;
@@ -36,7 +36,7 @@ const CREATION_BYTES: u64 = 32 << 10;
 struct Volume {
     dir: PathBuf,
     capacity: u64,
-    used: u64,
+    used_bytes: u64,
 }
 
 /// The total length of the files at or below `path`.
@@ -56,13 +56,14 @@ impl World {
     pub fn set_volume(&self, machine: NodeId, dir: &Path, capacity: u64) {
         self.with_slot(machine, |slot| {
             let volume = &mut lock(&slot.machine.disk).volume;
-            let before = volume.take().filter(|volume| volume.dir == dir);
-            let used = before.map_or_else(|| bytes_below(dir), |volume| volume.used);
+            let previous_volume = volume.take().filter(|volume| volume.dir == dir);
+            let used_bytes =
+                previous_volume.map_or_else(|| bytes_below(dir), |volume| volume.used_bytes);
             let dir = dir.to_owned();
             *volume = Some(Volume {
                 dir,
                 capacity,
-                used,
+                used_bytes,
             });
         });
     }
@@ -79,16 +80,16 @@ impl World {
     /// The free bytes on the disk of `machine`. `None` if they are unlimited.
     #[must_use]
     pub fn free_space(&self, machine: NodeId) -> Option<u64> {
-        self.with_slot(machine, |slot| lock(&slot.machine.disk).available())
+        self.with_slot(machine, |slot| lock(&slot.machine.disk).available_bytes())
     }
 }
 
-enum Change {
+enum FileChange {
     Write(u64, Vec<u8>),
     Length(u64),
 }
 
-impl Change {
+impl FileChange {
     fn apply(&self, content: &mut Vec<u8>) {
         match self {
             Self::Length(length) => content.resize(*length as usize, 0),
@@ -102,9 +103,9 @@ impl Change {
 }
 
 struct Journal {
-    durable: Vec<u8>,
-    unsynced: Vec<Change>,
-    /// A failed sync has dropped changes, so the real file may differ from `durable` for good.
+    durable_content: Vec<u8>,
+    unsynced: Vec<FileChange>,
+    /// A failed sync has dropped changes, so the real file may differ from `durable_content` for good.
     has_lost_changes: bool,
 }
 
@@ -147,14 +148,14 @@ pub(super) struct Disk {
     /// By inode number. The order differs between runs, so this is never iterated.
     inodes: BTreeMap<u64, Weak<Inode>>,
     /// The files whose content differs from their durable content.
-    dirty: Vec<Arc<Inode>>,
+    dirty_inodes: Vec<Arc<Inode>>,
     /// Name changes whose directory has not been synced. Those of one entry are atomic.
     relinks: Vec<Vec<Relink>>,
     /// The locks that the process holds, by a number of their own.
     locks: BTreeMap<u64, Box<dyn Send>>,
     locks_taken: u64,
     /// The free bytes while the disk is nearly full.
-    pub(super) free: Option<u64>,
+    pub(super) free_bytes: Option<u64>,
     volume: Option<Volume>,
     loses_power_at_shrink: bool,
     /// The number of reads that succeed before one fails.
@@ -162,7 +163,7 @@ pub(super) struct Disk {
     /// A trap, and the number of modifying operations that succeed before it.
     pub(super) trap: Option<(Trap, u64)>,
     /// Set when the power has failed: the percentage of unsynced changes that survive.
-    pub(super) power_loss: Option<u64>,
+    pub(super) power_loss_survival_percent: Option<u64>,
 }
 
 impl Disk {
@@ -184,67 +185,74 @@ impl Disk {
         })))
     }
 
-    fn available(&self) -> Option<u64> {
+    fn available_bytes(&self) -> Option<u64> {
         let volume = self.volume.as_ref();
-        let unused = volume.map(|volume| volume.capacity.saturating_sub(volume.used));
-        unused.into_iter().chain(self.free).min()
+        let unused = volume.map(|volume| volume.capacity.saturating_sub(volume.used_bytes));
+        unused.into_iter().chain(self.free_bytes).min()
     }
 
     /// Accounts for a file whose length changes.
-    fn resize(&mut self, from: u64, to: u64) -> io::Result<()> {
+    fn account_resize(&mut self, old_length: u64, new_length: u64) -> io::Result<()> {
         // No fault has caused this, so it excuses no exit.
-        let exceeds = |volume: &Volume| to > from && volume.used + (to - from) > volume.capacity;
+        let exceeds = |volume: &Volume| {
+            new_length > old_length
+                && volume.used_bytes + (new_length - old_length) > volume.capacity
+        };
         if self.volume.as_ref().is_some_and(exceeds) {
             return Err(ErrorKind::StorageFull.into());
         }
-        if let Some(free) = &mut self.free {
-            *free = (*free + from)
-                .checked_sub(to)
+        if let Some(free_bytes) = &mut self.free_bytes {
+            *free_bytes = (*free_bytes + old_length)
+                .checked_sub(new_length)
                 .ok_or(ErrorKind::StorageFull)?;
         }
         if let Some(volume) = &mut self.volume {
-            volume.used = (volume.used + to).saturating_sub(from);
+            volume.used_bytes = (volume.used_bytes + new_length).saturating_sub(old_length);
         }
         Ok(())
     }
 
-    fn change(&mut self, inode: &Arc<Inode>, change: Change) -> io::Result<()> {
+    fn apply_change(&mut self, inode: &Arc<Inode>, change: FileChange) -> io::Result<()> {
         let length = inode.length()?;
         match &change {
-            Change::Length(new) => self.resize(length, *new)?,
-            Change::Write(offset, bytes) => {
-                self.resize(length, length.max(offset + bytes.len() as u64))?
+            FileChange::Length(new_length) => self.account_resize(length, *new_length)?,
+            FileChange::Write(offset, bytes) => {
+                self.account_resize(length, length.max(offset + bytes.len() as u64))?
             }
         }
         let mut journal = lock(&inode.journal);
         let journal = match &mut *journal {
             Some(journal) => journal,
             None => journal.insert(Journal {
-                durable: inode.content()?,
+                durable_content: inode.content()?,
                 unsynced: Vec::new(),
                 has_lost_changes: false,
             }),
         };
         match &change {
-            Change::Length(new) => inode.file.set_len(*new)?,
-            Change::Write(offset, bytes) => inode.file.write_all_at(bytes, *offset)?,
+            FileChange::Length(new_length) => inode.file.set_len(*new_length)?,
+            FileChange::Write(offset, bytes) => inode.file.write_all_at(bytes, *offset)?,
         }
         journal.unsynced.push(change);
-        if !self.dirty.iter().any(|dirty| Arc::ptr_eq(dirty, inode)) {
-            self.dirty.push(Arc::clone(inode));
+        if !self
+            .dirty_inodes
+            .iter()
+            .any(|dirty_inodes| Arc::ptr_eq(dirty_inodes, inode))
+        {
+            self.dirty_inodes.push(Arc::clone(inode));
         }
         Ok(())
     }
 
     /// Reverts the files to a state that a power loss may leave, if the power has failed.
     pub(super) fn recover(&mut self, state: &State) -> io::Result<()> {
-        let Some(percent) = self.power_loss.take() else {
+        let Some(percent) = self.power_loss_survival_percent.take() else {
             return Ok(());
         };
         let survives = || state.random(1..=100) <= percent;
-        for inode in self.dirty.drain(..) {
+        for inode in self.dirty_inodes.drain(..) {
             let Some(Journal {
-                durable: mut content,
+                durable_content: mut content,
                 unsynced,
                 ..
             }) = lock(&inode.journal).take()
@@ -283,21 +291,23 @@ impl Disk {
 
     /// Makes everything durable, as the kernel does some time after a process has exited.
     pub(super) fn write_back(&mut self) {
-        self.dirty
+        self.dirty_inodes
             .drain(..)
             .for_each(|inode| *lock(&inode.journal) = None);
         self.relinks.clear();
     }
 }
 
-fn split_into_sectors(change: Change) -> Vec<Change> {
-    let Change::Write(mut offset, bytes) = change else {
+fn split_into_sectors(change: FileChange) -> Vec<FileChange> {
+    let FileChange::Write(mut offset, bytes) = change else {
         return vec![change];
     };
     let (mut rest, mut sectors) = (&bytes[..], Vec::new());
     while !rest.is_empty() {
-        let length = rest.len().min((SECTOR - offset % SECTOR) as usize);
-        sectors.push(Change::Write(offset, rest[..length].to_vec()));
+        let length = rest
+            .len()
+            .min((SECTOR_BYTES - offset % SECTOR_BYTES) as usize);
+        sectors.push(FileChange::Write(offset, rest[..length].to_vec()));
         (offset, rest) = (offset + length as u64, &rest[length..]);
     }
     sectors
@@ -327,12 +337,18 @@ impl SimulatedFiles {
     }
 
     /// Begins an operation that modifies the disk, unless a trap hits it.
-    fn modify(&self, operation: Operation, bytes: u64) -> io::Result<MutexGuard<'_, Disk>> {
+    fn begin_modification(
+        &self,
+        operation: Operation,
+        bytes: u64,
+    ) -> io::Result<MutexGuard<'_, Disk>> {
         let (context, mut disk) = (&self.0, self.disk()?);
-        context.state.observe([context.id, operation as u64, bytes]);
-        if disk.free.is_some() {
+        context
+            .state
+            .record_event([context.id, operation as u64, bytes]);
+        if disk.free_bytes.is_some() {
             // A node may be unable to start on a full disk.
-            context.injected(ErrorKind::StorageFull.into());
+            context.record_injected_error(ErrorKind::StorageFull.into());
         }
         match disk.trap.take() {
             None => {}
@@ -342,10 +358,10 @@ impl SimulatedFiles {
                     "fault: {trap:?} at the file operation {operation:?}"
                 ));
                 if matches!(trap, Trap::PowerLoss) {
-                    disk.power_loss = Some(context.state.random(0..=100));
+                    disk.power_loss_survival_percent = Some(context.state.random(0..=100));
                     context.kill();
                 }
-                return Err(context.injected(io::Error::other("simulated I/O error")));
+                return Err(context.record_injected_error(io::Error::other("simulated I/O error")));
             }
         }
         Ok(disk)
@@ -357,13 +373,15 @@ impl SimulatedFiles {
         let remaining = disk.reads_until_error.take();
         if remaining == Some(0) {
             self.0.log("fault: a read fails");
-            return Err(self.0.injected(io::Error::other("simulated read error")));
+            return Err(self
+                .0
+                .record_injected_error(io::Error::other("simulated read error")));
         }
         disk.reads_until_error = remaining.map(|remaining| remaining - 1);
         Ok(())
     }
 
-    fn hold(&self, guard: Option<Box<dyn Send>>) -> io::Result<Option<Box<dyn Send>>> {
+    fn register_lock(&self, guard: Option<Box<dyn Send>>) -> io::Result<Option<Box<dyn Send>>> {
         let mut disk = self.disk()?;
         Ok(guard.map(|guard| {
             disk.locks_taken += 1;
@@ -373,7 +391,7 @@ impl SimulatedFiles {
         }))
     }
 
-    fn handle(&self, inode: Option<Arc<Inode>>) -> io::Result<Box<dyn LogFile>> {
+    fn file_handle(&self, inode: Option<Arc<Inode>>) -> io::Result<Box<dyn LogFile>> {
         let (files, inode) = (Self(Arc::clone(&self.0)), inode.ok_or(ErrorKind::NotFound)?);
         Ok(Box::new(SimulatedFile {
             files,
@@ -394,7 +412,7 @@ impl Drop for HeldLock {
 
 impl FileSystem for SimulatedFiles {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        let _disk = self.modify(Operation::CreateDir, 0)?;
+        let _disk = self.begin_modification(Operation::CreateDir, 0)?;
         RealFileSystem.create_dir(dir)
     }
 
@@ -412,14 +430,14 @@ impl FileSystem for SimulatedFiles {
     }
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        let mut disk = self.modify(Operation::Create, 0)?;
+        let mut disk = self.begin_modification(Operation::Create, 0)?;
         if let Some(inode) = disk.inode(file)? {
-            disk.change(&inode, Change::Length(0))?;
-            return self.handle(Some(inode));
+            disk.apply_change(&inode, FileChange::Length(0))?;
+            return self.file_handle(Some(inode));
         }
         if disk.volume.is_some() {
-            disk.resize(0, CREATION_BYTES)?;
-            disk.resize(CREATION_BYTES, 0)?;
+            disk.account_resize(0, CREATION_BYTES)?;
+            disk.account_resize(CREATION_BYTES, 0)?;
         }
         RealFileSystem.create(file)?;
         let inode = disk.inode(file)?;
@@ -428,20 +446,20 @@ impl FileSystem for SimulatedFiles {
             before: None,
             after: inode.clone(),
         }]);
-        self.handle(inode)
+        self.file_handle(inode)
     }
 
     fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
         let inode = self.disk()?.inode(file)?;
-        self.handle(inode)
+        self.file_handle(inode)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut disk = self.modify(Operation::Rename, 0)?;
+        let mut disk = self.begin_modification(Operation::Rename, 0)?;
         let (moved, replaced) = (disk.inode(from)?, disk.inode(to)?);
         fs::rename(from, to)?;
         if let Some(replaced) = &replaced {
-            disk.resize(replaced.length()?, 0)?;
+            disk.account_resize(replaced.length()?, 0)?;
         }
         disk.relinks.push(vec![
             Relink {
@@ -463,7 +481,7 @@ impl FileSystem for SimulatedFiles {
     }
 
     fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
-        let mut disk = self.modify(Operation::Remove, 0)?;
+        let mut disk = self.begin_modification(Operation::Remove, 0)?;
         let removed = disk.inode(file)?.ok_or(ErrorKind::NotFound)?;
         fs::remove_file(file)?;
         disk.relinks.push(vec![Relink {
@@ -479,7 +497,7 @@ impl FileSystem for SimulatedFiles {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let mut disk = self.modify(Operation::SyncDir, 0)?;
+        let mut disk = self.begin_modification(Operation::SyncDir, 0)?;
         fs::metadata(dir)?;
         let is_inside = |relink: &Relink| relink.path.parent() == Some(dir);
         disk.relinks
@@ -488,15 +506,15 @@ impl FileSystem for SimulatedFiles {
     }
 
     fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        self.hold(RealFileSystem.lock(file)?)
+        self.register_lock(RealFileSystem.lock(file)?)
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {
         // A node is starting. A power loss or an operator may have changed its files.
         if let Some(volume) = &mut self.disk()?.volume {
-            volume.used = bytes_below(&volume.dir);
+            volume.used_bytes = bytes_below(&volume.dir);
         }
-        self.hold(RealFileSystem.lock_dir(dir)?)
+        self.register_lock(RealFileSystem.lock_dir(dir)?)
     }
 
     fn capacity(&self, _: &Path) -> io::Result<Option<u64>> {
@@ -504,12 +522,12 @@ impl FileSystem for SimulatedFiles {
         Ok(Some(
             disk.volume
                 .as_ref()
-                .map_or(CAPACITY, |volume| volume.capacity),
+                .map_or(DEFAULT_CAPACITY_BYTES, |volume| volume.capacity),
         ))
     }
 
     fn free(&self, _: &Path) -> io::Result<Option<u64>> {
-        Ok(self.disk()?.available())
+        Ok(self.disk()?.available_bytes())
     }
 }
 
@@ -526,7 +544,7 @@ impl Drop for SimulatedFile {
             && let Ok(length) = self.inode.length()
         {
             // Freeing space cannot fail.
-            let _ = lock(&self.files.0.machine.disk).resize(length, 0);
+            let _ = lock(&self.files.0.machine.disk).account_resize(length, 0);
         }
     }
 }
@@ -542,34 +560,39 @@ impl LogFile for SimulatedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        let mut disk = self.files.modify(Operation::Write, bytes.len() as u64)?;
-        disk.change(&self.inode, Change::Write(offset, bytes.to_vec()))?;
+        let mut disk = self
+            .files
+            .begin_modification(Operation::Write, bytes.len() as u64)?;
+        disk.apply_change(&self.inode, FileChange::Write(offset, bytes.to_vec()))?;
         Ok(bytes.len())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let admitted = self.files.modify(Operation::Sync, 0);
+        let begin_result = self.files.begin_modification(Operation::Sync, 0);
         let mut journal = lock(&self.inode.journal);
         let Some(Journal {
-            durable,
+            durable_content,
             unsynced,
             has_lost_changes,
         }) = &mut *journal
         else {
-            return admitted.map(drop);
+            return begin_result.map(drop);
         };
-        let mut disk = admitted.inspect_err(|_| {
+        let mut disk = begin_result.inspect_err(|_| {
             // After a failed sync Linux marks the pages clean: reads still return them, but no
             // later sync writes them (Rebello et al., "Can Applications Recover from fsync
             // Failures?", 2020).
             if self.files.0.is_alive() {
-                unsynced.retain(|change| matches!(change, Change::Length(_)));
+                unsynced.retain(|change| matches!(change, FileChange::Length(_)));
                 *has_lost_changes = true;
             }
         })?;
-        unsynced.drain(..).for_each(|change| change.apply(durable));
+        unsynced
+            .drain(..)
+            .for_each(|change| change.apply(durable_content));
         if !*has_lost_changes {
-            disk.dirty.retain(|dirty| !Arc::ptr_eq(dirty, &self.inode));
+            disk.dirty_inodes
+                .retain(|dirty| !Arc::ptr_eq(dirty, &self.inode));
         }
         Ok(())
     }
@@ -582,12 +605,12 @@ impl LogFile for SimulatedFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let mut disk = self.files.modify(Operation::Resize, length)?;
+        let mut disk = self.files.begin_modification(Operation::Resize, length)?;
         let extension = self.unlinked_from.as_deref().and_then(Path::extension);
         if extension == Some("wal".as_ref()) && std::mem::take(&mut disk.loses_power_at_shrink) {
             disk.trap = Some((Trap::PowerLoss, 0));
         }
-        disk.change(&self.inode, Change::Length(length))
+        disk.apply_change(&self.inode, FileChange::Length(length))
     }
 
     fn is_at(&self, path: &Path) -> io::Result<bool> {

@@ -2,9 +2,9 @@
 
 use super::{
     disk::Trap,
-    network::Rule,
+    network::FaultRule,
     state::{TICK, lock},
-    world::{Slot, World},
+    world::{MachineSlot, World},
 };
 use consensus_core::{
     NodeId,
@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
 
 /// A trap hits one of this many modifying file operations. A start takes about as many.
-const TRAP_WINDOW: u64 = 24;
+const TRAP_WINDOW_OPERATIONS: u64 = 24;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -23,9 +23,9 @@ type Undo = Box<dyn FnOnce(&World)>;
 
 #[derive(Default)]
 pub(super) struct ActiveFaults {
-    injected: u64,
+    last_fault_id: u64,
     /// By the ID of the fault.
-    undo: Vec<(u64, Undo)>,
+    undo_actions: Vec<(u64, Undo)>,
     pub(super) counts: BTreeMap<FaultKind, u64>,
 }
 
@@ -51,13 +51,13 @@ impl World {
     /// # Panics
     /// For a kind that is not in [`FAULTS`](Self::FAULTS).
     pub fn inject(&self, fault: &Fault) {
-        self.begin(fault);
+        self.begin_fault(fault);
     }
 
     /// Removes all faults. Machines that a fault has stopped start again.
     pub fn heal(&self) {
         self.note("all faults end");
-        self.undo(|_| true);
+        self.undo_faults(|_| true);
     }
 
     /// Injects random faults of `kinds` for `duration`, at most two at a time. All of them have
@@ -67,18 +67,18 @@ impl World {
     /// For a kind that is not in [`FAULTS`](Self::FAULTS).
     pub async fn inject_random_faults(&self, kinds: &[FaultKind], duration: Duration) {
         let end = self.elapsed() + duration;
-        let wait = async |longest| {
+        let wait = async |max_duration| {
             sleep(
-                self.duration_up_to(longest)
+                self.duration_up_to(max_duration)
                     .min(end.saturating_sub(self.elapsed())),
             )
             .await;
         };
-        let one_at_a_time = async || {
+        let inject_sequentially = async || {
             while self.elapsed() < end {
                 if let Some(kind) = self.pick(kinds) {
-                    let fault = self.draw(kind);
-                    let id = self.begin(&fault);
+                    let fault = self.random_fault(kind);
+                    let id = self.begin_fault(&fault);
                     // Longer than an idle timeout sometimes, so that connections are lost too.
                     wait(Duration::from_secs(if self.0.state.one_in(8) {
                         8
@@ -87,12 +87,12 @@ impl World {
                     }))
                     .await;
                     self.note(format_args!("fault ends: {fault}"));
-                    self.undo(|other| other == id);
+                    self.undo_faults(|other| other == id);
                 }
                 wait(Duration::from_secs(1)).await;
             }
         };
-        join(one_at_a_time(), one_at_a_time()).await;
+        join(inject_sequentially(), inject_sequentially()).await;
     }
 
     /// Counts a fault that the test has injected by its own means, and adds it to the trace.
@@ -113,11 +113,14 @@ impl World {
     }
 
     /// Short durations are as likely as long ones.
-    fn duration_up_to(&self, longest: Duration) -> Duration {
-        TICK + self.0.state.delay(longest / (1 << self.random(0..=3)))
+    fn duration_up_to(&self, max_duration: Duration) -> Duration {
+        TICK + self
+            .0
+            .state
+            .random_delay(max_duration / (1 << self.random(0..=3)))
     }
 
-    fn draw(&self, kind: FaultKind) -> Fault {
+    fn random_fault(&self, kind: FaultKind) -> Fault {
         let state = &self.0.state;
         let machine = || Target::Node(self.pick(&self.machines()).unwrap_or(NodeId(1)));
         let target = || match self.leader().filter(|_| state.one_in(2)) {
@@ -133,7 +136,7 @@ impl World {
                 let mean = self.duration_up_to(Duration::from_millis(200));
                 Fault::Delay {
                     mean,
-                    jitter: state.delay(mean),
+                    jitter: state.random_delay(mean),
                 }
             }
             FaultKind::Cut => Fault::Cut(target(), machine()),
@@ -166,7 +169,7 @@ impl World {
         }
     }
 
-    fn resolve(&self, target: Target) -> Vec<NodeId> {
+    fn resolve_target(&self, target: Target) -> Vec<NodeId> {
         let (mut machines, leader) = (self.machines(), self.leader());
         let chosen = match target {
             Target::Node(machine) => Some(machine),
@@ -183,10 +186,10 @@ impl World {
         chosen.into_iter().collect()
     }
 
-    fn undo(&self, is_chosen: impl Fn(u64) -> bool) {
+    fn undo_faults(&self, is_chosen: impl Fn(u64) -> bool) {
         let mut faults = self.0.faults.borrow_mut();
         let chosen: Vec<_> = faults
-            .undo
+            .undo_actions
             .extract_if(.., |(id, _)| is_chosen(*id))
             .collect();
         drop(faults);
@@ -197,31 +200,31 @@ impl World {
     }
 
     /// Injects `fault` and returns its ID.
-    fn begin(&self, fault: &Fault) -> u64 {
+    fn begin_fault(&self, fault: &Fault) -> u64 {
         self.record_fault(fault);
         let mut faults = self.0.faults.borrow_mut();
-        faults.injected += 1;
-        let id = faults.injected;
+        faults.last_fault_id += 1;
+        let id = faults.last_fault_id;
         drop(faults);
         let targets = fault
             .target()
-            .map_or_else(|| self.machines(), |target| self.resolve(target));
+            .map_or_else(|| self.machines(), |target| self.resolve_target(target));
         if let Some(rules) = self.network_rules(fault, &targets) {
             let rules = rules.into_iter().map(|rule| (id, rule));
             lock(&self.0.state.network).rules.extend(rules);
             return id;
         }
         for machine in targets {
-            let revert = self.with_slot(machine, |slot| self.affect(slot, fault));
+            let revert = self.with_slot(machine, |slot| self.apply_to_machine(slot, fault));
             let undo = Box::new(move |world: &Self| world.with_slot(machine, revert));
-            self.0.faults.borrow_mut().undo.push((id, undo));
+            self.0.faults.borrow_mut().undo_actions.push((id, undo));
         }
         id
     }
 
     /// None if `fault` is not one of the network.
-    fn network_rules(&self, fault: &Fault, targets: &[NodeId]) -> Option<Vec<Rule>> {
-        let block = |from, to| Rule::Block { from, to };
+    fn network_rules(&self, fault: &Fault, targets: &[NodeId]) -> Option<Vec<FaultRule>> {
+        let block = |from, to| FaultRule::Block { from, to };
         let machines = self.machines();
         // Cuts links between nodes only, so clients still reach both sides.
         let cut = |is_cut: &dyn Fn(NodeId, NodeId) -> bool| {
@@ -232,15 +235,15 @@ impl World {
             pairs.map(|(a, b)| block(Some(a), Some(b))).collect()
         };
         let per_target =
-            |rule: &dyn Fn(NodeId) -> Rule| targets.iter().copied().map(rule).collect();
+            |rule: &dyn Fn(NodeId) -> FaultRule| targets.iter().copied().map(rule).collect();
         let is_target = |machine| targets.contains(&machine);
         Some(match *fault {
-            Fault::Drop(rate) => vec![Rule::Drop(rate)],
-            Fault::Dup(rate) => vec![Rule::Duplicate(rate)],
-            Fault::Reorder(rate) => vec![Rule::Reorder(rate)],
-            Fault::Delay { mean, jitter } => vec![Rule::Delay { mean, jitter }],
+            Fault::Drop(rate) => vec![FaultRule::Drop(rate)],
+            Fault::Dup(rate) => vec![FaultRule::Duplicate(rate)],
+            Fault::Reorder(rate) => vec![FaultRule::Reorder(rate)],
+            Fault::Delay { mean, jitter } => vec![FaultRule::Delay { mean, jitter }],
             Fault::Cut(_, others) => {
-                let others = self.resolve(others);
+                let others = self.resolve_target(others);
                 cut(&|a, b| is_target(a) && others.contains(&b))
             }
             Fault::Isolate(_) => cut(&|a, b| is_target(a) && !is_target(b)),
@@ -248,13 +251,17 @@ impl World {
             Fault::Chain => cut(&|a, b| machines.iter().any(|middle| a < *middle && *middle < b)),
             Fault::Deaf(_) => per_target(&|machine| block(None, Some(machine))),
             Fault::Mute(_) => per_target(&|machine| block(Some(machine), None)),
-            Fault::Garbage(_) => per_target(&Rule::Garbage),
+            Fault::Garbage(_) => per_target(&FaultRule::Garbage),
             _ => return None,
         })
     }
 
     /// Applies a fault to one machine, and returns the function that reverts it.
-    fn affect(&self, slot: &mut Slot, fault: &Fault) -> Box<dyn FnOnce(&mut Slot)> {
+    fn apply_to_machine(
+        &self,
+        slot: &mut MachineSlot,
+        fault: &Fault,
+    ) -> Box<dyn FnOnce(&mut MachineSlot)> {
         let machine = std::sync::Arc::clone(&slot.machine);
         let (mut conditions, mut disk) = (lock(&machine.conditions), lock(&machine.disk));
         match *fault {
@@ -264,8 +271,10 @@ impl World {
                     _ => slot.kill(),
                 }
                 match fault {
-                    Fault::Lost(_) => disk.power_loss = Some(0),
-                    Fault::Powerloss => disk.power_loss = Some(self.random(0..=100)),
+                    Fault::Lost(_) => disk.power_loss_survival_percent = Some(0),
+                    Fault::Powerloss => {
+                        disk.power_loss_survival_percent = Some(self.random(0..=100))
+                    }
                     _ => {}
                 }
                 slot.outages += 1;
@@ -287,12 +296,12 @@ impl World {
             }
             Fault::Skew { by, behind, .. } => {
                 conditions.skew = (by, behind);
-                slot.hazards += 1;
+                slot.clock_faults += 1;
                 slot.running
                     .iter()
                     .for_each(|running| running.context.note_wrong_clock());
                 Box::new(|slot| {
-                    slot.hazards -= 1;
+                    slot.clock_faults -= 1;
                     lock(&slot.machine.conditions).skew = Default::default();
                 })
             }
@@ -302,10 +311,10 @@ impl World {
                     _ => Trap::Error,
                 };
                 // Sometimes much later, to reach the rarer operations of snapshots and segments.
-                let max_operations = TRAP_WINDOW << self.random(0..=3);
+                let max_operations = TRAP_WINDOW_OPERATIONS << self.random(0..=3);
                 disk.trap = Some((trap, self.random(0..=max_operations)));
                 if matches!(trap, Trap::Error) {
-                    disk.reads_until_error = Some(self.random(0..=TRAP_WINDOW));
+                    disk.reads_until_error = Some(self.random(0..=TRAP_WINDOW_OPERATIONS));
                 }
                 Box::new(|slot| {
                     let mut disk = lock(&slot.machine.disk);
@@ -313,8 +322,8 @@ impl World {
                 })
             }
             Fault::Enospc(_) => {
-                disk.free = Some(self.random(0..=1) * self.random(0..=16 << 10));
-                Box::new(|slot| lock(&slot.machine.disk).free = None)
+                disk.free_bytes = Some(self.random(0..=1) * self.random(0..=16 << 10));
+                Box::new(|slot| lock(&slot.machine.disk).free_bytes = None)
             }
             _ => unsupported(fault.kind()),
         }

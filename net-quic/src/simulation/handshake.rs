@@ -25,7 +25,7 @@ use std::{sync::Arc, time::Duration};
 
 const INVALID_FRAME_TYPE: u8 = 0x3f;
 
-fn seeded<const N: usize>() -> [u8; N] {
+fn seeded_bytes<const N: usize>() -> [u8; N] {
     random::bytes().expect("a simulation never runs out of random numbers")
 }
 
@@ -38,14 +38,14 @@ pub(crate) fn seed_endpoint(config: &mut quinn::EndpointConfig, key: u64) {
 
 pub(crate) fn seed_server(config: &mut quinn::ServerConfig) {
     if Context::current().is_some() {
-        let key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&seeded::<32>());
-        config.token_key(Arc::new(Prefixed(key)));
+        let key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&seeded_bytes::<32>());
+        config.token_key(Arc::new(PrefixingKey(key)));
     }
 }
 
 pub(crate) fn seed_client(config: &mut quinn::ClientConfig) {
     if Context::current().is_some() {
-        config.initial_dst_cid_provider(Arc::new(|| ConnectionId::new(&seeded::<20>())));
+        config.initial_dst_cid_provider(Arc::new(|| ConnectionId::new(&seeded_bytes::<20>())));
     }
 }
 
@@ -58,8 +58,8 @@ pub(crate) fn seed_tls(provider: &mut CryptoProvider) {
 /// An Ed25519 key for a certificate. Connection IDs are derived from it.
 pub(crate) fn seeded_key() -> Option<PrivatePkcs8KeyDer<'static>> {
     /// The DER encoding of a private key up to its 32 bytes (RFC 8410 §10.3).
-    const PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-    Context::current().map(|_| [PREFIX, &seeded::<32>()].concat().into())
+    const DER_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+    Context::current().map(|_| [DER_PREFIX, &seeded_bytes::<32>()].concat().into())
 }
 
 #[derive(Debug)]
@@ -78,7 +78,7 @@ struct SeededIds(u32);
 
 impl ConnectionIdGenerator for SeededIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&[self.0.to_le_bytes(), seeded()].concat())
+        ConnectionId::new(&[self.0.to_le_bytes(), seeded_bytes()].concat())
     }
 
     fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
@@ -96,23 +96,27 @@ impl ConnectionIdGenerator for SeededIds {
     }
 }
 
-struct Prefixed<K>(K);
+struct PrefixingKey<K>(K);
 
-impl HandshakeTokenKey for Prefixed<hkdf::Prk> {
+impl HandshakeTokenKey for PrefixingKey<hkdf::Prk> {
     fn aead_from_hkdf(&self, nonce: &[u8]) -> Box<dyn AeadKey> {
-        Box::new(Prefixed(self.0.aead_from_hkdf(nonce)))
+        Box::new(PrefixingKey(self.0.aead_from_hkdf(nonce)))
     }
 }
 
-impl AeadKey for Prefixed<Box<dyn AeadKey>> {
-    fn seal(&self, data: &mut Vec<u8>, additional: &[u8]) -> Result<(), CryptoError> {
-        self.0.seal(data, additional)?;
+impl AeadKey for PrefixingKey<Box<dyn AeadKey>> {
+    fn seal(&self, data: &mut Vec<u8>, additional_data: &[u8]) -> Result<(), CryptoError> {
+        self.0.seal(data, additional_data)?;
         data.insert(0, INVALID_FRAME_TYPE);
         Ok(())
     }
 
-    fn open<'a>(&self, data: &'a mut [u8], additional: &[u8]) -> Result<&'a mut [u8], CryptoError> {
+    fn open<'a>(
+        &self,
+        data: &'a mut [u8],
+        additional_data: &[u8],
+    ) -> Result<&'a mut [u8], CryptoError> {
         self.0
-            .open(data.get_mut(1..).ok_or(CryptoError)?, additional)
+            .open(data.get_mut(1..).ok_or(CryptoError)?, additional_data)
     }
 }

@@ -162,10 +162,10 @@ impl Simulation {
     /// Inside a tokio runtime: call it from a plain `#[test]`.
     pub fn run<T: 'static>(&self, test: impl AsyncFnOnce(World) -> T + 'static) -> Outcome<T> {
         let value = std::rc::Rc::new(std::cell::Cell::new(None));
-        let returned = std::rc::Rc::clone(&value);
-        let test = move |world| -> process::Main {
+        let value_slot = std::rc::Rc::clone(&value);
+        let test = move |world| -> process::MainTask {
             Box::pin(async move {
-                returned.set(Some(test(world).await));
+                value_slot.set(Some(test(world).await));
                 Ok(())
             })
         };

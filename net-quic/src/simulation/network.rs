@@ -28,7 +28,7 @@ const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// The extra delay of a reordered packet is at most this.
 const REORDER_WINDOW: Duration = Duration::from_millis(30);
 /// A link with limited bandwidth drops packets that would wait for longer than this.
-const LINK_QUEUE: Duration = Duration::from_millis(50);
+const LINK_QUEUE_DELAY_MAX: Duration = Duration::from_millis(50);
 
 pub(super) fn ip_of(machine: NodeId) -> IpAddr {
     let [high, low] = machine.0.to_be_bytes();
@@ -47,7 +47,7 @@ fn machine_at(ip: IpAddr) -> Option<NodeId> {
 
 /// A fault of the network.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Rule {
+pub(super) enum FaultRule {
     Drop(Rate),
     Duplicate(Rate),
     Reorder(Rate),
@@ -71,7 +71,7 @@ struct Packet {
 }
 
 struct Receiver {
-    process: u64,
+    process_id: u64,
     queue: VecDeque<Packet>,
     waker: Option<Waker>,
 }
@@ -81,14 +81,14 @@ pub(super) struct Network {
     sockets: BTreeMap<SocketAddr, Receiver>,
     /// By time of arrival, then in the order of sending.
     in_flight: BTreeMap<(Duration, u64), Packet>,
-    sent: u64,
+    packets_sent: u64,
     ports_assigned: u16,
     /// Bytes per second between any two machines, in each direction.
     pub(super) bandwidth: Option<NonZeroU64>,
     /// When each link has sent the packets in its queue.
     busy_until: BTreeMap<(IpAddr, IpAddr), Duration>,
     /// Each with the ID of its fault.
-    pub(super) rules: Vec<(u64, Rule)>,
+    pub(super) rules: Vec<(u64, FaultRule)>,
 }
 
 impl Network {
@@ -98,37 +98,39 @@ impl Network {
         let (mut delay, mut copies, mut is_damaged) = (TICK, 1, false);
         for (_, rule) in &self.rules {
             match *rule {
-                Rule::Drop(rate) if occurs(rate) => return,
-                Rule::Block { from, to }
+                FaultRule::Drop(rate) if occurs(rate) => return,
+                FaultRule::Block { from, to }
                     if from.is_none_or(|from| Some(from) == source)
                         && to.is_none_or(|to| Some(to) == target) =>
                 {
                     return;
                 }
-                Rule::Duplicate(rate) if occurs(rate) => copies += 1,
-                Rule::Reorder(rate) if occurs(rate) => delay += state.delay(REORDER_WINDOW),
-                Rule::Delay { mean, jitter } => {
-                    delay += (mean + state.delay(2 * jitter)).saturating_sub(jitter);
+                FaultRule::Duplicate(rate) if occurs(rate) => copies += 1,
+                FaultRule::Reorder(rate) if occurs(rate) => {
+                    delay += state.random_delay(REORDER_WINDOW)
                 }
-                Rule::Garbage(to) => is_damaged |= Some(to) == target && state.one_in(4),
+                FaultRule::Delay { mean, jitter } => {
+                    delay += (mean + state.random_delay(2 * jitter)).saturating_sub(jitter);
+                }
+                FaultRule::Garbage(to) => is_damaged |= Some(to) == target && state.one_in(4),
                 _ => {}
             }
         }
         let (from, to) = (packet.from, packet.to);
         if let Some(bandwidth) = self.bandwidth {
             let busy_until = self.busy_until.entry((from.ip(), to.ip())).or_default();
-            let queued = busy_until.saturating_sub(state.elapsed());
-            if queued > LINK_QUEUE {
+            let queue_delay = busy_until.saturating_sub(state.elapsed());
+            if queue_delay > LINK_QUEUE_DELAY_MAX {
                 return;
             }
             let transmit_time =
                 Duration::from_nanos(packet.payload.len() as u64 * 1_000_000_000 / bandwidth);
-            *busy_until = state.elapsed() + queued + transmit_time;
-            delay += queued;
+            *busy_until = state.elapsed() + queue_delay + transmit_time;
+            delay += queue_delay;
         }
         let mut enqueue = |delay, payload| {
-            self.sent += 1;
-            let key = (state.elapsed() + delay, self.sent);
+            self.packets_sent += 1;
+            let key = (state.elapsed() + delay, self.packets_sent);
             self.in_flight.insert(key, Packet { from, to, payload });
         };
         // Only the authentication tag of a short-header packet is damaged. Other bytes are random
@@ -165,8 +167,9 @@ impl Network {
     }
 
     /// Closes the sockets of a process that has exited.
-    pub(super) fn close_all(&mut self, process: u64) {
-        self.sockets.retain(|_, socket| socket.process != process);
+    pub(super) fn close_sockets_of(&mut self, process_id: u64) {
+        self.sockets
+            .retain(|_, socket| socket.process_id != process_id);
     }
 }
 
@@ -191,18 +194,21 @@ struct Socket {
 }
 
 impl Socket {
-    fn bind(context: Arc<Context>, requested: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    fn bind(
+        context: Arc<Context>,
+        requested_address: SocketAddr,
+    ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         // Only the test's machine has a loopback address, so that these addresses are unique too.
         let ip = match context.machine.id {
-            TEST_MACHINE if requested.ip().is_loopback() => requested.ip(),
+            TEST_MACHINE if requested_address.ip().is_loopback() => requested_address.ip(),
             machine => ip_of(machine),
         };
-        if requested.ip() != ip && !requested.ip().is_unspecified() {
+        if requested_address.ip() != ip && !requested_address.ip().is_unspecified() {
             return Err(ErrorKind::AddrNotAvailable.into());
         }
         let mut network = lock(&context.state.network);
-        let mut address = SocketAddr::new(ip, requested.port());
-        if requested.port() == 0 {
+        let mut address = SocketAddr::new(ip, requested_address.port());
+        if requested_address.port() == 0 {
             network.ports_assigned = network.ports_assigned.wrapping_add(1);
             address.set_port(FIRST_EPHEMERAL_PORT | network.ports_assigned);
         }
@@ -210,7 +216,7 @@ impl Socket {
             return Err(ErrorKind::AddrInUse.into());
         }
         let receiver = Receiver {
-            process: context.id,
+            process_id: context.id,
             queue: VecDeque::new(),
             waker: None,
         };
@@ -242,11 +248,15 @@ impl AsyncUdpSocket for Socket {
             return Ok(());
         }
         let (from, to, state) = (self.address, transmit.destination, &self.context.state);
-        let code = |address: SocketAddr| {
+        let encode_address = |address: SocketAddr| {
             let machine = machine_at(address.ip()).map_or(u16::MAX, |machine| machine.0);
             u64::from(machine) << 16 | u64::from(address.port())
         };
-        state.observe([code(from), code(to), transmit.contents.len() as u64]);
+        state.record_event([
+            encode_address(from),
+            encode_address(to),
+            transmit.contents.len() as u64,
+        ]);
         let payload = transmit.contents.to_vec();
         lock(&state.network).send(state, Packet { from, to, payload });
         Ok(())

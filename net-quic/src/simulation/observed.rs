@@ -12,7 +12,7 @@ use std::{
 };
 
 /// Unlike [`Shared`](consensus_core::runtime::Shared), it does not need a state that is `Sync`.
-pub(super) struct Observed<S>(pub(super) Arc<Mutex<S>>);
+pub(super) struct ObservedState<S>(pub(super) Arc<Mutex<S>>);
 
 /// A value that is equal for equal states.
 #[derive(PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl<S: StateMachine + 'static> AnyState for Mutex<S> {
     }
 }
 
-impl<S: StateMachine> StateMachine for Observed<S> {
+impl<S: StateMachine> StateMachine for ObservedState<S> {
     type Snapshot = S::Snapshot;
 
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {

@@ -37,18 +37,18 @@ const START_OF_RUN: Duration = Duration::from_secs(4_102_444_800);
 const POLLS_PER_TICK_MAX: u64 = 1_000_000;
 
 /// The main task of a process.
-pub(super) type Main = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+pub(super) type MainTask = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 /// The hardware of a node, which outlives its processes.
 pub(super) struct Machine {
     pub(super) id: NodeId,
     pub(super) disk: Mutex<Disk>,
-    pub(super) conditions: Mutex<Conditions>,
+    pub(super) conditions: Mutex<FaultConditions>,
 }
 
 /// The faults that currently affect a machine, except those of its disk's contents.
 #[derive(Default)]
-pub(super) struct Conditions {
+pub(super) struct FaultConditions {
     /// The wall clock's error, and whether it is behind.
     pub(super) skew: (Duration, bool),
     /// The number of faults that pause the process.
@@ -56,7 +56,7 @@ pub(super) struct Conditions {
     /// Whether the pause is a suspension, during which the monotonic clock stops too.
     pub(super) is_suspended: bool,
     /// The total time spent suspended.
-    pub(super) suspended: Duration,
+    pub(super) suspended_time: Duration,
     /// Added to the longest time that a blocking job takes.
     pub(super) blocking_delay: Duration,
     /// Added to the longest time that a sync of the log takes.
@@ -73,7 +73,7 @@ pub(super) struct Context {
     is_alive: AtomicBool,
     /// Traces of the faults that have hit this process. The program may fail only with an error
     /// that contains one. They are text, because an I/O error crosses the node's threads as text.
-    excuses: Mutex<BTreeSet<String>>,
+    expected_errors: Mutex<BTreeSet<String>>,
     workers: Mutex<Vec<Arc<dyn Worker>>>,
     /// Task polls in the current tick.
     polls: AtomicU64,
@@ -94,7 +94,7 @@ impl Context {
             machine: Arc::clone(machine),
             this: this.clone(),
             is_alive: AtomicBool::new(true),
-            excuses: Mutex::default(),
+            expected_errors: Mutex::default(),
             workers: Mutex::default(),
             polls: AtomicU64::new(0),
             has_started_thread: AtomicBool::new(false),
@@ -119,25 +119,25 @@ impl Context {
 
     /// Whether a fault that has hit this process explains `error`.
     pub(super) fn is_explained_by_fault(&self, error: &str) -> bool {
-        lock(&self.excuses)
+        lock(&self.expected_errors)
             .iter()
-            .any(|excuse| error.contains(excuse))
+            .any(|expected_error| error.contains(expected_error))
     }
 
     /// Returns the error of a disk fault, with which the program may fail from now on.
-    pub(super) fn injected(&self, error: io::Error) -> io::Error {
-        let mut excuses = lock(&self.excuses);
-        excuses.insert(error.to_string());
+    pub(super) fn record_injected_error(&self, error: io::Error) -> io::Error {
+        let mut expected_errors = lock(&self.expected_errors);
+        expected_errors.insert(error.to_string());
         if error.kind() == io::ErrorKind::StorageFull {
             // The node reports this one in its own words.
-            excuses.insert("is full".to_owned());
+            expected_errors.insert("is full".to_owned());
         }
         error
     }
 
     /// A node refuses to start with a certificate that seems invalid by its clock.
     pub(super) fn note_wrong_clock(&self) {
-        lock(&self.excuses).insert("certificate".to_owned());
+        lock(&self.expected_errors).insert("certificate".to_owned());
     }
 
     pub(super) fn log(&self, text: impl fmt::Display) {
@@ -150,15 +150,15 @@ impl Context {
         // A step may drop the last handle of another log, which steps that log's worker.
         let mut workers = std::mem::take(&mut *lock(&self.workers));
         workers.retain(|worker| !worker.step(is_urgent));
-        let mut added = lock(&self.workers);
-        workers.append(&mut added);
-        *added = workers;
+        let mut registered_workers = lock(&self.workers);
+        workers.append(&mut registered_workers);
+        *registered_workers = workers;
     }
 
     /// Usually up to `typical`, and sometimes much longer, which reorders concurrent work.
     fn latency(&self, typical: Duration, extra: Duration) -> Duration {
         let outlier = if self.state.one_in(32) { 10 } else { 1 };
-        self.state.delay(typical * outlier + extra)
+        self.state.random_delay(typical * outlier + extra)
     }
 }
 
@@ -168,15 +168,15 @@ impl Simulated for Context {
     }
 
     fn wall_clock(&self) -> SystemTime {
-        let correct = SystemTime::UNIX_EPOCH + START_OF_RUN + self.state.elapsed();
+        let true_time = SystemTime::UNIX_EPOCH + START_OF_RUN + self.state.elapsed();
         match lock(&self.machine.conditions).skew {
-            (skew, true) => correct - skew,
-            (skew, false) => correct + skew,
+            (skew, true) => true_time - skew,
+            (skew, false) => true_time + skew,
         }
     }
 
     fn suspended(&self) -> Duration {
-        lock(&self.machine.conditions).suspended
+        lock(&self.machine.conditions).suspended_time
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
@@ -216,29 +216,29 @@ pub(super) struct Process {
     executor: Option<(LocalSet, Runtime)>,
     main: JoinHandle<Result<(), String>>,
     /// Time that the monotonic clock has to catch up on after a pause.
-    missed: Duration,
+    missed_time: Duration,
     /// Only if the runtime is not seeded.
     sampler: Option<Arc<Sampler>>,
 }
 
 impl Process {
-    pub(super) fn start(context: Arc<Context>, main: Main) -> Result<Self, Failure> {
+    pub(super) fn start(context: Arc<Context>, main: MainTask) -> Result<Self, Failure> {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
-        let observed = Arc::clone(&context);
-        builder.on_thread_start(move || observed.has_started_thread.store(true, Relaxed));
+        let hook_context = Arc::clone(&context);
+        builder.on_thread_start(move || hook_context.has_started_thread.store(true, Relaxed));
         // Drawn in every build, so that a seed begins with the same faults.
         let seed = context.state.random(0..=u64::MAX);
-        let (local, sampler) = match context.state.seeds_runtime {
+        let (local_set, sampler) = match context.state.seeds_runtime {
             true => (seed_runtime(&mut builder, &context, seed), None),
             false => (LocalSet::new(), Some(Sampler::current()?)),
         };
         let runtime = builder.build()?;
         Ok(Self {
-            main: local.spawn_local(main),
-            executor: Some((local, runtime)),
+            main: local_set.spawn_local(main),
+            executor: Some((local_set, runtime)),
             context,
-            missed: Duration::ZERO,
+            missed_time: Duration::ZERO,
             sampler,
         })
     }
@@ -250,22 +250,22 @@ impl Process {
             let mut conditions = lock(&context.machine.conditions);
             if conditions.pauses > 0 {
                 match conditions.is_suspended {
-                    true => conditions.suspended += TICK,
-                    false => self.missed += TICK,
+                    true => conditions.suspended_time += TICK,
+                    false => self.missed_time += TICK,
                 }
                 return Ok(None);
             }
         }
-        let (local, runtime) = self.executor.as_ref().expect("the process is running");
-        let (missed, main) = (std::mem::take(&mut self.missed), &mut self.main);
+        let (local_set, runtime) = self.executor.as_ref().expect("the process is running");
+        let (missed_time, main) = (std::mem::take(&mut self.missed_time), &mut self.main);
         let sampler = self.sampler.as_deref();
         let tick = async {
-            if !missed.is_zero() {
-                time::advance(missed).await;
+            if !missed_time.is_zero() {
+                time::advance(missed_time).await;
             }
             context.step_workers(false);
             match sampler {
-                Some(sampler) if sampler.completes(time::sleep(TICK)).await => {}
+                Some(sampler) if sampler.completes_without_livelock(time::sleep(TICK)).await => {}
                 Some(_) => {
                     context.polls.store(u64::MAX, Relaxed);
                     panic!("the tasks never wait");
@@ -278,7 +278,7 @@ impl Process {
             }
         };
         context.polls.store(0, Relaxed);
-        let run = AssertUnwindSafe(|| local.block_on(runtime, tick));
+        let run = AssertUnwindSafe(|| local_set.block_on(runtime, tick));
         let last_panic = || sampler.and_then(|_| take_panic());
         // An earlier panic is not that of this process.
         last_panic();
@@ -314,9 +314,9 @@ fn seed_runtime(builder: &mut Builder, context: &Arc<Context>, seed: u64) -> Loc
         let polls = context.polls.fetch_add(1, Relaxed);
         assert!(polls < POLLS_PER_TICK_MAX, "the tasks never wait");
     });
-    let mut local = LocalSet::new();
-    local.unhandled_panic(UnhandledPanic::ShutdownRuntime);
-    local
+    let mut local_set = LocalSet::new();
+    local_set.unhandled_panic(UnhandledPanic::ShutdownRuntime);
+    local_set
 }
 
 #[cfg(not(tokio_unstable))]
@@ -330,16 +330,16 @@ impl Drop for Process {
         context.kill();
         let executor = self.executor.take();
         let drop_tasks = AssertUnwindSafe(|| {
-            if let Some((local, runtime)) = executor {
+            if let Some((local_set, runtime)) = executor {
                 let entered = runtime.enter();
-                drop(local);
+                drop(local_set);
                 drop(entered);
             }
             // A worker refers to its process, so they would keep each other alive.
             drop(std::mem::take(&mut *lock(&context.workers)));
         });
         let _ = platform::enter(Arc::clone(context) as _, || catch_unwind(drop_tasks));
-        lock(&context.state.network).close_all(context.id);
+        lock(&context.state.network).close_sockets_of(context.id);
         lock(&context.machine.disk).release_locks();
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Failure, Outcome, Simulation,
-    process::{Main, Process},
+    process::{MainTask, Process},
     state::{State, lock},
     trace::{self, Trace},
     world::World,
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 pub(super) const TEST_MACHINE: NodeId = NodeId(0);
 
-type Test = Box<dyn FnOnce(World) -> Main>;
+type Test = Box<dyn FnOnce(World) -> MainTask>;
 
 pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
     let directory = temporary_directory();
@@ -54,18 +54,23 @@ fn temporary_directory() -> io::Result<TempDir> {
     }
 }
 
-fn run_processes(world: &World, state: &State, limit: Duration, test: Test) -> Result<(), Failure> {
+fn run_processes(
+    world: &World,
+    state: &State,
+    time_limit: Duration,
+    test: Test,
+) -> Result<(), Failure> {
     let mut test = Process::start(world.new_context(TEST_MACHINE), test(world.clone()))?;
     let mut processes = BTreeMap::new();
-    while state.elapsed() < limit {
+    while state.elapsed() < time_limit {
         lock(&state.network).deliver(state.elapsed());
         if test.tick()?.is_some() {
             return Ok(());
         }
-        for (context, main) in world.take_starts() {
+        for (context, main) in world.take_due_starts() {
             processes.insert(context.machine.id, Process::start(context, main)?);
         }
-        let mut exited = Vec::new();
+        let mut exited_machines = Vec::new();
         for (machine, process) in &mut processes {
             let result = match process.context.is_alive() {
                 true => process.tick()?,
@@ -75,17 +80,17 @@ fn run_processes(world: &World, state: &State, limit: Duration, test: Test) -> R
                 check_exit(process, result)?;
             }
             if result.is_some() || !process.context.is_alive() {
-                exited.push(*machine);
+                exited_machines.push(*machine);
             }
         }
-        for machine in exited {
+        for machine in exited_machines {
             drop(processes.remove(&machine));
-            world.exited(machine);
+            world.on_process_exit(machine);
         }
         world.recover_disks()?;
-        state.advance();
+        state.advance_clock();
     }
-    Err(Failure::TimeLimit(limit))
+    Err(Failure::TimeLimit(time_limit))
 }
 
 /// Fails the run if a program has failed without a fault that explains it.

@@ -53,7 +53,7 @@ impl State {
         }
     }
 
-    pub(super) fn advance(&self) {
+    pub(super) fn advance_clock(&self) {
         self.ticks.fetch_add(1, Relaxed);
     }
 
@@ -78,19 +78,19 @@ impl State {
         self.random(1..=count) == 1
     }
 
-    /// A whole number of milliseconds up to `longest`.
-    pub(super) fn delay(&self, longest: Duration) -> Duration {
-        Duration::from_millis(self.random(0..=longest.as_millis() as u64))
+    /// A whole number of milliseconds up to `max_delay`.
+    pub(super) fn random_delay(&self, max_delay: Duration) -> Duration {
+        Duration::from_millis(self.random(0..=max_delay.as_millis() as u64))
     }
 
     /// Adds a line to the trace.
     pub(super) fn log(&self, machine: NodeId, text: impl fmt::Display) {
         let text = text.to_string();
-        lock(&self.trace).line(self.elapsed(), machine, &text);
+        lock(&self.trace).record_line(self.elapsed(), machine, &text);
     }
 
     /// Adds an event to the digest without showing it in the trace.
-    pub(super) fn observe(&self, event: [u64; 3]) {
-        lock(&self.trace).event(self.elapsed(), event);
+    pub(super) fn record_event(&self, event: [u64; 3]) {
+        lock(&self.trace).record_event(self.elapsed(), event);
     }
 }

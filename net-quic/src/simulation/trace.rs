@@ -37,7 +37,7 @@ impl Trace {
         self.digest = (self.digest ^ word).wrapping_mul(0x0100_0000_01b3);
     }
 
-    pub(super) fn event(&mut self, time: Duration, event: [u64; 3]) {
+    pub(super) fn record_event(&mut self, time: Duration, event: [u64; 3]) {
         self.events += 1;
         self.hash(time.as_millis() as u64);
         event.into_iter().for_each(|word| self.hash(word));
@@ -47,9 +47,9 @@ impl Trace {
         text.replace(&self.root, "$ROOT")
     }
 
-    pub(super) fn line(&mut self, time: Duration, machine: NodeId, text: &str) {
+    pub(super) fn record_line(&mut self, time: Duration, machine: NodeId, text: &str) {
         let text = self.without_root(text);
-        self.event(time, [machine.0.into(), 0, 0]);
+        self.record_event(time, [machine.0.into(), 0, 0]);
         text.bytes().for_each(|byte| self.hash(byte.into()));
         if let Some(lines) = &mut self.lines {
             lines.push(format!(
@@ -75,8 +75,8 @@ pub(super) fn subscriber() -> Dispatch {
     // While only one subscriber exists, `tracing` asks the default subscriber of the thread that
     // first reaches a log statement, and caches the response for all threads. A test without a
     // subscriber would then disable that line here. With a second one, it asks all subscribers.
-    static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(LogCollector));
-    LazyLock::force(&SECOND);
+    static SECOND_SUBSCRIBER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(LogCollector));
+    LazyLock::force(&SECOND_SUBSCRIBER);
     Dispatch::new(LogCollector)
 }
 

@@ -31,11 +31,11 @@ thread_local! {
 pub(super) fn take_panic() -> Option<String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let previous = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             // Fails only while the thread exits.
             let _ = LAST_PANIC.try_with(|last| last.set(Some(info.to_string())));
-            previous(info);
+            previous_hook(info);
         }));
     });
     LAST_PANIC.take()
@@ -69,7 +69,7 @@ impl Sampler {
 
     /// Awaits `tick`, which waits for virtual time. Returns false if other tasks keep that time from
     /// passing.
-    pub(super) async fn completes(&self, tick: impl Future<Output = ()>) -> bool {
+    pub(super) async fn completes_without_livelock(&self, tick: impl Future<Output = ()>) -> bool {
         let (mut tick, mut samples) = (pin!(tick), 0);
         poll_fn(|context| {
             self.waker.register(context.waker());
@@ -107,14 +107,14 @@ mod tests {
             failure.to_string().contains("in a detached task"),
             "{failure}"
         );
-        let spinning = run_detached(async {
+        let livelock_result = run_detached(async {
             loop {
                 tokio::spawn(async {}).await.unwrap();
             }
         });
         assert!(
-            matches!(spinning, Err(Failure::Livelock(_))),
-            "{spinning:?}"
+            matches!(livelock_result, Err(Failure::Livelock(_))),
+            "{livelock_result:?}"
         );
         run_detached(async {}).unwrap();
     }

@@ -3,7 +3,7 @@
 use super::{
     faults::ActiveFaults,
     network,
-    process::{Context, Machine, Main},
+    process::{Context, Machine, MainTask},
     scheduler::TEST_MACHINE,
     state::{State, TICK, lock},
 };
@@ -35,28 +35,28 @@ pub struct World(pub(super) Rc<Inner>);
 pub(super) struct Inner {
     pub(super) state: Arc<State>,
     root: PathBuf,
-    slots: RefCell<BTreeMap<NodeId, Slot>>,
+    slots: RefCell<BTreeMap<NodeId, MachineSlot>>,
     processes_started: Cell<u64>,
     pub(super) faults: RefCell<ActiveFaults>,
 }
 
-type Program = Rc<dyn Fn(Node) -> Main>;
+type Program = Rc<dyn Fn(Node) -> MainTask>;
 
 /// A machine and the supervision of its program.
-pub(super) struct Slot {
+pub(super) struct MachineSlot {
     pub(super) machine: Arc<Machine>,
     program: Option<Program>,
-    pub(super) running: Option<Running>,
+    pub(super) running: Option<RunningProcess>,
     /// Whether the test wants the program to run.
     is_enabled: bool,
     /// The number of faults that keep the machine down.
     pub(super) outages: u32,
     /// The number of faults that make the clock wrong.
-    pub(super) hazards: u32,
+    pub(super) clock_faults: u32,
     restart_at: Duration,
 }
 
-pub(super) struct Running {
+pub(super) struct RunningProcess {
     pub(super) context: Arc<Context>,
     pub(super) terminate: watch::Sender<bool>,
     leader_epoch: Option<Box<dyn Fn() -> Option<Epoch>>>,
@@ -242,9 +242,9 @@ impl World {
         }))
     }
 
-    pub(super) fn with_slot<T>(&self, id: NodeId, change: impl FnOnce(&mut Slot) -> T) -> T {
+    pub(super) fn with_slot<T>(&self, id: NodeId, change: impl FnOnce(&mut MachineSlot) -> T) -> T {
         let mut slots = self.0.slots.borrow_mut();
-        change(slots.entry(id).or_insert_with(|| Slot {
+        change(slots.entry(id).or_insert_with(|| MachineSlot {
             machine: Arc::new(Machine {
                 id,
                 disk: Mutex::default(),
@@ -254,7 +254,7 @@ impl World {
             running: None,
             is_enabled: false,
             outages: 0,
-            hazards: 0,
+            clock_faults: 0,
             restart_at: Duration::ZERO,
         }))
     }
@@ -268,10 +268,10 @@ impl World {
     }
 
     /// The processes that are due to start.
-    pub(super) fn take_starts(&self) -> Vec<(Arc<Context>, Main)> {
+    pub(super) fn take_due_starts(&self) -> Vec<(Arc<Context>, MainTask)> {
         let now = self.elapsed();
         let slots = self.0.slots.borrow();
-        let due = slots.iter().filter_map(|(machine, slot)| {
+        let due_programs = slots.iter().filter_map(|(machine, slot)| {
             let is_idle = slot.is_enabled && slot.running.is_none() && slot.outages == 0;
             let program = slot
                 .program
@@ -279,17 +279,17 @@ impl World {
                 .filter(|_| is_idle && slot.restart_at <= now)?;
             Some((*machine, Rc::clone(program)))
         });
-        let due: Vec<_> = due.collect();
+        let due_programs: Vec<_> = due_programs.collect();
         drop(slots);
         let start = |(id, program): (NodeId, Program)| {
             let (context, (terminate, terminated)) = (self.new_context(id), watch::channel(false));
             context.log("the process starts");
             self.with_slot(id, |slot| {
-                if slot.hazards > 0 {
+                if slot.clock_faults > 0 {
                     context.note_wrong_clock();
                 }
                 let context = Arc::clone(&context);
-                slot.running = Some(Running {
+                slot.running = Some(RunningProcess {
                     context,
                     terminate,
                     leader_epoch: None,
@@ -305,10 +305,10 @@ impl World {
                 }),
             )
         };
-        due.into_iter().map(start).collect()
+        due_programs.into_iter().map(start).collect()
     }
 
-    pub(super) fn exited(&self, machine: NodeId) {
+    pub(super) fn on_process_exit(&self, machine: NodeId) {
         let restart_at = self.elapsed() + Duration::from_millis(self.random(RESTART_DELAY_MS));
         let running = self.with_slot(machine, |slot| {
             slot.restart_at = restart_at;
@@ -320,8 +320,8 @@ impl World {
     /// Applies the power losses of this tick, now that their processes are gone.
     pub(super) fn recover_disks(&self) -> io::Result<()> {
         let slots = self.0.slots.borrow();
-        let mut down = slots.values().filter(|slot| slot.running.is_none());
-        down.try_for_each(|slot| lock(&slot.machine.disk).recover(&self.0.state))
+        let mut stopped_slots = slots.values().filter(|slot| slot.running.is_none());
+        stopped_slots.try_for_each(|slot| lock(&slot.machine.disk).recover(&self.0.state))
     }
 
     /// Drops the programs, which may refer to this world, and returns the fault counts.
@@ -331,7 +331,7 @@ impl World {
     }
 }
 
-impl Slot {
+impl MachineSlot {
     pub(super) fn kill(&self) {
         if let Some(running) = &self.running {
             running.context.kill();

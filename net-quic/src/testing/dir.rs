@@ -19,9 +19,9 @@ use tempfile::TempDir;
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// Attempts to remove the directory. Each data directory can make one fail.
-const REMOVALS: usize = 32;
+const REMOVAL_ATTEMPTS: usize = 32;
 
-const WRITABLE: &str = "the temporary directory is writable";
+const EXPECT_WRITABLE: &str = "the temporary directory is writable";
 
 /// A temporary [`ClusterDir`] with free loopback addresses, for a test that starts its nodes
 /// itself. [`TestCluster`](super::TestCluster) also runs the nodes.
@@ -46,7 +46,7 @@ impl Drop for TestDir {
     fn drop(&mut self) {
         // A dropped node stops in the background. Its last files can interrupt the removal, which
         // would leave hundreds of megabytes behind.
-        let _ = (0..REMOVALS).find(|_| fs::remove_dir_all(self.temp.path()).is_ok());
+        let _ = (0..REMOVAL_ATTEMPTS).find(|_| fs::remove_dir_all(self.temp.path()).is_ok());
     }
 }
 
@@ -65,9 +65,9 @@ impl TestDir {
     /// If the temporary directory cannot be written.
     #[must_use]
     pub fn new(nodes: u16) -> Self {
-        let temp = TempDir::with_prefix("test-cluster-").expect(WRITABLE);
+        let temp = TempDir::with_prefix("test-cluster-").expect(EXPECT_WRITABLE);
         let (path, addresses) = (temp.path().join("cluster"), free_addresses(nodes.into()));
-        let cluster = ClusterDir::open_or_create(&path, &addresses).expect(WRITABLE);
+        let cluster = ClusterDir::open_or_create(&path, &addresses).expect(EXPECT_WRITABLE);
         let client = cluster.identity(Role::Client).expect("it was just issued");
         Self {
             id: client.name().cluster,
@@ -95,11 +95,11 @@ impl TestDir {
     /// # Panics
     /// If the directory cannot be written.
     pub fn format(&self, node: NodeId) -> DiskId {
-        let data = self.data(node);
-        if data.exists() {
-            fs::remove_dir_all(&data).expect(WRITABLE);
+        let data_dir = self.data(node);
+        if data_dir.exists() {
+            fs::remove_dir_all(&data_dir).expect(EXPECT_WRITABLE);
         }
-        node::init(&data, self.id, node).expect(WRITABLE)
+        node::init(&data_dir, self.id, node).expect(EXPECT_WRITABLE)
     }
 
     /// The cluster's ID.

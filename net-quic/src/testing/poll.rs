@@ -77,16 +77,16 @@ pub fn block_retrying<T, E: Debug>(
     }
 }
 
-/// Waits for a second in which the message count `sent` grows by at most `messages_max`. A busy
+/// Waits for a second in which the message count `sent_count` grows by at most `messages_max`. A busy
 /// machine may delay all heartbeats for a shorter time.
 ///
 /// # Panics
 /// After a minute.
-pub async fn until_quiet(messages_max: u64, sent: impl Fn() -> u64) {
+pub async fn until_quiet(messages_max: u64, sent_count: impl Fn() -> u64) {
     let attempt = async || {
-        let before = sent();
+        let count_before = sent_count();
         sleep(Duration::from_secs(1)).await;
-        let is_quiet = sent() - before <= messages_max;
+        let is_quiet = sent_count() - count_before <= messages_max;
         is_quiet.then_some(()).ok_or("the nodes do not quiesce")
     };
     retry(TIMEOUT, attempt).await;

@@ -2,7 +2,7 @@
 
 use crate::pki::identity::Role;
 use crate::transport::close;
-use crate::transport::handshake::{self, CloseReason, Established};
+use crate::transport::handshake::{self, CloseReason, EstablishedConnection};
 use crate::transport::probe;
 use crate::transport::quota::Quota;
 use crate::transport::server::Serve;
@@ -27,7 +27,7 @@ pub(crate) struct Slot {
 
 impl Slot {
     /// Takes a slot, unless `limit` are in use.
-    pub(crate) fn take(
+    pub(crate) fn try_acquire(
         shared: &Arc<Shared>,
         select: fn(&Shared) -> &AtomicUsize,
         limit: usize,
@@ -56,31 +56,31 @@ impl Drop for Slot {
 struct KeyedSlot<K: Ord> {
     shared: Arc<Shared>,
     quota: fn(&Shared) -> &Quota<K>,
-    kind: K,
+    key: K,
 }
 
 impl<K: Ord + Clone> KeyedSlot<K> {
-    /// Takes a slot, unless `limit` are in use for the key `kind`.
-    fn admit(
+    /// Takes a slot, unless `limit` are in use for the key `key`.
+    fn try_acquire(
         shared: &Arc<Shared>,
         select: fn(&Shared) -> &Quota<K>,
-        kind: K,
+        key: K,
         limit: usize,
     ) -> Option<Self> {
         let mut quota = select(shared)
             .0
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let count = quota.get(&kind).copied().unwrap_or(0);
+        let count = quota.get(&key).copied().unwrap_or(0);
         if count >= limit {
             return None;
         }
-        quota.insert(kind.clone(), count + 1);
+        quota.insert(key.clone(), count + 1);
         drop(quota);
         Some(Self {
             shared: Arc::clone(shared),
             quota: select,
-            kind,
+            key,
         })
     }
 }
@@ -89,10 +89,10 @@ impl<K: Ord> Drop for KeyedSlot<K> {
     fn drop(&mut self) {
         let quota = &(self.quota)(&self.shared).0;
         let mut quota = quota.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = quota.get_mut(&self.kind) {
+        if let Some(count) = quota.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {
-                quota.remove(&self.kind);
+                quota.remove(&self.key);
             }
         }
     }
@@ -100,7 +100,7 @@ impl<K: Ord> Drop for KeyedSlot<K> {
 
 /// The key for per-address limits: an IPv4 address, or the /64 IPv6 network that one subscriber
 /// controls.
-fn origin(address: IpAddr) -> IpAddr {
+fn address_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
         IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
@@ -112,24 +112,27 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let limits = shared.limits.clone();
     while let Some(incoming) = shared.quinn.accept().await {
         let in_progress = shared.handshakes.load(std::sync::atomic::Ordering::Acquire);
-        let is_known = incoming.remote_address_validated();
+        let is_address_validated = incoming.remote_address_validated();
         // Under load, send a stateless retry. A spoofed flood then costs one small packet each, and
         // no state.
-        if !is_known && in_progress >= limits.handshakes_unvalidated && incoming.may_retry() {
+        if !is_address_validated
+            && in_progress >= limits.handshakes_unvalidated
+            && incoming.may_retry()
+        {
             shared.stats.add(Counter::Retried, 1);
             let _ = incoming.retry();
             continue;
         }
-        let Some(slot) = Slot::take(&shared, |s| &s.handshakes, limits.handshakes) else {
+        let Some(slot) = Slot::try_acquire(&shared, |s| &s.handshakes, limits.handshakes) else {
             shared.stats.add(Counter::TurnedAway, 1);
             incoming.refuse();
             continue;
         };
         // A single address must not be able to take all handshake slots.
-        let from = origin(incoming.remote_address().ip());
+        let from = address_limit_key(incoming.remote_address().ip());
         let max_handshakes = limits.handshakes_from_one;
         let Some(address_slot) =
-            KeyedSlot::admit(&shared, |s| &s.handshakes_by_address, from, max_handshakes)
+            KeyedSlot::try_acquire(&shared, |s| &s.handshakes_by_address, from, max_handshakes)
         else {
             shared.stats.add(Counter::TurnedAway, 1);
             incoming.refuse();
@@ -151,7 +154,7 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, K
         Err(error) => {
             return shared
                 .stats
-                .refuse(Counter::HandshakeFailed, address.ip(), error);
+                .count_and_warn(Counter::HandshakeFailed, address.ip(), error);
         }
     };
     let connection = match timeout(shared.limits.handshake_deadline, connecting).await {
@@ -166,16 +169,16 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, K
             } else {
                 Counter::HandshakeFailed
             };
-            return shared.stats.refuse(counter, address.ip(), error);
+            return shared.stats.count_and_warn(counter, address.ip(), error);
         }
         Err(_) => {
             let reason = "no handshake in time";
             return shared
                 .stats
-                .refuse(Counter::HandshakeTimeout, address.ip(), reason);
+                .count_and_warn(Counter::HandshakeTimeout, address.ip(), reason);
         }
     };
-    if protocol(&connection).as_deref() == Some(tls::PROBE) {
+    if negotiated_alpn(&connection).as_deref() == Some(tls::PROBE_ALPN) {
         return probe::respond(&shared, &connection);
     }
     let established = establish(&shared, &connection).await;
@@ -183,7 +186,7 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, K
     match established {
         Ok((established, None)) => connection::run(&shared, connection, established, false).await,
         Ok((established, Some(admitted))) => {
-            client(&shared, connection, established, admitted).await
+            serve_client(&shared, connection, established, admitted).await
         }
         // `admit_client` has already logged the cases that an operator can fix.
         Err(close_reason) if close_reason.counter == Counter::TurnedAway => {
@@ -209,7 +212,7 @@ fn is_revoked(error: &ConnectionError) -> bool {
 }
 
 /// The negotiated ALPN protocol.
-fn protocol(connection: &Connection) -> Option<Vec<u8>> {
+fn negotiated_alpn(connection: &Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?;
     data.downcast::<HandshakeData>().ok()?.protocol
 }
@@ -218,10 +221,10 @@ fn protocol(connection: &Connection) -> Option<Vec<u8>> {
 async fn establish(
     shared: &Arc<Shared>,
     connection: &Connection,
-) -> Result<(Established, Option<AdmittedClient>), CloseReason> {
-    let is_peer = match protocol(connection).as_deref() {
-        Some(tls::PEER) => true,
-        Some(tls::CLIENT) => false,
+) -> Result<(EstablishedConnection, Option<AdmittedClient>), CloseReason> {
+    let is_peer = match negotiated_alpn(connection).as_deref() {
+        Some(tls::PEER_ALPN) => true,
+        Some(tls::CLIENT_ALPN) => false,
         _ => {
             return Err(CloseReason::new(
                 Counter::UnknownVersion,
@@ -229,7 +232,7 @@ async fn establish(
             ));
         }
     };
-    let name = handshake::name(connection, &shared.hello)?;
+    let name = handshake::peer_name(connection, &shared.hello)?;
     let is_allowed = match name.role {
         Role::Node(_) => is_peer,
         Role::Client | Role::Operator => !is_peer,
@@ -255,7 +258,7 @@ async fn establish(
             false => admit_client(shared, connection).map(Some),
         }
     };
-    handshake::accepted(connection, name, hello, &shared.limits, admit).await
+    handshake::run_as_listener(connection, name, hello, &shared.limits, admit).await
 }
 
 /// A client that has passed the connection limits.
@@ -268,42 +271,44 @@ fn admit_client(
     shared: &Arc<Shared>,
     connection: &Connection,
 ) -> Result<AdmittedClient, CloseReason> {
-    let turned_away = |reason: &str| CloseReason::new(Counter::TurnedAway, reason);
-    let slots = slots(shared, connection).map_err(|reason| {
+    let rejection = |reason: &str| CloseReason::new(Counter::TurnedAway, reason);
+    let slots = acquire_client_slots(shared, connection).map_err(|reason| {
         let from = connection.remote_address().ip();
         let message = format!("{reason}: raise `Limits::clients`, or `clients` in the node's file");
-        shared.stats.refuse(Counter::ClientsRefused, from, message);
-        turned_away(reason)
+        shared
+            .stats
+            .count_and_warn(Counter::ClientsRefused, from, message);
+        rejection(reason)
     })?;
     let service = shared.service();
-    let service = service.ok_or_else(|| turned_away("not serving yet"))?;
+    let service = service.ok_or_else(|| rejection("not serving yet"))?;
     Ok(AdmittedClient { service, slots })
 }
 
 /// Takes the slots that a client holds while it is connected, or returns the limit that was
 /// reached.
-fn slots(
+fn acquire_client_slots(
     shared: &Arc<Shared>,
     connection: &Connection,
 ) -> Result<(Slot, KeyedSlot<Vec<u8>>), &'static str> {
     let (max_clients, max_per_certificate) = (shared.limits.clients, shared.limits.clients_of_one);
-    let slot = Slot::take(shared, |s| &s.clients, max_clients).ok_or("too many clients")?;
-    let chain = handshake::chain(connection);
+    let slot = Slot::try_acquire(shared, |s| &s.clients, max_clients).ok_or("too many clients")?;
+    let chain = handshake::peer_chain(connection);
     let certificate = chain.first().map(|first| first.to_vec());
-    let member = KeyedSlot::admit(
+    let certificate_slot = KeyedSlot::try_acquire(
         shared,
         |s| &s.clients_by_certificate,
         certificate.unwrap_or_default(),
         max_per_certificate,
     );
-    let member = member.ok_or("too many clients with this certificate")?;
-    Ok((slot, member))
+    let certificate_slot = certificate_slot.ok_or("too many clients with this certificate")?;
+    Ok((slot, certificate_slot))
 }
 
-async fn client(
+async fn serve_client(
     shared: &Arc<Shared>,
     connection: Connection,
-    established: Established,
+    established: EstablishedConnection,
     AdmittedClient { service, slots }: AdmittedClient,
 ) {
     shared.stats.add(Counter::ClientsConnected, 1);
@@ -326,7 +331,7 @@ mod tests {
 
     #[test]
     fn an_origin_is_an_ipv6_network_or_an_ipv4_address() {
-        let origin_of = |text: &str| origin(text.parse().expect("an address"));
+        let origin_of = |text: &str| address_limit_key(text.parse().expect("an address"));
         assert_eq!(
             origin_of("2001:db8:1:2::1"),
             origin_of("2001:db8:1:2:ffff::9")

@@ -65,7 +65,7 @@ pub(crate) struct PeerLocation {
 }
 
 impl PeerLocation {
-    fn add(&mut self, address: &HostAddress) {
+    fn add_address(&mut self, address: &HostAddress) {
         if !self.addresses.contains(address) {
             self.addresses.push(address.clone());
         }
@@ -80,9 +80,9 @@ pub(crate) struct AddressBook {
     group: Option<Arc<Group>>,
     /// The last committed membership before `group`. It catches up a while after a change. Until
     /// then removed members stay connected, because one of them may be the leader.
-    committed: Option<Arc<Group>>,
+    committed_group: Option<Arc<Group>>,
     /// The members of a host's other groups, as far as their logs list addresses or disks.
-    others: OtherGroups,
+    other_groups: OtherGroups,
 }
 
 impl AddressBook {
@@ -90,20 +90,20 @@ impl AddressBook {
         self.configured = configured;
     }
 
-    pub(crate) fn group(&mut self, group: Arc<Group>) {
+    pub(crate) fn set_group_zero(&mut self, group: Arc<Group>) {
         let index = group.index;
-        if let Some(before) = self.group.replace(group)
-            && before.is_settled
-            && before.index != index
+        if let Some(previous_group) = self.group.replace(group)
+            && previous_group.is_settled
+            && previous_group.index != index
         {
-            self.committed = Some(before);
+            self.committed_group = Some(previous_group);
         }
     }
 
-    /// Sets the members of a group other than [group 0](Self::group). Returns whether the book has
+    /// Sets the members of a group other than [group 0](Self::set_group_zero). Returns whether the book has
     /// changed. Initial members are skipped: the log has only their IDs, and their addresses are
     /// configured.
-    pub(crate) fn other(
+    pub(crate) fn set_other_group(
         &mut self,
         group: GroupId,
         members: impl IntoIterator<Item = Member>,
@@ -111,14 +111,14 @@ impl AddressBook {
         let has_details =
             |member: &Member| member.disk != DiskId::default() || !member.context.is_empty();
         let members = members.into_iter().filter(has_details);
-        self.others.set(group, members.collect())
+        self.other_groups.set(group, members.collect())
     }
 
     /// Ends the grace period after a change. If the change is committed, removed members are
     /// dropped.
-    pub(crate) fn part(&mut self) {
-        let committed = self.group.as_ref().filter(|group| group.is_settled);
-        self.committed = committed.or(self.committed.as_ref()).cloned();
+    pub(crate) fn end_grace_period(&mut self) {
+        let committed_group = self.group.as_ref().filter(|group| group.is_settled);
+        self.committed_group = committed_group.or(self.committed_group.as_ref()).cloned();
     }
 
     /// The nodes that `local_node` has to dial. Addresses from the log come before configured ones, and all
@@ -129,62 +129,71 @@ impl AddressBook {
     /// needs any node that it can catch up from.
     ///
     /// The members of other groups are added to the result.
-    pub(crate) fn all(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
-        let mut all = self.of_group(local_node);
-        for (node, facts) in self.others.facts() {
-            let location = all.entry(*node).or_default();
-            match facts {
-                MemberFact::At(host) => location.add(host),
-                MemberFact::On(device) => location.devices.push(*device),
+    pub(crate) fn locations(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
+        let mut locations = self.group_zero_locations(local_node);
+        for (node, fact) in self.other_groups.facts() {
+            let location = locations.entry(*node).or_default();
+            match fact {
+                MemberFact::Address(host) => location.add_address(host),
+                MemberFact::Device(device) => location.devices.push(*device),
                 MemberFact::Member => {}
             }
         }
-        all
+        locations
     }
 
-    fn of_group(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
-        let mut all = SortedMap::<NodeId, PeerLocation>::new();
-        let newest = self.group.iter().chain(&self.committed);
-        for group in newest {
+    fn group_zero_locations(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
+        let mut locations = SortedMap::<NodeId, PeerLocation>::new();
+        let memberships = self.group.iter().chain(&self.committed_group);
+        for group in memberships {
             let members = &group.members;
             let all_members = members.voters.iter().chain(&members.learners);
             for member in all_members.chain(&members.outgoing) {
                 let disk = Some(member.disk).filter(|disk| *disk != DiskId::default());
-                let location = all.entry(member.node).or_insert_with(|| PeerLocation {
-                    devices: disk.map(device).into_iter().collect(),
-                    ..PeerLocation::default()
-                });
-                host_of(member).iter().for_each(|host| location.add(host));
+                let location = locations
+                    .entry(member.node)
+                    .or_insert_with(|| PeerLocation {
+                        devices: disk.map(device).into_iter().collect(),
+                        ..PeerLocation::default()
+                    });
+                host_of(member)
+                    .iter()
+                    .for_each(|host| location.add_address(host));
             }
         }
         for (node, addresses) in &self.configured {
-            let location = all.entry(*node).or_default();
-            addresses.iter().for_each(|address| location.add(address));
+            let location = locations.entry(*node).or_default();
+            addresses
+                .iter()
+                .for_each(|address| location.add_address(address));
         }
-        let (Some(group), Some(committed)) = (&self.group, &self.committed) else {
-            return all;
+        let (Some(group), Some(committed_group)) = (&self.group, &self.committed_group) else {
+            return locations;
         };
-        let is_committed = committed.index == group.index;
+        let is_committed = committed_group.index == group.index;
         if is_committed && group.index.0 > 0 && group.member(local_node).is_some() {
-            all.retain(|node, _| group.member(*node).is_some());
+            locations.retain(|node, _| group.member(*node).is_some());
         }
-        all
+        locations
     }
 
     /// The log index of the newest membership.
-    pub(crate) fn index(&self) -> Index {
+    pub(crate) fn membership_index(&self) -> Index {
         let group = self.group.as_ref();
         group.map_or(Index::ZERO, |group| group.index)
     }
 
     /// The addresses to advertise to clients: those of all groups' members, or of all configured
     /// nodes if the contract has no membership.
-    pub(crate) fn for_clients(&self, local_node: NodeId) -> BTreeMap<NodeId, Vec<HostAddress>> {
-        let all = self.all(local_node).into_iter();
+    pub(crate) fn addresses_for_clients(
+        &self,
+        local_node: NodeId,
+    ) -> BTreeMap<NodeId, Vec<HostAddress>> {
+        let locations = self.locations(local_node).into_iter();
         let group = self.group.as_ref();
         let is_member = |node| group.is_none_or(|group| group.member(node).is_some());
-        let others: SortedSet<_> = self.others.facts().map(|(node, _)| *node).collect();
-        let members = all.filter(|(node, _)| is_member(*node) || others.contains(node));
+        let other_groups: SortedSet<_> = self.other_groups.facts().map(|(node, _)| *node).collect();
+        let members = locations.filter(|(node, _)| is_member(*node) || other_groups.contains(node));
         members
             .map(|(node, location)| (node, location.addresses))
             .collect()
@@ -196,22 +205,22 @@ mod tests {
     use super::*;
     use consensus_core::contract::replicated_log::Membership;
 
-    fn at(port: u16) -> SocketAddr {
+    fn loopback_address(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()
     }
 
     fn host(port: u16) -> HostAddress {
-        at(port).try_into().unwrap()
+        loopback_address(port).try_into().unwrap()
     }
 
-    fn book(voters: &[Member], is_settled: bool) -> AddressBook {
+    fn book_with_voters(voters: &[Member], is_settled: bool) -> AddressBook {
         let mut book = AddressBook::default();
         book.set_configured(
             (1..=3)
                 .map(|node| (NodeId(node), vec![host(node)]))
                 .collect(),
         );
-        book.group(Arc::new(Group {
+        book.set_group_zero(Arc::new(Group {
             index: Index(9),
             members: Membership {
                 voters: voters.to_vec(),
@@ -219,11 +228,11 @@ mod tests {
             },
             is_settled,
         }));
-        book.part();
+        book.end_grace_period();
         book
     }
 
-    fn bare(node: u16) -> Member {
+    fn member_without_details(node: u16) -> Member {
         Member {
             node: NodeId(node),
             disk: DiskId::default(),
@@ -233,51 +242,61 @@ mod tests {
 
     /// The node has lost its disk, and one of its groups has readmitted it with another.
     #[test]
-    fn no_group_of_a_host_decides_for_the_others_with_which_disk_a_node_connects() {
-        let four = |disk: u128| member(NodeId(4), DiskId(disk << 64), at(40));
-        let mut book = book(&[bare(1), four(6)], true);
-        book.other(GroupId(7), [four(7)]);
-        let all = book.all(NodeId(1));
-        assert_eq!(all[&NodeId(4)].devices, [6, 7]);
+    fn the_devices_of_all_groups_are_listed() {
+        let node_4 = |disk: u128| member(NodeId(4), DiskId(disk << 64), loopback_address(40));
+        let mut book = book_with_voters(&[member_without_details(1), node_4(6)], true);
+        book.set_other_group(GroupId(7), [node_4(7)]);
+        let locations = book.locations(NodeId(1));
+        assert_eq!(locations[&NodeId(4)].devices, [6, 7]);
     }
 
     /// Each change makes every node recompute all entries of the book.
     #[test]
-    fn a_node_that_joins_all_groups_changes_the_book_once_and_makes_it_no_longer_than_one_group_does()
-     {
-        let joined = |groups: u32| {
+    fn joining_many_groups_changes_the_book_like_joining_one() {
+        let counts_after_joining = |groups: u32| {
             let mut book = AddressBook::default();
             let changes = (1..=groups).filter(|group| {
                 let members = (1..=4).map(|node| {
                     // Each replica has its own identity.
                     let identity = DiskId(u128::from(node) << 64 | u128::from(*group));
-                    member(NodeId(node), identity, at(node))
+                    member(NodeId(node), identity, loopback_address(node))
                 });
-                book.other(GroupId(*group), members)
+                book.set_other_group(GroupId(*group), members)
             });
-            (changes.count(), book.others.facts().count())
+            (changes.count(), book.other_groups.facts().count())
         };
-        assert_eq!(joined(1000), joined(1));
+        assert_eq!(counts_after_joining(1000), counts_after_joining(1));
     }
 
     #[test]
-    fn a_newcomer_is_reached_before_its_admission_is_certain() {
-        let voters = [bare(1), bare(2), member(NodeId(4), DiskId(7), at(40))];
-        let all = book(&voters, false).all(NodeId(1));
-        assert_eq!(all[&NodeId(4)].addresses, [host(40)]);
-        assert_eq!(all[&NodeId(3)].addresses, [host(3)], "it may be needed yet");
+    fn a_new_member_is_dialed_before_its_addition_commits() {
+        let voters = [
+            member_without_details(1),
+            member_without_details(2),
+            member(NodeId(4), DiskId(7), loopback_address(40)),
+        ];
+        let locations = book_with_voters(&voters, false).locations(NodeId(1));
+        assert_eq!(locations[&NodeId(4)].addresses, [host(40)]);
+        assert_eq!(
+            locations[&NodeId(3)].addresses,
+            [host(3)],
+            "it may be needed yet"
+        );
     }
 
     #[test]
-    fn removed_node_is_dropped_once_its_removal_is_certain() {
-        let book = book(&[bare(1), bare(2)], true);
-        assert!(!book.all(NodeId(1)).contains_key(&NodeId(3)));
-        assert!(book.all(NodeId(3)).contains_key(&NodeId(1)));
+    fn a_removed_node_is_dropped_once_its_removal_commits() {
+        let book = book_with_voters(
+            &[member_without_details(1), member_without_details(2)],
+            true,
+        );
+        assert!(!book.locations(NodeId(1)).contains_key(&NodeId(3)));
+        assert!(book.locations(NodeId(3)).contains_key(&NodeId(1)));
     }
 
     #[test]
-    fn a_newcomer_that_goes_again_is_reached_until_that_is_certain() {
-        let four = member(NodeId(4), DiskId(7), at(40));
+    fn a_removed_member_is_dialed_until_the_grace_period_ends() {
+        let node_4 = member(NodeId(4), DiskId(7), loopback_address(40));
         let group_with = |voters: &[Member], index, is_settled| {
             Arc::new(Group {
                 index: Index(index),
@@ -288,80 +307,120 @@ mod tests {
                 is_settled,
             })
         };
-        let mut book = book(&[bare(1), bare(2), four.clone()], true);
-        book.group(group_with(&[bare(1), bare(2)], 12, false));
+        let mut book = book_with_voters(
+            &[
+                member_without_details(1),
+                member_without_details(2),
+                node_4.clone(),
+            ],
+            true,
+        );
+        book.set_group_zero(group_with(
+            &[member_without_details(1), member_without_details(2)],
+            12,
+            false,
+        ));
         assert_eq!(
-            book.all(NodeId(1))[&NodeId(4)].addresses,
+            book.locations(NodeId(1))[&NodeId(4)].addresses,
             [host(40)],
             "it may lead"
         );
-        book.group(group_with(&[bare(1), bare(2)], 12, true));
-        let all = book.all(NodeId(1));
-        assert!(all.contains_key(&NodeId(4)), "it may wait for responses");
-        book.part();
-        assert!(!book.all(NodeId(1)).contains_key(&NodeId(4)));
+        book.set_group_zero(group_with(
+            &[member_without_details(1), member_without_details(2)],
+            12,
+            true,
+        ));
+        let locations = book.locations(NodeId(1));
+        assert!(
+            locations.contains_key(&NodeId(4)),
+            "it may wait for responses"
+        );
+        book.end_grace_period();
+        assert!(!book.locations(NodeId(1)).contains_key(&NodeId(4)));
     }
 
     #[test]
     fn a_moved_member_is_dialed_at_its_address_in_the_membership() {
-        let moved = member(NodeId(2), DiskId::default(), at(20));
-        let all = book(&[bare(1), moved], true).all(NodeId(1));
-        assert_eq!(all[&NodeId(2)].addresses, [host(20), host(2)]);
-        assert_eq!(all[&NodeId(1)].addresses, [host(1)]);
+        let moved = member(NodeId(2), DiskId::default(), loopback_address(20));
+        let locations =
+            book_with_voters(&[member_without_details(1), moved], true).locations(NodeId(1));
+        assert_eq!(locations[&NodeId(2)].addresses, [host(20), host(2)]);
+        assert_eq!(locations[&NodeId(1)].addresses, [host(1)]);
     }
 
     #[test]
     fn unusable_address_is_ignored() {
-        let everywhere: SocketAddr = ([0, 0, 0, 0], 20).into();
-        let moved = member(NodeId(2), DiskId::default(), everywhere);
-        let all = book(&[bare(1), moved], true).all(NodeId(1));
-        assert_eq!(all[&NodeId(2)].addresses, [host(2)]);
+        let wildcard_address: SocketAddr = ([0, 0, 0, 0], 20).into();
+        let moved = member(NodeId(2), DiskId::default(), wildcard_address);
+        let locations =
+            book_with_voters(&[member_without_details(1), moved], true).locations(NodeId(1));
+        assert_eq!(locations[&NodeId(2)].addresses, [host(2)]);
     }
 
     #[test]
     fn address_dropped_by_one_group_is_kept_for_another() {
-        let mut book = book(&[bare(1), bare(2)], true);
-        let four = member(NodeId(4), DiskId(7), at(40));
-        let three = member(NodeId(3), DiskId::default(), at(30));
-        assert!(book.other(GroupId(7), [bare(1), three, four.clone()]));
-        assert!(!book.other(GroupId(8), [bare(1), bare(2)]), "nothing new");
-        let all = book.all(NodeId(1));
-        assert_eq!(all[&NodeId(3)].addresses, [host(30)]);
-        assert_eq!(all[&NodeId(4)].addresses, [host(40)]);
-        assert!(book.other(GroupId(7), []));
-        assert!(!book.all(NodeId(1)).contains_key(&NodeId(3)));
+        let mut book = book_with_voters(
+            &[member_without_details(1), member_without_details(2)],
+            true,
+        );
+        let node_4 = member(NodeId(4), DiskId(7), loopback_address(40));
+        let node_3 = member(NodeId(3), DiskId::default(), loopback_address(30));
+        assert!(book.set_other_group(
+            GroupId(7),
+            [member_without_details(1), node_3, node_4.clone()]
+        ));
+        assert!(
+            !book.set_other_group(
+                GroupId(8),
+                [member_without_details(1), member_without_details(2)]
+            ),
+            "nothing new"
+        );
+        let locations = book.locations(NodeId(1));
+        assert_eq!(locations[&NodeId(3)].addresses, [host(30)]);
+        assert_eq!(locations[&NodeId(4)].addresses, [host(40)]);
+        assert!(book.set_other_group(GroupId(7), []));
+        assert!(!book.locations(NodeId(1)).contains_key(&NodeId(3)));
     }
 
     #[test]
     fn clients_learn_of_nodes_that_belong_only_to_another_group() {
-        let mut book = book(&[bare(1), bare(2)], true);
-        book.other(GroupId(7), [member(NodeId(4), DiskId(7), at(40))]);
-        let clients = book.for_clients(NodeId(1));
-        assert_eq!(clients[&NodeId(4)], [host(40)]);
-        assert!(!clients.contains_key(&NodeId(3)));
+        let mut book = book_with_voters(
+            &[member_without_details(1), member_without_details(2)],
+            true,
+        );
+        book.set_other_group(
+            GroupId(7),
+            [member(NodeId(4), DiskId(7), loopback_address(40))],
+        );
+        let advertised = book.addresses_for_clients(NodeId(1));
+        assert_eq!(advertised[&NodeId(4)], [host(40)]);
+        assert!(!advertised.contains_key(&NodeId(3)));
     }
 
     #[test]
     fn a_member_may_have_a_host_name() {
         let name: HostAddress = "node-4.example.org:7000".parse().unwrap();
-        let four = member_at(NodeId(4), DiskId(7), &name);
-        assert_eq!(address_of(&four), None);
-        let all = book(&[bare(1), four], true).all(NodeId(1));
-        assert_eq!(all[&NodeId(4)].addresses, [name]);
+        let node_4 = member_at(NodeId(4), DiskId(7), &name);
+        assert_eq!(address_of(&node_4), None);
+        let locations =
+            book_with_voters(&[member_without_details(1), node_4], true).locations(NodeId(1));
+        assert_eq!(locations[&NodeId(4)].addresses, [name]);
     }
 
     #[test]
     fn clients_learn_of_members_or_of_all_nodes_without_a_membership() {
-        let four = member(NodeId(4), DiskId(7), at(40));
-        let clients = book(&[bare(1), four], true).for_clients(NodeId(1));
+        let node_4 = member(NodeId(4), DiskId(7), loopback_address(40));
+        let advertised = book_with_voters(&[member_without_details(1), node_4], true)
+            .addresses_for_clients(NodeId(1));
         assert_eq!(
-            clients,
+            advertised,
             [(NodeId(1), vec![host(1)]), (NodeId(4), vec![host(40)])].into()
         );
         let mut empty_book = AddressBook::default();
         empty_book.set_configured([(NodeId(2), vec![host(2)])].into());
         assert_eq!(
-            empty_book.for_clients(NodeId(1)),
+            empty_book.addresses_for_clients(NodeId(1)),
             [(NodeId(2), vec![host(2)])].into()
         );
     }

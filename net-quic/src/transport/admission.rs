@@ -7,8 +7,8 @@
 
 use crate::transport::{
     close,
-    handshake::Established,
-    hello::{Admission, Hello},
+    handshake::EstablishedConnection,
+    hello::{ClaimKind, Hello},
     peer::{AcceptedDisks, Peer},
     shared::Shared,
     stats::Counter,
@@ -24,7 +24,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-const GROUP: GroupId = GroupId(0);
+const GROUP_ZERO: GroupId = GroupId(0);
 
 /// The close reason for a connection whose hello is out of date.
 const CLAIM_CHANGED: &[u8] = b"the first group has added this node";
@@ -39,18 +39,18 @@ struct State {
     /// `None` until the protocol has started, and if the membership is fixed.
     rosters: Option<Arc<[Roster]>>,
     /// The protocol provides the rosters. Otherwise they are derived from its service's membership.
-    are_from_protocol: bool,
+    has_protocol_rosters: bool,
     claim: Claim,
     /// The number of replicas of group 0 that have started on this endpoint.
-    starts: u64,
-    /// The value of `starts` while the last of them runs.
-    running: Option<u64>,
+    start_count: u64,
+    /// The value of `start_count` while the last of them runs.
+    running_replica: Option<u64>,
 }
 
 /// The inputs of the decision whether a peer may connect.
 pub(crate) struct DiskPolicy<'a> {
     pub(crate) admissions: &'a Admissions,
-    pub(crate) accepted: AcceptedDisks,
+    pub(crate) accepted_disks: AcceptedDisks,
     /// The disk with which the peer bootstrapped group 0, if known.
     pub(crate) bootstrap_disk: Option<DiskId>,
 }
@@ -64,14 +64,14 @@ pub(crate) struct Gate {
 
 #[derive(Debug, Default)]
 struct GateState {
-    /// The replica that the other fields belong to: see [`State::running`].
+    /// The replica that the other fields belong to: see [`State::running_replica`].
     replica: Option<u64>,
     /// The last claim that the replica has accepted.
-    accepted: Option<Claim>,
+    accepted_claim: Option<Claim>,
     /// The peer's current claim, if that is rejected.
-    rejected: Option<(Claim, Rejection)>,
+    rejected_claim: Option<(Claim, Rejection)>,
     /// The disk that the last warning was about.
-    warned: Option<DiskId>,
+    warned_disk: Option<DiskId>,
 }
 
 impl Gate {
@@ -100,10 +100,10 @@ impl Admissions {
         Self(Mutex::new(State {
             disk,
             rosters: None,
-            are_from_protocol: false,
+            has_protocol_rosters: false,
             claim: Claim::of(disk, &[]),
-            running: None,
-            starts: 0,
+            running_replica: None,
+            start_count: 0,
         }))
     }
 
@@ -133,12 +133,12 @@ impl Shared {
     pub(crate) fn disk_policy(&self, peer: NodeId) -> DiskPolicy<'_> {
         DiskPolicy {
             admissions: &self.admissions,
-            accepted: match (self.limits.other_disk, self.tenancy) {
+            accepted_disks: match (self.limits.other_disk, self.tenancy) {
                 (true, _) => AcceptedDisks::Any,
                 (false, Tenancy::Shared) => AcceptedDisks::OfGroups,
                 (false, Tenancy::Dedicated) => AcceptedDisks::OfMember,
             },
-            bootstrap_disk: self.bootstrap.disk_of(GROUP, peer),
+            bootstrap_disk: self.bootstrap.bootstrap_disk(GROUP_ZERO, peer),
         }
     }
 
@@ -151,7 +151,7 @@ impl Shared {
         // All inputs are read under the gate's lock, so the last update has the newest ones.
         let mut gate = peer.gate.state();
         let state = self.admissions.state();
-        let (replica, rosters) = (state.running, state.rosters.clone());
+        let (replica, rosters) = (state.running_replica, state.rosters.clone());
         drop(state);
         if gate.replica != replica {
             *gate = GateState {
@@ -159,53 +159,53 @@ impl Shared {
                 ..GateState::default()
             };
         }
-        let bootstrap_disk = self.bootstrap.disk_of(GROUP, peer.node);
+        let bootstrap_disk = self.bootstrap.bootstrap_disk(GROUP_ZERO, peer.node);
         // Until the replica runs, its rosters are unknown, and this node's hello claims that it is
         // an initial member.
         let verdict = peer.claim().filter(|_| replica.is_some()).map(|claim| {
-            let history = PeerHistory::new(bootstrap_disk, gate.accepted.as_ref());
+            let history = PeerHistory::new(bootstrap_disk, gate.accepted_claim.as_ref());
             (admit(rosters.as_deref(), peer.node, &claim, history), claim)
         });
         peer.gate
             .is_open
             .store(matches!(verdict, Some((Ok(()), _))), SeqCst);
-        gate.rejected = None;
+        gate.rejected_claim = None;
         match verdict {
-            Some((Ok(()), claim)) => gate.accepted = Some(claim),
-            Some((Err(rejection), claim)) => gate.rejected = Some((claim, rejection)),
+            Some((Ok(()), claim)) => gate.accepted_claim = Some(claim),
+            Some((Err(rejection), claim)) => gate.rejected_claim = Some((claim, rejection)),
             None => {}
         }
     }
 
     /// Returns a counter if the messages of `peer` for `group` have to be dropped at its gate.
     pub(crate) fn reason_not_to_admit(&self, peer: &Peer, group: GroupId) -> Option<Counter> {
-        if group != GROUP || !self.tenancy.is_shared() || peer.gate.is_open.load(SeqCst) {
+        if group != GROUP_ZERO || !self.tenancy.is_shared() || peer.gate.is_open.load(SeqCst) {
             return None;
         }
         let mut gate = peer.gate.state();
-        let Some((claim, rejection)) = &gate.rejected else {
+        let Some((claim, rejection)) = &gate.rejected_claim else {
             return Some(Counter::DroppedEarly);
         };
         // Warn only now: a peer that sends nothing may not have started its replica yet.
         let (node, disk, reason) = (peer.node, claim.disk, describe_rejection(*rejection, claim));
-        if gate.warned.replace(disk) != Some(disk) {
-            tracing::warn!(group = GROUP.0, %node, %disk, "{reason}");
+        if gate.warned_disk.replace(disk) != Some(disk) {
+            tracing::warn!(group = GROUP_ZERO.0, %node, %disk, "{reason}");
         }
         Some(Counter::OtherDisk)
     }
 
     /// Closes all gates, because the replica of group 0 has stopped.
     pub(crate) fn stop_admitting(&self) {
-        self.update_admissions(|state| state.running = None);
+        self.update_admissions(|state| state.running_replica = None);
     }
 
     /// Sets the disk of a replica of group 0 that has just started.
     pub(crate) fn set_own_disk(&self, disk: OwnDisk, rosters: Option<Arc<[Roster]>>) {
         self.update_admissions(|state| {
-            (state.disk, state.are_from_protocol) = (disk, rosters.is_some());
+            (state.disk, state.has_protocol_rosters) = (disk, rosters.is_some());
             state.rosters = rosters;
-            state.starts += 1;
-            state.running = Some(state.starts);
+            state.start_count += 1;
+            state.running_replica = Some(state.start_count);
         });
     }
 
@@ -217,7 +217,7 @@ impl Shared {
     /// Applies a new membership from the service of group 0, unless the protocol provides rosters.
     pub(crate) fn set_membership(&self, group: &Group) {
         self.update_admissions(|state| {
-            if !state.are_from_protocol {
+            if !state.has_protocol_rosters {
                 let roster = Roster::of_group(group, self.hello.node, state.disk);
                 state.rosters = Some([roster].into());
             }
@@ -225,36 +225,40 @@ impl Shared {
     }
 
     fn update_admissions(&self, change: impl FnOnce(&mut State)) {
-        let before = self.hello();
+        let previous_hello = self.hello();
         let mut state = self.admissions.state();
         change(&mut state);
         state.claim = Claim::of(state.disk, state.rosters.as_deref().unwrap_or_default());
         drop(state);
         // A claim is sent only in the hello, so peers learn of a new kind of claim by reconnecting.
-        let reconnects = !self.is_current(before.admission());
+        let must_reconnect = !self.is_claim_current(previous_hello.claim_kind());
         for peer in self.peer_table.all() {
-            if let Some(connection) = peer.check_again(&self.disk_policy(peer.node)) {
+            if let Some(connection) = peer.recheck_claim(&self.disk_policy(peer.node)) {
                 connection.close(close::CLOSED, b"another disk is the member now");
-            } else if reconnects && let Some(connection) = peer.disconnect() {
+            } else if must_reconnect && let Some(connection) = peer.disconnect() {
                 connection.close(close::CLOSED, CLAIM_CHANGED);
                 // The connection's task assumes that it was replaced, and does not report the loss.
-                self.unreachable(peer.node);
+                self.report_unreachable(peer.node);
             }
             self.update_gate(&peer);
         }
     }
 
     /// Whether an earlier hello that claimed `sent_claim` is still adequate.
-    fn is_current(&self, sent_claim: Admission) -> bool {
+    fn is_claim_current(&self, sent_claim: ClaimKind) -> bool {
         let disk = self.admissions.state().disk;
         // No log names an earlier disk of a new node, so its peers never need an index.
-        disk == OwnDisk::new_node(disk.id()) || sent_claim == self.hello().admission()
+        disk == OwnDisk::new_node(disk.id()) || sent_claim == self.hello().claim_kind()
     }
 
     /// Closes a connection whose handshake was in progress when the claim changed. Call it after
     /// the connection has become the peer's current one, so that any later change finds it.
-    pub(crate) fn end_outdated(&self, connection: &quinn::Connection, established: &Established) {
-        if !self.is_current(established.sent_claim) {
+    pub(crate) fn close_if_claim_outdated(
+        &self,
+        connection: &quinn::Connection,
+        established: &EstablishedConnection,
+    ) {
+        if !self.is_claim_current(established.sent_claim) {
             connection.close(close::CLOSED, CLAIM_CHANGED);
         }
     }

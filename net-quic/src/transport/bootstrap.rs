@@ -6,7 +6,7 @@
 use super::{
     bulk::{self, BulkError, TransferMessage},
     cluster_settings::exchange::SETTINGS_SINCE,
-    growth::{Doubt, Growth},
+    growth::{Doubt, GrowthTracker},
     shared::Shared,
 };
 use consensus_core::{DiskId, GroupId, Index, NodeId, platform::NodeBug, service::Group};
@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 const DISK_QUERY_SINCE: u8 = SETTINGS_SINCE;
 
 /// Returns the disk with which a node bootstrapped a group of a host.
-type GroupDisks = Box<dyn Fn(GroupId, NodeId) -> Option<DiskId> + Send + Sync>;
+type GroupDiskLookup = Box<dyn Fn(GroupId, NodeId) -> Option<DiskId> + Send + Sync>;
 
 type Membership = watch::Receiver<Option<Arc<Group>>>;
 
@@ -35,11 +35,11 @@ pub(crate) struct Bootstrap {
     has_holds: AtomicBool,
     released: Notify,
     /// The first disk of each peer, once that is durable here. None on a node without a disk.
-    recorded: Mutex<Option<BTreeMap<NodeId, DiskId>>>,
-    group_disks: OnceLock<GroupDisks>,
+    first_disks: Mutex<Option<BTreeMap<NodeId, DiskId>>>,
+    group_disks: OnceLock<GroupDiskLookup>,
     /// The memberships of the running replicas.
     memberships: Mutex<BTreeMap<GroupId, Membership>>,
-    pub(crate) growth: Arc<Growth>,
+    pub(crate) growth: Arc<GrowthTracker>,
 }
 
 /// Keeps one replica from receiving messages.
@@ -47,7 +47,7 @@ pub(crate) struct Bootstrap {
 pub(crate) struct Hold {
     pub(crate) group: GroupId,
     /// The initial members that have not confirmed this node's disk.
-    awaited: Mutex<BTreeSet<NodeId>>,
+    awaited_nodes: Mutex<BTreeSet<NodeId>>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -55,20 +55,23 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Hold {
-    pub(crate) fn awaited(&self) -> BTreeSet<NodeId> {
-        locked(&self.awaited).clone()
+    pub(crate) fn awaited_nodes(&self) -> BTreeSet<NodeId> {
+        locked(&self.awaited_nodes).clone()
     }
 
-    pub(crate) fn confirmed_by(&self, node: NodeId) {
-        locked(&self.awaited).remove(&node);
+    pub(crate) fn record_confirmation(&self, node: NodeId) {
+        locked(&self.awaited_nodes).remove(&node);
     }
 }
 
 impl Bootstrap {
     /// Holds back the messages of `group` until [`release`](Self::release).
-    pub(crate) fn hold(&self, group: GroupId, awaited: BTreeSet<NodeId>) -> Arc<Hold> {
-        let awaited = Mutex::new(awaited);
-        let hold = Arc::new(Hold { group, awaited });
+    pub(crate) fn hold(&self, group: GroupId, awaited_nodes: BTreeSet<NodeId>) -> Arc<Hold> {
+        let awaited_nodes = Mutex::new(awaited_nodes);
+        let hold = Arc::new(Hold {
+            group,
+            awaited_nodes,
+        });
         let mut holds = locked(&self.holds);
         holds.insert(group, Arc::clone(&hold));
         self.has_holds.store(true, SeqCst);
@@ -95,13 +98,16 @@ impl Bootstrap {
     }
 
     /// The nodes that any group waits for.
-    pub(crate) fn awaited(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn awaited_nodes(&self) -> BTreeSet<NodeId> {
         let holds = locked(&self.holds);
-        holds.values().flat_map(|hold| hold.awaited()).collect()
+        holds
+            .values()
+            .flat_map(|hold| hold.awaited_nodes())
+            .collect()
     }
 
     /// Waits until a group has no hold.
-    pub(crate) async fn released(&self, group: GroupId) {
+    pub(crate) async fn wait_until_released(&self, group: GroupId) {
         loop {
             let released = self.released.notified();
             if self.hold_of(group).is_none() {
@@ -112,16 +118,16 @@ impl Bootstrap {
     }
 
     /// Adds disks of peers that are durable in the data directory. The first one of a peer stays.
-    pub(crate) fn record(&self, disks: &BTreeMap<NodeId, DiskId>) {
-        let mut recorded = locked(&self.recorded);
-        let recorded = recorded.get_or_insert_default();
+    pub(crate) fn record_first_disks(&self, disks: &BTreeMap<NodeId, DiskId>) {
+        let mut first_disks = locked(&self.first_disks);
+        let first_disks = first_disks.get_or_insert_default();
         for (node, disk) in disks {
-            recorded.entry(*node).or_insert(*disk);
+            first_disks.entry(*node).or_insert(*disk);
         }
     }
 
     /// Replies to disk queries from this membership until the replica is [forgotten](Self::forget).
-    pub(super) fn follow(&self, group: GroupId, membership: Membership) {
+    pub(super) fn follow_membership(&self, group: GroupId, membership: Membership) {
         locked(&self.memberships).insert(group, membership);
     }
 
@@ -148,12 +154,12 @@ impl Bootstrap {
 
     /// The disk with which `node` bootstrapped `group`, if that is known. Do not call this while
     /// holding the lock of a peer: the registry takes that lock under its own.
-    pub(crate) fn disk_of(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
+    pub(crate) fn bootstrap_disk(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         self.group_disks.get()?(group, node).filter(|_| !NodeBug::BlankDisk.is_planted())
     }
 
     /// Sets where a host looks up the disks with which its groups were bootstrapped.
-    pub(crate) fn set_group_disks(&self, group_disks: GroupDisks) {
+    pub(crate) fn set_group_disks(&self, group_disks: GroupDiskLookup) {
         // A host calls this once.
         let _ = self.group_disks.set(group_disks);
     }
@@ -161,13 +167,13 @@ impl Bootstrap {
 
 impl Shared {
     /// The reply to a peer that asks which disk this node has on record for it.
-    pub(super) fn disk_on_record(&self, peer: NodeId, group: GroupId) -> TransferMessage {
-        let first = match &*locked(&self.bootstrap.recorded) {
-            Some(recorded) => recorded.get(&peer).copied(),
+    pub(super) fn disk_query_reply(&self, peer: NodeId, group: GroupId) -> TransferMessage {
+        let first = match &*locked(&self.bootstrap.first_disks) {
+            Some(first_disks) => first_disks.get(&peer).copied(),
             // This node forgets everything when it stops, so there is nothing to wait for.
             None => self.peer_table.find(peer).and_then(|peer| peer.disk()),
         };
-        let of_group = self.bootstrap.disk_of(group, peer);
+        let of_group = self.bootstrap.bootstrap_disk(group, peer);
         let listed_disk = self.bootstrap.listed_disk(group, peer);
         TransferMessage::Disk {
             first,

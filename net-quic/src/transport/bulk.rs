@@ -32,7 +32,7 @@ mod receiver;
 pub(crate) use receiver::receive;
 
 use crate::transport::config::Limits;
-use crate::transport::frame::{Frames, PREFIX};
+use crate::transport::frame::{FrameReader, PREFIX_BYTES};
 use crate::transport::shared::Shared;
 use crate::transport::snapshots::{SnapshotTransfers, blocking};
 use consensus_core::{
@@ -52,7 +52,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The most transfer streams that a peer may have open: enough for a few groups, including streams
 /// that are being replaced.
-pub(crate) const STREAMS: u32 = 4;
+pub(crate) const STREAMS_MAX: u32 = 4;
 /// The chunk size for reading and sending a file.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The size limit of a control message. An offer lists all members, including those of pending
@@ -166,11 +166,11 @@ pub(crate) enum BulkError {
     File(#[from] SnapshotError),
 }
 
-fn lost(error: impl ToString) -> BulkError {
+fn stream_lost(error: impl ToString) -> BulkError {
     BulkError::Lost(error.to_string())
 }
 
-fn unexpected(message: Option<&TransferMessage>) -> BulkError {
+fn unexpected_message(message: Option<&TransferMessage>) -> BulkError {
     BulkError::Unexpected(message.map_or("nothing", Wire::kind))
 }
 
@@ -178,40 +178,42 @@ pub(crate) async fn write_message(
     stream: &mut SendStream,
     message: &TransferMessage,
 ) -> Result<(), BulkError> {
-    let mut bytes = vec![0; PREFIX];
+    let mut bytes = vec![0; PREFIX_BYTES];
     message.encode(&mut bytes);
-    let length = (bytes.len() - PREFIX) as u32;
-    bytes[..PREFIX].copy_from_slice(&length.to_le_bytes());
-    stream.write_all(&bytes).await.map_err(lost)
+    let length = (bytes.len() - PREFIX_BYTES) as u32;
+    bytes[..PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
+    stream.write_all(&bytes).await.map_err(stream_lost)
 }
 
 async fn read_message(
-    frames: &mut Frames,
+    frames: &mut FrameReader,
     deadline: Duration,
 ) -> Result<Option<TransferMessage>, BulkError> {
     let frame = timeout(deadline, frames.read_one()).await;
     let frame = frame.map_err(|_| BulkError::Stalled(deadline))?;
-    let Some(frame) = frame.map_err(lost)? else {
+    let Some(frame) = frame.map_err(stream_lost)? else {
         return Ok(None);
     };
-    TransferMessage::decode(frame).map(Some).map_err(lost)
+    TransferMessage::decode(frame)
+        .map(Some)
+        .map_err(stream_lost)
 }
 
 /// Sends one query on a new stream, and returns the reply.
 pub(crate) async fn query(
     connection: &Connection,
-    question: &TransferMessage,
+    request: &TransferMessage,
     deadline: Duration,
 ) -> Result<TransferMessage, BulkError> {
-    let opened = timeout(deadline, connection.open_bi()).await;
-    let opened = opened.map_err(|_| BulkError::Queued(deadline))?;
-    let (mut stream, responses) = opened.map_err(lost)?;
-    write_message(&mut stream, question).await?;
-    let mut responses = Frames::new(responses, MESSAGE_BYTES_MAX, deadline);
+    let open_result = timeout(deadline, connection.open_bi()).await;
+    let open_result = open_result.map_err(|_| BulkError::Queued(deadline))?;
+    let (mut stream, responses) = open_result.map_err(stream_lost)?;
+    write_message(&mut stream, request).await?;
+    let mut responses = FrameReader::new(responses, MESSAGE_BYTES_MAX, deadline);
     match read_message(&mut responses, deadline).await? {
         Some(TransferMessage::No { why }) => Err(BulkError::Refused(why)),
         Some(response) => Ok(response),
-        None => Err(unexpected(None)),
+        None => Err(unexpected_message(None)),
     }
 }
 
@@ -219,7 +221,7 @@ pub(crate) async fn query(
 /// the leader offers no newer snapshot.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 /// The longest pause between attempts to resume.
-const RESUME_PAUSE_MAX: Duration = Duration::from_secs(1);
+const RESUME_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Sends a snapshot to `to` and reports progress. If the connection is lost, resumes on the next
 /// one.
@@ -242,27 +244,28 @@ pub(crate) async fn send(
         ..manifest.clone()
     };
     let file = Arc::new(Mutex::new(file));
-    let (mut before, mut gone) = (0, None);
+    let (mut previous_bytes, mut disconnected_at) = (0, None);
     loop {
-        let sent = offer(shared, transfers, to, epoch, manifest, &file).await;
-        let moved = transfers.moved(to, id);
-        let Err(BulkError::Lost(_) | BulkError::NotConnected | BulkError::Queued(_)) = sent else {
-            return sent;
+        let result = try_send(shared, transfers, to, epoch, manifest, &file).await;
+        let transferred_bytes = transfers.transferred_bytes(to, id);
+        let Err(BulkError::Lost(_) | BulkError::NotConnected | BulkError::Queued(_)) = result
+        else {
+            return result;
         };
-        if moved > before {
-            (before, gone) = (moved, None);
+        if transferred_bytes > previous_bytes {
+            (previous_bytes, disconnected_at) = (transferred_bytes, None);
         }
-        let since = *gone.get_or_insert_with(Instant::now);
+        let since = *disconnected_at.get_or_insert_with(Instant::now);
         let disconnected_for = since.elapsed();
-        if moved == 0 || disconnected_for > RESUME_TIMEOUT {
-            return sent;
+        if transferred_bytes == 0 || disconnected_for > RESUME_TIMEOUT {
+            return result;
         }
-        sleep((disconnected_for / 8).clamp(PROGRESS_INTERVAL, RESUME_PAUSE_MAX)).await;
+        sleep((disconnected_for / 8).clamp(PROGRESS_INTERVAL, RESUME_BACKOFF_MAX)).await;
     }
 }
 
 /// Makes one attempt to send the snapshot.
-async fn offer(
+async fn try_send(
     shared: &Shared,
     transfers: &SnapshotTransfers,
     to: NodeId,
@@ -275,9 +278,9 @@ async fn offer(
     let deadline = shared.limits.frame_deadline;
     // This waits while other groups use all of the peer's streams. Report a long wait to the
     // protocol, which may have a newer snapshot by then.
-    let opened = timeout(deadline, connection.open_bi()).await;
-    let opened = opened.map_err(|_| BulkError::Queued(deadline))?;
-    let (mut stream, responses) = opened.map_err(lost)?;
+    let open_result = timeout(deadline, connection.open_bi()).await;
+    let open_result = open_result.map_err(|_| BulkError::Queued(deadline))?;
+    let (mut stream, responses) = open_result.map_err(stream_lost)?;
     let _ = stream.set_priority(PRIORITY);
     let offer = TransferMessage::Offer {
         group: transfers.group,
@@ -285,11 +288,11 @@ async fn offer(
         manifest: manifest.clone(),
     };
     write_message(&mut stream, &offer).await?;
-    let mut responses = Frames::new(responses, MESSAGE_BYTES_MAX, deadline);
+    let mut responses = FrameReader::new(responses, MESSAGE_BYTES_MAX, deadline);
     let response = match read_message(&mut responses, deadline).await {
         // The receiver is still writing or verifying the bytes from the lost connection, and
         // replies only afterwards.
-        Err(BulkError::Stalled(waited)) if transfers.moved(to, manifest.id) > 0 => {
+        Err(BulkError::Stalled(waited)) if transfers.transferred_bytes(to, manifest.id) > 0 => {
             return Err(BulkError::Queued(waited));
         }
         response => response?,
@@ -298,78 +301,84 @@ async fn offer(
         Some(TransferMessage::Go { offset }) => offset,
         Some(TransferMessage::Have) => return Ok(()),
         Some(TransferMessage::No { why }) => return Err(BulkError::Refused(why)),
-        other => return Err(unexpected(other.as_ref())),
+        other => return Err(unexpected_message(other.as_ref())),
     };
-    let sent = AtomicU64::new(offset);
-    let write_task = write(shared, stream, file, &sent);
-    let reading = progress(transfers, &mut responses, to, manifest.id, deadline);
-    match tokio::try_join!(write_task, reading) {
+    let sent_offset = AtomicU64::new(offset);
+    let write_task = send_file(shared, stream, file, &sent_offset);
+    let progress_task = read_progress(transfers, &mut responses, to, manifest.id, deadline);
+    match tokio::try_join!(write_task, progress_task) {
         Ok(((), ())) => Ok(()),
-        Err(BulkError::Refused(reason)) if sent.load(Relaxed) == manifest.size => {
+        Err(BulkError::Refused(reason)) if sent_offset.load(Relaxed) == manifest.size => {
             Err(BulkError::RefusedWhole(reason))
         }
         Err(error) => Err(error),
     }
 }
 
-/// Sends the file from offset `sent`, within the rate limit.
-async fn write(
+/// Sends the file from offset `sent_offset`, within the rate limit.
+async fn send_file(
     shared: &Shared,
     mut stream: SendStream,
     file: &Arc<Mutex<Outgoing>>,
-    sent: &AtomicU64,
+    sent_offset: &AtomicU64,
 ) -> Result<(), BulkError> {
-    let (mut due, mut offset) = (Instant::now(), sent.load(Relaxed));
-    let rate = shared.limits.snapshot_bytes_per_second.max(1) as f64;
+    let (mut next_send_at, mut offset) = (Instant::now(), sent_offset.load(Relaxed));
+    let bytes_per_second = shared.limits.snapshot_bytes_per_second.max(1) as f64;
     // Keep chunks small at low rates: after a second without progress, the leader probes whether
     // the snapshot is still needed.
-    let max_chunk_bytes = CHUNK_BYTES.min((rate / 5.0) as usize).max(1 << 10);
+    let max_chunk_bytes = CHUNK_BYTES
+        .min((bytes_per_second / 5.0) as usize)
+        .max(1 << 10);
     loop {
         let file = Arc::clone(file);
-        let piece = blocking(move || {
+        let chunk = blocking(move || {
             let file = file.lock().unwrap_or_else(PoisonError::into_inner);
             file.read(offset, max_chunk_bytes)
         })
         .await?;
-        if piece.is_empty() {
+        if chunk.is_empty() {
             break;
         }
-        offset += piece.len() as u64;
+        offset += chunk.len() as u64;
         // Store before sending, because the reply to the last chunk may arrive before this task
         // continues.
-        sent.store(offset, Relaxed);
+        sent_offset.store(offset, Relaxed);
         // Do not make up for lost time, because a burst would delay all other traffic.
-        due = due.max(Instant::now()) + Duration::from_secs_f64(piece.len() as f64 / rate);
-        stream.write_chunk(piece.into()).await.map_err(lost)?;
-        sleep_until(due).await;
+        next_send_at = next_send_at.max(Instant::now())
+            + Duration::from_secs_f64(chunk.len() as f64 / bytes_per_second);
+        stream
+            .write_chunk(chunk.into())
+            .await
+            .map_err(stream_lost)?;
+        sleep_until(next_send_at).await;
     }
-    stream.finish().map_err(lost)
+    stream.finish().map_err(stream_lost)
 }
 
 /// Reads the receiver's progress reports until it has the whole snapshot.
-async fn progress(
+async fn read_progress(
     transfers: &SnapshotTransfers,
-    responses: &mut Frames,
+    responses: &mut FrameReader,
     to: NodeId,
     id: SnapshotId,
     deadline: Duration,
 ) -> Result<(), BulkError> {
     loop {
         match read_message(responses, deadline).await? {
-            Some(TransferMessage::At { bytes }) => transfers.sent(to, id, bytes),
+            Some(TransferMessage::At { bytes }) => transfers.record_send_progress(to, id, bytes),
             Some(TransferMessage::Whole) => return Ok(()),
             Some(TransferMessage::No { why }) => return Err(BulkError::Refused(why)),
-            None => return Err(lost("the receiver closed it")),
-            other => return Err(unexpected(other.as_ref())),
+            None => return Err(stream_lost("the receiver closed it")),
+            other => return Err(unexpected_message(other.as_ref())),
         }
     }
 }
 
 /// Allows an authenticated peer to open transfer streams. They get extra flow-control window, so
 /// that data stalled by a slow link or disk does not starve heartbeats.
-pub(crate) fn admit(connection: &Connection, limits: &Limits) {
+pub(crate) fn allow_transfer_streams(connection: &Connection, limits: &Limits) {
     // One more for the stream of the hellos.
-    let streams = 1 + STREAMS;
+    let streams = 1 + STREAMS_MAX;
     // The streams of the log and bulk classes can stall too.
     let window_bytes = u64::from(streams + 2) * u64::from(limits.stream_receive_window);
     let window = VarInt::from_u64(u64::from(limits.receive_window) + window_bytes);
@@ -426,7 +435,7 @@ mod tests {
 
     /// Fuzz test: a decoder that panics would let any peer crash the node.
     #[test]
-    fn any_bytes_are_a_message_or_none() {
+    fn decoding_arbitrary_bytes_never_panics() {
         let check = |bytes: &[u8]| {
             let message = TransferMessage::decode(Bytes::copy_from_slice(bytes));
             if let Ok(message) = message {

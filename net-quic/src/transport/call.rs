@@ -34,7 +34,10 @@ pub(crate) enum ClientRequest {
     },
     /// Addresses any other request to one group of a multi-group node. Unwrapped requests go to
     /// group 0.
-    Of { group: GroupId, request: Inner },
+    Of {
+        group: GroupId,
+        request: NestedRequest,
+    },
 }
 
 /// The first wire version with backups.
@@ -49,9 +52,9 @@ const GROUP_REQUEST_TAG: u8 = 7;
 
 /// A nested request, encoded as the rest of the enclosing one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Inner(pub(crate) Box<ClientRequest>);
+pub(crate) struct NestedRequest(pub(crate) Box<ClientRequest>);
 
-impl Field for Inner {
+impl Field for NestedRequest {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.encode(out);
     }
@@ -89,7 +92,7 @@ pub(crate) enum ClientResponse {
     },
     Refused {
         id: u64,
-        reason: Reason,
+        reason: WireRefusal,
     },
     Unknown {
         id: u64,
@@ -155,10 +158,10 @@ impl ClientResponse {
         }
     }
 
-    pub(crate) fn to(id: u64, answer: Answer) -> Self {
+    pub(crate) fn from_answer(id: u64, answer: Answer) -> Self {
         match answer {
             Answer::Done(result) => Self::Done { id, result },
-            Answer::Refused(reason) => Reason::of(reason)
+            Answer::Refused(reason) => WireRefusal::from_refusal(reason)
                 .map_or(Self::Unknown { id }, |reason| Self::Refused { id, reason }),
             Answer::Unknown => Self::Unknown { id },
         }
@@ -167,17 +170,17 @@ impl ClientResponse {
 
 /// A [`Refusal`] on the wire: one byte, followed by a node ID for some variants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Reason(pub(crate) Refusal);
+pub(crate) struct WireRefusal(pub(crate) Refusal);
 
-impl Reason {
+impl WireRefusal {
     /// `None` for a reason that this version cannot encode. The response is then `Unknown`, which
     /// is always safe.
-    fn of(refusal: Refusal) -> Option<Self> {
-        byte(refusal).map(|_| Self(refusal))
+    fn from_refusal(refusal: Refusal) -> Option<Self> {
+        refusal_tag(refusal).map(|_| Self(refusal))
     }
 }
 
-const fn byte(refusal: Refusal) -> Option<u8> {
+const fn refusal_tag(refusal: Refusal) -> Option<u8> {
     Some(match refusal {
         Refusal::NotLeader(_) => 1,
         Refusal::Busy => 2,
@@ -196,9 +199,9 @@ const fn byte(refusal: Refusal) -> Option<u8> {
     })
 }
 
-impl Field for Reason {
+impl Field for WireRefusal {
     fn put(&self, out: &mut Vec<u8>) {
-        out.push(byte(self.0).unwrap_or(0));
+        out.push(refusal_tag(self.0).unwrap_or(0));
         match self.0 {
             Refusal::NotLeader(leader) => leader.put(out),
             Refusal::TooFarBehind(node) => node.put(out),
@@ -250,10 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn a_request_names_its_group_once() {
+    fn a_group_request_round_trips_and_cannot_be_nested() {
         let for_group = |request| ClientRequest::Of {
             group: GroupId(70_000),
-            request: Inner(Box::new(request)),
+            request: NestedRequest(Box::new(request)),
         };
         let sent = for_group(ClientRequest::Call {
             id: 9,
@@ -267,8 +270,8 @@ mod tests {
         let mut bytes = Vec::new();
         for_group(sent).encode(&mut bytes);
         assert!(ClientRequest::decode(bytes.into()).is_err());
-        let deep = [GROUP_REQUEST_TAG, 0].repeat(4 << 20);
-        assert!(ClientRequest::decode(deep.into()).is_err());
+        let deeply_nested = [GROUP_REQUEST_TAG, 0].repeat(4 << 20);
+        assert!(ClientRequest::decode(deeply_nested.into()).is_err());
     }
 
     #[test]
@@ -289,15 +292,15 @@ mod tests {
             Refusal::TransferFailed,
             Refusal::Unmanaged,
         ] {
-            let sent = ClientResponse::to(7, Answer::Refused(refusal));
+            let sent = ClientResponse::from_answer(7, Answer::Refused(refusal));
             let mut bytes = Vec::new();
             sent.encode(&mut bytes);
-            let read = ClientResponse::decode(bytes.into());
+            let decoded = ClientResponse::decode(bytes.into());
             assert_eq!(
-                read,
+                decoded,
                 Ok(ClientResponse::Refused {
                     id: 7,
-                    reason: Reason(refusal)
+                    reason: WireRefusal(refusal)
                 })
             );
         }

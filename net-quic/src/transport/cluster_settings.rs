@@ -25,7 +25,7 @@ use std::{
 use tokio::sync::Notify;
 
 /// Values by name.
-pub(crate) type Values = BTreeMap<String, String>;
+pub(crate) type SettingValues = BTreeMap<String, String>;
 
 /// The owner of some settings: a group, or with `None` the whole node.
 pub(crate) type Scope = Option<GroupId>;
@@ -53,33 +53,33 @@ pub(crate) struct ClusterSettings {
     /// Whether any peer differs. Lets client requests skip the lock.
     has_differences: AtomicBool,
     /// Notified when a peer has sent its first announcements, or has disconnected.
-    completed: Notify,
+    exchange_completed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    local: BTreeMap<Scope, Arc<Values>>,
-    remotes: BTreeMap<ConnectionId, Remote>,
+    local: BTreeMap<Scope, Arc<SettingValues>>,
+    remotes: BTreeMap<ConnectionId, RemoteSettings>,
     next_connection: u64,
 }
 
 /// The other end of one connection.
 #[derive(Debug)]
-struct Remote {
+struct RemoteSettings {
     node: NodeId,
-    progress: Progress,
-    announced: BTreeMap<Scope, Arc<Values>>,
+    progress: ExchangeProgress,
+    announced_settings: BTreeMap<Scope, Arc<SettingValues>>,
     /// A description of each scope in which the peer differs.
     differences: BTreeMap<Scope, String>,
     /// Descriptions that were logged. A thousand groups may differ in the same way.
-    logged: BTreeSet<String>,
+    logged_differences: BTreeSet<String>,
     /// Local scopes that have changed since they were last sent to the peer.
-    unsent: BTreeSet<Scope>,
+    unsent_scopes: BTreeSet<Scope>,
     wake_sender: Arc<Notify>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Progress {
+enum ExchangeProgress {
     /// The peer's release announces no settings.
     Unsupported,
     Incomplete,
@@ -87,21 +87,22 @@ enum Progress {
     Complete,
 }
 
-impl Remote {
+impl RemoteSettings {
     fn difference(&self, scope: Scope) -> Option<&String> {
         let differences = &self.differences;
         differences.get(&None).or_else(|| differences.get(&scope))
     }
 
     /// Compares one scope again after either side has changed it.
-    fn compare(&mut self, scope: Scope, local: Option<&Arc<Values>>) {
-        let both = local.zip(self.announced.get(&scope));
-        let Some(difference) = both.and_then(|(local, remote)| describe(local, remote, self.node))
+    fn compare(&mut self, scope: Scope, local: Option<&Arc<SettingValues>>) {
+        let local_and_remote = local.zip(self.announced_settings.get(&scope));
+        let Some(difference) = local_and_remote
+            .and_then(|(local, remote)| describe_conflicts(local, remote, self.node))
         else {
             self.differences.remove(&scope);
             return;
         };
-        if self.logged.insert(difference.clone()) {
+        if self.logged_differences.insert(difference.clone()) {
             tracing::error!(
                 peer = %self.node,
                 group = scope.map(|group| group.0),
@@ -114,7 +115,11 @@ impl Remote {
 }
 
 /// Describes the settings in which the two sides conflict.
-fn describe(local: &Values, remote: &Values, node: NodeId) -> Option<String> {
+fn describe_conflicts(
+    local: &SettingValues,
+    remote: &SettingValues,
+    node: NodeId,
+) -> Option<String> {
     let differing = local.iter().filter_map(|(name, local_value)| {
         let (name, remote_value) = conflicting_setting(name, local_value, remote)?;
         let remote_value = remote_value.escape_debug();
@@ -128,11 +133,11 @@ fn describe(local: &Values, remote: &Values, node: NodeId) -> Option<String> {
 
 impl State {
     /// Compares and announces a local scope that has changed.
-    fn changed(&mut self, scope: Scope) {
+    fn on_local_change(&mut self, scope: Scope) {
         for remote in self.remotes.values_mut() {
-            if remote.progress != Progress::Unsupported {
+            if remote.progress != ExchangeProgress::Unsupported {
                 remote.compare(scope, self.local.get(&scope));
-                remote.unsent.insert(scope);
+                remote.unsent_scopes.insert(scope);
                 remote.wake_sender.notify_one();
             }
         }
@@ -154,10 +159,10 @@ impl ClusterSettings {
     }
 
     /// Adds settings of this node to a scope. Without any, it only announces that the scope exists.
-    pub(crate) fn declare(&self, scope: Scope, values: Values) {
+    pub(crate) fn declare(&self, scope: Scope, values: SettingValues) {
         self.update(|state| {
             Arc::make_mut(state.local.entry(scope).or_default()).extend(values);
-            state.changed(scope);
+            state.on_local_change(scope);
         });
     }
 
@@ -166,7 +171,7 @@ impl ClusterSettings {
         self.update(|state| {
             if let Some(values) = state.local.get_mut(&Some(group)) {
                 Arc::make_mut(values).insert(name.to_owned(), value);
-                state.changed(Some(group));
+                state.on_local_change(Some(group));
             }
         });
     }
@@ -175,16 +180,18 @@ impl ClusterSettings {
     pub(crate) fn withdraw(&self, group: GroupId) {
         self.update(|state| {
             state.local.remove(&Some(group));
-            state.changed(Some(group));
+            state.on_local_change(Some(group));
         });
     }
 
     /// This node's settings for a scope, including those of the whole node.
-    pub(crate) fn local(&self, scope: Scope) -> Values {
+    pub(crate) fn local_values(&self, scope: Scope) -> SettingValues {
         let state = self.read();
         let scopes = [None, scope].map(|scope| state.local.get(&scope));
         let values = scopes.into_iter().flatten();
-        values.flat_map(|values| Values::clone(values)).collect()
+        values
+            .flat_map(|values| SettingValues::clone(values))
+            .collect()
     }
 
     /// Registers a connection. `announces_settings`: the peer's release exchanges settings.
@@ -197,17 +204,20 @@ impl ClusterSettings {
         self.update(|state| {
             state.next_connection += 1;
             let id = ConnectionId(state.next_connection);
-            let (progress, unsent) = match announces_settings {
-                true => (Progress::Incomplete, state.local.keys().copied().collect()),
-                false => (Progress::Unsupported, BTreeSet::new()),
+            let (progress, unsent_scopes) = match announces_settings {
+                true => (
+                    ExchangeProgress::Incomplete,
+                    state.local.keys().copied().collect(),
+                ),
+                false => (ExchangeProgress::Unsupported, BTreeSet::new()),
             };
-            let remote = Remote {
+            let remote = RemoteSettings {
                 node,
                 progress,
-                announced: BTreeMap::new(),
+                announced_settings: BTreeMap::new(),
                 differences: BTreeMap::new(),
-                logged: BTreeSet::new(),
-                unsent,
+                logged_differences: BTreeSet::new(),
+                unsent_scopes,
                 wake_sender,
             };
             state.remotes.insert(id, remote);
@@ -217,11 +227,11 @@ impl ClusterSettings {
 
     fn disconnect(&self, connection: ConnectionId) {
         self.update(|state| state.remotes.remove(&connection));
-        self.completed.notify_waiters();
+        self.exchange_completed.notify_waiters();
     }
 
     /// Records a peer's settings for some scopes. Without `values` it has withdrawn them.
-    fn receive(&self, connection: ConnectionId, scopes: &[Scope], values: Option<Values>) {
+    fn receive(&self, connection: ConnectionId, scopes: &[Scope], values: Option<SettingValues>) {
         let values = values.map(Arc::new);
         self.update(|state| {
             let Some(remote) = state.remotes.get_mut(&connection) else {
@@ -229,30 +239,34 @@ impl ClusterSettings {
             };
             for scope in scopes {
                 match &values {
-                    Some(values) => remote.announced.insert(*scope, Arc::clone(values)),
-                    None => remote.announced.remove(scope),
+                    Some(values) => remote.announced_settings.insert(*scope, Arc::clone(values)),
+                    None => remote.announced_settings.remove(scope),
                 };
                 remote.compare(*scope, state.local.get(scope));
             }
         });
     }
 
-    fn complete(&self, connection: ConnectionId) {
+    fn mark_complete(&self, connection: ConnectionId) {
         self.update(|state| {
             if let Some(remote) = state.remotes.get_mut(&connection) {
-                remote.progress = Progress::Complete;
+                remote.progress = ExchangeProgress::Complete;
             }
         });
-        self.completed.notify_waiters();
+        self.exchange_completed.notify_waiters();
     }
 
     /// Takes the local changes that a peer has not been sent, the node's own scope first.
-    fn take_unsent(&self, connection: ConnectionId) -> Vec<(Scope, Option<Arc<Values>>)> {
+    fn take_unsent(&self, connection: ConnectionId) -> Vec<(Scope, Option<Arc<SettingValues>>)> {
         self.update(|state| {
             let remote = state.remotes.get_mut(&connection);
-            let unsent = remote.map(|remote| std::mem::take(&mut remote.unsent));
+            let unsent_scopes = remote.map(|remote| std::mem::take(&mut remote.unsent_scopes));
             let with_values = |scope| (scope, state.local.get(&scope).cloned());
-            unsent.into_iter().flatten().map(with_values).collect()
+            unsent_scopes
+                .into_iter()
+                .flatten()
+                .map(with_values)
+                .collect()
         })
     }
 
@@ -267,20 +281,22 @@ impl ClusterSettings {
             return Verdict::Unannounced;
         };
         match remote.progress {
-            Progress::Unsupported => Verdict::Deliver,
-            Progress::Incomplete => Verdict::Incomplete,
-            Progress::Complete if remote.difference(scope).is_some() => Verdict::Differs,
-            Progress::Complete if remote.announced.contains_key(&scope) => Verdict::Deliver,
-            Progress::Complete => Verdict::Unannounced,
+            ExchangeProgress::Unsupported => Verdict::Deliver,
+            ExchangeProgress::Incomplete => Verdict::Incomplete,
+            ExchangeProgress::Complete if remote.difference(scope).is_some() => Verdict::Differs,
+            ExchangeProgress::Complete if remote.announced_settings.contains_key(&scope) => {
+                Verdict::Deliver
+            }
+            ExchangeProgress::Complete => Verdict::Unannounced,
         }
     }
 
     /// Waits for a verdict other than [`Verdict::Incomplete`].
     pub(crate) async fn final_verdict(&self, connection: ConnectionId, group: GroupId) -> Verdict {
         loop {
-            let completed = self.completed.notified();
+            let exchange_completed = self.exchange_completed.notified();
             match self.verdict(connection, group) {
-                Verdict::Incomplete => completed.await,
+                Verdict::Incomplete => exchange_completed.await,
                 verdict => return verdict,
             }
         }

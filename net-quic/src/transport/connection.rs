@@ -1,12 +1,12 @@
 //! Runs one connection between two nodes, from the end of its handshake until it closes.
 
 use crate::transport::bulk;
-use crate::transport::close::{CLOSED, DROPPED};
+use crate::transport::close::{CLOSED, DROPPED_REASON};
 use crate::transport::cluster_settings::{ConnectionId, Verdict, exchange::Exchange};
-use crate::transport::frame::Frames;
-use crate::transport::group::Delivered;
-use crate::transport::handshake::{CloseReason, Established};
-use crate::transport::hello::Admission;
+use crate::transport::frame::FrameReader;
+use crate::transport::group::DeliveryOutcome;
+use crate::transport::handshake::{CloseReason, EstablishedConnection};
+use crate::transport::hello::ClaimKind;
 use crate::transport::lineage::{exchange as lineage, witness::PeerPosition};
 use crate::transport::peer::{CLASSES, ConnectionRejected, Peer, incarnation_of, index_of_class};
 use crate::transport::shared::Shared;
@@ -30,27 +30,27 @@ use tokio::{
 /// How long a replaced connection may still deliver frames that are in flight.
 const REPLACED_LINGER: Duration = Duration::from_secs(1);
 
-/// Runs `connection` until it closes. `is_ours` is true if this node dialed it.
+/// Runs `connection` until it closes. `is_dialer` is true if this node dialed it.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     connection: Connection,
-    mut established: Established,
-    is_ours: bool,
+    mut established: EstablishedConnection,
+    is_dialer: bool,
 ) {
     let node = established.hello.node;
     // Before attaching, which fails if the peer has already rejected this node's disk.
     let growth = &shared.bootstrap.growth;
     growth.observe(GroupId(0), established.hello.claim().standing.listed_at());
-    let peer = shared.enter(node);
+    let peer = shared.get_or_create_peer(node);
     let attached = async {
         let position = lineage::run(shared, &connection, &peer, &mut established).await?;
-        let epochs = attach(shared, &connection, &peer, &established, is_ours).await?;
+        let epochs = attach(shared, &connection, &peer, &established, is_dialer).await?;
         Ok::<_, CloseReason>((epochs, position))
     };
     match attached.await {
         Ok((epochs, position)) => {
             shared.stats.add(Counter::PeersConnected, 1);
-            bulk::admit(&connection, &shared.limits);
+            bulk::allow_transfer_streams(&connection, &shared.limits);
             tracing::info!(peer = %node, boot = %established.hello.boot, "connected");
             let close_reason = serve(
                 shared,
@@ -59,11 +59,11 @@ pub(crate) async fn run(
                 established,
                 epochs,
                 position,
-                is_ours,
+                is_dialer,
             )
             .await;
             lineage::check_close_reason(shared, &connection, node);
-            if peer.lose_connection(&connection, epochs) {
+            if peer.detach_connection(&connection, epochs) {
                 // The peer may have stopped to be restored from a copy, so store its position now.
                 shared.witness.changed.notify_one();
                 match graceful_close_reason(&connection) {
@@ -73,7 +73,7 @@ pub(crate) async fn run(
                     }
                     None => close_reason.close(&connection, &shared.stats, node),
                 }
-                shared.unreachable(node);
+                shared.report_unreachable(node);
             } else if matches!(
                 close_reason.counter,
                 Counter::PeersLost | Counter::CertificateExpired
@@ -102,7 +102,7 @@ fn graceful_close_reason(connection: &Connection) -> Option<String> {
     match connection.close_reason()? {
         ConnectionError::ApplicationClosed(closed) if closed.error_code == CLOSED => {
             // A dropped connection has the same code but no reason.
-            let is_graceful = !closed.reason.is_empty() && closed.reason != DROPPED;
+            let is_graceful = !closed.reason.is_empty() && closed.reason != DROPPED_REASON;
             is_graceful.then(|| String::from_utf8_lossy(&closed.reason).into_owned())
         }
         _ => None,
@@ -113,33 +113,33 @@ async fn attach(
     shared: &Arc<Shared>,
     connection: &Connection,
     peer: &Peer,
-    established: &Established,
-    is_ours: bool,
+    established: &EstablishedConnection,
+    is_dialer: bool,
 ) -> Result<[u64; 3], CloseReason> {
-    let is_regular = if is_ours {
+    let is_dialed_by_lower_id = if is_dialer {
         shared.hello.node < peer.node
     } else {
         peer.node < shared.hello.node
     };
-    let lost = |error: String| CloseReason::new(Counter::PeersLost, error);
+    let lost_error = |error: String| CloseReason::new(Counter::PeersLost, error);
     let mut streams = Vec::with_capacity(CLASSES.len());
     for (class_index, class) in CLASSES.into_iter().enumerate() {
         let open = timeout(shared.limits.handshake_deadline, connection.open_uni());
-        let opened = open
+        let open_result = open
             .await
-            .map_err(|_| lost("the node accepts no streams".into()))?;
-        let mut stream = opened.map_err(|error| lost(error.to_string()))?;
+            .map_err(|_| lost_error("the node accepts no streams".into()))?;
+        let mut stream = open_result.map_err(|error| lost_error(error.to_string()))?;
         // Prioritize control messages over log entries, and log entries over bulk data.
         let _ = stream.set_priority(1 - class_index as i32);
-        let written = stream.write_all(&[class_byte(class)]).await;
-        written.map_err(|error| lost(error.to_string()))?;
+        let write_result = stream.write_all(&[class_byte(class)]).await;
+        write_result.map_err(|error| lost_error(error.to_string()))?;
         streams.push(stream);
     }
     let streams =
-        <[_; 3]>::try_from(streams).map_err(|_| lost("three streams were opened".into()))?;
+        <[_; 3]>::try_from(streams).map_err(|_| lost_error("three streams were opened".into()))?;
     let adopted = peer.adopt_connection(
         connection,
-        is_regular,
+        is_dialed_by_lower_id,
         established,
         streams,
         &shared.disk_policy(peer.node),
@@ -156,13 +156,13 @@ async fn attach(
         };
         CloseReason::new(counter, close_reason.to_string())
     })?;
-    shared.end_outdated(connection, established);
+    shared.close_if_claim_outdated(connection, established);
     // Before any stream of the connection is read.
     shared.update_gate(peer);
-    for last in adopted.unfinished_frames {
-        shared.spawn(last.write());
+    for unfinished_frame in adopted.unfinished_frames {
+        shared.spawn(unfinished_frame.write());
     }
-    if let Some((before, is_same_incarnation)) = adopted.previous {
+    if let Some((previous_connection, is_same_incarnation)) = adopted.previous {
         shared
             .stats
             .add(Counter::Duplicate, u64::from(is_same_incarnation));
@@ -173,18 +173,18 @@ async fn attach(
         };
         shared.spawn(async move {
             sleep(linger).await;
-            before.close(CLOSED, b"replaced by a newer connection");
+            previous_connection.close(CLOSED, b"replaced by a newer connection");
         });
     }
     if adopted.has_restarted {
         // Quiescent groups rely on this report. Send it even if the loss was already reported:
         // messages sent since then were dropped, and so were the peer's first messages after its
         // restart.
-        shared.unreachable(peer.node);
+        shared.report_unreachable(peer.node);
     }
     let hello = &established.hello;
     // On a shared host, a node that joined group 0 later may be an initial member of another group.
-    if shared.tenancy.is_shared() || hello.admission() == Admission::None {
+    if shared.tenancy.is_shared() || hello.claim_kind() == ClaimKind::None {
         let peer_disks = &shared.peer_disks;
         // Notify even if the disk is unchanged, because a group may be waiting to learn it.
         peer_disks.send_modify(|peer_disks| {
@@ -203,10 +203,10 @@ async fn serve(
     shared: &Arc<Shared>,
     connection: &Connection,
     peer: &Arc<Peer>,
-    established: Established,
+    established: EstablishedConnection,
     epochs: [u64; 3],
     position: PeerPosition,
-    is_ours: bool,
+    is_dialer: bool,
 ) -> CloseReason {
     let mut tasks: JoinSet<Result<(), CloseReason>> = JoinSet::new();
     for (class_index, epoch) in epochs.into_iter().enumerate() {
@@ -217,30 +217,30 @@ async fn serve(
         });
     }
     let exchange = Exchange::new(&shared.cluster_settings, peer.node, established.version);
-    let source = Source {
-        run: incarnation_of(&established.hello),
+    let source = MessageSource {
+        incarnation: incarnation_of(&established.hello),
         connection: exchange.connection,
     };
-    let opened = Arc::new(Mutex::new([false; 3]));
-    let age = end(shared, established.name.not_after, is_ours);
+    let opened_classes = Arc::new(Mutex::new([false; 3]));
+    let expiry = wait_for_expiry(shared, established.name.not_after, is_dialer);
     let exchange_task = exchange.run(
         established.send,
         established.frames,
         shared.limits.frame_deadline,
     );
-    let revoked = shared.revoked(connection);
-    tokio::pin!(age, revoked, exchange_task);
+    let revoked = shared.wait_until_revoked(connection);
+    tokio::pin!(expiry, revoked, exchange_task);
     loop {
         tokio::select! {
-            close_reason = &mut age => return close_reason,
+            close_reason = &mut expiry => return close_reason,
             close_reason = &mut revoked => return close_reason,
             close_reason = &mut exchange_task => return close_reason,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
-                    let (opened, position) = (Arc::clone(&opened), Arc::clone(&position));
+                    let (opened_classes, position) = (Arc::clone(&opened_classes), Arc::clone(&position));
                     tasks.spawn(async move {
-                        read(&shared, &peer, source, &position, stream, &opened).await
+                        read_stream(&shared, &peer, source, &position, stream, &opened_classes).await
                     });
                 }
                 Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
@@ -265,12 +265,12 @@ async fn serve(
 
 /// Waits until the connection reaches its maximum age or the peer's certificate expires. The dialer
 /// normally replaces it earlier: see `dial`.
-async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> CloseReason {
+async fn wait_for_expiry(shared: &Shared, not_after: SystemTime, is_dialer: bool) -> CloseReason {
     let remaining = not_after.duration_since(platform::wall_clock());
     let remaining = remaining.unwrap_or_default();
     let max_age = shared.limits.connection_age;
     // The dialer redials at a random time below the maximum age. Allow extra time for that.
-    let max_age = match is_ours {
+    let max_age = match is_dialer {
         true => max_age.saturating_mul(2),
         false => max_age.saturating_add(max_age / 4),
     };
@@ -287,46 +287,48 @@ async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> CloseReas
 
 /// Where the messages of a stream come from.
 #[derive(Clone, Copy)]
-struct Source {
+struct MessageSource {
     /// The peer's incarnation: see [`incarnation_of`].
-    run: u64,
+    incarnation: u64,
     connection: ConnectionId,
 }
 
 /// Reads one stream, and delivers its messages to their groups.
-async fn read(
+async fn read_stream(
     shared: &Shared,
     peer: &Peer,
-    source: Source,
+    source: MessageSource,
     position: &AtomicU64,
     mut stream: RecvStream,
-    opened: &Mutex<[bool; 3]>,
+    opened_classes: &Mutex<[bool; 3]>,
 ) -> Result<(), CloseReason> {
-    let mut first = [0];
-    let header_read = timeout(shared.limits.frame_deadline, stream.read_exact(&mut first)).await;
+    let mut header = [0];
+    let header_read = timeout(shared.limits.frame_deadline, stream.read_exact(&mut header)).await;
     let header_read = header_read
         .map_err(|_| CloseReason::new(Counter::FrameTimeout, "a stream without a class"))?;
     header_read.map_err(|error| CloseReason::new(Counter::PeersLost, error.to_string()))?;
     let class = CLASSES
         .into_iter()
-        .find(|class| class_byte(*class) == first[0]);
+        .find(|class| class_byte(*class) == header[0]);
     let class = class.ok_or_else(|| {
         CloseReason::new(
             Counter::Undecodable,
-            format!("unknown class {} of a stream", first[0]),
+            format!("unknown class {} of a stream", header[0]),
         )
     })?;
-    let twice = {
-        let mut opened = opened.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut opened[index_of_class(class)], true)
+    let is_duplicate = {
+        let mut opened_classes = opened_classes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut opened_classes[index_of_class(class)], true)
     };
-    if twice {
+    if is_duplicate {
         return Err(CloseReason::new(
             Counter::Undecodable,
             "two streams of one class",
         ));
     }
-    let mut frames = Frames::new(
+    let mut frames = FrameReader::new(
         stream,
         shared.limits.frame_bytes_max,
         shared.limits.frame_deadline,
@@ -337,21 +339,21 @@ async fn read(
         let mut bytes = 0;
         let mut count = 0;
         while let Some(frame) = frames.next()? {
-            if let Some(announced) = lineage::position_in(&frame) {
-                position.fetch_max(announced, Relaxed);
+            if let Some(announced_position) = lineage::position_in(&frame) {
+                position.fetch_max(announced_position, Relaxed);
                 continue;
             }
-            bytes += frame.len() + crate::transport::frame::PREFIX;
+            bytes += frame.len() + crate::transport::frame::PREFIX_BYTES;
             count += 1;
-            let (to, message) = split(frame)?;
-            if let Some(other) = group.filter(|other| *other != to) {
-                deliver(shared, peer, source, other, &mut batch).await?;
+            let (target_group, message) = split_frame(frame)?;
+            if let Some(batch_group) = group.filter(|batch_group| *batch_group != target_group) {
+                deliver(shared, peer, source, batch_group, &mut batch).await?;
             }
-            group = Some(to);
+            group = Some(target_group);
             batch.push(message);
         }
         if let Some(group) = group {
-            shared.stats.received(class, count, bytes);
+            shared.stats.record_received(class, count, bytes);
             deliver(shared, peer, source, group, &mut batch).await?;
         }
         if !frames.fill().await? {
@@ -361,7 +363,7 @@ async fn read(
 }
 
 /// Splits a frame into its group ID and its message.
-fn split(frame: Bytes) -> Result<(GroupId, Bytes), CloseReason> {
+fn split_frame(frame: Bytes) -> Result<(GroupId, Bytes), CloseReason> {
     let mut input = Decoder::new(frame);
     let group = GroupId::take(&mut input);
     let group = group.map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))?;
@@ -372,7 +374,7 @@ fn split(frame: Bytes) -> Result<(GroupId, Bytes), CloseReason> {
 async fn reason_to_drop(
     shared: &Shared,
     peer: &Peer,
-    source: Source,
+    source: MessageSource,
     group: GroupId,
 ) -> Option<Counter> {
     if shared.bootstrap.hold_of(group).is_some() {
@@ -380,7 +382,7 @@ async fn reason_to_drop(
         if shared.tenancy.is_shared() {
             return Some(Counter::DroppedEarly);
         }
-        shared.bootstrap.released(group).await;
+        shared.bootstrap.wait_until_released(group).await;
     }
     let settings = &shared.cluster_settings;
     let verdict = match settings.verdict(source.connection, group) {
@@ -397,11 +399,11 @@ async fn reason_to_drop(
 async fn deliver(
     shared: &Shared,
     peer: &Peer,
-    source: Source,
+    source: MessageSource,
     group: GroupId,
     batch: &mut Vec<Bytes>,
 ) -> Result<(), CloseReason> {
-    let Some(handler) = shared.group(group) else {
+    let Some(handler) = shared.group_handler(group) else {
         shared.stats.add(Counter::UnknownGroup, batch.len() as u64);
         batch.clear();
         return Ok(());
@@ -412,9 +414,9 @@ async fn deliver(
         batch.clear();
         return Ok(());
     }
-    match handler.deliver(peer, source.run, batch).await {
-        Ok(Delivered::All) => Ok(()),
-        Ok(Delivered::Stale(count)) => {
+    match handler.deliver(peer, source.incarnation, batch).await {
+        Ok(DeliveryOutcome::All) => Ok(()),
+        Ok(DeliveryOutcome::Stale(count)) => {
             // Closing the connection counts one more.
             shared.stats.add(Counter::StaleBoot, count as u64 - 1);
             Err(CloseReason::new(

@@ -5,19 +5,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Thirty years, which tokio also uses for a sleep that would overflow.
-const SPAN_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+const DURATION_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-/// Clamps `span` so that it can be added to an instant.
-pub(crate) fn bounded(span: Duration) -> Duration {
-    span.min(SPAN_MAX)
+/// Clamps `duration` so that it can be added to an instant.
+pub(crate) fn bounded(duration: Duration) -> Duration {
+    duration.min(DURATION_MAX)
 }
 
-/// `span` after `start`.
-pub(crate) fn after(start: Instant, span: Duration) -> Instant {
-    start + bounded(span)
+/// `duration` after `start`.
+pub(crate) fn after(start: Instant, duration: Duration) -> Instant {
+    start + bounded(duration)
 }
 
-/// `span` from now.
-pub(crate) fn from_now(span: Duration) -> Instant {
-    after(Instant::now(), span)
+/// `duration` from now.
+pub(crate) fn from_now(duration: Duration) -> Instant {
+    after(Instant::now(), duration)
 }

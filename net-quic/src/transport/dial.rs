@@ -2,10 +2,10 @@
 //! too old, and reconnects with jittered exponential backoff. The node with the higher ID also
 //! dials if it has not been connected for a while, because the other may not know it yet.
 
-use crate::pki::identity::dns;
+use crate::pki::identity::dns_name;
 use crate::transport::connection;
 use crate::transport::deadline;
-use crate::transport::handshake::{self, CloseReason, Established};
+use crate::transport::handshake::{self, CloseReason, EstablishedConnection};
 use crate::transport::host_address::{HostAddress, canonical};
 use crate::transport::peer::Peer;
 use crate::transport::race;
@@ -27,8 +27,8 @@ use tokio::{
 impl Shared {
     /// Returns the peer, creating it if necessary. A new peer is dialed as soon as its address is
     /// known.
-    pub(crate) fn enter(self: &Arc<Self>, node: NodeId) -> Arc<Peer> {
-        let (peer, is_new) = self.peer_table.enter(node, &self.limits);
+    pub(crate) fn get_or_create_peer(self: &Arc<Self>, node: NodeId) -> Arc<Peer> {
+        let (peer, is_new) = self.peer_table.get_or_create(node, &self.limits);
         if is_new {
             self.spawn(maintain_connection(Arc::clone(self), Arc::clone(&peer)));
         }
@@ -44,84 +44,94 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);
 
 /// One in this many attempts gets the full handshake deadline, for slow networks.
-const LONG_EVERY: u32 = 3;
+const LONG_ATTEMPT_EVERY: u32 = 3;
 
 /// A connection is not replaced early for a certificate that expires within this time. Without this
 /// floor, connections would get ever shorter as an unrenewed certificate nears its expiry.
-const RENEWAL_MIN: Duration = Duration::from_secs(1);
+const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(1);
 
 /// Maintains a connection to `peer`. Never returns.
 pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
-    let shortest = *shared.limits.backoff.start();
-    let mut pause = shortest;
+    let backoff_min = *shared.limits.backoff.start();
+    let mut backoff = backoff_min;
     let mut attempt = 0;
     // The address that last worked is tried first.
-    let mut last_reached = None;
+    let mut last_reached_address = None;
     // A connection that this node dialed and that is due for replacement. Keep trying while it is
     // open, because the peer may be unable to dial.
-    let mut old: Option<Connection> = None;
+    let mut aging_connection: Option<Connection> = None;
     loop {
-        let is_replacement = old.as_ref().is_some_and(|old| old.close_reason().is_none());
+        let is_replacement = aging_connection
+            .as_ref()
+            .is_some_and(|aging_connection| aging_connection.close_reason().is_none());
         if peer.node < shared.hello.node && !is_replacement {
             wait_for_takeover(&shared, &peer).await;
         }
-        let hosts = hosts(&peer).await;
+        let hosts = wait_for_addresses(&peer).await;
         let started_at = Instant::now();
         // Read the expiry before the handshake, during which the certificate may be reloaded.
         let own_expiry = *shared.not_after.borrow();
-        let is_long = attempt % LONG_EVERY == LONG_EVERY - 1;
+        let is_long_attempt = attempt % LONG_ATTEMPT_EVERY == LONG_ATTEMPT_EVERY - 1;
         let changed = peer.changed.notified();
-        let dialled = tokio::select! {
-            dialled = dial(&shared, &peer, &hosts, last_reached, is_long) => dialled,
+        let dial_result = tokio::select! {
+            dialled = dial(&shared, &peer, &hosts, last_reached_address, is_long_attempt) => dialled,
             // The peer's addresses have changed, so abandon the attempt.
-            () = moved(&peer, &hosts, changed) => {
-                pause = shortest;
+            () = wait_for_address_change(&peer, &hosts, changed) => {
+                backoff = backoff_min;
                 continue;
             }
         };
-        match dialled {
+        match dial_result {
             Ok((connection, established)) => {
                 attempt = 0;
-                last_reached = Some(canonical(connection.remote_address()));
-                old = None;
-                if hold(&shared, connection.clone(), established, own_expiry).await {
-                    old = Some(connection);
+                last_reached_address = Some(canonical(connection.remote_address()));
+                aging_connection = None;
+                if run_until_replacement_due(&shared, connection.clone(), established, own_expiry)
+                    .await
+                {
+                    aging_connection = Some(connection);
                     continue;
                 }
                 if started_at.elapsed() > *shared.limits.backoff.end() {
-                    pause = shortest;
+                    backoff = backoff_min;
                 }
             }
             Err(close_reason) => {
                 attempt += 1;
                 // Do not log a peer that is merely down. It is retried indefinitely.
                 if !is_unreachable(&close_reason) {
-                    shared
-                        .stats
-                        .refuse(close_reason.counter, peer.node, &close_reason.reason);
+                    shared.stats.count_and_warn(
+                        close_reason.counter,
+                        peer.node,
+                        &close_reason.reason,
+                    );
                 }
             }
         }
         let changed = peer.changed.notified();
-        let wait = pause.mul_f64(0.5 + 0.5 * shared.jitter());
-        pause = (pause * 2).min(*shared.limits.backoff.end());
+        let wait = backoff.mul_f64(0.5 + 0.5 * shared.jitter());
+        backoff = (backoff * 2).min(*shared.limits.backoff.end());
         tokio::select! {
             () = sleep(wait) => {}
-            () = moved(&peer, &hosts, changed) => pause = shortest,
+            () = wait_for_address_change(&peer, &hosts, changed) => backoff = backoff_min,
         }
     }
 }
 
-/// Waits until the peer's addresses differ from `from`.
-async fn moved(peer: &Peer, from: &[HostAddress], first: tokio::sync::futures::Notified<'_>) {
-    first.await;
-    while peer.hosts() == from {
+/// Waits until the peer's addresses differ from `previous_hosts`.
+async fn wait_for_address_change(
+    peer: &Peer,
+    previous_hosts: &[HostAddress],
+    first_notification: tokio::sync::futures::Notified<'_>,
+) {
+    first_notification.await;
+    while peer.hosts() == previous_hosts {
         peer.changed.notified().await;
     }
 }
 
 /// Waits until the peer is a member with at least one address.
-async fn hosts(peer: &Peer) -> Vec<HostAddress> {
+async fn wait_for_addresses(peer: &Peer) -> Vec<HostAddress> {
     loop {
         let changed = peer.changed.notified();
         let hosts = peer.hosts();
@@ -150,7 +160,7 @@ async fn wait_for_takeover(shared: &Shared, peer: &Peer) {
 /// The maximum age of a connection whose earlier certificate expires after `remaining`. It leaves the
 /// same margin for a replacement before the expiry as before the listener's age limit.
 fn age_max(age: Duration, remaining: Duration) -> Duration {
-    if remaining < RENEWAL_MIN {
+    if remaining < REMAINING_VALIDITY_MIN {
         return age;
     }
     age.min(remaining / 5 * 4)
@@ -158,27 +168,27 @@ fn age_max(age: Duration, remaining: Duration) -> Duration {
 
 /// Runs a connection. Returns true when it is due for replacement, and false when it is lost.
 /// `own_expiry` is the expiry of the certificate that this node presented.
-async fn hold(
+async fn run_until_replacement_due(
     shared: &Arc<Shared>,
     connection: Connection,
-    established: Established,
+    established: EstablishedConnection,
     own_expiry: SystemTime,
 ) -> bool {
-    let end = own_expiry.min(established.name.not_after);
-    let remaining = end
+    let earliest_expiry = own_expiry.min(established.name.not_after);
+    let remaining = earliest_expiry
         .duration_since(platform::wall_clock())
         .unwrap_or_default();
     let age = age_max(shared.limits.connection_age, remaining);
-    let replace = deadline::from_now(age - (age / 4).mul_f64(shared.jitter()));
-    let (lost, lost_rx) = oneshot::channel::<()>();
+    let replace_at = deadline::from_now(age - (age / 4).mul_f64(shared.jitter()));
+    let (lost_tx, lost_rx) = oneshot::channel::<()>();
     let task_shared = Arc::clone(shared);
     shared.spawn(async move {
         connection::run(&task_shared, connection, established, true).await;
-        drop(lost);
+        drop(lost_tx);
     });
     tokio::select! {
         _ = lost_rx => false,
-        () = sleep_until(replace) => true,
+        () = sleep_until(replace_at) => true,
     }
 }
 
@@ -186,39 +196,43 @@ async fn dial(
     shared: &Shared,
     peer: &Peer,
     hosts: &[HostAddress],
-    last_reached: Option<SocketAddr>,
-    is_long: bool,
-) -> Result<(Connection, Established), CloseReason> {
+    last_reached_address: Option<SocketAddr>,
+    is_long_attempt: bool,
+) -> Result<(Connection, EstablishedConnection), CloseReason> {
     let mut addresses = shared.resolve(hosts).await;
-    let has_any = !addresses.is_empty();
+    let has_resolved_address = !addresses.is_empty();
     // A host name often resolves to both IPv4 and IPv6 addresses.
     if shared.quinn.local_addr().is_ok_and(|local| local.is_ipv4()) {
         addresses.retain(SocketAddr::is_ipv4);
     }
-    if has_any && addresses.is_empty() {
+    if has_resolved_address && addresses.is_empty() {
         let reason = "it has only IPv6 addresses, and this node listens on IPv4 only";
         return Err(CloseReason::new(Counter::HandshakeFailed, reason));
     }
-    addresses.sort_by_key(|address| Some(*address) != last_reached);
-    let name = dns(shared.hello.cluster, peer.node);
-    let deadline = match is_long {
+    addresses.sort_by_key(|address| Some(*address) != last_reached_address);
+    let name = dns_name(shared.hello.cluster, peer.node);
+    let deadline = match is_long_attempt {
         true => shared.limits.handshake_deadline,
         false => shared.limits.handshake_deadline.min(ATTEMPT_TIMEOUT),
     };
-    let connected = race::first(addresses, async |address| {
-        let failed = |reason: String| CloseReason::new(Counter::HandshakeFailed, reason);
-        let connecting = shared.quinn.connect_with(shared.dialer(), address, &name);
-        let connecting = connecting.map_err(|error| failed(error.to_string()))?;
+    let connected = race::first_success(addresses, async |address| {
+        let handshake_failed = |reason: String| CloseReason::new(Counter::HandshakeFailed, reason);
+        let connecting = shared
+            .quinn
+            .connect_with(shared.dialer_config(), address, &name);
+        let connecting = connecting.map_err(|error| handshake_failed(error.to_string()))?;
         let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no handshake in time");
         let connected = timeout(deadline, connecting).await.map_err(timeout_error)?;
         connected.map_err(|error| match error {
-            quinn::ConnectionError::TransportError(error) => failed(error.to_string()),
+            quinn::ConnectionError::TransportError(error) => handshake_failed(error.to_string()),
             other => CloseReason::new(Counter::PeersLost, other.to_string()),
         })
     });
-    let connection = connected.await.map_err(most_informative)?;
+    let connection = connected.await.map_err(most_informative_failure)?;
     let established = match shared.check_revoked(&connection) {
-        Ok(()) => handshake::dialled(&connection, &shared.hello(), &shared.limits, peer.node).await,
+        Ok(()) => {
+            handshake::run_as_dialer(&connection, &shared.hello(), &shared.limits, peer.node).await
+        }
         Err(revoked) => Err(revoked),
     };
     match established {
@@ -231,7 +245,7 @@ async fn dial(
 }
 
 /// Picks the failure to report, preferring any that is not just a node being down.
-fn most_informative(mut failures: Vec<CloseReason>) -> CloseReason {
+fn most_informative_failure(mut failures: Vec<CloseReason>) -> CloseReason {
     let is_noteworthy = |close_reason: &CloseReason| !is_unreachable(close_reason);
     let index = failures.iter().position(is_noteworthy).unwrap_or(0);
     if failures.is_empty() {

@@ -21,14 +21,14 @@ use std::{
 /// queue.
 const IN_FLIGHT_MAX: usize = 1 << 16;
 
-pub(crate) struct Emulated {
+pub(crate) struct EmulatedSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     control: LinkControl,
     /// Started with the first delayed packet.
-    wire: OnceLock<Arc<DelayLine>>,
+    delay_line: OnceLock<Arc<DelayLine>>,
 }
 
-impl fmt::Debug for Emulated {
+impl fmt::Debug for EmulatedSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Emulated")
             .field("control", &self.control)
@@ -36,58 +36,68 @@ impl fmt::Debug for Emulated {
     }
 }
 
-impl Emulated {
+impl EmulatedSocket {
     pub(crate) const fn new(socket: Arc<dyn AsyncUdpSocket>, control: LinkControl) -> Self {
         Self {
             socket,
             control,
-            wire: OnceLock::new(),
+            delay_line: OnceLock::new(),
         }
     }
 
-    fn wire(&self) -> &Arc<DelayLine> {
-        self.wire
+    fn delay_line(&self) -> &Arc<DelayLine> {
+        self.delay_line
             .get_or_init(|| DelayLine::start(Arc::clone(&self.socket)))
     }
 
     /// Sends one datagram according to `delivery`.
     fn send(&self, transmit: &Transmit<'_>, contents: &[u8], delivery: PacketDelivery) {
-        let queued = self
-            .control
-            .enqueue(transmit.destination, contents.len(), Instant::now());
-        let Some(queued) = queued else { return };
+        let queue_delay =
+            self.control
+                .enqueue(transmit.destination, contents.len(), Instant::now());
+        let Some(queue_delay) = queue_delay else {
+            return;
+        };
         for delay in delivery.copies.into_iter().flatten() {
-            let delay = queued + delay;
+            let delay = queue_delay + delay;
             let datagram = Transmit {
                 contents,
                 segment_size: None,
                 ..transmit.clone()
             };
-            let is_behind = |wire: &Arc<DelayLine>| wire.is_busy(datagram.destination);
-            let is_late = !delay.is_zero() || self.wire.get().is_some_and(is_behind);
-            if is_late || self.socket.try_send(&datagram).is_err() {
-                self.wire().put(&datagram, delay, delivery.overtakes);
+            let has_earlier_packet =
+                |delay_line: &Arc<DelayLine>| delay_line.has_in_flight_to(datagram.destination);
+            let must_delay =
+                !delay.is_zero() || self.delay_line.get().is_some_and(has_earlier_packet);
+            if must_delay || self.socket.try_send(&datagram).is_err() {
+                self.delay_line()
+                    .enqueue(&datagram, delay, delivery.may_overtake);
             }
         }
     }
 }
 
-impl Drop for Emulated {
+impl Drop for EmulatedSocket {
     fn drop(&mut self) {
-        if let Some(wire) = self.wire.get() {
-            wire.lock().is_closed = true;
-            wire.changed.notify_one();
+        if let Some(delay_line) = self.delay_line.get() {
+            delay_line.lock().is_closed = true;
+            delay_line.changed.notify_one();
         }
     }
 }
 
-impl AsyncUdpSocket for Emulated {
+impl AsyncUdpSocket for EmulatedSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Arc::clone(&self.socket).create_io_poller()
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if !self.control.is_active() && self.wire.get().is_none_or(|wire| wire.is_idle()) {
+        if !self.control.is_active()
+            && self
+                .delay_line
+                .get()
+                .is_none_or(|delay_line| delay_line.is_idle())
+        {
             return self.socket.try_send(transmit);
         }
         let size = transmit
@@ -98,7 +108,7 @@ impl AsyncUdpSocket for Emulated {
             self.send(
                 transmit,
                 contents,
-                self.control.delivery(transmit.destination),
+                self.control.draw_delivery(transmit.destination),
             );
         }
         Ok(())
@@ -151,14 +161,14 @@ struct Queue {
     packets: BinaryHeap<Packet>,
     /// The due time of the last in-order packet to each address. Later in-order packets are sent
     /// after it.
-    last: SortedMap<SocketAddr, Instant>,
-    count: u64,
+    last_due_by_address: SortedMap<SocketAddr, Instant>,
+    last_sequence: u64,
     is_closed: bool,
 }
 
 struct Packet {
-    due: Instant,
-    number: u64,
+    due_at: Instant,
+    sequence: u64,
     to: SocketAddr,
     ecn: Option<EcnCodepoint>,
     from: Option<IpAddr>,
@@ -168,7 +178,7 @@ struct Packet {
 // Reversed, so that the max-heap yields the earliest packet first.
 impl Ord for Packet {
     fn cmp(&self, other: &Self) -> Ordering {
-        (other.due, other.number).cmp(&(self.due, self.number))
+        (other.due_at, other.sequence).cmp(&(self.due_at, self.sequence))
     }
 }
 
@@ -188,17 +198,17 @@ impl Eq for Packet {}
 
 impl DelayLine {
     fn start(socket: Arc<dyn AsyncUdpSocket>) -> Arc<Self> {
-        let wire = Arc::new(Self {
+        let delay_line = Arc::new(Self {
             queue: Mutex::default(),
             changed: Condvar::new(),
         });
-        let run = Arc::clone(&wire);
+        let thread_line = Arc::clone(&delay_line);
         let started = thread::Builder::new().name("emulated-link".into());
-        let started = started.spawn(move || run.run(&*socket));
+        let started = started.spawn(move || thread_line.run(&*socket));
         if let Err(error) = started {
             tracing::error!(%error, "no thread for emulated links: delayed packets are lost");
         }
-        wire
+        delay_line
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
@@ -210,26 +220,33 @@ impl DelayLine {
     }
 
     /// Whether a packet to this address is in flight.
-    fn is_busy(&self, to: SocketAddr) -> bool {
+    fn has_in_flight_to(&self, to: SocketAddr) -> bool {
         let queue = self.lock();
-        !queue.packets.is_empty() && queue.last.get(&to).is_some_and(|due| *due > Instant::now())
+        !queue.packets.is_empty()
+            && queue
+                .last_due_by_address
+                .get(&to)
+                .is_some_and(|due_at| *due_at > Instant::now())
     }
 
-    fn put(&self, transmit: &Transmit<'_>, delay: Duration, is_reordered: bool) {
+    fn enqueue(&self, transmit: &Transmit<'_>, delay: Duration, is_reordered: bool) {
         let mut queue = self.lock();
         if queue.packets.len() >= IN_FLIGHT_MAX {
             return;
         }
         let to = transmit.destination;
-        let mut due = Instant::now() + delay;
+        let mut due_at = Instant::now() + delay;
         if !is_reordered {
-            due = queue.last.get(&to).map_or(due, |last| due.max(*last));
-            queue.last.insert(to, due);
+            due_at = queue
+                .last_due_by_address
+                .get(&to)
+                .map_or(due_at, |last| due_at.max(*last));
+            queue.last_due_by_address.insert(to, due_at);
         }
-        queue.count += 1;
+        queue.last_sequence += 1;
         let packet = Packet {
-            due,
-            number: queue.count,
+            due_at,
+            sequence: queue.last_sequence,
             to,
             ecn: transmit.ecn,
             from: transmit.src_ip,
@@ -238,7 +255,7 @@ impl DelayLine {
         let is_first = queue
             .packets
             .peek()
-            .is_none_or(|first| packet.due < first.due);
+            .is_none_or(|first| packet.due_at < first.due_at);
         queue.packets.push(packet);
         drop(queue);
         if is_first {
@@ -250,14 +267,14 @@ impl DelayLine {
         let mut queue = self.lock();
         while !queue.is_closed {
             let Some(first) = queue.packets.peek() else {
-                queue.last.clear();
+                queue.last_due_by_address.clear();
                 queue = self
                     .changed
                     .wait(queue)
                     .unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let remaining = first.due.saturating_duration_since(Instant::now());
+            let remaining = first.due_at.saturating_duration_since(Instant::now());
             if !remaining.is_zero() {
                 let waited = self.changed.wait_timeout(queue, remaining);
                 queue = waited.unwrap_or_else(PoisonError::into_inner).0;

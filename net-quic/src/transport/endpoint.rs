@@ -5,13 +5,13 @@ mod weak;
 
 use crate::error::NetError;
 use crate::pki::identity::{Identity, Role};
-use crate::pki::revocation::Revoked;
+use crate::pki::revocation::RevokedCertificates;
 use crate::transport::address_book::AddressBook;
 use crate::transport::admission::Admissions;
 use crate::transport::bootstrap::{Bootstrap, DiskQuery};
-use crate::transport::cluster_settings::{ClusterSettings, Values};
+use crate::transport::cluster_settings::{ClusterSettings, SettingValues};
 use crate::transport::config::EndpointConfig;
-use crate::transport::group::{Deliver, Inbound, Typed};
+use crate::transport::group::{Deliver, Inbound, TypedHandler};
 use crate::transport::group_peers::Peers;
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
@@ -19,7 +19,7 @@ use crate::transport::lineage::witness::Witness;
 use crate::transport::peer::PeerTable;
 use crate::transport::quota::Quota;
 use crate::transport::resolver::Resolver;
-use crate::transport::server::{Gateway, Inspect, Serve, Service};
+use crate::transport::server::{Gateway, Serve, Service, StatusFn};
 use crate::transport::shared::Shared;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::stats::Stats;
@@ -55,7 +55,7 @@ use tokio::{
 };
 
 /// How long requests in flight may take to finish when the endpoint closes.
-const DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long shutdown waits for a metadata file that is being written.
 const FILE_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Tasks that write such files: one for the peers' disks, one for their confirmations of ours.
@@ -109,13 +109,13 @@ impl Endpoint {
             versions: limits.versions.clone(),
             frame_bytes_max: limits.frame_bytes_max,
             joined: false,
-            readmitted: None,
+            listed_at: None,
             details: None,
         };
         let (quinn, socket) = socket::open(
             config.address,
-            quic::endpoint(&config.identity),
-            Some(quic::server(&config.identity, &limits)?),
+            quic::endpoint_config(&config.identity),
+            Some(quic::server_config(&config.identity, &limits)?),
             config.link.as_ref(),
         )?;
         let shared = Arc::new(Shared {
@@ -138,18 +138,22 @@ impl Endpoint {
             clients_by_certificate: Quota::default(),
             clients: AtomicUsize::new(0),
             not_after: watch::Sender::new(name.not_after),
-            revoked: watch::Sender::new(Revoked::of(config.identity.revoked())?),
-            saving: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS_MAX)),
-            addresses: Mutex::default(),
-            names: Arc::default(),
+            revoked: watch::Sender::new(RevokedCertificates::from_crls(config.identity.revoked())?),
+            snapshot_write_permits: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS_MAX)),
+            address_book: Mutex::default(),
+            host_names: Arc::default(),
             view: watch::Sender::default(),
-            dialer: RwLock::new(quic::client(&config.identity, tls::PEER, &limits)?),
-            groups: RwLock::default(),
+            dialer_config: RwLock::new(quic::client_config(
+                &config.identity,
+                tls::PEER_ALPN,
+                &limits,
+            )?),
+            handlers_by_group: RwLock::default(),
             transfers_by_group: RwLock::default(),
             service: RwLock::default(),
             services_by_group: RwLock::default(),
             flusher: Arc::default(),
-            flushes_together: AtomicBool::new(false),
+            is_flusher_started: AtomicBool::new(false),
             jitter_rng: Mutex::new(crate::random::generator()),
             tasks: Mutex::new(Some(JoinSet::new())),
             runtime: Handle::current(),
@@ -159,7 +163,9 @@ impl Endpoint {
         let endpoint = Self { shared, identity };
         endpoint.set_members(config.members);
         let expiry = endpoint.shared.not_after.subscribe();
-        endpoint.shared.spawn(expiry::watch(expiry, "this node"));
+        endpoint
+            .shared
+            .spawn(expiry::warn_before_expiry(expiry, "this node"));
         Ok(endpoint)
     }
 
@@ -187,7 +193,7 @@ impl Endpoint {
     pub fn set_hosts(&self, hosts: BTreeMap<NodeId, HostAddress>) {
         let hosts = hosts.into_iter().map(|(node, host)| (node, vec![host]));
         self.shared
-            .learn(|book| book.set_configured(hosts.collect()));
+            .update_address_book(|book| book.set_configured(hosts.collect()));
     }
 
     /// Replaces the addresses of the nodes, with several for each.
@@ -203,12 +209,13 @@ impl Endpoint {
                 .or_default()
                 .extend(reachable.flatten());
         }
-        self.shared.learn(|book| book.set_configured(configured));
+        self.shared
+            .update_address_book(|book| book.set_configured(configured));
     }
 
     /// Replaces the resolver for host names.
     pub fn set_resolver(&self, resolver: Arc<dyn Resolver>) {
-        self.shared.names.set_resolver(resolver);
+        self.shared.host_names.set_resolver(resolver);
     }
 
     /// Publishes leader changes to clients while the node runs.
@@ -236,7 +243,7 @@ impl Endpoint {
             .iter()
             .filter(|(node, _)| **node != self.shared.hello.node)
         {
-            self.shared.enter(*node).set_first_disk(*disk);
+            self.shared.get_or_create_peer(*node).set_first_disk(*disk);
         }
     }
 
@@ -246,7 +253,7 @@ impl Endpoint {
         self.shared.peer_disks.subscribe()
     }
 
-    /// A task holds a permit while it writes disk IDs to the data directory. [`end`](Self::end)
+    /// A task holds a permit while it writes disk IDs to the data directory. [`shutdown`](Self::shutdown)
     /// waits for all permits.
     pub(crate) fn directory_writers(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.directory_writers)
@@ -282,19 +289,20 @@ impl Endpoint {
 
     /// Follows the membership of group 0 until its sender is dropped: dials new members and
     /// disconnects removed ones.
-    pub(crate) fn follow(&self, mut group: watch::Receiver<Option<Arc<Group>>>) {
-        self.bootstrap().follow(GroupId::default(), group.clone());
+    pub(crate) fn follow_membership(&self, mut group: watch::Receiver<Option<Arc<Group>>>) {
+        self.bootstrap()
+            .follow_membership(GroupId::default(), group.clone());
         let shared = Arc::clone(&self.shared);
         self.shared.spawn(async move {
             loop {
                 let membership = group.borrow_and_update().clone();
                 if let Some(membership) = membership {
                     shared.set_membership(&membership);
-                    shared.learn(|book| book.group(membership));
+                    shared.update_address_book(|book| book.set_group_zero(membership));
                 }
                 let mut changed = timeout(REMOVAL_GRACE, group.changed()).await;
                 if changed.is_err() {
-                    shared.learn(AddressBook::part);
+                    shared.update_address_book(AddressBook::end_grace_period);
                     changed = Ok(group.changed().await);
                 }
                 if !matches!(changed, Ok(Ok(()))) {
@@ -328,17 +336,17 @@ impl Endpoint {
 
     /// Follows the membership of a group other than group 0, and dials its members too. `initial_disk`
     /// returns the disk with which a node bootstrapped the group, which the log does not record.
-    pub(crate) fn follow_other(
+    pub(crate) fn follow_other_group(
         &self,
         id: GroupId,
         mut group: watch::Receiver<Option<Arc<Group>>>,
         initial_disk: Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>,
     ) {
-        self.bootstrap().follow(id, group.clone());
+        self.bootstrap().follow_membership(id, group.clone());
         let shared = Arc::clone(&self.shared);
-        let learn = move |mut members: Vec<Member>| {
-            let unnamed = |member: &&mut Member| member.disk == DiskId::default();
-            for member in members.iter_mut().filter(unnamed) {
+        let update_address_book = move |mut members: Vec<Member>| {
+            let lacks_disk_id = |member: &&mut Member| member.disk == DiskId::default();
+            for member in members.iter_mut().filter(lacks_disk_id) {
                 // If two machines use this node ID, listing the disk lets this one win the
                 // connection. The group that readmitted the node with it may no longer run here. A
                 // node's first disk needs no listing.
@@ -349,31 +357,37 @@ impl Endpoint {
                     member.disk = disk;
                 }
             }
-            let book = &shared.addresses;
+            let book = &shared.address_book;
             let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
-            let has_changed = book.other(id, members);
+            let has_changed = book.set_other_group(id, members);
             drop(book);
             // This recomputes everything that depends on the address book, so skip it for the
             // thousands of groups that add nothing.
             if has_changed {
-                shared.learn(|_| {});
+                shared.update_address_book(|_| {});
             }
         };
         self.shared.spawn(async move {
-            let all = |group: &Group| {
+            let all_members = |group: &Group| {
                 let members = &group.members;
                 let voting = members.voters.iter().chain(&members.outgoing);
                 voting.chain(&members.learners).cloned().collect::<Vec<_>>()
             };
-            let mut before = Vec::new();
+            let mut previous_members = Vec::new();
             loop {
-                let now = group.borrow_and_update().as_deref().map(all);
-                let now = now.unwrap_or_default();
-                learn(now.iter().cloned().chain(before).collect());
+                let current_members = group.borrow_and_update().as_deref().map(all_members);
+                let current_members = current_members.unwrap_or_default();
+                update_address_book(
+                    current_members
+                        .iter()
+                        .cloned()
+                        .chain(previous_members)
+                        .collect(),
+                );
                 let changed = match timeout(REMOVAL_GRACE, group.changed()).await {
                     Ok(changed) => changed,
                     Err(_) => {
-                        learn(now.clone());
+                        update_address_book(current_members.clone());
                         group.changed().await
                     }
                 };
@@ -382,9 +396,9 @@ impl Endpoint {
                 }
                 // Keep the previous members for a while, because a removed leader still waits for
                 // replies.
-                before = now;
+                previous_members = current_members;
             }
-            learn(Vec::new());
+            update_address_book(Vec::new());
         });
     }
 
@@ -396,9 +410,10 @@ impl Endpoint {
         inbound: impl Inbound<M>,
     ) -> Peers<M> {
         // Peers drop the messages of a group that was not announced.
-        self.cluster_settings().declare(Some(group), Values::new());
-        let handler: Arc<dyn Deliver> = Arc::new(Typed::<M, _>::new(inbound));
-        let groups = &self.shared.groups;
+        self.cluster_settings()
+            .declare(Some(group), SettingValues::new());
+        let handler: Arc<dyn Deliver> = Arc::new(TypedHandler::<M, _>::new(inbound));
+        let groups = &self.shared.handlers_by_group;
         let mut groups = groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(group, handler);
         drop(groups);
@@ -407,7 +422,7 @@ impl Endpoint {
 
     /// Enables snapshot transfers for `group`. Snapshots are kept in `store`, and results are sent
     /// to `reports`.
-    pub(crate) fn transfers(
+    pub(crate) fn enable_snapshot_transfers(
         &self,
         group: GroupId,
         store: SnapshotStore,
@@ -422,12 +437,12 @@ impl Endpoint {
         transfers
     }
 
-    /// Undoes [`peers`](Self::peers), [`transfers`](Self::transfers) and
+    /// Undoes [`peers`](Self::peers), [`enable_snapshot_transfers`](Self::enable_snapshot_transfers) and
     /// [`serve_group`](Self::serve_group) for a group.
-    pub(crate) fn forget(&self, group: GroupId) {
+    pub(crate) fn unregister_group(&self, group: GroupId) {
         let shared = &self.shared;
         let mut groups = shared
-            .groups
+            .handlers_by_group
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         groups.remove(&group);
@@ -469,8 +484,8 @@ impl Endpoint {
     ///
     /// Not generic, or the client connection loop would be compiled again in every program that
     /// starts a host.
-    pub(crate) fn serve_groups(&self, inspect: Inspect) {
-        let service: Arc<dyn Serve> = Arc::new(Service::of_groups(inspect));
+    pub(crate) fn serve_groups(&self, inspect: StatusFn) {
+        let service: Arc<dyn Serve> = Arc::new(Service::for_host(inspect));
         let slot = &self.shared.service;
         *slot.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }
@@ -488,7 +503,7 @@ impl Endpoint {
     }
 
     /// The certificate revocation lists in use.
-    pub(crate) fn revoked(&self) -> Vec<CertificateRevocationListDer<'static>> {
+    pub(crate) fn crls(&self) -> Vec<CertificateRevocationListDer<'static>> {
         self.shared.revoked.borrow().1.clone()
     }
 
@@ -499,7 +514,7 @@ impl Endpoint {
     /// The remaining validity of this node's certificate. Zero if it has expired.
     #[must_use]
     pub fn certificate_expires(&self) -> Duration {
-        self.shared.certificate_expires()
+        self.shared.certificate_expires_in()
     }
 
     /// The nodes that are currently connected.
@@ -523,13 +538,13 @@ impl Endpoint {
     /// Gives requests in flight up to a second to finish, then closes all connections and releases
     /// the address.
     pub async fn close(self) {
-        self.end().await;
+        self.shutdown().await;
     }
 
     /// Like [`close`](Self::close), for an endpoint that several replicas share.
-    pub(crate) async fn end(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.shared.closing.send_replace(true);
-        let served = async {
+        let clients_disconnected = async {
             let mut closing = self.shared.closing.subscribe();
             let clients = &self.shared.clients;
             while clients.load(std::sync::atomic::Ordering::Acquire) > 0 {
@@ -538,17 +553,17 @@ impl Endpoint {
                 }
             }
         };
-        let _ = timeout(DRAIN, served).await;
+        let _ = timeout(DRAIN_TIMEOUT, clients_disconnected).await;
         self.shared.quinn.close(close::CLOSED, b"shutting down");
-        self.shared.end();
-        let _ = timeout(DRAIN, self.shared.quinn.wait_idle()).await;
+        self.shared.abort_tasks();
+        let _ = timeout(DRAIN_TIMEOUT, self.shared.quinn.wait_idle()).await;
         self.shared
             .peer_table
             .all()
             .iter()
-            .for_each(|peer| peer.end());
-        let freed = socket::free(&self.shared.quinn, &self.shared.socket);
-        if timeout(DRAIN, freed).await.is_err() {
+            .for_each(|peer| peer.shutdown());
+        let socket_released = socket::release(&self.shared.quinn, &self.shared.socket);
+        if timeout(DRAIN_TIMEOUT, socket_released).await.is_err() {
             tracing::warn!("the node has stopped, but its address is still in use");
         }
         // Wait for pending writes, because the next owner of the directory may write the same
@@ -566,8 +581,10 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        self.shared.end();
-        self.shared.quinn.close(close::CLOSED, close::DROPPED);
+        self.shared.abort_tasks();
+        self.shared
+            .quinn
+            .close(close::CLOSED, close::DROPPED_REASON);
     }
 }
 

@@ -14,8 +14,8 @@ pub(crate) type UnflushedPeer = (Arc<Peer>, [bool; 3]);
 /// Flushes the marked queues and clears their marks.
 pub(crate) fn flush(unflushed: &mut UnflushedPeer) {
     let (peer, queues) = unflushed;
-    for (queue, is_touched) in peer.queues.iter().zip(queues) {
-        if std::mem::take(is_touched) {
+    for (queue, needs_flush) in peer.queues.iter().zip(queues) {
+        if std::mem::take(needs_flush) {
             queue.flush();
         }
     }
@@ -23,21 +23,24 @@ pub(crate) fn flush(unflushed: &mut UnflushedPeer) {
 
 #[derive(Debug, Default)]
 pub(crate) struct Flusher {
-    touched: Mutex<Vec<UnflushedPeer>>,
+    unflushed_peers: Mutex<Vec<UnflushedPeer>>,
     wake: Notify,
 }
 
 impl Flusher {
     /// Schedules the marked queues for flushing and clears their marks.
     pub(crate) fn add(&self, batch: &mut [UnflushedPeer]) {
-        let mut all = self.touched.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_first = all.is_empty();
+        let mut scheduled = self
+            .unflushed_peers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let was_empty = scheduled.is_empty();
         for (peer, queues) in batch {
             let queues = std::mem::take(queues);
             if queues == [false; 3] {
                 continue;
             }
-            match all
+            match scheduled
                 .iter_mut()
                 .find(|(existing, _)| existing.node == peer.node)
             {
@@ -46,12 +49,12 @@ impl Flusher {
                         *existing |= queue;
                     }
                 }
-                None => all.push((Arc::clone(peer), queues)),
+                None => scheduled.push((Arc::clone(peer), queues)),
             }
         }
-        let is_new = is_first && !all.is_empty();
-        drop(all);
-        if is_new {
+        let should_wake = was_empty && !scheduled.is_empty();
+        drop(scheduled);
+        if should_wake {
             self.wake.notify_one();
         }
     }
@@ -61,8 +64,12 @@ impl Flusher {
         loop {
             self.wake.notified().await;
             yield_now().await;
-            let unflushed =
-                std::mem::take(&mut *self.touched.lock().unwrap_or_else(PoisonError::into_inner));
+            let unflushed = std::mem::take(
+                &mut *self
+                    .unflushed_peers
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner),
+            );
             for mut unflushed in unflushed {
                 flush(&mut unflushed);
             }

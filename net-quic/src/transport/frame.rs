@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Size of the length prefix in bytes.
-pub(crate) const PREFIX: usize = 4;
+pub(crate) const PREFIX_BYTES: usize = 4;
 
 /// Maximum bytes per read.
-const READ: usize = 64 << 10;
+const READ_BYTES_MAX: usize = 64 << 10;
 /// A partial frame reserves up to this multiple of the bytes received, so that most frames are
 /// assembled without reallocation.
 const RESERVE_FACTOR: usize = 16;
@@ -18,7 +18,7 @@ const RESERVE_FACTOR: usize = 16;
 /// Minimum average rate, in bytes per second, at which a frame must arrive once its base deadline
 /// has passed. A lossy intercontinental link achieves ten times this. With a fixed deadline, a
 /// large frame would be resent forever on such a link.
-const SPEED_MIN: usize = 4 << 10;
+const BYTES_PER_SECOND_MIN: usize = 4 << 10;
 
 /// Why reading frames failed.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub(crate) enum FrameError {
 /// against the limit, and even then at most [`RESERVE_FACTOR`] times the received bytes are allocated.
 #[derive(Debug)]
 pub(crate) struct FrameSplitter {
-    arrived: Bytes,
+    input: Bytes,
     partial: Vec<u8>,
     max_frame_bytes: u32,
 }
@@ -50,7 +50,7 @@ pub(crate) struct FrameSplitter {
 impl FrameSplitter {
     pub(crate) fn new(max_bytes: u32) -> Self {
         Self {
-            arrived: Bytes::new(),
+            input: Bytes::new(),
             partial: Vec::new(),
             max_frame_bytes: max_bytes,
         }
@@ -59,25 +59,25 @@ impl FrameSplitter {
     /// Adds received bytes. Call only after [`next`](Self::next) has returned `None`.
     pub(crate) fn add(&mut self, bytes: Bytes) {
         debug_assert!(
-            self.arrived.is_empty(),
+            self.input.is_empty(),
             "frames are taken before more is read"
         );
-        self.arrived = bytes;
+        self.input = bytes;
     }
 
     /// The deadline extension that the partial frame has earned with the bytes received so far.
-    fn extension(&self) -> Duration {
-        Duration::from_secs_f64(self.partial.len() as f64 / SPEED_MIN as f64)
+    fn deadline_extension(&self) -> Duration {
+        Duration::from_secs_f64(self.partial.len() as f64 / BYTES_PER_SECOND_MIN as f64)
     }
 
     /// Whether a frame is partially received.
-    pub(crate) fn is_inside(&self) -> bool {
+    pub(crate) fn has_partial_frame(&self) -> bool {
         !self.partial.is_empty()
     }
 
-    fn length(&self, prefix: &[u8]) -> Result<usize, FrameError> {
-        let mut bytes = [0; PREFIX];
-        bytes.copy_from_slice(&prefix[..PREFIX]);
+    fn parse_length(&self, prefix: &[u8]) -> Result<usize, FrameError> {
+        let mut bytes = [0; PREFIX_BYTES];
+        bytes.copy_from_slice(&prefix[..PREFIX_BYTES]);
         match u32::from_le_bytes(bytes) {
             0 => Err(FrameError::Empty),
             length if length > self.max_frame_bytes => Err(FrameError::Oversize(length)),
@@ -88,24 +88,24 @@ impl FrameSplitter {
     /// Returns the next complete frame, if any.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         if self.partial.is_empty() {
-            if self.arrived.len() >= PREFIX {
-                let length = self.length(&self.arrived)?;
-                if self.arrived.len() >= PREFIX + length {
-                    self.arrived.advance(PREFIX);
-                    return Ok(Some(self.arrived.split_to(length)));
+            if self.input.len() >= PREFIX_BYTES {
+                let length = self.parse_length(&self.input)?;
+                if self.input.len() >= PREFIX_BYTES + length {
+                    self.input.advance(PREFIX_BYTES);
+                    return Ok(Some(self.input.split_to(length)));
                 }
-                self.reserve(PREFIX + length);
+                self.reserve(PREFIX_BYTES + length);
             }
             self.buffer_partial(usize::MAX);
             return Ok(None);
         }
-        if self.partial.len() < PREFIX {
-            self.buffer_partial(PREFIX - self.partial.len());
-            if self.partial.len() < PREFIX {
+        if self.partial.len() < PREFIX_BYTES {
+            self.buffer_partial(PREFIX_BYTES - self.partial.len());
+            if self.partial.len() < PREFIX_BYTES {
                 return Ok(None);
             }
         }
-        let frame_length = PREFIX + self.length(&self.partial)?;
+        let frame_length = PREFIX_BYTES + self.parse_length(&self.partial)?;
         self.reserve(frame_length);
         self.buffer_partial(frame_length - self.partial.len());
         if self.partial.len() < frame_length {
@@ -117,12 +117,12 @@ impl FrameSplitter {
             frame.shrink_to_fit();
         }
         let mut frame = Bytes::from(frame);
-        frame.advance(PREFIX);
+        frame.advance(PREFIX_BYTES);
         Ok(Some(frame))
     }
 
     fn reserve(&mut self, frame_length: usize) {
-        let buffered = self.partial.len() + self.arrived.len();
+        let buffered = self.partial.len() + self.input.len();
         let (capacity, target_capacity) = (
             self.partial.capacity(),
             frame_length.min(RESERVE_FACTOR * buffered),
@@ -137,35 +137,35 @@ impl FrameSplitter {
     }
 
     fn buffer_partial(&mut self, max_bytes: usize) {
-        let count = max_bytes.min(self.arrived.len());
-        self.partial.extend_from_slice(&self.arrived[..count]);
-        self.arrived.advance(count);
+        let count = max_bytes.min(self.input.len());
+        self.partial.extend_from_slice(&self.input[..count]);
+        self.input.advance(count);
     }
 }
 
 /// The frames of one stream.
 #[derive(Debug)]
-pub(crate) struct Frames {
+pub(crate) struct FrameReader {
     stream: RecvStream,
     splitter: FrameSplitter,
-    deadline: Duration,
-    inside_since: Option<Instant>,
+    frame_timeout: Duration,
+    frame_started_at: Option<Instant>,
 }
 
-impl Frames {
-    pub(crate) fn new(stream: RecvStream, max_bytes: u32, deadline: Duration) -> Self {
+impl FrameReader {
+    pub(crate) fn new(stream: RecvStream, max_bytes: u32, frame_timeout: Duration) -> Self {
         Self {
             stream,
             splitter: FrameSplitter::new(max_bytes),
-            deadline,
-            inside_since: None,
+            frame_timeout,
+            frame_started_at: None,
         }
     }
 
     /// Returns the stream and the bytes already read past the last frame.
     pub(crate) fn into_parts(self) -> (RecvStream, Bytes) {
         let rest = if self.splitter.partial.is_empty() {
-            self.splitter.arrived
+            self.splitter.input
         } else {
             self.splitter.partial.into()
         };
@@ -174,46 +174,47 @@ impl Frames {
 
     /// Sets the maximum frame size and the base deadline per frame, which is extended as bytes
     /// arrive.
-    pub(crate) const fn expect(&mut self, max_bytes: u32, deadline: Duration) {
+    pub(crate) const fn set_limits(&mut self, max_bytes: u32, frame_timeout: Duration) {
         self.splitter.max_frame_bytes = max_bytes;
-        self.deadline = deadline;
+        self.frame_timeout = frame_timeout;
     }
 
     /// Call when reading is suspended: the partial frame's deadline restarts with the next read.
     pub(crate) const fn pause(&mut self) {
-        self.inside_since = None;
+        self.frame_started_at = None;
     }
 
     /// Whether a frame is partially received.
-    pub(crate) fn is_inside(&self) -> bool {
-        self.splitter.is_inside()
+    pub(crate) fn has_partial_frame(&self) -> bool {
+        self.splitter.has_partial_frame()
     }
 
     /// Returns the next buffered frame, without waiting.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         let frame = self.splitter.next()?;
         if frame.is_some() {
-            self.inside_since = None;
+            self.frame_started_at = None;
         }
         Ok(frame)
     }
 
     /// Waits for more bytes. Returns false at the end of the stream. Cancel safe.
     pub(crate) async fn fill(&mut self) -> Result<bool, FrameError> {
-        let chunk = if self.splitter.is_inside() {
+        let chunk = if self.splitter.has_partial_frame() {
             // The deadline runs from the frame's first byte, so a trickle of bytes cannot hold the
             // stream open.
-            let since = *self.inside_since.get_or_insert_with(Instant::now);
-            let until = deadline::after(since, self.deadline) + self.splitter.extension();
-            let read = self.stream.read_chunk(READ, true);
-            let read = tokio::time::timeout_at(until, read);
+            let started_at = *self.frame_started_at.get_or_insert_with(Instant::now);
+            let expires_at = deadline::after(started_at, self.frame_timeout)
+                + self.splitter.deadline_extension();
+            let read = self.stream.read_chunk(READ_BYTES_MAX, true);
+            let read = tokio::time::timeout_at(expires_at, read);
             let chunk = read.await.map_err(|_| FrameError::Slow)??;
             if chunk.is_none() {
                 return Err(FrameError::Torn);
             }
             chunk
         } else {
-            self.stream.read_chunk(READ, true).await?
+            self.stream.read_chunk(READ_BYTES_MAX, true).await?
         };
         let Some(chunk) = chunk else { return Ok(false) };
         self.splitter.add(chunk.bytes);
@@ -260,7 +261,7 @@ mod tests {
                 }
             }
             assert_eq!(received, sent, "in steps of {step}");
-            assert!(!splitter.is_inside());
+            assert!(!splitter.has_partial_frame());
         }
     }
 
@@ -268,7 +269,7 @@ mod tests {
     /// none over the limit, and no more bytes than the input.
     #[test]
     fn any_bytes_are_cut_into_the_same_frames() {
-        let cut = |bytes: &[u8], step: usize| {
+        let split_frames = |bytes: &[u8], step: usize| {
             let mut splitter = FrameSplitter::new(40);
             let (mut frames, mut error) = (Vec::new(), None);
             for chunk in bytes.chunks(step) {
@@ -290,15 +291,19 @@ mod tests {
             let Some((step, bytes)) = bytes.split_first() else {
                 return;
             };
-            let unsplit = cut(bytes, bytes.len().max(1));
-            assert_eq!(cut(bytes, usize::from(*step).max(1)), unsplit);
+            let unsplit = split_frames(bytes, bytes.len().max(1));
+            assert_eq!(split_frames(bytes, usize::from(*step).max(1)), unsplit);
             assert!(
                 unsplit
                     .0
                     .iter()
                     .all(|frame| (1..=40).contains(&frame.len()))
             );
-            let consumed: usize = unsplit.0.iter().map(|frame| PREFIX + frame.len()).sum();
+            let consumed: usize = unsplit
+                .0
+                .iter()
+                .map(|frame| PREFIX_BYTES + frame.len())
+                .sum();
             assert!(consumed <= bytes.len());
         };
         let corpus_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/frames");
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_frame_has_all_its_room_before_much_of_it_would_be_moved() {
+    fn a_large_frame_reserves_its_full_size_early() {
         let mut splitter = FrameSplitter::new(1 << 30);
         splitter.add((64_u32 << 10).to_le_bytes().to_vec().into());
         for _ in 0..2 {
@@ -333,7 +338,7 @@ mod tests {
             splitter.add(vec![7; 4000].into());
         }
         assert!(matches!(splitter.next(), Ok(None)));
-        assert_eq!(splitter.partial.capacity(), PREFIX + (64 << 10));
+        assert_eq!(splitter.partial.capacity(), PREFIX_BYTES + (64 << 10));
     }
 
     #[test]

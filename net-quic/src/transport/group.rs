@@ -18,28 +18,33 @@ pub trait Inbound<M>: Clone + Send + Sync + 'static {
 
 /// The result of delivering some frames.
 #[derive(Debug)]
-pub(crate) enum Delivered {
+pub(crate) enum DeliveryOutcome {
     All,
     /// The sender has restarted, so this many remaining frames were dropped.
     Stale(usize),
 }
 
-type Delivery<'a> = Pin<Box<dyn Future<Output = Result<Delivered, DecodeError>> + Send + 'a>>;
+type Delivery<'a> = Pin<Box<dyn Future<Output = Result<DeliveryOutcome, DecodeError>> + Send + 'a>>;
 
 /// A group's message handler with the message type erased.
 pub(crate) trait Deliver: Send + Sync + 'static {
     /// Decodes and delivers all `frames` with a single future, and empties the vector.
-    fn deliver<'a>(&'a self, peer: &'a Peer, run: u64, frames: &'a mut Vec<Bytes>) -> Delivery<'a>;
+    fn deliver<'a>(
+        &'a self,
+        peer: &'a Peer,
+        incarnation: u64,
+        frames: &'a mut Vec<Bytes>,
+    ) -> Delivery<'a>;
 
     fn unreachable(&self, node: NodeId);
 }
 
-pub(crate) struct Typed<M, I> {
+pub(crate) struct TypedHandler<M, I> {
     inbound: I,
     message: PhantomData<fn(M)>,
 }
 
-impl<M, I> Typed<M, I> {
+impl<M, I> TypedHandler<M, I> {
     pub(crate) const fn new(inbound: I) -> Self {
         Self {
             inbound,
@@ -48,8 +53,13 @@ impl<M, I> Typed<M, I> {
     }
 }
 
-impl<M: Wire + Send + 'static, I: Inbound<M>> Deliver for Typed<M, I> {
-    fn deliver<'a>(&'a self, peer: &'a Peer, run: u64, frames: &'a mut Vec<Bytes>) -> Delivery<'a> {
+impl<M: Wire + Send + 'static, I: Inbound<M>> Deliver for TypedHandler<M, I> {
+    fn deliver<'a>(
+        &'a self,
+        peer: &'a Peer,
+        incarnation: u64,
+        frames: &'a mut Vec<Bytes>,
+    ) -> Delivery<'a> {
         Box::pin(async move {
             let mut frames = frames.drain(..);
             while let Some(frame) = frames.next() {
@@ -57,12 +67,12 @@ impl<M: Wire + Send + 'static, I: Inbound<M>> Deliver for Typed<M, I> {
                 let message = M::decode(frame)?;
                 // Check every message, because the peer may have restarted during the previous
                 // await.
-                if !peer.is_current(run) {
-                    return Ok(Delivered::Stale(1 + frames.len()));
+                if !peer.is_current_incarnation(incarnation) {
+                    return Ok(DeliveryOutcome::Stale(1 + frames.len()));
                 }
                 self.inbound.receive(peer.node, message, bytes).await;
             }
-            Ok(Delivered::All)
+            Ok(DeliveryOutcome::All)
         })
     }
 

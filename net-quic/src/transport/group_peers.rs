@@ -23,7 +23,7 @@ pub struct Peers<M> {
     shared: Arc<Shared>,
     group: GroupId,
     /// The peers and queues that were written to since the last flush.
-    touched: Vec<UnflushedPeer>,
+    unflushed_peers: Vec<UnflushedPeer>,
     message: PhantomData<fn(M)>,
 }
 
@@ -40,7 +40,7 @@ impl<M> Peers<M> {
         Self {
             shared,
             group,
-            touched: Vec::new(),
+            unflushed_peers: Vec::new(),
             message: PhantomData,
         }
     }
@@ -51,35 +51,42 @@ impl<M> Peers<M> {
 
     /// Returns `None` for an unknown node.
     pub(crate) fn peer(&mut self, node: NodeId) -> Option<Arc<Peer>> {
-        touch(&mut self.touched, &self.shared, node).map(|(peer, _)| Arc::clone(peer))
+        unflushed_entry(&mut self.unflushed_peers, &self.shared, node)
+            .map(|(peer, _)| Arc::clone(peer))
     }
 
     /// Like [`flush`](Transport::flush), but deferred so that other groups can add their messages.
-    pub(crate) fn flush_together(&mut self) {
-        self.shared.flusher.add(&mut self.touched);
+    pub(crate) fn flush_deferred(&mut self) {
+        self.shared.flusher.add(&mut self.unflushed_peers);
     }
 }
 
-fn touch<'a>(
-    all: &'a mut Vec<UnflushedPeer>,
+fn unflushed_entry<'a>(
+    entries: &'a mut Vec<UnflushedPeer>,
     shared: &Shared,
     to: NodeId,
 ) -> Option<&'a mut UnflushedPeer> {
     // A linear search is fastest for a handful of peers.
-    if let Some(index) = all.iter().position(|(peer, _)| peer.node == to) {
-        return all.get_mut(index);
+    if let Some(index) = entries.iter().position(|(peer, _)| peer.node == to) {
+        return entries.get_mut(index);
     }
-    all.push((shared.peer_table.find(to)?, [false; 3]));
-    all.last_mut()
+    entries.push((shared.peer_table.find(to)?, [false; 3]));
+    entries.last_mut()
 }
 
 impl<M: Wire> Peers<M> {
     /// Queues a message, or drops and counts it. Returns false, and does neither, if it is larger
     /// than `size_limit`.
-    pub(crate) fn queue(&mut self, to: NodeId, message: &M, size_limit: Option<usize>) -> bool {
+    pub(crate) fn try_enqueue(
+        &mut self,
+        to: NodeId,
+        message: &M,
+        size_limit: Option<usize>,
+    ) -> bool {
         let group = self.group;
         let stats = &self.shared.stats;
-        let Some((peer, queues)) = touch(&mut self.touched, &self.shared, to) else {
+        let Some((peer, queues)) = unflushed_entry(&mut self.unflushed_peers, &self.shared, to)
+        else {
             stats.add(Counter::DroppedUnreachable, 1);
             return true;
         };
@@ -90,17 +97,17 @@ impl<M: Wire> Peers<M> {
         let class = message.class();
         announce_position(&self.shared, peer, index_of_class(class));
         let max_bytes = peer.frame_bytes_max.load(Relaxed) as usize;
-        let pushed = peer.queues[index_of_class(class)].push(
+        let push_result = peer.queues[index_of_class(class)].push(
             size_limit.unwrap_or(max_bytes).min(max_bytes),
             |out, splices| {
                 group.put(out);
                 message.encode_spliced(out, splices);
             },
         );
-        match pushed {
+        match push_result {
             PushResult::Queued { bytes, dropped } => {
                 queues[index_of_class(class)] = true;
-                stats.sent(class, bytes);
+                stats.record_sent(class, bytes);
                 stats.add(Counter::DroppedFull, dropped as u64);
             }
             PushResult::Closed => stats.add(Counter::DroppedUnreachable, 1),
@@ -110,7 +117,7 @@ impl<M: Wire> Peers<M> {
                     "a message of {length} bytes exceeds the {max_bytes} that the node accepts: \
                      send less at a time, or raise its `frame_bytes_max`"
                 );
-                stats.refuse(Counter::DroppedOversize, to, reason);
+                stats.count_and_warn(Counter::DroppedOversize, to, reason);
             }
         }
         true
@@ -119,7 +126,7 @@ impl<M: Wire> Peers<M> {
 
 impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     fn send(&mut self, to: NodeId, message: M) {
-        self.queue(to, &message, None);
+        self.try_enqueue(to, &message, None);
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
@@ -127,10 +134,10 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     }
 
     fn flush(&mut self) {
-        self.touched.iter_mut().for_each(flusher::flush);
+        self.unflushed_peers.iter_mut().for_each(flusher::flush);
         // Entries stay for the next batch; peers are few and never leave the peer table.
         debug_assert!(
-            self.touched
+            self.unflushed_peers
                 .iter()
                 .all(|(_, queues)| *queues == [false; CLASSES.len()])
         );

@@ -37,7 +37,7 @@ impl Field for GroupView {
         );
         let members = <Vec<(NodeId, Vec<String>)> as Field>::take(input)?;
         // Skip address formats of later releases that this one cannot parse.
-        let read = |addresses: Vec<String>| {
+        let parse_addresses = |addresses: Vec<String>| {
             let addresses = addresses.iter();
             addresses.filter_map(|text| text.parse().ok()).collect()
         };
@@ -46,7 +46,9 @@ impl Field for GroupView {
             epoch,
             leader,
             index,
-            members: members.map(|(node, all)| (node, read(all))).collect(),
+            members: members
+                .map(|(node, address_texts)| (node, parse_addresses(address_texts)))
+                .collect(),
         })
     }
 }

@@ -41,7 +41,7 @@ pub(crate) enum Doubt {
 
 /// One endpoint's evidence that groups have changed their membership.
 #[derive(Default)]
-pub(crate) struct Growth {
+pub(crate) struct GrowthTracker {
     state: Mutex<State>,
     /// Whether `state` is non-empty. Lets client requests skip the lock.
     has_doubts: AtomicBool,
@@ -52,11 +52,11 @@ pub(crate) struct Growth {
 #[derive(Default)]
 struct State {
     /// Groups that have grown, until the local replica is known to have a membership change too.
-    grown: BTreeSet<GroupId>,
+    grown_groups: BTreeSet<GroupId>,
     listens_until: Option<Instant>,
 }
 
-impl Growth {
+impl GrowthTracker {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -70,20 +70,20 @@ impl Growth {
 
     pub(crate) fn insert(&self, group: GroupId) {
         let mut state = self.state();
-        state.grown.insert(group);
+        state.grown_groups.insert(group);
         self.has_doubts.store(true, SeqCst);
         self.observed.notify_one();
     }
 
     /// Gives later members the time to connect before any group serves.
-    pub(crate) fn listen(&self) {
+    pub(crate) fn start_listening_period(&self) {
         let mut state = self.state();
         state.listens_until = Some(Instant::now() + REDIAL_TIMEOUT);
         self.has_doubts.store(true, SeqCst);
     }
 
-    pub(crate) fn grown(&self) -> BTreeSet<GroupId> {
-        self.state().grown.clone()
+    pub(crate) fn grown_groups(&self) -> BTreeSet<GroupId> {
+        self.state().grown_groups.clone()
     }
 
     /// `is_initial` tells whether the replica is a member by the initial membership alone, and
@@ -98,16 +98,16 @@ impl Growth {
         }
         let (is_initial, mut state) = (is_initial(), self.state());
         state.listens_until.take_if(|end| *end <= Instant::now());
-        let uncertainty = match is_initial {
+        let doubt = match is_initial {
             Some(false) => {
-                state.grown.remove(&group);
+                state.grown_groups.remove(&group);
                 None
             }
-            Some(true) if state.grown.contains(&group) => Some(Doubt::Outgrown),
+            Some(true) if state.grown_groups.contains(&group) => Some(Doubt::Outgrown),
             _ => state.listens_until.map(|_| Doubt::Listening),
         };
-        let has_doubts = !state.grown.is_empty() || state.listens_until.is_some();
+        let has_doubts = !state.grown_groups.is_empty() || state.listens_until.is_some();
         self.has_doubts.store(has_doubts, SeqCst);
-        uncertainty
+        doubt
     }
 }

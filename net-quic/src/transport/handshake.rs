@@ -2,8 +2,8 @@
 
 use crate::pki::identity::{Name, Role};
 use crate::transport::config::Limits;
-use crate::transport::frame::{FrameError, Frames};
-use crate::transport::hello::{Admission, ClaimDetails, Hello, common};
+use crate::transport::frame::{FrameError, FrameReader};
+use crate::transport::hello::{ClaimDetails, ClaimKind, Hello, newest_common_version};
 use crate::transport::stats::{Counter, Stats};
 use consensus_core::NodeId;
 use quinn::{Connection, ReadError, SendStream, VarInt};
@@ -27,7 +27,7 @@ impl CloseReason {
     /// Closes the connection, counts the reason, and logs it at most once per minute and peer.
     pub(crate) fn close(&self, connection: &Connection, stats: &Stats, peer: impl fmt::Display) {
         self.close_connection(connection);
-        stats.refuse(self.counter, peer, &self.reason);
+        stats.count_and_warn(self.counter, peer, &self.reason);
     }
 
     /// Closes the connection with this reason.
@@ -56,19 +56,19 @@ impl From<FrameError> for CloseReason {
 
 /// A connection that has completed the handshake.
 #[derive(Debug)]
-pub(crate) struct Established {
+pub(crate) struct EstablishedConnection {
     pub(crate) name: Name,
     pub(crate) hello: Hello,
     /// The kind of claim that this node sent in its own hello.
-    pub(crate) sent_claim: Admission,
+    pub(crate) sent_claim: ClaimKind,
     pub(crate) version: u8,
     /// The stream that carried the hellos. Clients keep using it for requests.
     pub(crate) send: SendStream,
-    pub(crate) frames: Frames,
+    pub(crate) frames: FrameReader,
 }
 
 /// The certificate chain that the remote end presented, if any.
-pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
+pub(crate) fn peer_chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
     let identity = connection.peer_identity();
     let chain = identity.and_then(|erased| erased.downcast::<Vec<CertificateDer<'static>>>().ok());
     chain.map_or_else(Vec::new, |chain| *chain)
@@ -76,14 +76,14 @@ pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
 
 /// Reads the remote end's name from its certificate, and checks the cluster ID. TLS has already
 /// verified the chain.
-pub(crate) fn name(connection: &Connection, ours: &Hello) -> Result<Name, CloseReason> {
-    let unnamed = |reason: String| CloseReason::new(Counter::UnnamedCertificate, reason);
-    let chain = chain(connection);
-    let first = chain
+pub(crate) fn peer_name(connection: &Connection, own_hello: &Hello) -> Result<Name, CloseReason> {
+    let unnamed_error = |reason: String| CloseReason::new(Counter::UnnamedCertificate, reason);
+    let chain = peer_chain(connection);
+    let leaf = chain
         .first()
-        .ok_or_else(|| unnamed("no certificate was presented".into()))?;
-    let name = Name::of(first).map_err(|error| unnamed(error.to_string()))?;
-    if name.cluster != ours.cluster {
+        .ok_or_else(|| unnamed_error("no certificate was presented".into()))?;
+    let name = Name::of(leaf).map_err(|error| unnamed_error(error.to_string()))?;
+    if name.cluster != own_hello.cluster {
         let reason = format!("the certificate belongs to cluster {}", name.cluster);
         return Err(CloseReason::new(Counter::WrongCluster, reason));
     }
@@ -96,18 +96,18 @@ fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, CloseReaso
         let reason = format!("the hello names cluster {}", hello.cluster);
         return Err(CloseReason::new(Counter::WrongCluster, reason));
     }
-    let claimed = match name.role {
+    let certified_node = match name.role {
         Role::Node(node) => node,
         _ => NodeId(0),
     };
-    if hello.node != claimed {
+    if hello.node != certified_node {
         let reason = format!(
             "a certificate of {} claims to be node {}",
             name.role, hello.node
         );
         return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
-    common(&ours.versions, &hello.versions).ok_or_else(|| {
+    newest_common_version(&ours.versions, &hello.versions).ok_or_else(|| {
         let (theirs, ours) = (&hello.versions, &ours.versions);
         let reason = format!(
             "it speaks wire versions {} to {}, this node {} to {}: upgrade the older one",
@@ -120,28 +120,28 @@ fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, CloseReaso
     })
 }
 
-async fn write_hello(send: &mut SendStream, ours: &Hello) -> Result<(), CloseReason> {
+async fn write_hello(send: &mut SendStream, own_hello: &Hello) -> Result<(), CloseReason> {
     let mut bytes = Vec::new();
-    let mut frame = |payload: &[u8]| {
+    let mut push_frame = |payload: &[u8]| {
         bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
         bytes.extend_from_slice(payload);
     };
-    frame(&ours.encode());
-    if let Some(entry) = ours.readmitted.filter(|_| ours.joined) {
-        frame(&entry.0.to_le_bytes());
+    push_frame(&own_hello.encode());
+    if let Some(entry) = own_hello.listed_at.filter(|_| own_hello.joined) {
+        push_frame(&entry.0.to_le_bytes());
     }
-    if let Some(details) = &ours.details {
-        frame(&details.encode());
+    if let Some(details) = &own_hello.details {
+        push_frame(&details.encode());
     }
     let lost = |error: quinn::WriteError| CloseReason::new(Counter::PeersLost, error.to_string());
     send.write_all(&bytes).await.map_err(lost)
 }
 
-async fn read_hello(frames: &mut Frames, deadline: Duration) -> Result<Hello, CloseReason> {
-    let bad = |reason: String| CloseReason::new(Counter::BadHello, reason);
+async fn read_hello(frames: &mut FrameReader, deadline: Duration) -> Result<Hello, CloseReason> {
+    let bad_hello = |reason: String| CloseReason::new(Counter::BadHello, reason);
     let frame = match frames.read_one().await {
         Ok(Some(frame)) => frame,
-        Ok(None) => return Err(bad("the stream ended before a hello".into())),
+        Ok(None) => return Err(bad_hello("the stream ended before a hello".into())),
         Err(FrameError::Lost(error)) => {
             return Err(CloseReason::new(Counter::PeersLost, error.to_string()));
         }
@@ -149,20 +149,21 @@ async fn read_hello(frames: &mut Frames, deadline: Duration) -> Result<Hello, Cl
             let reason = format!("a first frame of {length} bytes is too large for a hello");
             return Err(CloseReason::new(Counter::OversizeFrame, reason));
         }
-        Err(error) => return Err(bad(format!("instead of a hello: {error}"))),
+        Err(error) => return Err(bad_hello(format!("instead of a hello: {error}"))),
     };
     let mut hello =
-        Hello::decode(&frame).ok_or_else(|| bad("the first frame is not a hello".into()))?;
-    if let Some(entry) = &mut hello.readmitted {
+        Hello::decode(&frame).ok_or_else(|| bad_hello("the first frame is not a hello".into()))?;
+    if let Some(entry) = &mut hello.listed_at {
         let frame = frames.read_one().await?.unwrap_or_default();
         let bytes = frame[..].try_into();
-        entry.0 = u64::from_le_bytes(bytes.map_err(|_| bad("no entry follows the hello".into()))?);
+        entry.0 =
+            u64::from_le_bytes(bytes.map_err(|_| bad_hello("no entry follows the hello".into()))?);
     }
     if let Some(details) = &mut hello.details {
-        frames.expect(ClaimDetails::BYTES_MAX, deadline);
+        frames.set_limits(ClaimDetails::BYTES_MAX, deadline);
         let frame = frames.read_one().await?.unwrap_or_default();
         let decoded = ClaimDetails::decode(&frame);
-        *details = decoded.ok_or_else(|| bad("no claim follows the hello".into()))?;
+        *details = decoded.ok_or_else(|| bad_hello("no claim follows the hello".into()))?;
     }
     Ok(hello)
 }
@@ -177,55 +178,55 @@ async fn with_deadline<T>(
         .unwrap_or_else(|_| Err(timeout_error()))
 }
 
-fn lost(error: quinn::ConnectionError) -> CloseReason {
+fn connection_lost(error: quinn::ConnectionError) -> CloseReason {
     CloseReason::new(Counter::PeersLost, error.to_string())
 }
 
-/// The dialer's side of the handshake: sends its hello, then waits for the reply. `dialled` is the
+/// The dialer's side of the handshake: sends its hello, then waits for the reply. `expected_node` is the
 /// node that it expects.
-pub(crate) async fn dialled(
+pub(crate) async fn run_as_dialer(
     connection: &Connection,
-    ours: &Hello,
+    own_hello: &Hello,
     limits: &Limits,
-    dialled: NodeId,
-) -> Result<Established, CloseReason> {
-    let name = name(connection, ours)?;
-    if name.role != Role::Node(dialled) {
+    expected_node: NodeId,
+) -> Result<EstablishedConnection, CloseReason> {
+    let name = peer_name(connection, own_hello)?;
+    if name.role != Role::Node(expected_node) {
         let reason = format!(
-            "dialed node {dialled}, but got a certificate of {}",
+            "dialed node {expected_node}, but got a certificate of {}",
             name.role
         );
         return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
     with_deadline(limits.handshake_deadline, async {
-        let (mut send, recv) = connection.open_bi().await.map_err(lost)?;
-        write_hello(&mut send, ours).await?;
-        let mut frames = Frames::new(recv, Hello::BYTES, limits.handshake_deadline);
+        let (mut send, recv) = connection.open_bi().await.map_err(connection_lost)?;
+        write_hello(&mut send, own_hello).await?;
+        let mut frames = FrameReader::new(recv, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        establish(name, hello, ours, send, frames, limits)
+        establish(name, hello, own_hello, send, frames, limits)
     })
     .await
 }
 
 /// The listener's side of the handshake: reads the dialer's hello, then sends its own. The dialer
 /// treats that reply as acceptance, so `admit` runs first.
-pub(crate) async fn accepted<T>(
+pub(crate) async fn run_as_listener<T>(
     connection: &Connection,
     name: Name,
-    ours: &Hello,
+    own_hello: &Hello,
     limits: &Limits,
     admit: impl FnOnce() -> Result<T, CloseReason>,
-) -> Result<(Established, T), CloseReason> {
+) -> Result<(EstablishedConnection, T), CloseReason> {
     with_deadline(limits.handshake_deadline, async {
-        let (send, recv) = connection.accept_bi().await.map_err(lost)?;
-        let mut frames = Frames::new(recv, Hello::BYTES, limits.handshake_deadline);
+        let (send, recv) = connection.accept_bi().await.map_err(connection_lost)?;
+        let mut frames = FrameReader::new(recv, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        let mut established = establish(name, hello, ours, send, frames, limits)?;
+        let mut established = establish(name, hello, own_hello, send, frames, limits)?;
         // Close with the reason before the stream is dropped. Otherwise the dialer would see the
         // end of the stream first, and report that.
         let admitted =
             admit().inspect_err(|close_reason| close_reason.close_connection(connection))?;
-        write_hello(&mut established.send, ours).await?;
+        write_hello(&mut established.send, own_hello).await?;
         Ok((established, admitted))
     })
     .await
@@ -234,17 +235,17 @@ pub(crate) async fn accepted<T>(
 fn establish(
     name: Name,
     hello: Hello,
-    ours: &Hello,
+    own_hello: &Hello,
     send: SendStream,
-    mut frames: Frames,
+    mut frames: FrameReader,
     limits: &Limits,
-) -> Result<Established, CloseReason> {
-    let version = check_hello(name, &hello, ours)?;
-    frames.expect(limits.frame_bytes_max, limits.frame_deadline);
-    Ok(Established {
+) -> Result<EstablishedConnection, CloseReason> {
+    let version = check_hello(name, &hello, own_hello)?;
+    frames.set_limits(limits.frame_bytes_max, limits.frame_deadline);
+    Ok(EstablishedConnection {
         name,
         hello,
-        sent_claim: ours.admission(),
+        sent_claim: own_hello.claim_kind(),
         version,
         send,
         frames,
@@ -256,7 +257,7 @@ mod tests {
     use super::*;
     use crate::{
         ClusterCa,
-        pki::{identity::dns, tls},
+        pki::{identity::dns_name, tls},
         transport::quic,
     };
     use consensus_core::{Boot, ClusterId, DiskId};
@@ -274,7 +275,7 @@ mod tests {
     /// A client sends requests as soon as it has the node's hello, and would lose them if it were
     /// rejected afterwards.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn nothing_is_sent_before_it_is_decided_who_is_admitted() {
+    async fn no_hello_is_sent_before_the_admission_decision() {
         let (cluster, node, limits) = (ClusterId(7), NodeId(1), Limits::default());
         let authority = ClusterCa::generate(cluster).unwrap();
         let hello = |node: NodeId| Hello {
@@ -285,18 +286,18 @@ mod tests {
             versions: limits.versions.clone(),
             frame_bytes_max: limits.frame_bytes_max,
             joined: false,
-            readmitted: None,
+            listed_at: None,
             details: None,
         };
         let any_port = ([127, 0, 0, 1], 0).into();
         let identity = authority.issue(Role::Node(node)).unwrap();
-        let server = quic::server(&identity, &limits).unwrap();
+        let server = quic::server_config(&identity, &limits).unwrap();
         let server = quinn::Endpoint::server(server, any_port).unwrap();
         let identity = authority.issue(Role::Client).unwrap();
-        let config = quic::client(&identity, tls::CLIENT, &limits).unwrap();
+        let config = quic::client_config(&identity, tls::CLIENT_ALPN, &limits).unwrap();
         let client = quinn::Endpoint::client(any_port).unwrap();
         let address = server.local_addr().unwrap();
-        let connecting = client.connect_with(config, address, &dns(cluster, node));
+        let connecting = client.connect_with(config, address, &dns_name(cluster, node));
         let connecting = connecting.unwrap();
         let accepting = async { server.accept().await.unwrap().await };
         let (dialler, connection) = tokio::try_join!(connecting, accepting).unwrap();
@@ -312,13 +313,13 @@ mod tests {
             Ok(sent())
         };
         let (name, ours, theirs) = (
-            name(&connection, &hello(node)),
+            peer_name(&connection, &hello(node)),
             hello(node),
             hello(NodeId(0)),
         );
         let (accepted, dialled) = tokio::join!(
-            accepted(&connection, name.unwrap(), &ours, &limits, admit),
-            dialled(&dialler, &theirs, &limits, node),
+            run_as_listener(&connection, name.unwrap(), &ours, &limits, admit),
+            run_as_dialer(&dialler, &theirs, &limits, node),
         );
         assert_eq!(accepted.unwrap().1, 0);
         dialled.unwrap();

@@ -8,7 +8,7 @@ use consensus_core::{
 use std::ops::RangeInclusive;
 
 const MAGIC: [u8; 8] = *b"cnsnsus1";
-const LENGTH: usize = 8 + 16 + 2 + 16 + 4 + 1 + 1 + 4;
+const HELLO_BYTES: usize = 8 + 16 + 2 + 16 + 4 + 1 + 1 + 4;
 
 /// The sender's identity and wire versions. For a client, only the cluster, versions and frame
 /// limit matter.
@@ -24,7 +24,7 @@ pub(crate) struct Hello {
     pub(crate) joined: bool,
     /// The index of a committed membership that lists this disk. Set only if the node has `joined`.
     /// The index follows in a separate frame, so [`decode`](Self::decode) returns zero for it.
-    pub(crate) readmitted: Option<Index>,
+    pub(crate) listed_at: Option<Index>,
     /// The rest of the sender's [`Claim`]. It follows in a separate frame after the index, so
     /// [`decode`](Self::decode) returns the default for it.
     pub(crate) details: Option<ClaimDetails>,
@@ -70,22 +70,22 @@ impl ClaimDetails {
 // A hello has a fixed size, so these flags are high bits of the newest-version byte. A release that
 // does not know a flag sees a very high version, negotiates its own, and does not read the frame
 // that the flag announces.
-const JOINED: u8 = 1 << 7;
+const JOINED_FLAG: u8 = 1 << 7;
 /// A frame with an index follows.
-const READMITTED: u8 = JOINED | 1 << 6;
+const READMITTED_FLAGS: u8 = JOINED_FLAG | 1 << 6;
 /// A frame with [`ClaimDetails`] follows.
-const DETAILS: u8 = 1 << 5;
-/// The wire version that introduced [`DETAILS`].
+const DETAILS_FLAG: u8 = 1 << 5;
+/// The wire version that introduced [`DETAILS_FLAG`].
 const DETAILS_SINCE: u8 = 5;
 
 /// The kind of claim that a hello makes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Admission {
+pub(crate) enum ClaimKind {
     None,
     Joining,
     Joined,
     /// Joined, with the index of a committed membership.
-    ByEntry,
+    JoinedAtIndex,
 }
 
 impl Hello {
@@ -99,7 +99,7 @@ impl Hello {
             details != ClaimDetails::default() && *self.versions.end() >= DETAILS_SINCE;
         Self {
             joined: matches!(claim.standing, Standing::Added(_)),
-            readmitted: Some(claim.standing.listed_at()).filter(|index| *index > Index::ZERO),
+            listed_at: Some(claim.standing.listed_at()).filter(|index| *index > Index::ZERO),
             details: has_details.then_some(details),
             ..self
         }
@@ -109,7 +109,7 @@ impl Hello {
     pub(crate) fn claim(&self) -> Claim {
         let details = self.details.clone().unwrap_or_default();
         let standing = match (self.joined, details.is_joining) {
-            (true, _) => Standing::Added(self.readmitted.unwrap_or_default()),
+            (true, _) => Standing::Added(self.listed_at.unwrap_or_default()),
             (false, true) => Standing::Joining,
             (false, false) => Standing::Initial,
         };
@@ -118,22 +118,22 @@ impl Hello {
         claim
     }
 
-    pub(crate) fn admission(&self) -> Admission {
+    pub(crate) fn claim_kind(&self) -> ClaimKind {
         let is_joining = self
             .details
             .as_ref()
             .is_some_and(|details| details.is_joining);
-        match (self.joined, self.readmitted) {
-            (false, _) if is_joining => Admission::Joining,
-            (false, _) => Admission::None,
-            (true, None) => Admission::Joined,
-            (true, Some(_)) => Admission::ByEntry,
+        match (self.joined, self.listed_at) {
+            (false, _) if is_joining => ClaimKind::Joining,
+            (false, _) => ClaimKind::None,
+            (true, None) => ClaimKind::Joined,
+            (true, Some(_)) => ClaimKind::JoinedAtIndex,
         }
     }
 
     /// Encodes the hello without a length prefix. The size is the same in every wire version.
-    pub(crate) fn encode(&self) -> [u8; LENGTH] {
-        let mut bytes = [0; LENGTH];
+    pub(crate) fn encode(&self) -> [u8; HELLO_BYTES] {
+        let mut bytes = [0; HELLO_BYTES];
         let mut out = &mut bytes[..];
         out.put_slice(&MAGIC);
         out.put_u128_le(self.cluster.0);
@@ -141,13 +141,17 @@ impl Hello {
         out.put_u128_le(self.disk.0);
         out.put_u32_le(self.boot.0);
         out.put_u8(*self.versions.start());
-        let joined = match self.admission() {
-            Admission::None | Admission::Joining => 0,
-            Admission::Joined => JOINED,
-            Admission::ByEntry => READMITTED,
+        let joined = match self.claim_kind() {
+            ClaimKind::None | ClaimKind::Joining => 0,
+            ClaimKind::Joined => JOINED_FLAG,
+            ClaimKind::JoinedAtIndex => READMITTED_FLAGS,
         };
-        let details = if self.details.is_some() { DETAILS } else { 0 };
-        out.put_u8(*self.versions.end() & !JOINED | joined | details);
+        let details = if self.details.is_some() {
+            DETAILS_FLAG
+        } else {
+            0
+        };
+        out.put_u8(*self.versions.end() & !JOINED_FLAG | joined | details);
         out.put_u32_le(self.frame_bytes_max);
         bytes
     }
@@ -155,43 +159,50 @@ impl Hello {
     /// Decodes a hello. Returns `None` for any other bytes.
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
         let mut input = bytes.clone();
-        if input.len() != LENGTH || input.split_to(8)[..] != MAGIC {
+        if input.len() != HELLO_BYTES || input.split_to(8)[..] != MAGIC {
             return None;
         }
         let (cluster, node) = (input.get_u128_le(), input.get_u16_le());
         let (disk, boot) = (input.get_u128_le(), input.get_u32_le());
         let (oldest, newest) = (input.get_u8(), input.get_u8());
-        let is_readmitted = newest & READMITTED == READMITTED;
-        let mut marks = if is_readmitted { READMITTED } else { JOINED };
+        let is_readmitted = newest & READMITTED_FLAGS == READMITTED_FLAGS;
+        let mut flag_mask = if is_readmitted {
+            READMITTED_FLAGS
+        } else {
+            JOINED_FLAG
+        };
         // If even the oldest version is that high, the bit is not a flag. Reject the peer for its
         // version instead of waiting for a frame.
-        let has_details = newest & DETAILS != 0 && oldest < DETAILS;
-        marks |= if has_details { DETAILS } else { 0 };
+        let has_details = newest & DETAILS_FLAG != 0 && oldest < DETAILS_FLAG;
+        flag_mask |= if has_details { DETAILS_FLAG } else { 0 };
         Some(Self {
             cluster: ClusterId(cluster),
             node: NodeId(node),
             disk: DiskId(disk),
             boot: Boot(boot),
-            versions: oldest..=newest & !marks,
+            versions: oldest..=newest & !flag_mask,
             frame_bytes_max: input.get_u32_le(),
-            joined: newest & JOINED != 0,
-            readmitted: is_readmitted.then_some(Index::ZERO),
+            joined: newest & JOINED_FLAG != 0,
+            listed_at: is_readmitted.then_some(Index::ZERO),
             details: has_details.then(ClaimDetails::default),
         })
     }
 
     /// Whether the sender's release can set `joined`. Release 0.1.0, with only wire version 1,
     /// cannot.
-    pub(crate) const fn says_joined(&self) -> bool {
+    pub(crate) const fn supports_joined_flag(&self) -> bool {
         *self.versions.end() > 1
     }
 
     /// The encoded length.
-    pub(crate) const BYTES: u32 = LENGTH as u32;
+    pub(crate) const BYTES: u32 = HELLO_BYTES as u32;
 }
 
 /// The newest wire version that both ends support.
-pub(crate) fn common(ours: &RangeInclusive<u8>, theirs: &RangeInclusive<u8>) -> Option<u8> {
+pub(crate) fn newest_common_version(
+    ours: &RangeInclusive<u8>,
+    theirs: &RangeInclusive<u8>,
+) -> Option<u8> {
     let newest = *ours.end().min(theirs.end());
     (newest >= *ours.start().max(theirs.start())).then_some(newest)
 }
@@ -209,7 +220,7 @@ mod tests {
             versions: 1..=4,
             frame_bytes_max: 1 << 20,
             joined: true,
-            readmitted: Some(Index::ZERO),
+            listed_at: Some(Index::ZERO),
             details: Some(ClaimDetails::default()),
         }
     }
@@ -237,14 +248,17 @@ mod tests {
                     ..hello()
                 }
                 .with_claim(&claim);
-                let mut read = Hello::decode(&Bytes::copy_from_slice(&sent.encode())).unwrap();
-                read.readmitted = read.readmitted.and(sent.readmitted);
-                let frame = read
+                let mut decoded = Hello::decode(&Bytes::copy_from_slice(&sent.encode())).unwrap();
+                decoded.listed_at = decoded.listed_at.and(sent.listed_at);
+                let frame = decoded
                     .details
                     .and(sent.details)
                     .map(|details| details.encode());
-                read.details = frame.map(|frame| ClaimDetails::decode(&frame).unwrap());
-                assert_eq!((read.claim(), read.versions), (claim, 1..=DETAILS_SINCE));
+                decoded.details = frame.map(|frame| ClaimDetails::decode(&frame).unwrap());
+                assert_eq!(
+                    (decoded.claim(), decoded.versions),
+                    (claim, 1..=DETAILS_SINCE)
+                );
             }
         }
         for frame in [&[][..], &[2], &[0, 1]] {
@@ -256,9 +270,12 @@ mod tests {
     #[test]
     fn the_first_release_reads_the_same_limit_and_version_from_a_node_that_has_joined() {
         let bytes = hello().encode();
-        let (versions, limit) = bytes[LENGTH - 6..].split_at(2);
+        let (versions, limit) = bytes[HELLO_BYTES - 6..].split_at(2);
         assert_eq!(limit, hello().frame_bytes_max.to_le_bytes());
-        assert_eq!(common(&(1..=1), &(versions[0]..=versions[1])), Some(1));
+        assert_eq!(
+            newest_common_version(&(1..=1), &(versions[0]..=versions[1])),
+            Some(1)
+        );
     }
 
     #[test]
@@ -276,7 +293,7 @@ mod tests {
 
     /// Fuzz test: any bytes that decode as a hello re-encode to the same bytes.
     #[test]
-    fn any_bytes_are_a_hello_or_none() {
+    fn any_decoded_hello_reencodes_to_the_same_bytes() {
         let check = |bytes: &[u8]| {
             let bytes = Bytes::copy_from_slice(bytes);
             if let Some(hello) = Hello::decode(&bytes) {
@@ -290,9 +307,9 @@ mod tests {
 
     #[test]
     fn negotiation_selects_the_newest_common_version() {
-        assert_eq!(common(&(1..=3), &(2..=5)), Some(3));
-        assert_eq!(common(&(2..=3), &(1..=2)), Some(2));
-        assert_eq!(common(&(3..=3), &(1..=2)), None);
-        assert_eq!(common(&(1..=2), &(3..=9)), None);
+        assert_eq!(newest_common_version(&(1..=3), &(2..=5)), Some(3));
+        assert_eq!(newest_common_version(&(2..=3), &(1..=2)), Some(2));
+        assert_eq!(newest_common_version(&(3..=3), &(1..=2)), None);
+        assert_eq!(newest_common_version(&(1..=2), &(3..=9)), None);
     }
 }

@@ -131,7 +131,7 @@ impl FromStr for HostAddress {
         let (name, port) = text
             .rsplit_once(':')
             .ok_or_else(|| AddressError::NoPort(text.into()))?;
-        if !is_name(name) {
+        if !is_host_name(name) {
             return Err(malformed());
         }
         match port.parse() {
@@ -143,17 +143,17 @@ impl FromStr for HostAddress {
 
 /// Whether `name` is a valid host name. The last label must not be all digits: some resolvers would
 /// read the truncated address `10.0.1` as a different one.
-fn is_name(name: &str) -> bool {
+fn is_host_name(name: &str) -> bool {
     let without_root = name.strip_suffix('.').unwrap_or(name);
     let is_label = |label: &str| {
         let mut bytes = label.bytes();
         (1..=LABEL_BYTES_MAX).contains(&label.len())
             && bytes.all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
     };
-    let last = without_root.rsplit('.').next().unwrap_or_default();
+    let last_label = without_root.rsplit('.').next().unwrap_or_default();
     without_root.len() <= NAME_BYTES_MAX
         && without_root.split('.').all(is_label)
-        && !last.bytes().all(|byte| byte.is_ascii_digit())
+        && !last_label.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 impl fmt::Display for HostAddress {
@@ -170,8 +170,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_names_are_read_as_people_write_them() {
-        for (text, reads) in [
+    fn addresses_and_names_are_parsed_and_normalized() {
+        for (text, normalized) in [
             ("10.0.0.1:7000", "10.0.0.1:7000"),
             (" 10.0.0.1:7000\r\n", "10.0.0.1:7000"),
             ("10.0.0.2:7000\u{200b}", "10.0.0.2:7000"),
@@ -182,9 +182,9 @@ mod tests {
             ("db_1:7000", "db_1:7000"),
             ("a.:7000", "a.:7000"),
         ] {
-            let read: HostAddress = text.parse().unwrap();
-            assert_eq!(read.to_string(), reads);
-            assert_eq!(reads.parse(), Ok(read));
+            let parsed: HostAddress = text.parse().unwrap();
+            assert_eq!(parsed.to_string(), normalized);
+            assert_eq!(normalized.parse(), Ok(parsed));
         }
     }
 
@@ -218,7 +218,7 @@ mod tests {
 
     /// Fuzz test: any accepted address round-trips through its text form.
     #[test]
-    fn any_text_is_an_address_or_none() {
+    fn any_accepted_address_round_trips() {
         bolero::check!().for_each(|bytes: &[u8]| {
             let text = String::from_utf8_lossy(bytes);
             if let Ok(address) = text.parse::<HostAddress>() {

@@ -17,14 +17,14 @@ use tokio::time::Instant;
 
 /// Large messages are held back while a queue is more than this many eighths full.
 const CONGESTED_EIGHTHS: usize = 4;
-/// Up to this fill level, a group that has sent nothing for [`OVERDUE`] may add one message.
-const CROWDED_FOR_ALL: usize = 6;
-const OVERDUE: Duration = Duration::from_millis(200);
+/// Up to this fill level, a group that has sent nothing for [`OVERDUE_AFTER`] may add one message.
+const OVERDUE_EIGHTHS: usize = 6;
+const OVERDUE_AFTER: Duration = Duration::from_millis(200);
 /// Messages up to this size, such as acknowledgements, are queued at any fill level.
 const SMALL_MESSAGE_BYTES: usize = 1 << 10;
 /// The most messages that a group holds per queue before the oldest is dropped. It exceeds a
 /// leader's in-flight limit.
-const HELD_MAX: usize = 1024;
+const HELD_MESSAGES_MAX: usize = 1024;
 
 /// Sends a group's messages, batched with those of other groups.
 pub(crate) struct HostPeers<M> {
@@ -43,80 +43,84 @@ struct Backlog<M> {
     epoch: u64,
     messages: VecDeque<M>,
     /// When a message was last released, or the first one was held.
-    since: Instant,
+    waiting_since: Instant,
 }
 
 impl<M> Backlog<M> {
-    fn is_lost(&self) -> bool {
+    fn is_stream_lost(&self) -> bool {
         self.peer.queues[self.class_index].epoch() != self.epoch
     }
 }
 
 impl<M: Wire + Send + 'static> HostPeers<M> {
     pub(crate) fn new(peers: Peers<M>) -> Self {
-        peers.shared().flush_together();
-        let held = Vec::new();
-        Self {
-            peers,
-            backlogs: held,
-        }
+        peers.shared().start_flusher();
+        let backlogs = Vec::new();
+        Self { peers, backlogs }
     }
 
     /// Moves held messages into their queues while these have space.
-    fn release(&mut self) {
+    fn drain_backlogs(&mut self) {
         let peers = &mut self.peers;
-        self.backlogs.retain_mut(|held| {
-            let queue = &held.peer.queues[held.class_index];
-            if held.is_lost() {
-                let lost = held.messages.len() as u64;
-                peers.shared().stats.add(Counter::DroppedUnreachable, lost);
+        self.backlogs.retain_mut(|backlog| {
+            let queue = &backlog.peer.queues[backlog.class_index];
+            if backlog.is_stream_lost() {
+                let dropped_count = backlog.messages.len() as u64;
+                peers
+                    .shared()
+                    .stats
+                    .add(Counter::DroppedUnreachable, dropped_count);
                 return false;
             }
             // Space frees up in bursts, so without this, groups that flush more often would always
             // take it first.
-            let mut eighths = match held.since.elapsed() >= OVERDUE {
-                true => CROWDED_FOR_ALL,
+            let mut eighths = match backlog.waiting_since.elapsed() >= OVERDUE_AFTER {
+                true => OVERDUE_EIGHTHS,
                 false => CONGESTED_EIGHTHS,
             };
-            while let Some(message) = held.messages.pop_front_if(|_| !queue.is_above(eighths)) {
-                peers.send(held.peer.node, message);
-                (held.since, eighths) = (Instant::now(), CONGESTED_EIGHTHS);
+            while let Some(message) = backlog
+                .messages
+                .pop_front_if(|_| !queue.is_fuller_than(eighths))
+            {
+                peers.send(backlog.peer.node, message);
+                (backlog.waiting_since, eighths) = (Instant::now(), CONGESTED_EIGHTHS);
             }
-            !held.messages.is_empty()
+            !backlog.messages.is_empty()
         });
     }
 }
 
 impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
-        if self.backlogs.iter().any(Backlog::is_lost) {
+        if self.backlogs.iter().any(Backlog::is_stream_lost) {
             // Discard messages of the lost connection first, so that this one is not dropped with
             // them.
-            self.release();
+            self.drain_backlogs();
         }
         let class_index = index_of_class(message.class());
-        let is_before =
-            |held: &&mut Backlog<M>| held.peer.node == to && held.class_index == class_index;
-        if let Some(held) = self.backlogs.iter_mut().find(is_before) {
-            if held.messages.len() == HELD_MAX {
-                held.messages.pop_front();
+        let is_same_queue = |backlog: &&mut Backlog<M>| {
+            backlog.peer.node == to && backlog.class_index == class_index
+        };
+        if let Some(backlog) = self.backlogs.iter_mut().find(is_same_queue) {
+            if backlog.messages.len() == HELD_MESSAGES_MAX {
+                backlog.messages.pop_front();
                 self.peers.shared().stats.add(Counter::DroppedFull, 1);
             }
-            return held.messages.push_back(message);
+            return backlog.messages.push_back(message);
         }
         let Some(peer) = self.peers.peer(to) else {
             return self.peers.send(to, message);
         };
         let size_limit = peer.queues[class_index]
-            .is_above(CONGESTED_EIGHTHS)
+            .is_fuller_than(CONGESTED_EIGHTHS)
             .then_some(SMALL_MESSAGE_BYTES);
-        if !self.peers.queue(to, &message, size_limit) {
+        if !self.peers.try_enqueue(to, &message, size_limit) {
             self.backlogs.push(Backlog {
                 epoch: peer.queues[class_index].epoch(),
                 peer,
                 class_index,
                 messages: [message].into(),
-                since: Instant::now(),
+                waiting_since: Instant::now(),
             });
         }
     }
@@ -125,8 +129,8 @@ impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
     /// for all groups, so yielding to it gains nothing, and [`is_carried`](Transport::is_carried)
     /// is false.
     fn flush(&mut self) {
-        self.release();
-        self.peers.flush_together();
+        self.drain_backlogs();
+        self.peers.flush_deferred();
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
@@ -146,7 +150,7 @@ mod tests {
     use std::sync::Mutex;
     use tokio::sync::watch;
 
-    const TWO: NodeId = NodeId(2);
+    const NODE_2: NodeId = NodeId(2);
     const LARGE_MESSAGE_BYTES: usize = 64 << 10;
 
     #[derive(Debug, PartialEq)]
@@ -171,7 +175,7 @@ mod tests {
 
     impl Inbound<Message> for Reader {
         async fn receive(&self, _: NodeId, Message::Entries { number, .. }: Message, _: usize) {
-            let _ = self.0.clone().wait_for(|reads| *reads).await;
+            let _ = self.0.clone().wait_for(|is_reading| *is_reading).await;
             self.1.lock().unwrap().push(number);
         }
 
@@ -183,7 +187,7 @@ mod tests {
     struct Link {
         nodes: [Endpoint; 2],
         groups: Vec<(HostPeers<Message>, Reader)>,
-        reads: watch::Sender<bool>,
+        is_reading: watch::Sender<bool>,
     }
 
     impl Link {
@@ -195,20 +199,20 @@ mod tests {
                 ..Limits::default()
             };
             let nodes = [1, 2].map(|node| endpoint(&authority, node, limits.clone()));
-            let reads = watch::Sender::new(false);
+            let is_reading = watch::Sender::new(false);
             let groups = (1..=8).map(GroupId).map(|group| {
-                let reader = Reader(reads.subscribe(), Arc::default());
+                let reader = Reader(is_reading.subscribe(), Arc::default());
                 let _ = nodes[1].peers(group, reader.clone());
                 let peers = nodes[0].peers(group, reader.clone());
                 (HostPeers::new(peers), reader)
             });
             let groups = groups.collect();
-            nodes[0].set_members([(TWO, nodes[1].local_address().unwrap())].into());
-            until("they are connected", || nodes[0].connected() == [TWO]).await;
+            nodes[0].set_members([(NODE_2, nodes[1].local_address().unwrap())].into());
+            until("they are connected", || nodes[0].connected() == [NODE_2]).await;
             Self {
                 nodes,
                 groups,
-                reads,
+                is_reading,
             }
         }
 
@@ -225,13 +229,13 @@ mod tests {
             // The small messages in between must not overtake.
             (0..16).for_each(|number| {
                 peers.send(
-                    TWO,
+                    NODE_2,
                     message(number, LARGE_MESSAGE_BYTES >> (number % 2 * 8)),
                 )
             });
             peers.flush();
         }
-        link.reads.send_replace(true);
+        link.is_reading.send_replace(true);
         until("all have arrived", || {
             link.groups.iter_mut().for_each(|(peers, _)| peers.flush());
             let mut readers = link.groups.iter().map(|(_, reader)| reader);
@@ -244,40 +248,40 @@ mod tests {
     #[tokio::test]
     async fn queue_is_bounded_and_does_not_delay_short_messages_of_another_group() {
         let mut link = Link::new().await;
-        let sent = 2 * HELD_MAX as u64;
+        let sent = 2 * HELD_MESSAGES_MAX as u64;
         (0..sent).for_each(|number| {
             link.groups[0]
                 .0
-                .send(TWO, message(number, 2 * SMALL_MESSAGE_BYTES))
+                .send(NODE_2, message(number, 2 * SMALL_MESSAGE_BYTES))
         });
         let queued = link.count(Counter::SentLog);
         let dropped = link.count(Counter::DroppedFull);
-        assert_eq!(sent - queued - dropped, HELD_MAX as u64);
+        assert_eq!(sent - queued - dropped, HELD_MESSAGES_MAX as u64);
         link.groups[1]
             .0
-            .send(TWO, message(0, SMALL_MESSAGE_BYTES / 2));
+            .send(NODE_2, message(0, SMALL_MESSAGE_BYTES / 2));
         assert_eq!(link.count(Counter::SentLog), queued + 1);
     }
 
     #[tokio::test]
-    async fn a_quiet_group_gets_its_turn_in_a_queue_that_busy_ones_keep_crowded() {
+    async fn an_overdue_group_may_send_into_a_congested_queue() {
         let mut link = Link::new().await;
         tokio::time::pause();
         (0..20).for_each(|number| {
             link.groups[0]
                 .0
-                .send(TWO, message(number, LARGE_MESSAGE_BYTES))
+                .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
         });
         (0..2).for_each(|number| {
             link.groups[1]
                 .0
-                .send(TWO, message(number, LARGE_MESSAGE_BYTES))
+                .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
         });
         let queued = link.count(Counter::SentLog);
-        link.groups[1].0.release();
+        link.groups[1].0.drain_backlogs();
         assert_eq!(link.count(Counter::SentLog), queued);
-        tokio::time::advance(OVERDUE).await;
-        link.groups[1].0.release();
+        tokio::time::advance(OVERDUE_AFTER).await;
+        link.groups[1].0.drain_backlogs();
         assert_eq!(link.count(Counter::SentLog), queued + 1);
     }
 
@@ -288,16 +292,18 @@ mod tests {
         (0..20).for_each(|number| {
             link.groups[0]
                 .0
-                .send(TWO, message(number, LARGE_MESSAGE_BYTES))
+                .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
         });
         let queued = link.count(Counter::SentLog);
-        let peer = link.groups[0].0.peers.peer(TWO).unwrap();
+        let peer = link.groups[0].0.peers.peer(NODE_2).unwrap();
         peer.connection().unwrap().close(0_u32.into(), b"");
         until("they have reconnected", || {
             link.count(Counter::PeersConnected) > 1
         })
         .await;
-        link.groups[0].0.send(TWO, message(20, LARGE_MESSAGE_BYTES));
+        link.groups[0]
+            .0
+            .send(NODE_2, message(20, LARGE_MESSAGE_BYTES));
         link.groups[0].0.flush();
         assert_eq!(link.count(Counter::SentLog), queued + 1);
         assert_eq!(link.count(Counter::DroppedUnreachable), 20 - queued);

@@ -4,17 +4,17 @@ use tokio::time::Instant;
 
 /// A node's last report on its free disk space, cached until `until`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LastRoom {
-    pub(super) response: RoomResponse,
-    pub(super) until: Instant,
+pub(crate) struct CachedSpaceReport {
+    pub(super) response: SpaceResponse,
+    pub(super) expires_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum RoomResponse {
-    Room(bool),
+pub(super) enum SpaceResponse {
+    HasSpace(bool),
     /// The node does not support the query or run the group, or the query could not be sent in
     /// time.
     Unknown,
     /// The node is unresponsive or down.
-    Missing,
+    NoResponse,
 }

@@ -1,7 +1,7 @@
 //! Emulated links: delay, loss and partitions between this node and others, controlled by commands.
 
 use crate::error::LinkError;
-use crate::transport::emulated::Emulated;
+use crate::transport::emulated::EmulatedSocket;
 use crate::transport::host_address::canonical;
 use consensus_core::NodeId;
 use consensus_core::sorted::{SortedMap, SortedSet};
@@ -19,7 +19,7 @@ use std::{
 };
 
 /// The queue of a link with limited bandwidth holds one round trip of data, and at least this much.
-const QUEUE_MIN: Duration = Duration::from_millis(50);
+const QUEUE_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// Controls the emulated links of one socket. Clones control the same links.
 ///
@@ -40,7 +40,7 @@ impl fmt::Debug for LinkControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rules = self.rules();
         f.debug_struct("LinkControl")
-            .field("all", &rules.all)
+            .field("all", &rules.default_quality)
             .field("cut_out", &rules.cut_out)
             .field("cut_in", &rules.cut_in)
             .finish_non_exhaustive()
@@ -49,7 +49,7 @@ impl fmt::Debug for LinkControl {
 
 /// The impairments of a link.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-struct Quality {
+struct LinkQuality {
     delay: Duration,
     jitter: Duration,
     loss: f64,
@@ -62,9 +62,9 @@ struct Quality {
 struct Rules {
     rng: Pcg64,
     nodes: SortedMap<SocketAddr, NodeId>,
-    all: Quality,
-    clients: Quality,
-    per_node: SortedMap<NodeId, Quality>,
+    default_quality: LinkQuality,
+    client_quality: LinkQuality,
+    quality_by_node: SortedMap<NodeId, LinkQuality>,
     cut_out: SortedSet<NodeId>,
     cut_in: SortedSet<NodeId>,
     is_deaf: bool,
@@ -81,14 +81,14 @@ pub(crate) struct PacketDelivery {
     /// The delay of each copy. All `None` if the packet is lost.
     pub(crate) copies: [Option<Duration>; 2],
     /// Whether the packet may overtake earlier ones.
-    pub(crate) overtakes: bool,
+    pub(crate) may_overtake: bool,
 }
 
 impl PacketDelivery {
     /// One copy, sent immediately.
     pub(crate) const CLEAN: Self = Self {
         copies: [Some(Duration::ZERO), None],
-        overtakes: false,
+        may_overtake: false,
     };
 }
 
@@ -106,9 +106,9 @@ impl LinkControl {
         let rules = Rules {
             rng: Pcg64::seed_from_u64(seed),
             nodes: SortedMap::new(),
-            all: Quality::default(),
-            clients: Quality::default(),
-            per_node: SortedMap::new(),
+            default_quality: LinkQuality::default(),
+            client_quality: LinkQuality::default(),
+            quality_by_node: SortedMap::new(),
             cut_out: SortedSet::new(),
             cut_in: SortedSet::new(),
             is_deaf: false,
@@ -183,7 +183,7 @@ impl LinkControl {
 
     /// Wraps a socket in these links.
     pub(crate) fn wrap(&self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
-        Arc::new(Emulated::new(socket, self.clone()))
+        Arc::new(EmulatedSocket::new(socket, self.clone()))
     }
 
     pub(crate) fn is_active(&self) -> bool {
@@ -191,8 +191,8 @@ impl LinkControl {
     }
 
     /// Decides how one packet to `address` is delivered.
-    pub(crate) fn delivery(&self, address: SocketAddr) -> PacketDelivery {
-        self.rules().delivery(address)
+    pub(crate) fn draw_delivery(&self, address: SocketAddr) -> PacketDelivery {
+        self.rules().draw_delivery(address)
     }
 
     /// Queues a UDP payload of `bytes`. Returns the time until it has been transmitted, or `None` if
@@ -218,7 +218,7 @@ impl LinkControl {
             .busy_until
             .get(&address)
             .map_or(Duration::ZERO, |until| *until - now);
-        if backlog > QUEUE_MIN.max(2 * quality.delay) {
+        if backlog > QUEUE_DELAY_MIN.max(2 * quality.delay) {
             return None;
         }
         let wait = backlog + Duration::from_secs_f64(8.0 * bytes as f64 / bandwidth);
@@ -245,46 +245,52 @@ impl LinkControl {
 
 impl Rules {
     fn is_active(&self) -> bool {
-        let perfect = Quality::default();
+        let perfect = LinkQuality::default();
         self.is_deaf
             || self.is_mute
             || self.mtu.is_some()
             || !self.cut_out.is_empty()
             || !self.cut_in.is_empty()
-            || self.clients != perfect
-            || self.all != perfect
-            || self.per_node.values().any(|quality| *quality != perfect)
+            || self.client_quality != perfect
+            || self.default_quality != perfect
+            || self
+                .quality_by_node
+                .values()
+                .any(|quality| *quality != perfect)
     }
 
     /// The quality of the link to a node, or to a client if `node` is `None`.
-    fn quality(&self, node: Option<&NodeId>) -> Quality {
-        node.map_or(self.clients, |node| {
-            *self.per_node.get(node).unwrap_or(&self.all)
+    fn quality(&self, node: Option<&NodeId>) -> LinkQuality {
+        node.map_or(self.client_quality, |node| {
+            *self
+                .quality_by_node
+                .get(node)
+                .unwrap_or(&self.default_quality)
         })
     }
 
-    fn delivery(&mut self, address: SocketAddr) -> PacketDelivery {
+    fn draw_delivery(&mut self, address: SocketAddr) -> PacketDelivery {
         const LOST: PacketDelivery = PacketDelivery {
             copies: [None, None],
-            overtakes: false,
+            may_overtake: false,
         };
         let quality = match self.nodes.get(&canonical(address)) {
             Some(node) if self.is_mute || self.cut_out.contains(node) => return LOST,
             node => self.quality(node),
         };
-        if quality == Quality::default() {
+        if quality == LinkQuality::default() {
             return PacketDelivery::CLEAN;
         }
         // Always draw the same number of values, so that changing one rate does not affect the
         // other decisions.
         let [
-            loss,
+            loss_draw,
             duplication_draw,
             reorder_draw,
             jitter_draw,
-            duplicate_draw,
+            duplicate_jitter_draw,
         ]: [f64; 5] = self.rng.random();
-        if loss < quality.loss {
+        if loss_draw < quality.loss {
             return LOST;
         }
         let delay = |jitter_draw: f64| {
@@ -294,9 +300,9 @@ impl Rules {
         PacketDelivery {
             copies: [
                 Some(delay(jitter_draw)),
-                (duplication_draw < quality.duplication).then(|| delay(duplicate_draw)),
+                (duplication_draw < quality.duplication).then(|| delay(duplicate_jitter_draw)),
             ],
-            overtakes: reorder_draw < quality.reordering,
+            may_overtake: reorder_draw < quality.reordering,
         }
     }
 
@@ -320,8 +326,8 @@ impl Rules {
             ["heal"] => self.heal(),
             ["clear"] => {
                 self.heal();
-                self.per_node.clear();
-                (self.all, self.clients, self.mtu) = Default::default();
+                self.quality_by_node.clear();
+                (self.default_quality, self.client_quality, self.mtu) = Default::default();
             }
             ["mtu", bytes] => self.mtu = Some(parse_mtu(bytes)?),
             [property, value] => self.set(&LinkSelector::All, property, value)?,
@@ -333,7 +339,7 @@ impl Rules {
                 };
                 self.set(&selector, property, value)?;
             }
-            _ => return Err(UNKNOWN.into()),
+            _ => return Err(UNKNOWN_COMMAND_HINT.into()),
         }
         Ok(())
     }
@@ -346,11 +352,13 @@ impl Rules {
 
     fn set(&mut self, selector: &LinkSelector, property: &str, value: &str) -> Result<(), String> {
         // Parse the value before changing anything.
-        let change: Box<dyn Fn(&mut Quality)> = match property {
+        let change: Box<dyn Fn(&mut LinkQuality)> = match property {
             "delay" => {
                 let (delay, jitter) = match value.split_once('±').or(value.split_once("+-")) {
-                    Some((delay, jitter)) => (parse_time(delay)?, Some(parse_time(jitter)?)),
-                    None => (parse_time(value)?, None),
+                    Some((delay, jitter)) => {
+                        (parse_duration(delay)?, Some(parse_duration(jitter)?))
+                    }
+                    None => (parse_duration(value)?, None),
                 };
                 Box::new(move |quality| {
                     quality.delay = delay;
@@ -358,7 +366,7 @@ impl Rules {
                 })
             }
             "jitter" => {
-                let jitter = parse_time(value)?;
+                let jitter = parse_duration(value)?;
                 Box::new(move |quality| quality.jitter = jitter)
             }
             "bandwidth" => {
@@ -366,29 +374,33 @@ impl Rules {
                 Box::new(move |quality| quality.bandwidth = Some(bandwidth))
             }
             "loss" | "dup" | "reorder" => {
-                let share = parse_share(value)?;
-                let field: fn(&mut Quality) -> &mut f64 = match property {
+                let fraction = parse_fraction(value)?;
+                let field: fn(&mut LinkQuality) -> &mut f64 = match property {
                     "loss" => |quality| &mut quality.loss,
                     "dup" => |quality| &mut quality.duplication,
                     _ => |quality| &mut quality.reordering,
                 };
-                Box::new(move |quality| *field(quality) = share)
+                Box::new(move |quality| *field(quality) = fraction)
             }
-            _ => return Err(UNKNOWN.into()),
+            _ => return Err(UNKNOWN_COMMAND_HINT.into()),
         };
         match selector {
-            LinkSelector::Clients => change(&mut self.clients),
-            LinkSelector::Node(node) => change(self.per_node.entry(*node).or_insert(self.all)),
+            LinkSelector::Clients => change(&mut self.client_quality),
+            LinkSelector::Node(node) => change(
+                self.quality_by_node
+                    .entry(*node)
+                    .or_insert(self.default_quality),
+            ),
             LinkSelector::All => {
-                change(&mut self.all);
-                self.per_node.values_mut().for_each(change);
+                change(&mut self.default_quality);
+                self.quality_by_node.values_mut().for_each(change);
             }
         }
         Ok(())
     }
 }
 
-const UNKNOWN: &str = "known are cut, mute, deaf, isolate, heal, delay, jitter, loss, dup, reorder, \
+const UNKNOWN_COMMAND_HINT: &str = "known are cut, mute, deaf, isolate, heal, delay, jitter, loss, dup, reorder, \
                        bandwidth, mtu and clear, such as `delay 2 20ms±2ms`";
 
 fn parse_node(text: &str) -> Result<NodeId, String> {
@@ -396,7 +408,7 @@ fn parse_node(text: &str) -> Result<NodeId, String> {
     node.ok_or_else(|| format!("`{text}` is not a node ID"))
 }
 
-fn parse_time(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     const MAX_DELAY: Duration = Duration::from_secs(600);
     let time = consensus_core::quantity::duration(text).ok();
     let time = time.filter(|time| *time <= MAX_DELAY);
@@ -434,16 +446,16 @@ fn parse_bandwidth(text: &str) -> Result<f64, String> {
     })
 }
 
-fn parse_share(text: &str) -> Result<f64, String> {
+fn parse_fraction(text: &str) -> Result<f64, String> {
     let invalid = || format!("`{text}` is not a percentage from 0% to 100%");
     let number: f64 = text.trim_end_matches('%').parse().map_err(|_| invalid())?;
-    let share = if text.ends_with('%') {
+    let fraction = if text.ends_with('%') {
         number / 100.0
     } else {
         number
     };
-    if (0.0..=1.0).contains(&share) {
-        Ok(share)
+    if (0.0..=1.0).contains(&fraction) {
+        Ok(fraction)
     } else {
         Err(invalid())
     }
@@ -464,7 +476,7 @@ mod tests {
     }
 
     fn is_lost(link: &LinkControl, to: SocketAddr) -> bool {
-        link.delivery(to).copies == [None, None]
+        link.draw_delivery(to).copies == [None, None]
     }
 
     #[test]
@@ -495,29 +507,29 @@ mod tests {
         link.command("isolate").unwrap();
         link.command("heal").unwrap();
         for _ in 0..1000 {
-            let delay = link.delivery(node).copies[0].unwrap();
+            let delay = link.draw_delivery(node).copies[0].unwrap();
             assert!((18..=22).contains(&delay.as_millis()), "{delay:?}");
         }
     }
 
     #[test]
     fn loss_is_drawn_at_its_rate_and_the_same_from_the_same_seed() {
-        let lost = || {
+        let count_lost = || {
             let (link, node, _) = links();
             link.command("loss 10%").unwrap();
             (0..10_000).filter(|_| is_lost(&link, node)).count()
         };
-        assert!((850..1150).contains(&lost()));
-        assert_eq!(lost(), lost());
+        assert!((850..1150).contains(&count_lost()));
+        assert_eq!(count_lost(), count_lost());
     }
 
     #[test]
-    fn a_specification_of_the_command_line_is_understood() {
+    fn a_link_specification_is_parsed() {
         let link = LinkControl::of_spec("delay=20ms,jitter=2ms,loss=0.1%", 1).unwrap();
-        let all = link.rules().all;
-        assert_eq!(all.delay, Duration::from_millis(20));
-        assert_eq!(all.jitter, Duration::from_millis(2));
-        assert!((all.loss - 0.001).abs() < 1e-12);
+        let default_quality = link.rules().default_quality;
+        assert_eq!(default_quality.delay, Duration::from_millis(20));
+        assert_eq!(default_quality.jitter, Duration::from_millis(2));
+        assert!((default_quality.loss - 0.001).abs() < 1e-12);
     }
 
     #[test]
@@ -543,7 +555,7 @@ mod tests {
             assert_eq!(error.command, command);
             assert!(!link.is_active(), "{command}");
         }
-        assert_eq!(link.delivery(node), PacketDelivery::CLEAN);
+        assert_eq!(link.draw_delivery(node), PacketDelivery::CLEAN);
     }
 
     #[test]

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 pub(crate) struct OpenCalls(BTreeMap<GroupId, usize>);
 
 impl OpenCalls {
-    /// Whether `group` may start another call, given `remaining` free slots in total. A group may do so
+    /// Whether `group` may start another call, given `free_slots` free slots in total. A group may do so
     /// only while it holds fewer slots than are free, so unresponsive groups leave slots to the
     /// others.
-    pub(crate) fn has_room(&self, group: Option<GroupId>, remaining: usize) -> bool {
-        let open = group.and_then(|group| self.0.get(&group));
-        open.is_none_or(|open| *open < remaining)
+    pub(crate) fn may_begin(&self, group: Option<GroupId>, free_slots: usize) -> bool {
+        let in_flight = group.and_then(|group| self.0.get(&group));
+        in_flight.is_none_or(|in_flight| *in_flight < free_slots)
     }
 
     pub(crate) fn begin(&mut self, group: Option<GroupId>) {
@@ -24,10 +24,10 @@ impl OpenCalls {
 
     pub(crate) fn end(&mut self, group: Option<GroupId>) {
         if let Some(group) = group
-            && let Some(open) = self.0.get_mut(&group)
+            && let Some(in_flight) = self.0.get_mut(&group)
         {
-            *open -= 1;
-            if *open == 0 {
+            *in_flight -= 1;
+            if *in_flight == 0 {
                 self.0.remove(&group);
             }
         }

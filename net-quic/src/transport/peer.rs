@@ -16,11 +16,11 @@
 use crate::transport::address_book::PeerLocation;
 use crate::transport::admission::{DiskPolicy, Gate};
 use crate::transport::config::Limits;
-use crate::transport::handshake::Established;
+use crate::transport::handshake::EstablishedConnection;
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
-use crate::transport::last_room::LastRoom;
-use crate::transport::send_queue::{LastFrames, SendQueue};
+use crate::transport::last_room::CachedSpaceReport;
+use crate::transport::send_queue::{SendQueue, UnfinishedBatch};
 use consensus_core::{
     Boot, Class, DiskId, NodeId,
     admission::{Claim, PeerHistory, Rejection, admit},
@@ -51,7 +51,7 @@ pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) queues: [SendQueue; 3],
     /// The position of this node's log that was last sent on each queue.
-    pub(crate) announced: [AtomicU64; 3],
+    pub(crate) announced_positions: [AtomicU64; 3],
     /// The newest wire version that both ends support.
     pub(crate) version: AtomicU8,
     /// The largest frame that the peer accepts.
@@ -59,13 +59,13 @@ pub(crate) struct Peer {
     /// The peer's current [incarnation](incarnation_of). Frames of earlier ones are dropped, even
     /// from streams that are still open.
     incarnation: AtomicU64,
-    state: Mutex<ConnectedPeer>,
+    state: Mutex<PeerState>,
     /// Whether group 0 of a shared host takes this peer's messages.
     pub(crate) gate: Gate,
     /// Wakes the dialer when the address or the connection changes.
     pub(crate) changed: Notify,
     /// The peer's last report of free disk space. Locked while a query is in flight.
-    pub(crate) last_space_report: tokio::sync::Mutex<Option<LastRoom>>,
+    pub(crate) last_space_report: tokio::sync::Mutex<Option<CachedSpaceReport>>,
 }
 
 /// The disks with which a peer may connect.
@@ -76,13 +76,13 @@ pub(crate) enum AcceptedDisks {
     /// Disks that [`admit`] accepts when the peer's earlier disks are ignored.
     Any,
     /// Any disk, because each group of a shared host applies [`admit`] to its own messages. If two
-    /// machines use one node ID, the [better known](ConnectedPeer::is_known) disk stays connected,
+    /// machines use one node ID, the [better known](ConnectedPeer::disk_rank) disk stays connected,
     /// or on a tie the first.
     OfGroups,
 }
 
 #[derive(Debug, Default)]
-struct ConnectedPeer {
+struct PeerState {
     /// The peer's addresses. `None` if it is not a member.
     location: Option<PeerLocation>,
     /// The first disk of the peer, if known.
@@ -94,12 +94,12 @@ struct ConnectedPeer {
     current: Option<CurrentConnection>,
 }
 
-impl ConnectedPeer {
+impl PeerState {
     fn disk(&self) -> Option<DiskId> {
         self.claim.as_ref().map(|claim| claim.disk)
     }
 
-    /// Checks whether `node` may connect with `claim`. `is_free` is true if it has no open
+    /// Checks whether `node` may connect with `claim`. `is_disconnected` is true if it has no open
     /// connection.
     ///
     /// The rosters are read under the peer's lock, so a later change checks the connection again.
@@ -107,7 +107,7 @@ impl ConnectedPeer {
         &self,
         (node, claim): (NodeId, &Claim),
         policy: &DiskPolicy<'_>,
-        is_free: bool,
+        is_disconnected: bool,
     ) -> Result<(), Rejection> {
         let rosters = policy.admissions.rosters();
         let rosters = rosters.as_deref();
@@ -119,30 +119,32 @@ impl ConnectedPeer {
                 PeerHistory::new(policy.bootstrap_disk, previous),
             )
         };
-        let other = self
+        let other_disk_claim = self
             .claim
             .as_ref()
             .filter(|earlier| earlier.disk != claim.disk);
         // If two machines are both admitted, the connected one stays. Otherwise they would displace
         // each other forever.
-        let displaces_previous = match policy.accepted {
+        let displaces_previous = match policy.accepted_disks {
             AcceptedDisks::Any => return admit(rosters, node, claim, PeerHistory::default()),
             AcceptedDisks::OfMember => {
                 check_admission(claim, self.claim.as_ref())?;
-                other.is_none_or(|other| check_admission(other, Some(claim)).is_err())
+                other_disk_claim.is_none_or(|other_disk_claim| {
+                    check_admission(other_disk_claim, Some(claim)).is_err()
+                })
             }
-            AcceptedDisks::OfGroups => {
-                other.is_none_or(|other| self.is_known(claim.disk) > self.is_known(other.disk))
-            }
+            AcceptedDisks::OfGroups => other_disk_claim.is_none_or(|other_disk_claim| {
+                self.disk_rank(claim.disk) > self.disk_rank(other_disk_claim.disk)
+            }),
         };
-        (displaces_previous || is_free)
+        (displaces_previous || is_disconnected)
             .then_some(())
             .ok_or(Rejection::OtherDisk)
     }
 
     /// Forgets the last claim and its boot number, which restarts at one on another disk. Returns
     /// the current connection.
-    fn forget(&mut self) -> Option<Connection> {
+    fn forget_claim(&mut self) -> Option<Connection> {
         (self.claim, self.boot) = (None, Boot(0));
         self.current
             .as_ref()
@@ -151,7 +153,7 @@ impl ConnectedPeer {
 
     /// Ranks a disk of this node: first by whether a group lists it, then by whether it is the
     /// node's first disk.
-    fn is_known(&self, disk: DiskId) -> (bool, bool) {
+    fn disk_rank(&self, disk: DiskId) -> (bool, bool) {
         let location = self.location.as_ref();
         let is_listed = location.is_some_and(|location| location.devices.contains(&device(disk)));
         (is_listed, self.first_disk == Some(disk))
@@ -164,7 +166,7 @@ struct CurrentConnection {
     connection: Connection,
     boot: Boot,
     /// Whether the node with the lower ID dialed it, which is the normal direction.
-    is_regular: bool,
+    is_dialed_by_lower_id: bool,
 }
 
 /// Why a connection is rejected after its handshake.
@@ -204,11 +206,11 @@ pub(crate) enum ConnectionRejected {
 
 /// The result of making a connection the current one.
 #[derive(Debug)]
-pub(crate) struct Replaced {
+pub(crate) struct AdoptedConnection {
     /// The new epoch of each send queue.
     pub(crate) epochs: [u64; 3],
     /// Partly written frames, which have to be completed on the previous connection.
-    pub(crate) unfinished_frames: Vec<LastFrames>,
+    pub(crate) unfinished_frames: Vec<UnfinishedBatch>,
     /// The previous connection, and whether it belongs to the same incarnation of the peer.
     pub(crate) previous: Option<(Connection, bool)>,
     /// Whether the peer was last connected in another incarnation, even if that connection is gone.
@@ -220,7 +222,7 @@ impl Peer {
         Self {
             node,
             queues: std::array::from_fn(|_| SendQueue::new(limits.queue_bytes)),
-            announced: Default::default(),
+            announced_positions: Default::default(),
             version: AtomicU8::new(0),
             frame_bytes_max: AtomicU32::new(0),
             incarnation: AtomicU64::new(0),
@@ -231,7 +233,7 @@ impl Peer {
         }
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, ConnectedPeer> {
+    fn state(&self) -> std::sync::MutexGuard<'_, PeerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -261,7 +263,7 @@ impl Peer {
         let mut state = self.state();
         state.location = None;
         self.incarnation.store(0, Relaxed);
-        let closed_connection = state.forget();
+        let closed_connection = state.forget_claim();
         drop(state);
         self.changed.notify_waiters();
         closed_connection
@@ -269,12 +271,12 @@ impl Peer {
 
     /// Checks the last claim against changed rosters. If it is now rejected, returns the connection
     /// that the caller must close. Frames that still arrive on it are dropped.
-    pub(crate) fn check_again(&self, policy: &DiskPolicy<'_>) -> Option<Connection> {
+    pub(crate) fn recheck_claim(&self, policy: &DiskPolicy<'_>) -> Option<Connection> {
         let mut state = self.state();
-        let checked = state.check_disk((self.node, state.claim.as_ref()?), policy, true);
-        checked.err()?;
+        let check_result = state.check_disk((self.node, state.claim.as_ref()?), policy, true);
+        check_result.err()?;
         self.incarnation.store(0, Relaxed);
-        state.forget()
+        state.forget_claim()
     }
 
     /// Lets `disk` connect with any boot number. Returns the connection that the caller must close.
@@ -320,7 +322,7 @@ impl Peer {
     }
 
     /// Whether frames from the incarnation `incarnation` are still accepted.
-    pub(crate) fn is_current(&self, incarnation: u64) -> bool {
+    pub(crate) fn is_current_incarnation(&self, incarnation: u64) -> bool {
         self.incarnation.load(Relaxed) == incarnation
     }
 
@@ -333,19 +335,21 @@ impl Peer {
     pub(crate) fn adopt_connection(
         &self,
         connection: &Connection,
-        is_regular: bool,
-        established: &Established,
+        is_dialed_by_lower_id: bool,
+        established: &EstablishedConnection,
         streams: [SendStream; 3],
         policy: &DiskPolicy<'_>,
-    ) -> Result<Replaced, ConnectionRejected> {
+    ) -> Result<AdoptedConnection, ConnectionRejected> {
         let hello = &established.hello;
         let mut state = self.state();
         let claim = hello.claim();
         let mut current = state.current.iter();
         let is_disconnected = current.all(|current| current.connection.close_reason().is_some());
-        let checked = state.check_disk((self.node, &claim), policy, is_disconnected);
-        checked.map_err(|rejection| match rejection {
-            Rejection::NotReadmitted if !hello.says_joined() => ConnectionRejected::UnknownJoined,
+        let check_result = state.check_disk((self.node, &claim), policy, is_disconnected);
+        check_result.map_err(|rejection| match rejection {
+            Rejection::NotReadmitted if !hello.supports_joined_flag() => {
+                ConnectionRejected::UnknownJoined
+            }
             rejection => ConnectionRejected::Rejected(rejection),
         })?;
         let is_same_disk = state.disk().is_none_or(|disk| disk == hello.disk);
@@ -364,7 +368,11 @@ impl Peer {
         if let Some(current) = &state.current {
             let is_same_incarnation = is_same_disk && current.boot == hello.boot;
             let is_open = current.connection.close_reason().is_none();
-            if is_same_incarnation && is_open && current.is_regular && !is_regular {
+            if is_same_incarnation
+                && is_open
+                && current.is_dialed_by_lower_id
+                && !is_dialed_by_lower_id
+            {
                 return Err(ConnectionRejected::Duplicate);
             }
         }
@@ -372,7 +380,7 @@ impl Peer {
             .disk()
             .is_some_and(|disk| disk != hello.disk || state.boot != hello.boot);
         (state.claim, state.boot) = (Some(claim), hello.boot);
-        if policy.accepted == AcceptedDisks::OfGroups {
+        if policy.accepted_disks == AcceptedDisks::OfGroups {
             state.first_disk.get_or_insert(hello.disk);
         }
         // From here on, frames that an earlier incarnation still has in flight are dropped.
@@ -382,7 +390,7 @@ impl Peer {
         let adopted = CurrentConnection {
             connection: connection.clone(),
             boot: hello.boot,
-            is_regular,
+            is_dialed_by_lower_id,
         };
         let previous = state.current.replace(adopted);
         let previous = previous.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
@@ -395,16 +403,16 @@ impl Peer {
             });
         let (mut epochs, mut unfinished_frames) = ([0; 3], Vec::new());
         for ((queue, stream), epoch) in self.queues.iter().zip(streams).zip(&mut epochs) {
-            let (attached, unfinished) = queue.replace(stream);
-            *epoch = attached;
+            let (new_epoch, unfinished) = queue.replace(stream);
+            *epoch = new_epoch;
             unfinished_frames.extend(unfinished);
         }
-        self.announced
+        self.announced_positions
             .iter()
             .for_each(|position| position.store(0, Relaxed));
         drop(state);
         self.changed.notify_waiters();
-        Ok(Replaced {
+        Ok(AdoptedConnection {
             epochs,
             unfinished_frames,
             previous,
@@ -413,7 +421,7 @@ impl Peer {
     }
 
     /// Detaches a lost connection. Returns true if it was the current one.
-    pub(crate) fn lose_connection(&self, connection: &Connection, epochs: [u64; 3]) -> bool {
+    pub(crate) fn detach_connection(&self, connection: &Connection, epochs: [u64; 3]) -> bool {
         let mut state = self.state();
         // A replaced connection ends later than its successor starts. The epochs keep it from
         // detaching the successor's streams.
@@ -442,8 +450,8 @@ impl Peer {
     }
 
     /// Drops the connection at shutdown, because the endpoint itself may be held for much longer.
-    pub(crate) fn end(&self) {
-        self.queues.iter().for_each(SendQueue::end);
+    pub(crate) fn shutdown(&self) {
+        self.queues.iter().for_each(SendQueue::release_stream);
         self.state().current = None;
     }
 
@@ -487,7 +495,7 @@ impl PeerTable {
     }
 
     /// Returns the peer, creating it if necessary, and whether it was created.
-    pub(crate) fn enter(&self, node: NodeId, limits: &Limits) -> (Arc<Peer>, bool) {
+    pub(crate) fn get_or_create(&self, node: NodeId, limits: &Limits) -> (Arc<Peer>, bool) {
         if let Some(peer) = self.find(node) {
             return (peer, false);
         }

@@ -4,8 +4,8 @@
 //! before the listener has verified the dialer's certificate, so the result is the way in which the
 //! listener closes the connection: with a TLS alert, or at the application level.
 
-use crate::pki::identity::dns;
-use crate::pki::revocation::REVOKED;
+use crate::pki::identity::dns_name;
+use crate::pki::revocation::REVOKED_REASON;
 use crate::transport::{close, shared::Shared};
 use consensus_core::NodeId;
 use quinn::{Connection, ConnectionError};
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use tokio::time::timeout;
 
 /// QUIC reports a TLS alert as this error code plus the alert's number (RFC 9001, section 4.8).
-const CRYPTO_ERROR: u64 = 0x100;
+const CRYPTO_ERROR_BASE: u64 = 0x100;
 
 /// The result of a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ pub(crate) async fn present_certificate(
     node: NodeId,
     address: SocketAddr,
 ) -> Verdict {
-    let name = dns(shared.hello.cluster, node);
+    let name = dns_name(shared.hello.cluster, node);
     let Ok(connecting) = shared.quinn.connect_with(config, address, &name) else {
         return Verdict::Unknown;
     };
@@ -44,29 +44,29 @@ pub(crate) async fn present_certificate(
         }
     };
     let closed = timeout(shared.limits.handshake_deadline, closed).await;
-    closed.map_or(Verdict::Unknown, |error| verdict(&error))
+    closed.map_or(Verdict::Unknown, |error| verdict_from_close(&error))
 }
 
-fn verdict(closed: &ConnectionError) -> Verdict {
+fn verdict_from_close(closed: &ConnectionError) -> Verdict {
     match closed {
-        ConnectionError::ApplicationClosed(close) if close.reason == REVOKED.as_bytes() => {
-            Verdict::Rejected(REVOKED.to_owned())
+        ConnectionError::ApplicationClosed(close) if close.reason == REVOKED_REASON.as_bytes() => {
+            Verdict::Rejected(REVOKED_REASON.to_owned())
         }
         // The reason is irrelevant. A node of release 0.1.1 selects the client protocol, and closes
         // the connection because the certificate is a node's, but only after TLS has accepted it.
         ConnectionError::ApplicationClosed(_) => Verdict::Accepted,
         ConnectionError::ConnectionClosed(close) => {
-            let alert = u64::from(close.error_code).checked_sub(CRYPTO_ERROR);
+            let alert = u64::from(close.error_code).checked_sub(CRYPTO_ERROR_BASE);
             let alert = alert.and_then(|alert| u8::try_from(alert).ok());
             alert.map_or(Verdict::Unknown, |alert| {
-                Verdict::Rejected(explain(alert.into()))
+                Verdict::Rejected(explain_alert(alert.into()))
             })
         }
         _ => Verdict::Unknown,
     }
 }
 
-fn explain(alert: AlertDescription) -> String {
+fn explain_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "it does not trust the issuer; add the CA to its trusted certificates".to_owned()
@@ -74,7 +74,7 @@ fn explain(alert: AlertDescription) -> String {
         AlertDescription::CertificateExpired => {
             "the certificate is not valid by its clock; compare the clocks".to_owned()
         }
-        AlertDescription::CertificateRevoked => REVOKED.to_owned(),
+        AlertDescription::CertificateRevoked => REVOKED_REASON.to_owned(),
         alert => format!("TLS alert {alert:?}; see its log"),
     }
 }

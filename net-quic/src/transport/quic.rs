@@ -14,24 +14,24 @@ use ring::{digest, hmac};
 use std::{sync::Arc, time::Duration};
 
 /// The initial congestion window. It fits a log batch, which suits the networks between peers.
-const INITIAL_WINDOW: u64 = 128 << 10;
+const INITIAL_WINDOW_BYTES: u64 = 128 << 10;
 
 /// The upper bound for MTU discovery. With jumbo frames or loopback, larger packets save encryption
 /// and acknowledgements. Quinn sends ten per system call, which must stay below the 64 KiB limit of
 /// UDP.
-const DATAGRAM_MAX: u16 = 6_500;
-const _: () = assert!(10 * DATAGRAM_MAX as usize <= 65_507);
+const DATAGRAM_BYTES_MAX: u16 = 6_500;
+const _: () = assert!(10 * DATAGRAM_BYTES_MAX as usize <= 65_507);
 
 /// The number of packets that trigger a standalone ACK. Almost every message gets a reply that
 /// carries the ACK, and a standalone one would needlessly wake the sender while it waits for its
 /// disk.
-const PACKETS_UNACKNOWLEDGED: u32 = 10;
+const ACK_ELICITING_THRESHOLD: u32 = 10;
 /// The longest that an ACK waits for a reply to travel with. Loss detection waits at least this
 /// long, so QUIC's default of 25 ms would make one loss cost a hundred LAN round trips.
 const MAX_ACK_DELAY: Duration = Duration::from_millis(5);
 
 /// Derives a secret from the node's private key, so it is the same after a restart.
-fn secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
+fn derive_secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
     let mut context = digest::Context::new(&digest::SHA256);
     context.update(purpose);
     context.update(identity.key().secret_der());
@@ -41,28 +41,30 @@ fn secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
 /// Derives the keys for stateless resets and connection IDs from secrets that survive a restart. A
 /// restarted node can then reset its old connections immediately, instead of leaving peers to wait
 /// for the idle timeout.
-pub(crate) fn endpoint(identity: &Identity) -> quinn::EndpointConfig {
-    let reset = secret(identity, b"consensus stateless reset 1");
-    let reset = hmac::Key::new(hmac::HMAC_SHA256, reset.as_ref());
-    let mut ids = [0; 8];
-    ids.copy_from_slice(&secret(identity, b"consensus connection id 1").as_ref()[..8]);
-    let ids = u64::from_le_bytes(ids);
-    let mut config = quinn::EndpointConfig::new(Arc::new(reset));
+pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
+    let reset_key = derive_secret(identity, b"consensus stateless reset 1");
+    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref());
+    let mut connection_id_key = [0; 8];
+    connection_id_key
+        .copy_from_slice(&derive_secret(identity, b"consensus connection id 1").as_ref()[..8]);
+    let connection_id_key = u64::from_le_bytes(connection_id_key);
+    let mut config = quinn::EndpointConfig::new(Arc::new(reset_key));
     // After a restart every client has a stale connection, and the default would reset only fifty
     // per second. A reset is shorter than the packet that triggers it, so it cannot amplify traffic
     // or loop.
     config.rng_seed(crate::random::bytes().ok());
     config.min_reset_interval(Duration::ZERO);
     // Fails only for sizes below 1200.
-    let _ = config.max_udp_payload_size(DATAGRAM_MAX);
-    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
+    let _ = config.max_udp_payload_size(DATAGRAM_BYTES_MAX);
+    config
+        .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(connection_id_key)));
     #[cfg(feature = "simulation")]
-    crate::simulation::handshake::seed_endpoint(&mut config, ids);
+    crate::simulation::handshake::seed_endpoint(&mut config, connection_id_key);
     config
 }
 
 /// At least three keep-alives per idle timeout, or packet loss would close idle connections.
-fn keep_alive(limits: &Limits) -> Duration {
+fn keep_alive_interval(limits: &Limits) -> Duration {
     let configured = deadline::bounded(limits.keep_alive);
     // QUIC counts in milliseconds, and zero disables the timeout.
     match limits.idle_timeout.as_millis() {
@@ -71,15 +73,15 @@ fn keep_alive(limits: &Limits) -> Duration {
     }
 }
 
-fn transport(limits: &Limits) -> Arc<TransportConfig> {
+fn transport_config(limits: &Limits) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     let mut congestion = CubicConfig::default();
-    congestion.initial_window(INITIAL_WINDOW);
+    congestion.initial_window(INITIAL_WINDOW_BYTES);
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(DATAGRAM_MAX);
+    discovery.upper_bound(DATAGRAM_BYTES_MAX);
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements
-        .ack_eliciting_threshold(VarInt::from_u32(PACKETS_UNACKNOWLEDGED))
+        .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
         .max_ack_delay(Some(MAX_ACK_DELAY));
     config
         .mtu_discovery_config(Some(discovery))
@@ -91,7 +93,7 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
         .stream_receive_window(VarInt::from_u32(limits.stream_receive_window))
         .send_window(limits.send_window)
         .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
-        .keep_alive_interval(Some(keep_alive(limits)))
+        .keep_alive_interval(Some(keep_alive_interval(limits)))
         .initial_rtt(limits.initial_rtt)
         .congestion_controller_factory(Arc::new(congestion))
         .datagram_receive_buffer_size(None)
@@ -100,13 +102,13 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
 }
 
 /// The configuration for accepting connections.
-pub(crate) fn server(
+pub(crate) fn server_config(
     identity: &Identity,
     limits: &Limits,
 ) -> Result<quinn::ServerConfig, NetError> {
-    let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server(identity)?));
+    let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server_config(identity)?));
     config
-        .transport_config(transport(limits))
+        .transport_config(transport_config(limits))
         .time_source(Arc::new(tls::WallClock))
         .max_incoming(limits.handshakes)
         .incoming_buffer_size(64 << 10)
@@ -117,13 +119,13 @@ pub(crate) fn server(
 }
 
 /// The configuration for dialing.
-pub(crate) fn client(
+pub(crate) fn client_config(
     identity: &Identity,
     alpn: &[u8],
     limits: &Limits,
 ) -> Result<quinn::ClientConfig, NetError> {
-    let mut config = quinn::ClientConfig::new(Arc::new(tls::client(identity, alpn)?));
-    config.transport_config(transport(limits));
+    let mut config = quinn::ClientConfig::new(Arc::new(tls::client_config(identity, alpn)?));
+    config.transport_config(transport_config(limits));
     #[cfg(feature = "simulation")]
     crate::simulation::handshake::seed_client(&mut config);
     Ok(config)
@@ -138,16 +140,19 @@ mod tests {
     use std::{net::SocketAddr, time::Instant};
 
     #[test]
-    fn a_silent_connection_is_kept_alive_before_it_is_lost() {
+    fn keep_alives_are_sent_well_within_the_idle_timeout() {
         let effective_interval = |idle_timeout, keep_alive_every| {
-            keep_alive(&Limits {
+            keep_alive_interval(&Limits {
                 idle_timeout,
                 keep_alive: keep_alive_every,
                 ..Limits::default()
             })
         };
         let [second, long] = [1, 10].map(Duration::from_secs);
-        assert_eq!(keep_alive(&Limits::default()), Limits::default().keep_alive);
+        assert_eq!(
+            keep_alive_interval(&Limits::default()),
+            Limits::default().keep_alive
+        );
         assert_eq!(effective_interval(second, long), second / 3);
         assert_eq!(effective_interval(long, second), second);
         assert_eq!(
@@ -162,12 +167,12 @@ mod tests {
     fn every_client_of_an_earlier_incarnation_receives_a_reset() {
         let authority = ClusterCa::generate(ClusterId(7)).unwrap();
         let identity = authority.issue(Role::Node(NodeId(1))).unwrap();
-        let config = Arc::new(endpoint(&identity));
-        let server = Arc::new(server(&identity, &Limits::default()).unwrap());
+        let config = Arc::new(endpoint_config(&identity));
+        let server = Arc::new(server_config(&identity, &Limits::default()).unwrap());
         let mut node = quinn_proto::Endpoint::new(config, Some(server), true, None);
         // Generate connection IDs as the previous incarnation did.
         let mut ids = [0; 8];
-        ids.copy_from_slice(&secret(&identity, b"consensus connection id 1").as_ref()[..8]);
+        ids.copy_from_slice(&derive_secret(&identity, b"consensus connection id 1").as_ref()[..8]);
         let mut ids = HashedConnectionIdGenerator::from_key(u64::from_le_bytes(ids));
         let (now, mut resets) = (Instant::now(), 0);
         for port in 1..=4000 {

@@ -12,22 +12,22 @@ const HEAD_START: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// The errors of all attempts, if none succeeds.
-pub(crate) async fn first<W, T, E, F: Future<Output = Result<T, E>>>(
+pub(crate) async fn first_success<W, T, E, F: Future<Output = Result<T, E>>>(
     candidates: Vec<W>,
     attempt: impl Fn(W) -> F,
 ) -> Result<T, Vec<E>> {
     let mut remaining = candidates.into_iter();
-    let (mut in_flight, mut failed) = (FuturesUnordered::new(), Vec::new());
+    let (mut in_flight, mut errors) = (FuturesUnordered::new(), Vec::new());
     loop {
         in_flight.extend(remaining.next().map(&attempt));
         tokio::select! {
             biased;
             Some(ended) = in_flight.next() => match ended {
                 Ok(won) => return Ok(won),
-                Err(error) => failed.push(error),
+                Err(error) => errors.push(error),
             },
             () = sleep(HEAD_START), if remaining.len() > 0 => {}
-            else => return Err(failed),
+            else => return Err(errors),
         }
     }
 }
@@ -40,7 +40,7 @@ mod tests {
     #[tokio::test]
     async fn first_response_wins_and_a_silent_address_delays_no_other() {
         let attempted = RefCell::new(Vec::new());
-        let won = first(vec![1, 2, 3, 4], async |candidate| {
+        let winner = first_success(vec![1, 2, 3, 4], async |candidate| {
             attempted.borrow_mut().push(candidate);
             match candidate {
                 1 => pending().await,
@@ -48,15 +48,15 @@ mod tests {
                 candidate => Ok(candidate),
             }
         });
-        assert_eq!(won.await, Ok(3));
+        assert_eq!(winner.await, Ok(3));
         assert_eq!(*attempted.borrow(), [1, 2, 3]);
     }
 
     #[tokio::test]
     async fn every_error_is_reported_if_all_attempts_fail() {
-        let failed = first(vec![1, 2], async |candidate| Err::<(), _>(candidate));
+        let failed = first_success(vec![1, 2], async |candidate| Err::<(), _>(candidate));
         assert_eq!(failed.await, Err(vec![1, 2]));
-        let failed = first(Vec::<()>::new(), async |_| Err::<(), _>(()));
+        let failed = first_success(Vec::<()>::new(), async |_| Err::<(), _>(()));
         assert_eq!(failed.await, Err(vec![]));
     }
 }

@@ -47,23 +47,23 @@ impl Resolver for SystemResolver {
 }
 
 /// Caches the latest addresses of each host name.
-pub(crate) struct HostNames {
+pub(crate) struct HostNameCache {
     resolver: RwLock<Arc<dyn Resolver>>,
-    names: Mutex<SortedMap<HostAddress, Name>>,
+    names: Mutex<SortedMap<HostAddress, CacheEntry>>,
 }
 
 /// The cache entry of one name.
 #[derive(Default)]
-struct Name {
+struct CacheEntry {
     /// Kept if a later lookup fails: stale addresses are better than none.
     addresses: Vec<SocketAddr>,
     /// Set while a lookup is in flight. The channel closes when it completes.
     in_flight: Option<watch::Receiver<()>>,
     /// The error of the last lookup, if it failed. The failure has been logged.
-    failed: Option<String>,
+    last_error: Option<String>,
 }
 
-impl Name {
+impl CacheEntry {
     /// The lookup in flight, if any. Ignores the closed channel that a panicked resolver leaves
     /// behind.
     fn lookup_in_flight(&self) -> Option<&watch::Receiver<()>> {
@@ -72,13 +72,13 @@ impl Name {
     }
 }
 
-impl fmt::Debug for HostNames {
+impl fmt::Debug for HostNameCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.names().keys()).finish()
     }
 }
 
-impl Default for HostNames {
+impl Default for HostNameCache {
     fn default() -> Self {
         Self {
             resolver: RwLock::new(Arc::new(SystemResolver)),
@@ -87,51 +87,51 @@ impl Default for HostNames {
     }
 }
 
-impl HostNames {
+impl HostNameCache {
     pub(crate) fn set_resolver(&self, resolver: Arc<dyn Resolver>) {
         let slot = &self.resolver;
         *slot.write().unwrap_or_else(PoisonError::into_inner) = resolver;
     }
 
-    fn names(&self) -> MutexGuard<'_, SortedMap<HostAddress, Name>> {
+    fn names(&self) -> MutexGuard<'_, SortedMap<HostAddress, CacheEntry>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The cached socket addresses of `hosts`, in order and without duplicates.
     pub(crate) fn cached_addresses(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
         let names = self.names();
-        let mut all = Vec::new();
+        let mut addresses = Vec::new();
         for host in hosts {
             let resolved = names.get(host).map(|name| &name.addresses[..]);
             let resolved = resolved.unwrap_or_default();
             for address in host.socket().iter().chain(resolved) {
-                if !all.contains(address) {
-                    all.push(*address);
+                if !addresses.contains(address) {
+                    addresses.push(*address);
                 }
             }
         }
-        all
+        addresses
     }
 
     /// Like `cached_addresses`, but first resolves every name again.
     pub(crate) async fn resolve(self: &Arc<Self>, hosts: &[HostAddress]) -> Vec<SocketAddr> {
-        let look_ups: Vec<_> = hosts
+        let lookups: Vec<_> = hosts
             .iter()
             .filter(|host| host.name().is_some())
             .map(|host| self.start_lookup(host))
             .collect();
-        if !look_ups.is_empty() {
-            let wait = match self.cached_addresses(hosts).is_empty() {
+        if !lookups.is_empty() {
+            let max_wait = match self.cached_addresses(hosts).is_empty() {
                 true => LOOKUP_TIMEOUT,
                 false => REFRESH_TIMEOUT,
             };
-            let all = async {
-                for mut in_flight in look_ups {
+            let all_lookups_done = async {
+                for mut in_flight in lookups {
                     // An error means that the lookup has completed.
                     while in_flight.changed().await.is_ok() {}
                 }
             };
-            let _ = timeout(wait, all).await;
+            let _ = timeout(max_wait, all_lookups_done).await;
         }
         self.cached_addresses(hosts)
     }
@@ -140,30 +140,30 @@ impl HostNames {
     ///
     /// # Errors
     /// A message, if no address is found.
-    pub(crate) async fn find(
+    pub(crate) async fn resolve_for_client(
         self: &Arc<Self>,
         hosts: &[HostAddress],
     ) -> Result<Vec<SocketAddr>, String> {
-        let until = Instant::now() + FIRST_LOOKUP_TIMEOUT;
+        let deadline = Instant::now() + FIRST_LOOKUP_TIMEOUT;
         loop {
             let resolved = self.resolve(hosts).await;
             if !resolved.is_empty() {
                 return Ok(resolved);
             }
-            let (are_lookups_done, reason) = self.unresolved(hosts);
-            if are_lookups_done || Instant::now() >= until {
+            let (are_lookups_done, reason) = self.describe_unresolved(hosts);
+            if are_lookups_done || Instant::now() >= deadline {
                 return Err(reason);
             }
         }
     }
 
     /// Returns whether all lookups of `hosts` have completed, and why there is no address.
-    fn unresolved(&self, hosts: &[HostAddress]) -> (bool, String) {
+    fn describe_unresolved(&self, hosts: &[HostAddress]) -> (bool, String) {
         let names = self.names();
         let mut are_lookups_done = true;
         let reason = hosts.iter().filter_map(|host| {
             let (text, name) = (host.name()?, names.get(host)?);
-            let reason = match (name.lookup_in_flight(), &name.failed) {
+            let reason = match (name.lookup_in_flight(), &name.last_error) {
                 (Some(_), _) => {
                     are_lookups_done = false;
                     "the name server has not answered yet"
@@ -189,16 +189,16 @@ impl HostNames {
         name.in_flight = Some(in_flight.clone());
         drop(names);
         let resolver = Arc::clone(&self.resolver.read().unwrap_or_else(PoisonError::into_inner));
-        let (all, host) = (Arc::clone(self), host.clone());
+        let (cache, host) = (Arc::clone(self), host.clone());
         tokio::spawn(async move {
             let resolved = match host.name() {
                 Some(name) => resolver.resolve(name, host.port()).await,
                 None => Ok(Vec::new()),
             };
-            let mut names = all.names();
+            let mut names = cache.names();
             let name = names.entry(host.clone()).or_default();
             name.in_flight = None;
-            let failed = match resolved {
+            let last_error = match resolved {
                 Ok(resolved) if !resolved.is_empty() => {
                     name.addresses = resolved;
                     None
@@ -206,10 +206,10 @@ impl HostNames {
                 Ok(_) => Some("it has no address".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
-            if let Some(reason) = failed.as_ref().filter(|_| name.failed.is_none()) {
+            if let Some(reason) = last_error.as_ref().filter(|_| name.last_error.is_none()) {
                 tracing::warn!(%host, "the host name cannot be resolved: {reason}");
             }
-            name.failed = failed;
+            name.last_error = last_error;
             drop(names);
             drop(done_tx);
         });
@@ -232,49 +232,68 @@ mod tests {
         }
     }
 
-    fn at(port: u16) -> SocketAddr {
+    fn loopback_address(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()
     }
 
     #[tokio::test]
     async fn a_name_is_resolved_again_and_keeps_its_addresses_when_that_fails() {
-        let (names, resolver) = (Arc::<HostNames>::default(), FixedResolver::default());
+        let (names, resolver) = (Arc::<HostNameCache>::default(), FixedResolver::default());
         names.set_resolver(Arc::new(resolver.clone()));
-        let hosts = ["a:7".parse().unwrap(), at(9).try_into().unwrap()];
-        assert_eq!(names.resolve(&hosts).await, [at(9)]);
-        *resolver.0.lock().unwrap() = Some(vec![at(1), at(2)]);
-        assert_eq!(names.resolve(&hosts).await, [at(1), at(2), at(9)]);
-        *resolver.0.lock().unwrap() = Some(vec![at(3)]);
-        assert_eq!(names.resolve(&hosts).await, [at(3), at(9)]);
+        let hosts = [
+            "a:7".parse().unwrap(),
+            loopback_address(9).try_into().unwrap(),
+        ];
+        assert_eq!(names.resolve(&hosts).await, [loopback_address(9)]);
+        *resolver.0.lock().unwrap() = Some(vec![loopback_address(1), loopback_address(2)]);
+        assert_eq!(
+            names.resolve(&hosts).await,
+            [
+                loopback_address(1),
+                loopback_address(2),
+                loopback_address(9)
+            ]
+        );
+        *resolver.0.lock().unwrap() = Some(vec![loopback_address(3)]);
+        assert_eq!(
+            names.resolve(&hosts).await,
+            [loopback_address(3), loopback_address(9)]
+        );
         *resolver.0.lock().unwrap() = None;
-        assert_eq!(names.resolve(&hosts).await, [at(3), at(9)]);
+        assert_eq!(
+            names.resolve(&hosts).await,
+            [loopback_address(3), loopback_address(9)]
+        );
     }
 
     /// Panics on the first lookup.
     #[derive(Default)]
-    struct Faulty(std::sync::atomic::AtomicBool);
+    struct PanickingResolver(std::sync::atomic::AtomicBool);
 
-    impl Resolver for Faulty {
+    impl Resolver for PanickingResolver {
         fn resolve<'a>(&'a self, _: &'a str, _: u16) -> LookUp<'a> {
             let was_queried = self.0.swap(true, std::sync::atomic::Ordering::SeqCst);
             assert!(was_queried, "a fault of the program's resolver");
-            Box::pin(async { Ok(vec![at(1)]) })
+            Box::pin(async { Ok(vec![loopback_address(1)]) })
         }
     }
 
     #[tokio::test]
     async fn a_name_is_looked_up_again_after_its_resolver_has_panicked() {
-        let names = Arc::<HostNames>::default();
-        names.set_resolver(Arc::new(Faulty::default()));
+        let names = Arc::<HostNameCache>::default();
+        names.set_resolver(Arc::new(PanickingResolver::default()));
         let hosts = ["a:7".parse().unwrap()];
-        let failed = names.find(&hosts).await.unwrap_err();
-        assert!(failed.contains("panicked"), "{failed}");
-        assert_eq!(names.find(&hosts).await, Ok(vec![at(1)]));
+        let last_error = names.resolve_for_client(&hosts).await.unwrap_err();
+        assert!(last_error.contains("panicked"), "{last_error}");
+        assert_eq!(
+            names.resolve_for_client(&hosts).await,
+            Ok(vec![loopback_address(1)])
+        );
     }
 
     #[tokio::test]
     async fn the_systems_hosts_file_is_read() {
-        let names = Arc::<HostNames>::default();
+        let names = Arc::<HostNameCache>::default();
         let resolved = names.resolve(&["localhost:7".parse().unwrap()]).await;
         assert!(!resolved.is_empty() && resolved.iter().all(|one| one.ip().is_loopback()));
     }

@@ -1,7 +1,7 @@
 //! A bounded, coalescing send queue for one stream. Callers write directly to the stream unless it
 //! is blocked.
 
-use crate::transport::frame::PREFIX;
+use crate::transport::frame::PREFIX_BYTES;
 use bytes::{Buf, Bytes};
 use consensus_core::wire::Splices;
 use quinn::{SendStream, VarInt};
@@ -14,7 +14,7 @@ use std::{
 use tokio::sync::Notify;
 
 /// Maximum bytes that a queue preallocates for future frames.
-const RESERVED: usize = 256 << 10;
+const PREALLOCATED_BYTES_MAX: usize = 256 << 10;
 
 /// Frames queued for a stream, which may be replaced at any time.
 ///
@@ -23,7 +23,7 @@ const RESERVED: usize = 256 << 10;
 #[derive(Debug)]
 pub(crate) struct SendQueue {
     state: Mutex<State>,
-    blocked: Notify,
+    drain_wakeup: Notify,
 }
 
 #[derive(Debug)]
@@ -31,14 +31,14 @@ struct State {
     stream: Option<SendStream>,
     /// Incremented for each new stream, so that the previous stream's writer exits.
     epoch: u64,
-    waiting: PendingFrames,
+    pending_frames: PendingFrames,
     /// The unwritten remainder of the current batch. Never dropped, because that could truncate a
     /// frame. The stream holds on to these buffers until the peer acknowledges them, which avoids a
     /// copy.
-    writing: Vec<Bytes>,
+    current_batch: Vec<Bytes>,
     /// While set, only the drain task polls the stream.
     is_blocked: bool,
-    limit: usize,
+    bytes_max: usize,
 }
 
 /// Frames that have not been offered to the stream yet.
@@ -48,7 +48,7 @@ struct PendingFrames {
     buffer: Vec<u8>,
     start: usize,
     /// The size of each frame in `buffer`.
-    sizes: VecDeque<usize>,
+    frame_sizes: VecDeque<usize>,
     /// The large payloads, each with its offset in `buffer`. All peers and the log share them.
     payloads: VecDeque<(usize, Bytes)>,
     payload_bytes: usize,
@@ -70,31 +70,31 @@ impl PendingFrames {
         if self.buffer.capacity() == 0 {
             self.buffer.reserve_exact(self.last_batch_bytes);
         }
-        let (begin, mut splices) = (self.buffer.len(), Splices::default());
+        let (frame_start, mut splices) = (self.buffer.len(), Splices::default());
         // The length is known only after encoding, so reserve the prefix and fill it in below.
-        self.buffer.extend_from_slice(&[0; PREFIX]);
+        self.buffer.extend_from_slice(&[0; PREFIX_BYTES]);
         encode(&mut self.buffer, &mut splices);
-        let size = self.buffer.len() - begin;
-        let length = size - PREFIX + splices.bytes();
+        let size = self.buffer.len() - frame_start;
+        let length = size - PREFIX_BYTES + splices.bytes();
         let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= max_bytes) else {
-            self.buffer.truncate(begin);
+            self.buffer.truncate(frame_start);
             return Err(length);
         };
-        self.buffer[begin..begin + PREFIX].copy_from_slice(&prefix.to_le_bytes());
-        self.sizes.push_back(size);
+        self.buffer[frame_start..frame_start + PREFIX_BYTES].copy_from_slice(&prefix.to_le_bytes());
+        self.frame_sizes.push_back(size);
         if splices.bytes() > 0 {
             self.payload_bytes += splices.bytes();
             self.payloads.extend(splices.into_payloads());
         }
-        Ok(PREFIX + length)
+        Ok(PREFIX_BYTES + length)
     }
 
-    /// Drops the oldest frames until the rest fit into `limit`, but never the newest. Returns how
+    /// Drops the oldest frames until the rest fit into `bytes_max`, but never the newest. Returns how
     /// many were dropped.
-    fn trim(&mut self, limit: usize) -> usize {
+    fn trim(&mut self, bytes_max: usize) -> usize {
         let mut dropped = 0;
-        while self.bytes() > limit && self.sizes.len() > 1 {
-            self.start += self.sizes.pop_front().unwrap_or(0);
+        while self.bytes() > bytes_max && self.frame_sizes.len() > 1 {
+            self.start += self.frame_sizes.pop_front().unwrap_or(0);
             // A payload follows its frame's prefix, so one at `start` ends the dropped frame.
             let start = self.start;
             while let Some((_, payload)) =
@@ -104,8 +104,8 @@ impl PendingFrames {
             }
             dropped += 1;
         }
-        // Compact only after `limit` bytes were dropped, so that the cost of the move is amortized.
-        if self.start > limit {
+        // Compact only after `bytes_max` bytes were dropped, so that the cost of the move is amortized.
+        if self.start > bytes_max {
             let start = std::mem::take(&mut self.start);
             self.buffer.drain(..start);
             self.payloads
@@ -119,12 +119,13 @@ impl PendingFrames {
     fn take(&mut self, chunks: &mut Vec<Bytes>) {
         let mut buffer = Bytes::from(std::mem::take(&mut self.buffer));
         buffer.advance(self.start);
-        self.last_batch_bytes = buffer.len().min(RESERVED);
+        self.last_batch_bytes = buffer.len().min(PREALLOCATED_BYTES_MAX);
         // Interleave slices of the buffer with the shared payloads, in stream order, without
         // copying.
         for (offset, payload) in self.payloads.drain(..) {
-            let before = buffer.split_to(offset - std::mem::replace(&mut self.start, offset));
-            chunks.extend([before, payload]);
+            let preceding_bytes =
+                buffer.split_to(offset - std::mem::replace(&mut self.start, offset));
+            chunks.extend([preceding_bytes, payload]);
         }
         chunks.push(buffer);
         self.clear();
@@ -132,7 +133,7 @@ impl PendingFrames {
 
     fn clear(&mut self) {
         self.buffer.clear();
-        self.sizes.clear();
+        self.frame_sizes.clear();
         self.payloads.clear();
         (self.start, self.payload_bytes) = (0, 0);
     }
@@ -153,12 +154,12 @@ pub(crate) enum PushResult {
 /// The remainder of a batch that was partly written to a replaced stream. If the stream ended
 /// without it, the peer would treat the truncated frame as malformed.
 #[derive(Debug)]
-pub(crate) struct LastFrames {
+pub(crate) struct UnfinishedBatch {
     stream: SendStream,
     rest: Vec<Bytes>,
 }
 
-impl LastFrames {
+impl UnfinishedBatch {
     /// Writes the remainder, unless the connection closes first.
     pub(crate) async fn write(self) {
         let Self {
@@ -169,26 +170,26 @@ impl LastFrames {
     }
 }
 
-enum Pump {
+enum WriteProgress {
     Done,
     Blocked,
     Broken,
 }
 
 impl SendQueue {
-    /// Creates a queue that holds at most `limit` bytes of waiting frames, plus as many in the
+    /// Creates a queue that holds at most `bytes_max` bytes of waiting frames, plus as many in the
     /// batch being written.
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             state: Mutex::new(State {
                 stream: None,
                 epoch: 0,
-                waiting: PendingFrames::default(),
-                writing: Vec::new(),
+                pending_frames: PendingFrames::default(),
+                current_batch: Vec::new(),
                 is_blocked: false,
-                limit,
+                bytes_max,
             }),
-            blocked: Notify::new(),
+            drain_wakeup: Notify::new(),
         }
     }
 
@@ -203,32 +204,35 @@ impl SendQueue {
 
     /// Switches to `stream` and returns its epoch. Frames queued for the previous stream are
     /// dropped, except for a partly written batch, which the caller must finish.
-    pub(crate) fn replace(&self, stream: SendStream) -> (u64, Option<LastFrames>) {
+    pub(crate) fn replace(&self, stream: SendStream) -> (u64, Option<UnfinishedBatch>) {
         let mut state = self.lock();
-        let rest = std::mem::take(&mut state.writing);
-        let before = state.stream.replace(stream);
-        let last = before.map(|stream| LastFrames { stream, rest });
+        let rest = std::mem::take(&mut state.current_batch);
+        let previous_stream = state.stream.replace(stream);
+        let unfinished_batch = previous_stream.map(|stream| UnfinishedBatch { stream, rest });
         state.clear();
         state.epoch += 1;
         let epoch = state.epoch;
         drop(state);
         // Wake the previous stream's drain task, so that it sees the new epoch and exits.
-        self.blocked.notify_waiters();
-        (epoch, last.filter(|last| !last.rest.is_empty()))
+        self.drain_wakeup.notify_waiters();
+        (
+            epoch,
+            unfinished_batch.filter(|unfinished_batch| !unfinished_batch.rest.is_empty()),
+        )
     }
 
     /// Detaches the stream of `epoch`, if it is still current.
     pub(crate) fn detach(&self, epoch: u64) {
         let mut state = self.lock();
         if state.epoch == epoch {
-            state.end();
+            state.release_stream();
         }
     }
 
     /// Releases the stream on endpoint shutdown. It would keep its connection, and thus the socket,
     /// alive.
-    pub(crate) fn end(&self) {
-        self.lock().end();
+    pub(crate) fn release_stream(&self) {
+        self.lock().release_stream();
     }
 
     /// Appends a frame that `encode` writes. `max_bytes` is the longest payload allowed.
@@ -241,10 +245,10 @@ impl SendQueue {
         if state.stream.is_none() {
             return PushResult::Closed;
         }
-        let limit = state.limit;
-        match state.waiting.push(max_bytes, encode) {
+        let bytes_max = state.bytes_max;
+        match state.pending_frames.push(max_bytes, encode) {
             Ok(bytes) => {
-                let dropped = state.waiting.trim(limit);
+                let dropped = state.pending_frames.trim(bytes_max);
                 PushResult::Queued { bytes, dropped }
             }
             Err(length) => PushResult::Oversize(length),
@@ -252,15 +256,15 @@ impl SendQueue {
     }
 
     /// Bytes that the stream has not accepted yet.
-    pub(crate) fn unsent(&self) -> usize {
+    pub(crate) fn unsent_bytes(&self) -> usize {
         let state = self.lock();
-        state.waiting.bytes() + state.writing.iter().map(Bytes::len).sum::<usize>()
+        state.pending_frames.bytes() + state.current_batch.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Whether the waiting frames exceed `eighths`/8 of the limit.
-    pub(crate) fn is_above(&self, eighths: usize) -> bool {
+    pub(crate) fn is_fuller_than(&self, eighths: usize) -> bool {
         let state = self.lock();
-        state.waiting.bytes() > state.limit / 8 * eighths
+        state.pending_frames.bytes() > state.bytes_max / 8 * eighths
     }
 
     /// The epoch of the current or most recent stream.
@@ -276,25 +280,25 @@ impl SendQueue {
             return;
         }
         if matches!(
-            state.pump(&mut Context::from_waker(Waker::noop())),
-            Pump::Blocked
+            state.write_pending(&mut Context::from_waker(Waker::noop())),
+            WriteProgress::Blocked
         ) {
             state.is_blocked = true;
             drop(state);
-            self.blocked.notify_one();
+            self.drain_wakeup.notify_one();
         }
     }
 
     /// Leaves the write to the task that runs [`drain`](Self::drain). This batches better than
     /// [`flush`](Self::flush) when there are many concurrent writers.
-    pub(crate) fn flush_together(&self) {
+    pub(crate) fn flush_deferred(&self) {
         let mut state = self.lock();
         if state.is_blocked {
             return;
         }
         state.is_blocked = true;
         drop(state);
-        self.blocked.notify_one();
+        self.drain_wakeup.notify_one();
     }
 
     /// Writes the frames that [`flush`](Self::flush) could not, until the stream of `epoch` is
@@ -302,7 +306,7 @@ impl SendQueue {
     pub(crate) async fn drain(&self, epoch: u64) {
         loop {
             // Subscribe before checking the epoch, or a replacement in between would be missed.
-            let notified = self.blocked.notified();
+            let notified = self.drain_wakeup.notified();
             if self.lock().epoch != epoch {
                 return;
             }
@@ -315,18 +319,18 @@ impl SendQueue {
                 if state.epoch != epoch {
                     return Poll::Ready(false);
                 }
-                match state.pump(context) {
-                    Pump::Blocked => Poll::Pending,
-                    Pump::Done => {
+                match state.write_pending(context) {
+                    WriteProgress::Blocked => Poll::Pending,
+                    WriteProgress::Done => {
                         state.is_blocked = false;
                         Poll::Ready(true)
                     }
-                    Pump::Broken => Poll::Ready(false),
+                    WriteProgress::Broken => Poll::Ready(false),
                 }
             });
             if !is_alive.await {
                 // Pass the wakeup on: it may have been meant for the replacement stream's task.
-                self.blocked.notify_one();
+                self.drain_wakeup.notify_one();
                 return;
             }
         }
@@ -335,9 +339,9 @@ impl SendQueue {
 
 impl State {
     /// Releases the stream of a closing connection.
-    fn end(&mut self) {
+    fn release_stream(&mut self) {
         if let Some(mut stream) = self.stream.take()
-            && !self.writing.is_empty()
+            && !self.current_batch.is_empty()
         {
             // Dropping the stream would finish it mid-frame, and the peer might see that before the
             // connection closes.
@@ -347,33 +351,33 @@ impl State {
     }
 
     fn clear(&mut self) {
-        self.waiting.clear();
-        self.writing.clear();
+        self.pending_frames.clear();
+        self.current_batch.clear();
         self.is_blocked = false;
     }
 
-    fn pump(&mut self, context: &mut Context<'_>) -> Pump {
+    fn write_pending(&mut self, context: &mut Context<'_>) -> WriteProgress {
         let Some(stream) = &mut self.stream else {
-            return Pump::Broken;
+            return WriteProgress::Broken;
         };
         loop {
-            if self.writing.is_empty() {
-                if self.waiting.sizes.is_empty() {
-                    return Pump::Done;
+            if self.current_batch.is_empty() {
+                if self.pending_frames.frame_sizes.is_empty() {
+                    return WriteProgress::Done;
                 }
-                self.waiting.take(&mut self.writing);
+                self.pending_frames.take(&mut self.current_batch);
             }
             // `write_chunks` is cancel safe: if it is pending, nothing was written.
-            let write_result = pin!(stream.write_chunks(&mut self.writing)).poll(context);
+            let write_result = pin!(stream.write_chunks(&mut self.current_batch)).poll(context);
             match write_result {
-                Poll::Ready(Ok(_)) => self.writing.retain(|chunk| !chunk.is_empty()),
+                Poll::Ready(Ok(_)) => self.current_batch.retain(|chunk| !chunk.is_empty()),
                 Poll::Ready(Err(_)) => {
                     // The connection is lost. Its own task detects and reports that.
                     self.clear();
                     self.stream = None;
-                    return Pump::Broken;
+                    return WriteProgress::Broken;
                 }
-                Poll::Pending => return Pump::Blocked,
+                Poll::Pending => return WriteProgress::Blocked,
             }
         }
     }
@@ -388,26 +392,26 @@ mod tests {
 
     #[test]
     fn a_full_queue_drops_whole_frames_together_with_their_shared_payloads() {
-        let sizes = [
+        let frame_sizes = [
             20_000, 9, 30_000, 30_000, 15_000, 15_000, 15_000, 15_000, 20_000,
         ];
         let values = (0..)
-            .zip(sizes)
+            .zip(frame_sizes)
             .map(|(fill, size)| Bytes::from(vec![fill; size]));
         let values: Vec<_> = values.collect();
         for count in 1..=values.len() {
-            let (mut waiting, mut dropped) = (PendingFrames::default(), 0);
+            let (mut pending_frames, mut dropped) = (PendingFrames::default(), 0);
             for value in &values[..count] {
                 let encode = |out: &mut _, splices: &mut _| value.put_spliced(out, splices);
                 assert!(
-                    waiting.push(value.len(), encode).is_err(),
+                    pending_frames.push(value.len(), encode).is_err(),
                     "it has a length"
                 );
-                waiting.push(usize::MAX, encode).unwrap();
-                dropped += waiting.trim(40_000);
+                pending_frames.push(usize::MAX, encode).unwrap();
+                dropped += pending_frames.trim(40_000);
             }
-            let (bytes, mut chunks) = (waiting.bytes(), Vec::new());
-            waiting.take(&mut chunks);
+            let (bytes, mut chunks) = (pending_frames.bytes(), Vec::new());
+            pending_frames.take(&mut chunks);
             assert!(bytes <= 40_000 && bytes == chunks.concat().len());
             let mut frames = FrameSplitter::new(u32::MAX);
             frames.add(chunks.concat().into());
@@ -415,15 +419,15 @@ mod tests {
                 let mut frame = Decoder::new(frames.next().unwrap().unwrap());
                 assert_eq!(<Bytes as Field>::take(&mut frame).as_ref(), Ok(value));
             }
-            assert!(frames.next().unwrap().is_none() && !frames.is_inside());
+            assert!(frames.next().unwrap().is_none() && !frames.has_partial_frame());
         }
     }
 
     /// Otherwise nothing would be written to the node until it reconnected.
     #[tokio::test]
-    async fn the_task_of_a_replaced_stream_passes_on_a_wake_up_that_is_not_for_it() {
+    async fn the_task_of_a_replaced_stream_forwards_its_successors_wakeup() {
         let queue = SendQueue::new(1);
-        let woken = async |epoch| {
+        let drain_exits = async |epoch| {
             tokio::select! {
                 biased;
                 () = queue.drain(epoch) => true,
@@ -434,11 +438,11 @@ mod tests {
             // Simulates another thread filling the new stream between the two steps of `replace`.
             yield_now().await;
             queue.lock().epoch = 1;
-            queue.blocked.notify_one();
+            queue.drain_wakeup.notify_one();
         };
-        let (has_ended, ()) = tokio::join!(woken(0), replaced);
+        let (has_ended, ()) = tokio::join!(drain_exits(0), replaced);
         assert!(has_ended);
         // Without a stream, the task exits as soon as it is woken.
-        assert!(woken(1).await);
+        assert!(drain_exits(1).await);
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::pki::identity::Role;
 use crate::transport::call::{ClientRequest, ClientResponse, WHOLE_HOST};
-use crate::transport::frame::Frames;
+use crate::transport::frame::FrameReader;
 use crate::transport::group_view::GroupView;
-use crate::transport::handshake::{CloseReason, Established};
+use crate::transport::handshake::{CloseReason, EstablishedConnection};
 use crate::transport::open_calls::OpenCalls;
 use crate::transport::responses::ResponseWriter;
 use crate::transport::shared::Shared;
@@ -74,7 +74,7 @@ pub trait Gateway: Send + Sync + 'static {
 
 const NO_BACKUPS: &str = "this node keeps nothing that could be backed up";
 
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A type-erased gateway.
 pub(crate) trait Serve: Send + Sync + 'static {
@@ -83,8 +83,8 @@ pub(crate) trait Serve: Send + Sync + 'static {
         self: Arc<Self>,
         shared: Arc<Shared>,
         connection: quinn::Connection,
-        established: Established,
-    ) -> Boxed<'static, Option<CloseReason>>;
+        established: EstablishedConnection,
+    ) -> BoxedFuture<'static, Option<CloseReason>>;
 
     /// Starts one request that is addressed to this service's group.
     fn start_request(
@@ -99,11 +99,11 @@ pub(crate) trait Serve: Send + Sync + 'static {
 }
 
 /// Returns the node's status for an operator.
-pub(crate) type Inspect = Box<dyn Fn() -> String + Send + Sync>;
+pub(crate) type StatusFn = Box<dyn Fn() -> String + Send + Sync>;
 
 pub(crate) struct Service<G> {
     gateway: G,
-    inspect: Inspect,
+    inspect: StatusFn,
     /// Whether this is a multi-group node. Requests without a group then go to group 0, if it runs
     /// here.
     is_host: bool,
@@ -111,7 +111,7 @@ pub(crate) struct Service<G> {
 }
 
 impl<G> Service<G> {
-    pub(crate) const fn new(gateway: G, inspect: Inspect) -> Self {
+    pub(crate) const fn new(gateway: G, inspect: StatusFn) -> Self {
         Self {
             gateway,
             inspect,
@@ -121,7 +121,7 @@ impl<G> Service<G> {
     }
 
     /// The service of one group on a multi-group node. `watch` observes its replica.
-    pub(crate) const fn of_group(gateway: G, inspect: Inspect, watch: Watch) -> Self {
+    pub(crate) const fn of_group(gateway: G, inspect: StatusFn, watch: Watch) -> Self {
         Self {
             gateway,
             inspect,
@@ -131,10 +131,10 @@ impl<G> Service<G> {
     }
 }
 
-impl Service<NoGroup> {
-    pub(crate) const fn of_groups(inspect: Inspect) -> Self {
+impl Service<NoReplicaGateway> {
+    pub(crate) const fn for_host(inspect: StatusFn) -> Self {
         Self {
-            gateway: NoGroup,
+            gateway: NoReplicaGateway,
             inspect,
             is_host: true,
             watch: None,
@@ -143,9 +143,9 @@ impl Service<NoGroup> {
 }
 
 /// The gateway for a group without a local replica. Sends clients on to other nodes.
-pub(crate) struct NoGroup;
+pub(crate) struct NoReplicaGateway;
 
-impl Gateway for NoGroup {
+impl Gateway for NoReplicaGateway {
     async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
         Answer::Refused(Refusal::NotLeader(None))
     }
@@ -160,24 +160,24 @@ impl<G: Gateway> Serve for Service<G> {
         self: Arc<Self>,
         shared: Arc<Shared>,
         connection: quinn::Connection,
-        established: Established,
-    ) -> Boxed<'static, Option<CloseReason>> {
+        established: EstablishedConnection,
+    ) -> BoxedFuture<'static, Option<CloseReason>> {
         Box::pin(async move {
-            let remaining = established
+            let remaining_validity = established
                 .name
                 .not_after
                 .duration_since(platform::wall_clock());
-            let remaining = remaining.unwrap_or_default();
+            let remaining_validity = remaining_validity.unwrap_or_default();
             let max_age = shared.limits.connection_age.saturating_mul(2);
             tokio::select! {
                 biased;
                 // Check for revocation before serving any request.
-                close_reason = shared.revoked(&connection) => Some(close_reason),
+                close_reason = shared.wait_until_revoked(&connection) => Some(close_reason),
                 close_reason = serve(&*self, &shared, established) => close_reason,
                 // Hard age limit, for a connection that is never idle or has a call that never
                 // finishes.
                 () = sleep(max_age) => None,
-                () = sleep(remaining) => {
+                () = sleep(remaining_validity) => {
                     let why = "the certificate has expired";
                     Some(CloseReason::new(Counter::CertificateExpired, why))
                 }
@@ -192,11 +192,11 @@ impl<G: Gateway> Serve for Service<G> {
         role: Role,
         request: ClientRequest,
     ) -> Dispatch {
-        match begin(&*self, shared, role, request) {
+        match dispatch_request(&*self, shared, role, request) {
             Dispatch::Pending(id, pending) => {
                 let pending_response =
                     async move { handle_request(&self.gateway, id, pending).await };
-                Dispatch::Pending(id, Pending::Elsewhere(Box::pin(pending_response)))
+                Dispatch::Pending(id, Pending::Routed(Box::pin(pending_response)))
             }
             completed @ Dispatch::Completed(_) => completed,
         }
@@ -212,9 +212,9 @@ impl<G: Gateway> Serve for Service<G> {
 async fn serve<G: Gateway>(
     service: &Service<G>,
     shared: &Shared,
-    established: Established,
+    established: EstablishedConnection,
 ) -> Option<CloseReason> {
-    let Established {
+    let EstablishedConnection {
         name,
         hello,
         version,
@@ -230,17 +230,17 @@ async fn serve<G: Gateway>(
     let view_update = next_view(view, supports_views);
     tokio::pin!(view_update);
     // The groups that this client has addressed, and a leader watch for each.
-    let (mut watched_groups, mut leaders) = (BTreeSet::new(), FuturesUnordered::new());
+    let (mut watched_groups, mut leader_changes) = (BTreeSet::new(), FuturesUnordered::new());
     let mut calls = FuturesUnordered::new();
-    let mut open = OpenCalls::default();
+    let mut open_calls = OpenCalls::default();
     let mut closing = shared.closing.subscribe();
     let mut is_reading = true;
     // Clients reconnect at `connection_age`, unless they are configured with a longer one. Close
     // such a connection only while no call is in flight, because the client could not tell whether
     // an interrupted call was executed.
     let age = shared.limits.connection_age;
-    let too_old = sleep(age.saturating_add(age / 4));
-    tokio::pin!(too_old);
+    let age_timer = sleep(age.saturating_add(age / 4));
+    tokio::pin!(age_timer);
     // Requests read but not yet started: one read may yield more than the call limit allows.
     let mut requests = Vec::new().into_iter();
     let mut has_responded = false;
@@ -252,7 +252,7 @@ async fn serve<G: Gateway>(
                 yield_now().await;
             }
             while let Some(Some((group, response))) = calls.next().now_or_never() {
-                open.end(group);
+                open_calls.end(group);
                 responses.add(&response);
             }
         }
@@ -269,19 +269,22 @@ async fn serve<G: Gateway>(
                 && let Some(watch) = shared.service_of(group).and_then(|service| service.watch())
             {
                 watched_groups.insert(group);
-                leaders.push(next_leader(group, watch.led(), None));
+                leader_changes.push(next_leader(group, watch.led(), None));
             }
             // Per-group accounting is needed only on a multi-group node.
             let group = service.is_host.then(|| group.unwrap_or_default());
             let free_slots = shared.limits.calls - calls.len();
-            match begin(service, shared, name.role, request) {
+            match dispatch_request(service, shared, name.role, request) {
                 Dispatch::Pending(id, _)
-                    if !open.has_room(group, free_slots) && shared.has_groups() =>
+                    if !open_calls.may_begin(group, free_slots) && shared.has_multiple_groups() =>
                 {
-                    responses.add(&ClientResponse::to(id, Answer::Refused(Refusal::Busy)));
+                    responses.add(&ClientResponse::from_answer(
+                        id,
+                        Answer::Refused(Refusal::Busy),
+                    ));
                 }
                 Dispatch::Pending(id, pending) => {
-                    open.begin(group);
+                    open_calls.begin(group);
                     let pending_response = handle_request(&service.gateway, id, pending);
                     calls.push(async move { (group, pending_response.await) });
                 }
@@ -300,11 +303,11 @@ async fn serve<G: Gateway>(
             // deadline.
             frames.pause();
         }
-        let is_between_calls = is_idle && !frames.is_inside();
+        let is_between_calls = is_idle && !frames.has_partial_frame();
         tokio::select! {
             biased;
             Some((group, response)) = calls.next(), if !calls.is_empty() => {
-                open.end(group);
+                open_calls.end(group);
                 responses.add(&response);
                 has_responded = true;
             }
@@ -313,7 +316,7 @@ async fn serve<G: Gateway>(
                     return None;
                 }
             }
-            asked = read(&mut frames), if is_reading && has_room => match asked {
+            asked = read_requests(&mut frames), if is_reading && has_room => match asked {
                 Ok(Some(read)) => requests = read.into_iter(),
                 Ok(None) => is_reading = false,
                 Err(close_reason) => return Some(close_reason).filter(|r| r.counter != Counter::PeersLost),
@@ -322,10 +325,10 @@ async fn serve<G: Gateway>(
                 responses.add(&ClientResponse::Group { view });
                 view_update.set(next_view(later, supports_views));
             }
-            Some((group, next, led)) = leaders.next(), if is_reading && has_room => match next {
+            Some((group, next, led)) = leader_changes.next(), if is_reading && has_room => match next {
                 Some((epoch, leader)) => {
                     responses.add(&ClientResponse::Leads { group, epoch, leader });
-                    leaders.push(next_leader(group, led, next));
+                    leader_changes.push(next_leader(group, led, next));
                 }
                 // The replica has stopped. If another starts, the client's next request renews the
                 // watch.
@@ -336,7 +339,7 @@ async fn serve<G: Gateway>(
             _ = closing.wait_for(|closing| *closing), if is_reading => is_reading = false,
             // Must be the last branch: bytes that have arrived are read first, and may start a
             // request.
-            () = &mut too_old, if is_reading && is_between_calls => is_reading = frames.is_inside(),
+            () = &mut age_timer, if is_reading && is_between_calls => is_reading = frames.has_partial_frame(),
         }
     }
 }
@@ -344,20 +347,20 @@ async fn serve<G: Gateway>(
 /// A watch on a group's epoch and leader.
 type LeaderWatch = watch::Receiver<(Epoch, Option<NodeId>)>;
 
-/// Waits until the group's epoch or leader differs from `before`. Yields `None` if its replica has
+/// Waits until the group's epoch or leader differs from `previous_leader`. Yields `None` if its replica has
 /// stopped.
 async fn next_leader(
     group: GroupId,
     mut leadership: LeaderWatch,
-    before: Option<(Epoch, NodeId)>,
+    previous_leader: Option<(Epoch, NodeId)>,
 ) -> (GroupId, Option<(Epoch, NodeId)>, LeaderWatch) {
     let known_leader =
         |(epoch, leader): (Epoch, Option<NodeId>)| leader.map(|leader| (epoch, leader));
-    let is_next = |leadership: &_| {
-        known_leader(*leadership).is_some_and(|leadership| Some(leadership) != before)
+    let is_new_leader = |leadership: &_| {
+        known_leader(*leadership).is_some_and(|leadership| Some(leadership) != previous_leader)
     };
     let next = leadership
-        .wait_for(is_next)
+        .wait_for(is_new_leader)
         .await
         .map(|leadership| *leadership);
     (group, next.ok().and_then(known_leader), leadership)
@@ -373,9 +376,9 @@ async fn next_view(
         if !supports_views || view.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
-        let now = view.borrow_and_update().clone();
-        if let Some(now) = now {
-            return (now, view);
+        let current_view = view.borrow_and_update().clone();
+        if let Some(current_view) = current_view {
+            return (current_view, view);
         }
     }
 }
@@ -386,7 +389,7 @@ pub(crate) enum Dispatch {
     Pending(u64, Pending),
 }
 
-fn begin<G: Gateway>(
+fn dispatch_request<G: Gateway>(
     service: &Service<G>,
     shared: &Shared,
     role: Role,
@@ -400,18 +403,18 @@ fn begin<G: Gateway>(
     // further.
     let needs_routing = service.is_host || group != GroupId::default();
     if needs_routing && service.watch.is_none() {
-        if let Some(other) = shared.service_of(group) {
-            return other.start_request(shared, role, request);
+        if let Some(group_service) = shared.service_of(group) {
+            return group_service.start_request(shared, role, request);
         }
         let is_host_inspection =
             group == WHOLE_HOST && matches!(request, ClientRequest::Inspect { .. });
         if group != GroupId::default() && !(is_host_inspection && service.is_host) {
-            return no_replica(group, request);
+            return reject_without_replica(group, request);
         }
     }
     match request {
         // Unreachable in practice: the envelope was removed above, and envelopes do not nest.
-        ClientRequest::Of { .. } => no_replica(group, request),
+        ClientRequest::Of { .. } => reject_without_replica(group, request),
         ClientRequest::Call { id, client, .. }
             if client == checksum::CLIENT && role != Role::Operator =>
         {
@@ -460,18 +463,18 @@ fn begin<G: Gateway>(
             bytes,
         } => Dispatch::Pending(id, Pending::ReadBackup(snapshot, offset, bytes)),
         ClientRequest::Link { id, command } => {
-            Dispatch::Completed(link(shared, role, id, &command))
+            Dispatch::Completed(handle_link_command(shared, role, id, &command))
         }
     }
 }
 
 /// Rejects a request for a group without a local replica. Calls get `NotLeader`, so that the client
 /// tries another node.
-fn no_replica(group: GroupId, request: ClientRequest) -> Dispatch {
+fn reject_without_replica(group: GroupId, request: ClientRequest) -> Dispatch {
     let reason = || format!("this node has no replica of group {}", group.0);
     Dispatch::Completed(match request {
         ClientRequest::Call { id, .. } | ClientRequest::Manage { id, .. } => {
-            ClientResponse::to(id, Answer::Refused(Refusal::NotLeader(None)))
+            ClientResponse::from_answer(id, Answer::Refused(Refusal::NotLeader(None)))
         }
         ClientRequest::Inspect { id }
         | ClientRequest::Link { id, .. }
@@ -487,7 +490,7 @@ fn no_replica(group: GroupId, request: ClientRequest) -> Dispatch {
 /// A request that completes asynchronously.
 pub(crate) enum Pending {
     /// Handled by another group's service.
-    Elsewhere(Boxed<'static, ClientResponse>),
+    Routed(BoxedFuture<'static, ClientResponse>),
     Call(ClientId, Sequence, Bytes),
     Manage(Manage),
     KeepBackup(Index),
@@ -496,13 +499,13 @@ pub(crate) enum Pending {
 
 /// Runs a request. All kinds share this one future type, so that calls need no boxing.
 async fn handle_request(gateway: &impl Gateway, id: u64, pending: Pending) -> ClientResponse {
-    let backup = match pending {
-        Pending::Elsewhere(pending_response) => return pending_response.await,
+    let backup_result = match pending {
+        Pending::Routed(pending_response) => return pending_response.await,
         Pending::Call(client, sequence, body) => {
-            return ClientResponse::to(id, gateway.call(client, sequence, body).await);
+            return ClientResponse::from_answer(id, gateway.call(client, sequence, body).await);
         }
         Pending::Manage(operation) => {
-            return ClientResponse::to(id, gateway.manage(operation).await);
+            return ClientResponse::from_answer(id, gateway.manage(operation).await);
         }
         // Backup requests are rare and their futures are large, so box them.
         Pending::KeepBackup(from) => Box::pin(gateway.keep_backup(from)).await.map(|manifest| {
@@ -514,22 +517,24 @@ async fn handle_request(gateway: &impl Gateway, id: u64, pending: Pending) -> Cl
             Box::pin(gateway.read_backup(snapshot, offset, bytes)).await
         }
     };
-    match backup {
+    match backup_result {
         Ok(result) => ClientResponse::Done { id, result },
         Err(error) => ClientResponse::Denied { id, why: error },
     }
 }
 
 /// Returns all requests that have arrived, waiting for at least one. Cancel safe.
-async fn read(frames: &mut Frames) -> Result<Option<Vec<ClientRequest>>, CloseReason> {
+async fn read_requests(
+    frames: &mut FrameReader,
+) -> Result<Option<Vec<ClientRequest>>, CloseReason> {
     loop {
         let mut requests = Vec::new();
         while let Some(frame) = frames.next()? {
             let request = ClientRequest::decode(frame);
-            let bad = |error: consensus_core::DecodeError| {
+            let undecodable = |error: consensus_core::DecodeError| {
                 CloseReason::new(Counter::Undecodable, error.to_string())
             };
-            requests.push(request.map_err(bad)?);
+            requests.push(request.map_err(undecodable)?);
         }
         if !requests.is_empty() {
             return Ok(Some(requests));
@@ -540,7 +545,7 @@ async fn read(frames: &mut Frames) -> Result<Option<Vec<ClientRequest>>, CloseRe
     }
 }
 
-fn link(shared: &Shared, role: Role, id: u64, command: &str) -> ClientResponse {
+fn handle_link_command(shared: &Shared, role: Role, id: u64, command: &str) -> ClientResponse {
     let denied = |reason: String| ClientResponse::Denied { id, why: reason };
     if role != Role::Operator {
         return denied("only an operator certificate may change links".into());

@@ -1,7 +1,7 @@
 //! Shared state of an endpoint's tasks.
 
 use crate::pki::identity::Role;
-use crate::pki::revocation::{REVOKED, Revoked};
+use crate::pki::revocation::{REVOKED_REASON, RevokedCertificates};
 use crate::transport::address_book::{AddressBook, PeerLocation};
 use crate::transport::admission::Admissions;
 use crate::transport::bootstrap::Bootstrap;
@@ -18,7 +18,7 @@ use crate::transport::lineage::witness::Witness;
 use crate::transport::link::LinkControl;
 use crate::transport::peer::PeerTable;
 use crate::transport::quota::Quota;
-use crate::transport::resolver::HostNames;
+use crate::transport::resolver::HostNameCache;
 use crate::transport::server::Serve;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::stats::{Counter, Stats};
@@ -75,22 +75,22 @@ pub(crate) struct Shared {
     pub(crate) clients_by_certificate: Quota<Vec<u8>>,
     /// When this node's certificate expires.
     pub(crate) not_after: watch::Sender<SystemTime>,
-    pub(crate) revoked: watch::Sender<Revoked>,
+    pub(crate) revoked: watch::Sender<RevokedCertificates>,
     /// Limits how many groups write a snapshot concurrently.
-    pub(crate) saving: Arc<Semaphore>,
-    pub(crate) addresses: Mutex<AddressBook>,
-    pub(crate) names: Arc<HostNames>,
+    pub(crate) snapshot_write_permits: Arc<Semaphore>,
+    pub(crate) address_book: Mutex<AddressBook>,
+    pub(crate) host_names: Arc<HostNameCache>,
     /// The view that is pushed to clients. `None` until anything is known.
     pub(crate) view: watch::Sender<Option<GroupView>>,
-    pub(crate) dialer: RwLock<quinn::ClientConfig>,
-    pub(crate) groups: RwLock<SortedMap<GroupId, Arc<dyn Deliver>>>,
+    pub(crate) dialer_config: RwLock<quinn::ClientConfig>,
+    pub(crate) handlers_by_group: RwLock<SortedMap<GroupId, Arc<dyn Deliver>>>,
     pub(crate) transfers_by_group: RwLock<SortedMap<GroupId, Arc<SnapshotTransfers>>>,
     pub(crate) service: RwLock<Option<Arc<dyn Serve>>>,
     /// The running groups of a host.
     pub(crate) services_by_group: RwLock<SortedMap<GroupId, Arc<dyn Serve>>>,
     pub(crate) flusher: Arc<Flusher>,
     /// Whether the flusher's task has been started.
-    pub(crate) flushes_together: AtomicBool,
+    pub(crate) is_flusher_started: AtomicBool,
     pub(crate) jitter_rng: Mutex<Pcg64>,
     pub(crate) tasks: Mutex<Option<JoinSet<()>>>,
     /// Lets any thread spawn tasks.
@@ -117,11 +117,11 @@ impl Shared {
 
     /// Spawns a task that is aborted when the endpoint closes.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.run(Box::pin(task));
+        self.spawn_boxed(Box::pin(task));
     }
 
     /// Takes a boxed future, because tokio's task code is instantiated for each future type.
-    fn run(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    fn spawn_boxed(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(tasks) = &mut *tasks {
             while tasks.try_join_next().is_some() {}
@@ -130,7 +130,7 @@ impl Shared {
     }
 
     /// Runs disk I/O on the blocking pool. May be called from any thread.
-    pub(crate) fn blocking(&self, work: impl FnOnce() + Send + 'static) {
+    pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
         let _runtime = self.runtime.enter();
         platform::spawn_blocking(work);
     }
@@ -143,7 +143,7 @@ impl Shared {
         transfers_by_group.get(&group).cloned()
     }
 
-    pub(crate) fn end(&self) {
+    pub(crate) fn abort_tasks(&self) {
         let tasks = self
             .tasks
             .lock()
@@ -155,15 +155,18 @@ impl Shared {
 
     /// Updates the address book and everything that depends on it: connections, emulated links and
     /// the clients' view.
-    pub(crate) fn learn(self: &Arc<Self>, update: impl FnOnce(&mut AddressBook)) {
+    pub(crate) fn update_address_book(self: &Arc<Self>, update: impl FnOnce(&mut AddressBook)) {
         let mut book = self
-            .addresses
+            .address_book
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         update(&mut book);
-        let locations = book.all(self.hello.node);
-        self.show_link(&locations);
-        let (index, members) = (book.index(), book.for_clients(self.hello.node));
+        let locations = book.locations(self.hello.node);
+        self.update_link_members(&locations);
+        let (index, members) = (
+            book.membership_index(),
+            book.addresses_for_clients(self.hello.node),
+        );
         self.view.send_if_modified(|view| {
             let view = view.get_or_insert_default();
             let has_changed = (view.index, &view.members) != (index, &members);
@@ -173,7 +176,8 @@ impl Shared {
         // Still under the lock, so that the newest addresses take effect last.
         for (node, location) in &locations {
             if *node != self.hello.node {
-                self.enter(*node).set_location(location.clone());
+                self.get_or_create_peer(*node)
+                    .set_location(location.clone());
             }
         }
         for peer in self.peer_table.all() {
@@ -197,22 +201,25 @@ impl Shared {
     }
 
     /// Passes the addresses of the nodes to the emulated links.
-    fn show_link(&self, locations: &SortedMap<NodeId, PeerLocation>) {
+    fn update_link_members(&self, locations: &SortedMap<NodeId, PeerLocation>) {
         let Some(link) = &self.link else { return };
-        let addresses = locations.iter().flat_map(|(node, location)| {
-            let cached = self.names.cached_addresses(&location.addresses).into_iter();
+        let address_book = locations.iter().flat_map(|(node, location)| {
+            let cached = self
+                .host_names
+                .cached_addresses(&location.addresses)
+                .into_iter();
             cached.map(|address| (*node, address))
         });
-        link.set_members(addresses);
+        link.set_members(address_book);
     }
 
     /// Resolves `hosts` to socket addresses with fresh lookups.
     pub(crate) async fn resolve(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
-        let resolved = self.names.resolve(hosts).await;
+        let resolved = self.host_names.resolve(hosts).await;
         if self.link.is_some() && hosts.iter().any(|host| host.name().is_some()) {
-            let book = self.addresses.lock();
+            let book = self.address_book.lock();
             let address_book = book.unwrap_or_else(PoisonError::into_inner);
-            self.show_link(&address_book.all(self.hello.node));
+            self.update_link_members(&address_book.locations(self.hello.node));
         }
         resolved
     }
@@ -240,7 +247,7 @@ impl Shared {
         members.map(|peer| peer.node).collect()
     }
 
-    pub(crate) fn certificate_expires(&self) -> Duration {
+    pub(crate) fn certificate_expires_in(&self) -> Duration {
         let expiry = self.not_after.borrow();
         expiry
             .duration_since(platform::wall_clock())
@@ -248,38 +255,44 @@ impl Shared {
     }
 
     /// Completes when a certificate in the chain of `connection` is revoked.
-    pub(crate) async fn revoked(&self, connection: &quinn::Connection) -> CloseReason {
-        let chain = handshake::chain(connection);
+    pub(crate) async fn wait_until_revoked(&self, connection: &quinn::Connection) -> CloseReason {
+        let chain = handshake::peer_chain(connection);
         let mut revoked = self.revoked.subscribe();
-        let is_theirs = |revoked: &Revoked| revoked.contains_any(&chain);
-        if revoked.wait_for(is_theirs).await.is_err() {
+        let revokes_chain = |revoked: &RevokedCertificates| revoked.contains_any(&chain);
+        if revoked.wait_for(revokes_chain).await.is_err() {
             // The endpoint is closing, which ends every connection anyway.
             std::future::pending::<()>().await;
         }
-        CloseReason::new(Counter::CertificateRevoked, REVOKED)
+        CloseReason::new(Counter::CertificateRevoked, REVOKED_REASON)
     }
 
     /// Rejects a connection whose chain has a revoked certificate. TLS may have missed it, because
     /// it applies only the first matching revocation list, which may belong to a CA that has been
     /// replaced.
     pub(crate) fn check_revoked(&self, connection: &quinn::Connection) -> Result<(), CloseReason> {
-        let chain = handshake::chain(connection);
+        let chain = handshake::peer_chain(connection);
         if self.revoked.borrow().contains_any(&chain) {
-            return Err(CloseReason::new(Counter::CertificateRevoked, REVOKED));
+            return Err(CloseReason::new(
+                Counter::CertificateRevoked,
+                REVOKED_REASON,
+            ));
         }
         Ok(())
     }
 
-    pub(crate) fn dialer(&self) -> quinn::ClientConfig {
-        self.dialer
+    pub(crate) fn dialer_config(&self) -> quinn::ClientConfig {
+        self.dialer_config
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
 
-    pub(crate) fn group(&self, group: GroupId) -> Option<Arc<dyn Deliver>> {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        groups.get(&group).cloned()
+    pub(crate) fn group_handler(&self, group: GroupId) -> Option<Arc<dyn Deliver>> {
+        let handlers_by_group = self
+            .handlers_by_group
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        handlers_by_group.get(&group).cloned()
     }
 
     pub(crate) fn service(&self) -> Option<Arc<dyn Serve>> {
@@ -296,15 +309,15 @@ impl Shared {
     }
 
     /// Whether clients of several groups are served.
-    pub(crate) fn has_groups(&self) -> bool {
+    pub(crate) fn has_multiple_groups(&self) -> bool {
         let services = &self.services_by_group;
         let services = services.read().unwrap_or_else(PoisonError::into_inner);
         services.len() > 1
     }
 
     /// Starts the task that flushes for all groups, unless it is running.
-    pub(crate) fn flush_together(&self) {
-        if !self.flushes_together.swap(true, Relaxed) {
+    pub(crate) fn start_flusher(&self) {
+        if !self.is_flusher_started.swap(true, Relaxed) {
             // The task must not keep the endpoint alive, or its socket would stay open.
             let flusher = Arc::clone(&self.flusher);
             self.spawn(async move { flusher.run().await });
@@ -312,26 +325,29 @@ impl Shared {
     }
 
     /// Notifies every group that the connection to `node` is lost.
-    pub(crate) fn unreachable(&self, node: NodeId) {
-        self.lose(node, None);
+    pub(crate) fn report_unreachable(&self, node: NodeId) {
+        self.report_unreachable_except(node, None);
     }
 
     /// Notifies every group but `excluded` that a node is lost.
-    pub(crate) fn lose(&self, node: NodeId, excluded: Option<GroupId>) {
-        let groups = self
-            .groups
+    pub(crate) fn report_unreachable_except(&self, node: NodeId, excluded: Option<GroupId>) {
+        let handlers_by_group = self
+            .handlers_by_group
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        for (_, handler) in groups.iter().filter(|(group, _)| Some(**group) != excluded) {
+        for (_, handler) in handlers_by_group
+            .iter()
+            .filter(|(group, _)| Some(**group) != excluded)
+        {
             handler.unreachable(node);
         }
     }
 
     /// Notifies one group that a node's replica has stopped. A host that shuts down reports each of
     /// its replicas.
-    pub(crate) fn lose_replica(&self, node: NodeId, group: GroupId) {
-        if let Some(handler) = self.group(group) {
+    pub(crate) fn report_replica_lost(&self, node: NodeId, group: GroupId) {
+        if let Some(handler) = self.group_handler(group) {
             handler.unreachable(node);
         }
     }

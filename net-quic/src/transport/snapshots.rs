@@ -5,7 +5,7 @@ mod leftover;
 mod limit;
 mod room;
 
-pub(crate) use keeper::Keeper;
+pub(crate) use keeper::SnapshotKeeperAdapter;
 pub(crate) use limit::{LimitQuery, SessionLimit};
 
 use crate::transport::bulk::BulkError;
@@ -37,7 +37,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     // Erase the types, so that tokio's task code is not monomorphized for every closure and result.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match platform::spawn_blocking(work).await {
-        Ok(done) => *done.downcast().expect("it is what `work` has returned"),
+        Ok(result) => *result.downcast().expect("it is what `work` has returned"),
         Err(join_error) => match join_error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // The runtime is shutting down and will drop this task too.
@@ -92,24 +92,24 @@ pub(crate) struct SnapshotTransfers {
     reports: SnapshotReports,
     shared: Weak<Shared>,
     /// The partially received snapshot, locked by the stream that delivers it.
-    pub(crate) arriving: tokio::sync::Mutex<Option<Incoming>>,
+    pub(crate) partial_snapshot: tokio::sync::Mutex<Option<Incoming>>,
     offers: watch::Sender<Offers>,
     /// The error, if any, of the last attempt to write a local snapshot. Updated after every
     /// attempt.
     pub(crate) last_save_error: watch::Sender<Option<String>>,
     state: Mutex<State>,
     /// Set once the replica has stopped. No new write starts after that.
-    has_ended: AtomicBool,
+    has_stopped: AtomicBool,
     /// Read-locked while files are written, so that shutdown can wait for the writers.
-    writing: RwLock<()>,
+    writers_lock: RwLock<()>,
     /// Returns the replica's applied index.
-    applied: OnceLock<Box<dyn Fn() -> Index + Send + Sync>>,
+    applied_index: OnceLock<Box<dyn Fn() -> Index + Send + Sync>>,
     /// Whether a task is checking that the partially received snapshot is still needed.
-    is_watched: AtomicBool,
+    is_partial_watched: AtomicBool,
     /// The replica's session limit.
-    limit: OnceLock<Arc<SessionLimit>>,
+    session_limit: OnceLock<Arc<SessionLimit>>,
     /// Returns whether the replica's disk has free space.
-    has_room: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    space_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -128,32 +128,34 @@ struct Offers {
     /// `ReceivePermit`.
     generation: u64,
     /// The snapshot being received in that epoch.
-    arriving: Option<SnapshotId>,
+    incoming_id: Option<SnapshotId>,
 }
 
 /// The right to receive a snapshot. Lasts until a later offer is accepted or the replica stops.
 pub(crate) struct ReceivePermit<'a> {
-    number: u64,
+    generation: u64,
     offers: &'a watch::Sender<Offers>,
 }
 
 impl ReceivePermit<'_> {
-    pub(crate) fn is_over(&self) -> bool {
-        self.offers.borrow().generation != self.number
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.offers.borrow().generation != self.generation
     }
 
-    pub(crate) async fn revoked(&self) {
+    pub(crate) async fn wait_until_revoked(&self) {
         let mut offers = self.offers.subscribe();
         // The sender is borrowed, so the channel cannot close.
-        let _ = offers.wait_for(|now| now.generation != self.number).await;
+        let _ = offers
+            .wait_for(|state| state.generation != self.generation)
+            .await;
     }
 }
 
 impl Drop for ReceivePermit<'_> {
     fn drop(&mut self) {
-        self.offers.send_if_modified(|now| {
-            if now.generation == self.number {
-                now.arriving = None;
+        self.offers.send_if_modified(|state| {
+            if state.generation == self.generation {
+                state.incoming_id = None;
             }
             false
         });
@@ -172,16 +174,16 @@ impl SnapshotTransfers {
             store: Arc::new(store),
             reports,
             shared: Arc::downgrade(shared),
-            arriving: tokio::sync::Mutex::default(),
+            partial_snapshot: tokio::sync::Mutex::default(),
             offers: watch::Sender::new(Offers::default()),
             last_save_error: watch::Sender::default(),
             state: Mutex::default(),
-            has_ended: AtomicBool::new(false),
-            writing: RwLock::default(),
-            applied: OnceLock::new(),
-            is_watched: AtomicBool::new(false),
-            limit: OnceLock::new(),
-            has_room: OnceLock::new(),
+            has_stopped: AtomicBool::new(false),
+            writers_lock: RwLock::default(),
+            applied_index: OnceLock::new(),
+            is_partial_watched: AtomicBool::new(false),
+            session_limit: OnceLock::new(),
+            space_check: OnceLock::new(),
         })
     }
 
@@ -189,49 +191,56 @@ impl SnapshotTransfers {
     /// removed. Also cancels the incoming transfer, which the replica's next incarnation has to
     /// request again.
     pub(crate) fn stop_writing(&self) {
-        self.has_ended.store(true, Relaxed);
-        self.offers.send_modify(|now| now.generation += 1);
+        self.has_stopped.store(true, Relaxed);
+        self.offers.send_modify(|state| state.generation += 1);
     }
 
     /// Whether the replica has stopped.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.has_ended.load(Relaxed)
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.has_stopped.load(Relaxed)
     }
 
     /// Waits until the replica has stopped.
     async fn wait_until_stopped(&self) {
         let mut offers = self.offers.subscribe();
         // The sender is borrowed, so the channel cannot close.
-        let _ = offers.wait_for(|_| self.has_ended()).await;
+        let _ = offers.wait_for(|_| self.has_stopped()).await;
     }
 
     /// Blocks until writes in progress have finished. Call after
     /// [`stop_writing`](Self::stop_writing).
     pub(crate) fn wait_until_written(&self) {
-        drop(self.writing.write().unwrap_or_else(PoisonError::into_inner));
+        drop(
+            self.writers_lock
+                .write()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
     }
 
     /// Stops writing, and waits up to `STOP_TIMEOUT` for writes in progress. A state machine that
     /// hangs in its snapshot is abandoned, and its output is discarded.
-    pub(crate) async fn end_writing(self: &Arc<Self>) {
+    pub(crate) async fn stop_writing_and_wait(self: &Arc<Self>) {
         self.stop_writing();
         // Avoid `spawn_blocking` if possible: hung applications may occupy all of tokio's blocking
         // threads.
-        if !matches!(self.writing.try_write(), Err(TryLockError::WouldBlock)) {
+        if !matches!(self.writers_lock.try_write(), Err(TryLockError::WouldBlock)) {
             return;
         }
         let transfers = Arc::clone(self);
-        let written = platform::spawn_blocking(move || transfers.wait_until_written());
-        if timeout(STOP_TIMEOUT, written).await.is_err() {
+        let writes_finished = platform::spawn_blocking(move || transfers.wait_until_written());
+        if timeout(STOP_TIMEOUT, writes_finished).await.is_err() {
             tracing::warn!("abandoning a snapshot on which the state machine makes no progress");
         }
     }
 
     /// Runs a blocking write to the group's directory. Returns `None` if the replica has stopped.
     pub(crate) fn write<T>(&self, work: impl FnOnce(&SnapshotStore) -> T) -> Option<T> {
-        let _writing = self.writing.read().unwrap_or_else(PoisonError::into_inner);
-        let has_ended = self.has_ended.load(Relaxed);
-        (!has_ended).then(|| work(&self.store))
+        let _writer_guard = self
+            .writers_lock
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        let has_stopped = self.has_stopped.load(Relaxed);
+        (!has_stopped).then(|| work(&self.store))
     }
 
     /// Asks the service to snapshot its current state.
@@ -265,34 +274,34 @@ impl SnapshotTransfers {
     ///
     /// An epoch counts only during its transfer. A restarted Multi-Paxos node knows no epoch until
     /// there is a leader, and the candidate may need its snapshot in order to become one.
-    pub(crate) fn turn(
+    pub(crate) fn accept_offer(
         &self,
         epoch: Epoch,
         id: SnapshotId,
     ) -> Result<ReceivePermit<'_>, BulkError> {
-        let mut turn = Err("");
-        self.offers.send_if_modified(|now| {
-            let is_busy = |other| epoch < now.epoch || (epoch == now.epoch && other != id);
-            if now.arriving.is_some_and(is_busy) {
-                turn = Err("another one is arriving");
+        let mut result = Err("");
+        self.offers.send_if_modified(|state| {
+            let is_busy = |other| epoch < state.epoch || (epoch == state.epoch && other != id);
+            if state.incoming_id.is_some_and(is_busy) {
+                result = Err("another one is arriving");
                 return false;
             }
-            now.epoch = epoch;
-            now.generation += 1;
-            now.arriving = Some(id);
-            turn = Ok(now.generation);
+            state.epoch = epoch;
+            state.generation += 1;
+            state.incoming_id = Some(id);
+            result = Ok(state.generation);
             true
         });
-        match turn {
-            Ok(number) => Ok(ReceivePermit {
-                number,
+        match result {
+            Ok(generation) => Ok(ReceivePermit {
+                generation,
                 offers: &self.offers,
             }),
             Err(error) => Err(BulkError::Refused(error.into())),
         }
     }
 
-    pub(crate) fn sent(&self, peer: NodeId, id: SnapshotId, bytes: u64) {
+    pub(crate) fn record_send_progress(&self, peer: NodeId, id: SnapshotId, bytes: u64) {
         let mut state = self.state();
         for transfer in &mut state.status.sending {
             if transfer.peer == peer {
@@ -305,7 +314,7 @@ impl SnapshotTransfers {
     }
 
     /// How many bytes of the snapshot `peer` is known to have.
-    pub(crate) fn moved(&self, peer: NodeId, id: SnapshotId) -> u64 {
+    pub(crate) fn transferred_bytes(&self, peer: NodeId, id: SnapshotId) -> u64 {
         let state = self.state();
         let mut sending = state.status.sending.iter();
         sending
@@ -313,7 +322,7 @@ impl SnapshotTransfers {
             .map_or(0, |transfer| transfer.bytes)
     }
 
-    pub(crate) fn arrived(&self, peer: NodeId, manifest: &Manifest, bytes: u64) {
+    pub(crate) fn record_receive_progress(&self, peer: NodeId, manifest: &Manifest, bytes: u64) {
         let (id, size) = (manifest.id, manifest.size);
         self.state().status.receiving = Some(Transfer {
             peer,
@@ -326,7 +335,7 @@ impl SnapshotTransfers {
             .tell(SnapshotReport::Progress { peer, id, bytes });
     }
 
-    pub(crate) fn received(&self, from: NodeId, manifest: Manifest) {
+    pub(crate) fn record_received(&self, from: NodeId, manifest: Manifest) {
         let mut state = self.state();
         state.status.received += 1;
         state.status.receiving = None;
@@ -337,7 +346,7 @@ impl SnapshotTransfers {
 
     /// Registers an outgoing transfer and returns its cancellation signal. `None` if the same
     /// transfer is already in progress.
-    fn begin(&self, to: NodeId, manifest: &Manifest) -> Option<oneshot::Receiver<()>> {
+    fn begin_send(&self, to: NodeId, manifest: &Manifest) -> Option<oneshot::Receiver<()>> {
         let mut state = self.state();
         if state
             .sending
@@ -346,8 +355,8 @@ impl SnapshotTransfers {
         {
             return None;
         }
-        let (stop, stopped) = oneshot::channel();
-        state.sending.insert(to, (manifest.id, stop));
+        let (cancel_tx, cancel_rx) = oneshot::channel();
+        state.sending.insert(to, (manifest.id, cancel_tx));
         state.status.sending.retain(|transfer| transfer.peer != to);
         state.status.sending.push(Transfer {
             peer: to,
@@ -356,20 +365,23 @@ impl SnapshotTransfers {
             bytes: 0,
             size: manifest.size,
         });
-        Some(stopped)
+        Some(cancel_rx)
     }
 
     /// Records the result of an outgoing transfer. Returns false if another transfer has replaced
     /// it.
-    fn end(&self, to: NodeId, id: SnapshotId, sent: &Result<(), BulkError>) -> bool {
+    fn finish_send(&self, to: NodeId, id: SnapshotId, result: &Result<(), BulkError>) -> bool {
         let mut state = self.state();
-        match sent {
+        match result {
             Ok(()) => state.status.sent += 1,
             // The transfer never started, so it is not a failure.
             Err(BulkError::Queued(_)) => {}
             Err(_) => state.status.failed += 1,
         }
-        let is_current = state.sending.get(&to).is_some_and(|(now, _)| *now == id);
+        let is_current = state
+            .sending
+            .get(&to)
+            .is_some_and(|(current_id, _)| *current_id == id);
         if is_current {
             state.sending.remove(&to);
             state.status.sending.retain(|transfer| transfer.peer != to);

@@ -18,11 +18,14 @@ use tokio::{io::Interest, time::sleep};
 
 /// Size of the kernel receive buffer. The usual 208 KiB hold about 90 packets, which thousands of
 /// clients can send while this process is descheduled.
-const RECEIVE_BUFFER: usize = 4 << 20;
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
 /// Binds `address`. The commands use `[::]` for nodes with host names, meaning all local addresses,
 /// so it falls back to `0.0.0.0` if the kernel has no IPv6.
-fn bind<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+fn bind_with_ipv4_fallback<T>(
+    address: SocketAddr,
+    bind: impl Fn(SocketAddr) -> io::Result<T>,
+) -> io::Result<T> {
     bind(address).or_else(|error| {
         if error.kind() == io::ErrorKind::AddrInUse || address.ip() != Ipv6Addr::UNSPECIFIED {
             return Err(error);
@@ -40,18 +43,18 @@ pub(crate) fn open(
     server: Option<quinn::ServerConfig>,
     link: Option<&LinkControl>,
 ) -> Result<(quinn::Endpoint, Weak<dyn AsyncUdpSocket>), NetError> {
-    let failed = |source: io::Error| match source.kind() {
+    let bind_error = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => NetError::AddressInUse(address),
         _ => NetError::Bind { address, source },
     };
-    let mut socket = bind_udp(address).map_err(failed)?;
+    let mut socket = bind_udp(address).map_err(bind_error)?;
     let runtime = Arc::new(TokioRuntime);
-    let opened = Arc::downgrade(&socket);
+    let weak_socket = Arc::downgrade(&socket);
     if let Some(link) = link {
         socket = link.wrap(socket);
     }
     let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime);
-    Ok((endpoint.map_err(failed)?, opened))
+    Ok((endpoint.map_err(bind_error)?, weak_socket))
 }
 
 /// A socket that needs one read per readiness event. Quinn's own socket does a second read just to
@@ -67,9 +70,9 @@ fn bind_udp(address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     if let Some(bound) = crate::simulation::bind(address) {
         return bound;
     }
-    let socket = bind(address, UdpSocket::bind)?;
+    let socket = bind_with_ipv4_fallback(address, UdpSocket::bind)?;
     // Best effort: a smaller buffer only drops packets sooner.
-    let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER);
+    let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
     Ok(Arc::new(Socket::new(socket)?))
 }
 
@@ -85,7 +88,7 @@ impl Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Writable {
+        Box::pin(WritablePoller {
             socket: self,
             readiness: None,
         })
@@ -142,18 +145,18 @@ impl AsyncUdpSocket for Socket {
 
 /// Waits until a socket is writable. Each connection has its own, because tokio's poll method wakes
 /// only the last task that called it.
-struct Writable {
+struct WritablePoller {
     socket: Arc<Socket>,
     readiness: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
-impl fmt::Debug for Writable {
+impl fmt::Debug for WritablePoller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Writable").finish_non_exhaustive()
     }
 }
 
-impl UdpPoller for Writable {
+impl UdpPoller for WritablePoller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let socket = Arc::clone(&self.socket);
         let wait_writable = || -> Pin<Box<dyn Future<Output = _> + Send + Sync>> {
@@ -172,7 +175,7 @@ impl UdpPoller for Writable {
 
 /// Detaches the socket from a closed endpoint, even if the endpoint is still referenced, and waits
 /// until the address is free.
-pub(crate) async fn free(endpoint: &quinn::Endpoint, socket: &Weak<dyn AsyncUdpSocket>) {
+pub(crate) async fn release(endpoint: &quinn::Endpoint, socket: &Weak<dyn AsyncUdpSocket>) {
     if let Ok(address) = endpoint.local_addr() {
         // Rebind twice, because an endpoint also retains its previous socket.
         for _ in 0..2 {
@@ -226,12 +229,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_address_is_one_of_ipv4_where_there_is_no_ipv6() {
+    fn the_ipv6_wildcard_falls_back_to_ipv4() {
         let bind_without_ipv6 = |address: SocketAddr| match address {
             SocketAddr::V4(_) => Ok(address),
             SocketAddr::V6(_) => Err(io::ErrorKind::Unsupported.into()),
         };
-        let bind_to = |text: &str| bind(text.parse().expect("an address"), bind_without_ipv6).ok();
+        let bind_to = |text: &str| {
+            bind_with_ipv4_fallback(text.parse().expect("an address"), bind_without_ipv6).ok()
+        };
         assert_eq!(bind_to("[::]:4700"), "0.0.0.0:4700".parse().ok());
         assert_eq!(bind_to("[::1]:4700"), None, "that is one address");
     }

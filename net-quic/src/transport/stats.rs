@@ -113,14 +113,14 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The counters of one endpoint. They are monotonic, cheap to increment, and readable at any time.
 pub struct Stats {
     counts: [AtomicU64; Counter::ALL.len()],
-    logged: Mutex<BTreeMap<String, (Instant, u64)>>,
+    last_log_by_peer: Mutex<BTreeMap<String, (Instant, u64)>>,
 }
 
 impl Default for Stats {
     fn default() -> Self {
         Self {
             counts: [const { AtomicU64::new(0) }; Counter::ALL.len()],
-            logged: Mutex::default(),
+            last_log_by_peer: Mutex::default(),
         }
     }
 }
@@ -149,56 +149,60 @@ impl Stats {
         self.counts[counter as usize].fetch_add(amount, Relaxed);
     }
 
-    pub(crate) fn sent(&self, class: Class, bytes: usize) {
-        let (messages, total) = match class {
+    pub(crate) fn record_sent(&self, class: Class, bytes: usize) {
+        let (messages_counter, bytes_counter) = match class {
             Class::Control => (Counter::SentControl, Counter::SentControlBytes),
             Class::Log => (Counter::SentLog, Counter::SentLogBytes),
             Class::Bulk => (Counter::SentBulk, Counter::SentBulkBytes),
         };
-        self.add(messages, 1);
-        self.add(total, bytes as u64);
+        self.add(messages_counter, 1);
+        self.add(bytes_counter, bytes as u64);
     }
 
-    pub(crate) fn received(&self, class: Class, messages: usize, bytes: usize) {
-        let (counter, total) = match class {
+    pub(crate) fn record_received(&self, class: Class, messages: usize, bytes: usize) {
+        let (counter, bytes_counter) = match class {
             Class::Control => (Counter::ReceivedControl, Counter::ReceivedControlBytes),
             Class::Log => (Counter::ReceivedLog, Counter::ReceivedLogBytes),
             Class::Bulk => (Counter::ReceivedBulk, Counter::ReceivedBulkBytes),
         };
         self.add(counter, messages as u64);
-        self.add(total, bytes as u64);
+        self.add(bytes_counter, bytes as u64);
     }
 
     /// Increments a counter, and logs at most one line per minute and peer, so that a flood of
     /// connections cannot fill the disk.
-    pub(crate) fn refuse(
+    pub(crate) fn count_and_warn(
         &self,
         counter: Counter,
         peer: impl fmt::Display,
         reason: impl fmt::Display,
     ) {
         self.add(counter, 1);
-        self.log(counter, peer.to_string(), &reason);
+        self.warn_rate_limited(counter, peer.to_string(), &reason);
     }
 
-    fn log(&self, counter: Counter, mut peer: String, reason: &dyn fmt::Display) {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+    fn warn_rate_limited(&self, counter: Counter, mut peer: String, reason: &dyn fmt::Display) {
+        let mut last_log_by_peer = self
+            .last_log_by_peer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        if logged.len() >= PEERS_MAX && !logged.contains_key(&peer) {
-            logged.retain(|_, (since, _)| now.duration_since(*since) < LOG_INTERVAL);
-            if logged.len() >= PEERS_MAX {
+        if last_log_by_peer.len() >= PEERS_MAX && !last_log_by_peer.contains_key(&peer) {
+            last_log_by_peer
+                .retain(|_, (logged_at, _)| now.duration_since(*logged_at) < LOG_INTERVAL);
+            if last_log_by_peer.len() >= PEERS_MAX {
                 // Too many distinct peers, as in a flood of spoofed addresses, share one log line.
                 "others".clone_into(&mut peer);
             }
         }
-        let logged_entry = logged.entry(peer.clone());
+        let logged_entry = last_log_by_peer.entry(peer.clone());
         let entry = logged_entry
             .and_modify(|entry| entry.1 += 1)
             .or_insert((now, 0));
-        let (since, silent) = *entry;
-        if silent == 0 || now.duration_since(since) >= LOG_INTERVAL {
+        let (logged_at, silent) = *entry;
+        if silent == 0 || now.duration_since(logged_at) >= LOG_INTERVAL {
             *entry = (now, 0);
-            drop(logged);
+            drop(last_log_by_peer);
             // A bare reason such as "timed out" needs a subject.
             let prefix = match counter {
                 Counter::PeersLost => "the connection is lost: ",

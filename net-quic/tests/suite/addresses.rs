@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    Echo, Message, Node, WAIT_LIMIT, authority, client, config, in_virtual_time, node, raw, start,
-    until,
+    Echo, Message, Node, WAIT_LIMIT, client, config, generate_ca, in_virtual_time, node, raw,
+    start, until,
 };
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, service::Answer};
@@ -22,19 +22,19 @@ use tokio::{net::UdpSocket, sync::mpsc};
 
 /// A resolver whose records the test sets.
 #[derive(Clone, Default)]
-struct Names {
+struct FakeResolver {
     addresses: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
     lookups: Arc<AtomicUsize>,
 }
 
-impl Names {
+impl FakeResolver {
     fn set(&self, name: &str, addresses: &[SocketAddr]) {
         let mut names = self.addresses.lock().unwrap();
         names.insert(name.to_owned(), addresses.to_vec());
     }
 }
 
-impl Resolver for Names {
+impl Resolver for FakeResolver {
     fn resolve<'a>(&'a self, name: &'a str, _: u16) -> LookUp<'a> {
         self.lookups.fetch_add(1, SeqCst);
         let resolved = self.addresses.lock().unwrap().get(name).cloned();
@@ -49,7 +49,7 @@ fn host(text: &str) -> HostAddress {
 /// When a node has two addresses, the slower handshake is abandoned once the other succeeds.
 #[tokio::test]
 async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     // Forward only the client's packets, and drop the replies.
@@ -73,7 +73,7 @@ async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
         _ = dial => panic!("no response was passed on"),
         () = relay => {}
     }
-    let given_up = async {
+    let relay_close_packet = async {
         loop {
             let (length, from) = link.recv_from(&mut packet).await.unwrap();
             if from != node_1.address {
@@ -84,7 +84,9 @@ async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
             }
         }
     };
-    tokio::time::timeout(WAIT_LIMIT, given_up).await.unwrap();
+    tokio::time::timeout(WAIT_LIMIT, relay_close_packet)
+        .await
+        .unwrap();
     let client = client(&ca, Role::Client, &[&node_1]);
     client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
@@ -97,7 +99,7 @@ fn unresponsive_address() -> (std::net::UdpSocket, SocketAddr) {
     (socket, address)
 }
 
-fn call(client: &Client) -> impl Future<Output = bool> + use<> {
+fn call_succeeds(client: &Client) -> impl Future<Output = bool> + use<> {
     let client = client.clone();
     async move {
         let body = Bytes::from_static(b"here");
@@ -108,42 +110,42 @@ fn call(client: &Client) -> impl Future<Output = bool> + use<> {
 
 #[tokio::test]
 async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
-    let (_silent, silence) = unresponsive_address();
-    let names = Names::default();
-    names.set("one", &[silence, node_1.address]);
+    let (_silent_socket, silent_address) = unresponsive_address();
+    let names = FakeResolver::default();
+    names.set("one", &[silent_address, node_1.address]);
     let identity = ca.issue(Role::Client).unwrap();
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
     client.set_resolver(Arc::new(names.clone()));
-    assert!(call(&client).await);
+    assert!(call_succeeds(&client).await);
 
     // The node moves, and its name is updated.
-    let moved = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 2);
+    let moved_config = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 2);
     node_1.endpoint.close().await;
-    let node_1 = start(moved);
+    let node_1 = start(moved_config);
     node_1.endpoint.serve(Echo, String::new);
     names.set("one", &[node_1.address]);
-    assert!(call(&client).await);
+    assert!(call_succeeds(&client).await);
 }
 
 /// A NAT between a client and a node, which changes the client's address on request. Returns the
 /// address that the client should dial.
-async fn router(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAddr {
+async fn spawn_nat(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAddr {
     let local = SocketAddr::from(([127, 0, 0, 1], 0));
     let inner_socket = UdpSocket::bind(local).await.unwrap();
     let mut outer_socket = UdpSocket::bind(local).await.unwrap();
     let address = inner_socket.local_addr().unwrap();
     tokio::spawn(async move {
-        let (mut out, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+        let (mut outbound, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
         let mut client = address;
         loop {
             tokio::select! {
-                Ok((length, from)) = inner_socket.recv_from(&mut out) => {
+                Ok((length, from)) = inner_socket.recv_from(&mut outbound) => {
                     client = from;
-                    outer_socket.send_to(&out[..length], node).await.unwrap();
+                    outer_socket.send_to(&outbound[..length], node).await.unwrap();
                 }
                 Ok((length, _)) = outer_socket.recv_from(&mut inbound) => {
                     inner_socket.send_to(&inbound[..length], client).await.unwrap();
@@ -162,11 +164,11 @@ async fn router(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAdd
 /// migration it would wait for the idle timeout and reconnect.
 #[tokio::test]
 async fn a_client_whose_address_changes_keeps_its_connection() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     let (renumber, renumber_rx) = mpsc::channel(1);
-    let address = router(node_1.address, renumber_rx).await;
+    let address = spawn_nat(node_1.address, renumber_rx).await;
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(
         [(NodeId(1), address)].into(),
@@ -175,28 +177,28 @@ async fn a_client_whose_address_changes_keeps_its_connection() {
         None,
     )
     .unwrap();
-    assert!(call(&client).await);
+    assert!(call_succeeds(&client).await);
     renumber.send(()).await.unwrap();
-    assert!(call(&client).await);
+    assert!(call_succeeds(&client).await);
     assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
 #[tokio::test]
-async fn the_hosts_file_of_the_system_is_enough() {
-    let ca = authority();
+async fn a_client_resolves_names_from_the_system_hosts_file() {
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     let identity = ca.issue(Role::Client).unwrap();
     let local = host(&format!("localhost:{}", node_1.address.port()));
     let hosts = [(NodeId(1), local)].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
-    assert!(call(&client).await);
+    assert!(call_succeeds(&client).await);
 }
 
 #[tokio::test]
 async fn peers_find_each_other_by_name_and_again_after_a_move() {
-    let ca = authority();
-    let names = Names::default();
+    let ca = generate_ca();
+    let names = FakeResolver::default();
     let use_host_names = |node: &Node| {
         node.endpoint.set_resolver(Arc::new(names.clone()));
         let hosts = [(NodeId(1), host("one:7")), (NodeId(2), host("two:7"))];
@@ -208,13 +210,13 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
     use_host_names(&node_2);
     names.set("one", &[node_1.address]);
     names.set("two", &[node_2.address]);
-    node_1.connected_to(2).await;
+    node_1.wait_for_connection(2).await;
 
     node_2.endpoint.close().await;
-    assert_eq!(node_1.loses().await, NodeId(2));
+    assert_eq!(node_1.wait_for_unreachable_peer().await, NodeId(2));
     let mut node_2 = start(config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 2));
     names.set("two", &[node_2.address]);
-    node_1.connected_to(2).await;
+    node_1.wait_for_connection(2).await;
     node_1.send(2, Message::Beat { number: 2 });
     assert_eq!(
         node_2.receive().await,
@@ -224,10 +226,10 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
 
 /// The node with the lower ID cannot dial this one, which is behind a NAT.
 #[test]
-fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace_it() {
+fn a_connection_from_behind_a_nat_survives_a_failed_replacement() {
     in_virtual_time(async {
-        let ca = authority();
-        let names = Names::default();
+        let ca = generate_ca();
+        let names = FakeResolver::default();
         let start_short_lived = |id| {
             let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
             // The replacement has a quarter of this time to be established.
@@ -240,7 +242,7 @@ fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace
         node_2
             .endpoint
             .set_hosts([(NodeId(1), host("one:7"))].into());
-        node_2.connected_to(1).await;
+        node_2.wait_for_connection(1).await;
         // Dialing port 0 fails immediately.
         names.set("one", &[([127, 0, 0, 1], 0).into()]);
         until("an attempt to replace it has failed", || {
@@ -252,19 +254,19 @@ fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace
             node_1.count(Counter::PeersConnected) >= 2
         })
         .await;
-        assert!(node_1.lost.try_recv().is_err());
+        assert!(node_1.unreachable_rx.try_recv().is_err());
     });
 }
 
 /// `localhost` often has both. A failed handshake would send the operator looking for a bad
 /// certificate.
 #[tokio::test]
-async fn a_node_that_is_down_is_not_a_failed_handshake_though_its_name_has_two_kinds_of_address() {
-    let ca = authority();
-    let names = Names::default();
-    let (_silent, silence) = unresponsive_address();
-    let of_ipv6 = (Ipv6Addr::LOCALHOST, silence.port()).into();
-    names.set("two", &[of_ipv6, silence]);
+async fn an_offline_dual_stack_node_does_not_count_as_a_failed_handshake() {
+    let ca = generate_ca();
+    let names = FakeResolver::default();
+    let (_silent_socket, silent_address) = unresponsive_address();
+    let ipv6_address = (Ipv6Addr::LOCALHOST, silent_address.port()).into();
+    names.set("two", &[ipv6_address, silent_address]);
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.handshake_deadline = Duration::from_millis(50);
     let node_1 = start(settings);
@@ -280,8 +282,8 @@ async fn a_node_that_is_down_is_not_a_failed_handshake_though_its_name_has_two_k
 /// The first DNS query is lost and retried.
 #[tokio::test]
 async fn a_client_waits_for_a_slow_name_server() {
-    struct Slow(SocketAddr);
-    impl Resolver for Slow {
+    struct SlowResolver(SocketAddr);
+    impl Resolver for SlowResolver {
         fn resolve<'a>(&'a self, _: &'a str, _: u16) -> LookUp<'a> {
             Box::pin(async {
                 tokio::time::sleep(Duration::from_secs(3)).await;
@@ -291,34 +293,34 @@ async fn a_client_waits_for_a_slow_name_server() {
             })
         }
     }
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     let identity = ca.issue(Role::Client).unwrap();
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
-    client.set_resolver(Arc::new(Slow(node_1.address)));
+    client.set_resolver(Arc::new(SlowResolver(node_1.address)));
     tokio::time::pause();
     client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_call_to_a_node_whose_name_cannot_be_resolved_reports_it() {
-    let identity = authority().issue(Role::Client).unwrap();
+async fn a_call_reports_an_unresolvable_host_name() {
+    let identity = generate_ca().issue(Role::Client).unwrap();
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
-    client.set_resolver(Arc::new(Names::default()));
+    client.set_resolver(Arc::new(FakeResolver::default()));
     let error = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     let reason = "the host name one cannot be resolved: no such host";
     assert!(error.to_string().contains(reason), "{error}");
 }
 
 #[tokio::test]
-async fn a_call_to_an_invalid_address_reports_it() {
-    let ca = authority();
+async fn a_call_reports_an_invalid_address() {
+    let ca = generate_ca();
     let identity = ca.issue(Role::Client).unwrap();
-    let everywhere = [(NodeId(1), ([0, 0, 0, 0], 7000).into())].into();
-    let client = Client::connect(everywhere, &identity, Limits::default(), None).unwrap();
+    let wildcard_addresses = [(NodeId(1), ([0, 0, 0, 0], 7000).into())].into();
+    let client = Client::connect(wildcard_addresses, &identity, Limits::default(), None).unwrap();
     let error = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     assert!(error.to_string().contains("to listen at"), "{error}");
 }

@@ -14,11 +14,11 @@ use net_quic::{
 use raft::Raft;
 use std::{fmt::Debug, fs, iter, net::SocketAddr, time::Duration};
 
-const FIRST: NodeId = NodeId(1);
+const NODE_1: NodeId = NodeId(1);
 
-struct Named(&'static str);
+struct NamedMachine(&'static str);
 
-impl StateMachine for Named {
+impl StateMachine for NamedMachine {
     fn application_name(&self) -> &'static str {
         self.0
     }
@@ -45,28 +45,28 @@ fn addresses(nodes: u16) -> Vec<SocketAddr> {
 }
 
 /// A cluster on the loopback address of the simulated test machine.
-pub(crate) fn create(world: &World, nodes: u16) -> ClusterDir {
+pub(crate) fn create_cluster(world: &World, nodes: u16) -> ClusterDir {
     ClusterDir::open_or_create(&world.root().join("cluster"), &addresses(nodes)).unwrap()
 }
 
 async fn start(cluster: &ClusterDir, name: &'static str) -> Result<ReplicaNode<Raft>, StartError> {
-    let node = cluster.start(FIRST, Named(name)).await?;
+    let node = cluster.start(NODE_1, NamedMachine(name)).await?;
     node.wait_until_ready().await.unwrap();
     Ok(node)
 }
 
 #[track_caller]
-fn assert_belongs_to(name: &str, started: Result<impl Debug, StartError>) {
+fn assert_belongs_to(name: &str, start_result: Result<impl Debug, StartError>) {
     let is_rejected =
-        matches!(&started, Err(StartError::OtherApplication { stored, .. }) if stored == name);
-    assert!(is_rejected, "{started:?}");
+        matches!(&start_result, Err(StartError::OtherApplication { stored, .. }) if stored == name);
+    assert!(is_rejected, "{start_result:?}");
 }
 
 #[test]
 fn a_directory_accepts_a_first_name_and_a_rollback_but_no_other_application() {
     Simulation::new(1).check(async |world| {
-        let cluster = create(&world, 1);
-        let run = async |name| {
+        let cluster = create_cluster(&world, 1);
+        let start_and_stop = async |name| {
             start(&cluster, name)
                 .await
                 .unwrap()
@@ -74,32 +74,32 @@ fn a_directory_accepts_a_first_name_and_a_rollback_but_no_other_application() {
                 .await
                 .unwrap()
         };
-        run(CUSTOM_APPLICATION).await;
+        start_and_stop(CUSTOM_APPLICATION).await;
         // Release 0.1.2 did not write this file.
-        fs::remove_file(cluster.data(FIRST).join("settings")).unwrap();
-        run(CUSTOM_APPLICATION).await;
+        fs::remove_file(cluster.data(NODE_1).join("settings")).unwrap();
+        start_and_stop(CUSTOM_APPLICATION).await;
         assert_belongs_to(
             CUSTOM_APPLICATION,
-            node::start::<Raft>(cluster.settings(FIRST).unwrap()).await,
+            node::start::<Raft>(cluster.settings(NODE_1).unwrap()).await,
         );
-        run("orders").await;
-        run(CUSTOM_APPLICATION).await;
+        start_and_stop("orders").await;
+        start_and_stop(CUSTOM_APPLICATION).await;
         assert_belongs_to("orders", start(&cluster, "billing").await);
-        run("orders").await;
+        start_and_stop("orders").await;
     });
 }
 
 #[test]
 fn each_group_of_a_host_has_its_own_application() {
     Simulation::new(1).check(async |world| {
-        let cluster = create(&world, 1);
+        let cluster = create_cluster(&world, 1);
         let host = cluster
-            .start_host(cluster.host_settings(FIRST).unwrap())
+            .start_host(cluster.host_settings(NODE_1).unwrap())
             .await
             .unwrap();
         let start = |group, name| {
-            let settings = ReplicaSettings::<Raft>::new(GroupId(group), [FIRST]);
-            host.start_replica(settings, cluster.log_limits(), Named(name))
+            let settings = ReplicaSettings::<Raft>::new(GroupId(group), [NODE_1]);
+            host.start_replica(settings, cluster.log_limits(), NamedMachine(name))
         };
         for (group, name) in [(1, "orders"), (2, "billing")] {
             let replica = start(group, name).await.unwrap();
@@ -114,13 +114,13 @@ fn each_group_of_a_host_has_its_own_application() {
 #[test]
 fn the_built_in_store_gets_no_entry_of_a_service() {
     Simulation::new(1).check(async |world| {
-        let cluster = create(&world, 3);
+        let cluster = create_cluster(&world, 3);
         let store = cluster
             .start::<Raft, _>(NodeId(3), KeyValue::default())
             .await
             .unwrap();
         let unnamed = cluster
-            .start::<Raft, _>(NodeId(2), Named(CUSTOM_APPLICATION))
+            .start::<Raft, _>(NodeId(2), NamedMachine(CUSTOM_APPLICATION))
             .await
             .unwrap();
         let _named = start(&cluster, "orders").await.unwrap();
@@ -133,7 +133,7 @@ fn the_built_in_store_gets_no_entry_of_a_service() {
 #[test]
 fn restored_and_recovered_clusters_keep_the_application() {
     Simulation::new(1).check(async |world| {
-        let cluster = create(&world, 1);
+        let cluster = create_cluster(&world, 1);
         start(&cluster, "orders")
             .await
             .unwrap()
@@ -141,7 +141,7 @@ fn restored_and_recovered_clusters_keep_the_application() {
             .await
             .unwrap();
         // It has no snapshot yet.
-        let survivors = [Survivor::read::<Raft>(&cluster.data(FIRST)).unwrap()];
+        let survivors = [Survivor::read::<Raft>(&cluster.data(NODE_1)).unwrap()];
         let node = start(&cluster, "orders").await.unwrap();
         let backup = node.backup(&world.root().join("backup")).await.unwrap();
         node.shutdown().await.unwrap();
@@ -150,13 +150,13 @@ fn restored_and_recovered_clusters_keep_the_application() {
             ("recovered", Source::Survivors(&survivors)),
         ] {
             let (dir, options) = (world.root().join(name), RecoveryOptions::default());
-            let new =
+            let new_cluster =
                 recovery::create_cluster::<Raft>(source, &dir, &addresses(1), options).unwrap();
             assert_belongs_to(
                 "orders",
-                node::start::<Raft>(new.settings(FIRST).unwrap()).await,
+                node::start::<Raft>(new_cluster.settings(NODE_1).unwrap()).await,
             );
-            start(&new, "orders")
+            start(&new_cluster, "orders")
                 .await
                 .unwrap()
                 .shutdown()

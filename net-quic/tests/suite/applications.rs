@@ -29,24 +29,24 @@ use tokio::{
     task::block_in_place,
 };
 
-type Frozen = Box<dyn Iterator<Item = Bytes> + Send>;
+type SnapshotChunks = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// Counts commands. The test supplies its snapshots.
-struct Count {
+struct CountingMachine {
     count: u8,
-    freeze: Arc<dyn Fn(u8) -> Frozen + Send + Sync>,
+    make_snapshot: Arc<dyn Fn(u8) -> SnapshotChunks + Send + Sync>,
 }
 
-impl StateMachine for Count {
+impl StateMachine for CountingMachine {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         self.count += 1;
         vec![self.count].into()
     }
 
-    type Snapshot = Frozen;
+    type Snapshot = SnapshotChunks;
 
-    fn snapshot(&self) -> Frozen {
-        (self.freeze)(self.count)
+    fn snapshot(&self) -> SnapshotChunks {
+        (self.make_snapshot)(self.count)
     }
 
     fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
@@ -60,7 +60,7 @@ async fn start(
     cluster: &TestDir,
     placement: Placement,
     limits: Limits,
-    freeze: impl Fn(u8) -> Frozen + Send + Sync + 'static,
+    make_snapshot: impl Fn(u8) -> SnapshotChunks + Send + Sync + 'static,
 ) -> ReplicaNode<Raft> {
     until("the port is free", || {
         UdpSocket::bind(cluster.address(NodeId(1))).is_ok()
@@ -68,9 +68,9 @@ async fn start(
     .await;
     let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
     settings.runtime.placement = placement;
-    let machine = Count {
+    let machine = CountingMachine {
         count: 0,
-        freeze: Arc::new(freeze),
+        make_snapshot: Arc::new(make_snapshot),
     };
     let started = cluster.start_with(settings, limits, machine);
     started.await.unwrap()
@@ -89,8 +89,8 @@ fn frequent_snapshots() -> Limits {
 async fn a_node_whose_snapshots_panic_continues_without_them() {
     for placement in [Placement::Apart, Placement::Together] {
         let cluster = TestDir::new(1);
-        let freeze = |_| -> Frozen { panic!("as the test wants it") };
-        let node = start(&cluster, placement, frequent_snapshots(), freeze).await;
+        let make_snapshot = |_| -> SnapshotChunks { panic!("as the test wants it") };
+        let node = start(&cluster, placement, frequent_snapshots(), make_snapshot).await;
         let client = cluster.client().unwrap();
         let mut session = client.session(WAIT_LIMIT).await.unwrap();
         for count in 1..=3 {
@@ -108,13 +108,13 @@ async fn a_node_whose_snapshots_panic_continues_without_them() {
 
 /// Blocks on async code in each command, as the client of the `postgres` crate does.
 struct BlockingMachine {
-    in_place: bool,
+    uses_block_in_place: bool,
 }
 
 impl StateMachine for BlockingMachine {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         let wait = || Handle::current().block_on(async { "waited".into() });
-        match self.in_place {
+        match self.uses_block_in_place {
             true => block_in_place(wait),
             false => wait(),
         }
@@ -139,7 +139,9 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
         let mut runtime = Builder::new_multi_thread();
         let runtime = runtime.worker_threads(threads).enable_all().build();
         runtime.unwrap().block_on(async {
-            let machine = BlockingMachine { in_place: true };
+            let machine = BlockingMachine {
+                uses_block_in_place: true,
+            };
             let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
             let client = cluster.client().unwrap();
             let mut session = client.session(WAIT_LIMIT).await.unwrap();
@@ -152,7 +154,9 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocking_a_tokio_thread_fails_with_the_remedy() {
     let cluster = TestDir::new(1);
-    let machine = BlockingMachine { in_place: false };
+    let machine = BlockingMachine {
+        uses_block_in_place: false,
+    };
     let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
     let client = cluster.client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
@@ -167,9 +171,9 @@ async fn blocking_a_tokio_thread_fails_with_the_remedy() {
 
 #[tokio::test]
 #[should_panic(expected = "node 3: the application panicked")]
-async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_continue() {
+async fn a_failed_node_fails_the_test_although_the_others_continue() {
     let machine = |_: &ClusterDir, node: NodeId| BlockingMachine {
-        in_place: node != NodeId(3),
+        uses_block_in_place: node != NodeId(3),
     };
     let cluster = TestCluster::<Raft, _>::start(3, machine).await;
     let client = cluster.dir().client().unwrap();
@@ -178,10 +182,10 @@ async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_co
 }
 
 #[tokio::test]
-async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
+async fn a_test_may_expect_a_node_failure_and_restart_the_node() {
     let is_fixed = AtomicBool::new(false);
     let machine = move |_: &ClusterDir, _: NodeId| BlockingMachine {
-        in_place: is_fixed.swap(true, Relaxed),
+        uses_block_in_place: is_fixed.swap(true, Relaxed),
     };
     let mut cluster = TestCluster::<Raft, _>::start(1, machine).await;
     let client = cluster.dir().client().unwrap();
@@ -195,17 +199,29 @@ async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
 
 /// A rolling upgrade must not proceed to the next node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_cannot_restore_its_state_ends_the_wait_until_it_is_ready() {
+async fn wait_until_ready_returns_none_if_the_state_cannot_be_restored() {
     let cluster = TestDir::new(1);
-    let empty = |_| -> Frozen { Box::new(iter::empty()) };
-    let node = start(&cluster, Placement::Apart, frequent_snapshots(), empty).await;
+    let empty_snapshot = |_| -> SnapshotChunks { Box::new(iter::empty()) };
+    let node = start(
+        &cluster,
+        Placement::Apart,
+        frequent_snapshots(),
+        empty_snapshot,
+    )
+    .await;
     let client = cluster.client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     until("it has a snapshot", || node.snapshots().kept > 0).await;
     node.shutdown().await.unwrap();
 
-    let mut node = start(&cluster, Placement::Apart, frequent_snapshots(), empty).await;
+    let mut node = start(
+        &cluster,
+        Placement::Apart,
+        frequent_snapshots(),
+        empty_snapshot,
+    )
+    .await;
     assert_eq!(node.wait_until_ready().await, None);
     let reason = node.wait().await.unwrap_err().to_string();
     assert!(reason.contains("cannot be restored"), "{reason}");
@@ -213,27 +229,36 @@ async fn a_node_that_cannot_restore_its_state_ends_the_wait_until_it_is_ready() 
     assert!(node.wait().now_or_never().is_some());
 }
 
-/// Yields chunks until the test drops the sender of `released`.
-fn endless(started_tx: UnboundedSender<()>, released: mpsc::Receiver<()>) -> Frozen {
+/// Yields chunks until the test drops the sender of `release_rx`.
+fn endless_snapshot(
+    started_tx: UnboundedSender<()>,
+    release_rx: mpsc::Receiver<()>,
+) -> SnapshotChunks {
     Box::new(iter::from_fn(move || {
         let _ = started_tx.send(());
-        let waited = released.recv_timeout(Duration::from_millis(1));
-        (waited == Err(mpsc::RecvTimeoutError::Timeout)).then(|| Bytes::from_static(b"more"))
+        let recv_result = release_rx.recv_timeout(Duration::from_millis(1));
+        (recv_result == Err(mpsc::RecvTimeoutError::Timeout)).then(|| Bytes::from_static(b"more"))
     }))
 }
 
 /// Otherwise it would still be written while the node restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_is_being_written_ends_with_its_node() {
+async fn shutdown_aborts_a_snapshot_write() {
     let cluster = TestDir::new(1);
     let (started_tx, mut started_rx) = unbounded_channel();
-    let (release, released) = mpsc::channel();
-    let chunks = std::sync::Mutex::new(Some(endless(started_tx, released)));
-    let freeze = move |_| {
+    let (release, release_rx) = mpsc::channel();
+    let chunks = std::sync::Mutex::new(Some(endless_snapshot(started_tx, release_rx)));
+    let make_snapshot = move |_| {
         let chunks = chunks.lock().unwrap().take();
         chunks.unwrap_or_else(|| Box::new(iter::empty()))
     };
-    let node = start(&cluster, Placement::Apart, frequent_snapshots(), freeze).await;
+    let node = start(
+        &cluster,
+        Placement::Apart,
+        frequent_snapshots(),
+        make_snapshot,
+    )
+    .await;
     let client = cluster.client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
@@ -251,8 +276,8 @@ async fn a_snapshot_that_is_being_written_ends_with_its_node() {
 async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
     let cluster = TestDir::new(1);
     let start = async |limits| {
-        let freeze = |count| -> Frozen { Box::new(iter::once(vec![count].into())) };
-        start(&cluster, Placement::Apart, limits, freeze).await
+        let make_snapshot = |count| -> SnapshotChunks { Box::new(iter::once(vec![count].into())) };
+        start(&cluster, Placement::Apart, limits, make_snapshot).await
     };
     let node = start(Limits::default()).await;
     let client = cluster.client().unwrap();
@@ -276,12 +301,12 @@ async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_that_never_ticks_is_rejected() {
+async fn a_zero_clock_interval_is_rejected() {
     let cluster = TestDir::new(1);
-    let freeze = |_| -> Frozen { Box::new(iter::empty()) };
-    let node = start(&cluster, Placement::Apart, Limits::default(), freeze).await;
-    let rejected = node.keep_time(Duration::ZERO, |_| Bytes::new());
-    let reason = rejected.unwrap_err().to_string();
+    let make_snapshot = |_| -> SnapshotChunks { Box::new(iter::empty()) };
+    let node = start(&cluster, Placement::Apart, Limits::default(), make_snapshot).await;
+    let result = node.keep_time(Duration::ZERO, |_| Bytes::new());
+    let reason = result.unwrap_err().to_string();
     assert!(reason.contains("keep_time"), "{reason}");
     node.shutdown().await.unwrap();
 }

@@ -29,27 +29,27 @@ use std::{
 const COMMAND: [u8; 6_000] = [0; 6_000];
 
 #[derive(Clone, Default)]
-struct Stored {
+struct CounterFile {
     count: u64,
     applied: Index,
     owner: Option<String>,
-    snapshots: u32,
+    snapshots_taken: u32,
 }
 
 /// Counts commands. Its clones stand for one file, which survives a restart.
 #[derive(Clone, Default)]
-struct Counter(Arc<Mutex<Stored>>);
+struct Counter(Arc<Mutex<CounterFile>>);
 
 impl Counter {
-    fn stored(&self) -> MutexGuard<'_, Stored> {
+    fn stored(&self) -> MutexGuard<'_, CounterFile> {
         self.0.lock().unwrap()
     }
 
-    fn copy(&self) -> Self {
+    fn deep_copy(&self) -> Self {
         Self(Arc::new(Mutex::new(self.stored().clone())))
     }
 
-    async fn reaches(&self, count: u64) {
+    async fn wait_for_count(&self, count: u64) {
         until("the replica has every command", || {
             self.stored().count == count
         })
@@ -84,7 +84,7 @@ impl StateMachine for Counter {
 
     fn snapshot(&self) -> Self::Snapshot {
         let mut stored = self.stored();
-        stored.snapshots += 1;
+        stored.snapshots_taken += 1;
         iter::once(format!("{} {}", stored.count, stored.applied).into())
     }
 
@@ -98,7 +98,7 @@ impl StateMachine for Counter {
 }
 
 /// Returns the result of the last command.
-async fn write(cluster: &ClusterDir, commands: u64) -> u64 {
+async fn write_commands(cluster: &ClusterDir, commands: u64) -> u64 {
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     let mut count = Bytes::new();
     for _ in 0..commands {
@@ -108,151 +108,167 @@ async fn write(cluster: &ClusterDir, commands: u64) -> u64 {
 }
 
 /// A single node, which has applied ten commands and truncated its log without a snapshot.
-async fn truncated<A: LogProtocol<Options: Send>>() -> (TestCluster<A, Counter>, Counter) {
+async fn start_with_truncated_log<A: LogProtocol<Options: Send>>()
+-> (TestCluster<A, Counter>, Counter) {
     let state = Counter::default();
     let file = state.clone();
     let cluster = TestCluster::<A, _>::start(1, move |_, _| file.clone()).await;
-    assert_eq!(write(cluster.dir(), 10).await, 10);
+    assert_eq!(write_commands(cluster.dir(), 10).await, 10);
     until("the log is truncated", || {
         let log = cluster.node(NodeId(1)).status().log;
         log.is_some_and(|log| log.base > Index::ZERO)
     })
     .await;
-    assert_eq!(state.stored().snapshots, 0);
+    assert_eq!(state.stored().snapshots_taken, 0);
     (cluster, state)
 }
 
 /// Starts the only node of a new cluster with an empty state, and returns the result of a command.
-async fn next_count<A: LogProtocol>(cluster: &ClusterDir) -> u64 {
+async fn start_and_increment<A: LogProtocol>(cluster: &ClusterDir) -> u64 {
     let node = cluster.start::<A, _>(NodeId(1), Counter::default());
     let node = node.await.unwrap();
-    let count = write(cluster, 1).await;
+    let count = write_commands(cluster, 1).await;
     node.shutdown().await.unwrap();
     count
 }
 
-async fn serves_a_backup_and_a_blank_node<A: LogProtocol<Options: Send>>() {
-    let (mut cluster, state) = truncated::<A>().await;
+async fn check_backup_and_blank_node<A: LogProtocol<Options: Send>>() {
+    let (mut cluster, state) = start_with_truncated_log::<A>().await;
     cluster.stop(NodeId(1)).await;
     cluster.run(NodeId(1)).await;
-    assert_eq!(write(cluster.dir(), 1).await, 11);
-    assert_eq!(state.stored().snapshots, 0);
+    assert_eq!(write_commands(cluster.dir(), 1).await, 11);
+    assert_eq!(state.stored().snapshots_taken, 0);
 
     let dir = cluster.dir().clone();
-    let file = dir.data(NodeId(1)).with_extension("backup");
+    let backup_file = dir.data(NodeId(1)).with_extension("backup");
     let (operator, options) = (dir.operator().unwrap(), BackupOptions::default());
-    let backup = operator.backup(&file, &options).await.unwrap();
-    let restored = file.with_extension("restored");
+    let backup = operator.backup(&backup_file, &options).await.unwrap();
+    let restored = backup_file.with_extension("restored");
     let restored = recovery::restore::<A>(&backup, &restored, &free_addresses(1)).unwrap();
-    assert_eq!(next_count::<A>(&restored).await, 12);
+    assert_eq!(start_and_increment::<A>(&restored).await, 12);
 
-    assert_eq!(write(&dir, 9).await, 20);
+    assert_eq!(write_commands(&dir, 9).await, 20);
     until("a checkpoint has retired the backup's snapshot", || {
         Backup::newest_in(&dir.data(NodeId(1)).join("snapshots")).is_none()
     })
     .await;
-    let (blank, address) = (Counter::default(), free_addresses(1)[0]);
-    let joined = dir.join::<A, _>(NodeId(2), address, blank.clone(), WAIT_LIMIT);
-    let joined = joined.await.unwrap();
-    blank.reaches(20).await;
-    assert!(joined.snapshots().received > 0);
-    joined.shutdown().await.unwrap();
+    let (blank_state, address) = (Counter::default(), free_addresses(1)[0]);
+    let joined_node = dir.join::<A, _>(NodeId(2), address, blank_state.clone(), WAIT_LIMIT);
+    let joined_node = joined_node.await.unwrap();
+    blank_state.wait_for_count(20).await;
+    assert!(joined_node.snapshots().received > 0);
+    joined_node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raft_copies_the_state_only_for_a_backup_or_a_blank_node() {
-    serves_a_backup_and_a_blank_node::<Raft>().await;
+    check_backup_and_blank_node::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn multipaxos_copies_the_state_only_for_a_backup_or_a_blank_node() {
-    serves_a_backup_and_a_blank_node::<MultiPaxos>().await;
+    check_backup_and_blank_node::<MultiPaxos>().await;
 }
 
-async fn recovers<A: LogProtocol<Options: Send>>() {
-    let (mut cluster, state) = truncated::<A>().await;
-    let behind_its_log = state.copy();
+async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
+    let (mut cluster, state) = start_with_truncated_log::<A>().await;
+    let state_behind_log = state.deep_copy();
     // Too short for another checkpoint.
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("short").await.unwrap(), "11");
     cluster.stop(NodeId(1)).await;
-    let data = cluster.dir().data(NodeId(1));
-    let survivor = Survivor::read::<A>(&data).unwrap();
+    let data_dir = cluster.dir().data(NodeId(1));
+    let survivor = Survivor::read::<A>(&data_dir).unwrap();
     assert!(survivor.needs_state());
 
-    let new = data.with_extension("recovered");
-    let error = recovery::recover::<A>(&survivor, &new, &free_addresses(1)).unwrap_err();
+    let new_dir = data_dir.with_extension("recovered");
+    let error = recovery::recover::<A>(&survivor, &new_dir, &free_addresses(1)).unwrap_err();
     assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
-    let recover =
-        |state| recovery::recover_with_state::<A, _>(&survivor, state, &new, &free_addresses(1));
-    let foreign = state.copy();
-    foreign.stored().owner = Some("another node".into());
-    for wrong_state in [Counter::default(), foreign] {
+    let recover = |state| {
+        recovery::recover_with_state::<A, _>(&survivor, state, &new_dir, &free_addresses(1))
+    };
+    let foreign_state = state.deep_copy();
+    foreign_state.stored().owner = Some("another node".into());
+    for wrong_state in [Counter::default(), foreign_state] {
         let error = recover(wrong_state).unwrap_err();
         assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
     }
 
-    let mut ahead_of_its_log = state.copy();
-    ahead_of_its_log.apply(Index(survivor.last().0 + 3), b"");
-    for (state, count) in [(behind_its_log, 11), (state, 11), (ahead_of_its_log, 12)] {
-        let before = state.stored().count;
+    let mut state_ahead_of_log = state.deep_copy();
+    state_ahead_of_log.apply(Index(survivor.last().0 + 3), b"");
+    for (state, count) in [
+        (state_behind_log, 11),
+        (state, 11),
+        (state_ahead_of_log, 12),
+    ] {
+        let count_before = state.stored().count;
         let recovered = recover(state.clone()).unwrap();
-        assert_eq!(state.stored().count, before, "the state is only read");
-        assert_eq!(next_count::<A>(&recovered).await, count + 1);
-        fs::remove_dir_all(&new).unwrap();
+        assert_eq!(state.stored().count, count_before, "the state is only read");
+        assert_eq!(start_and_increment::<A>(&recovered).await, count + 1);
+        fs::remove_dir_all(&new_dir).unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raft_recovers_from_a_survivor_and_its_state() {
-    recovers::<Raft>().await;
+    check_recovery_with_state::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn multipaxos_recovers_from_a_survivor_and_its_state() {
-    recovers::<MultiPaxos>().await;
+    check_recovery_with_state::<MultiPaxos>().await;
 }
 
 /// Regression: without a checkpoint in the log, the state was never looked at.
-async fn recovers_the_newest_state<A: LogProtocol<Options: Send>>() {
+async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(1));
-    let old = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
+    let old_cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
     let (state, mut survivors) = (Counter::default(), Vec::new());
     for _ in 0..2 {
-        let node = old.start::<A, _>(NodeId(1), state.clone()).await.unwrap();
-        write(&old, 2).await;
+        let node = old_cluster
+            .start::<A, _>(NodeId(1), state.clone())
+            .await
+            .unwrap();
+        write_commands(&old_cluster, 2).await;
         node.shutdown().await.unwrap();
-        survivors.push(Survivor::read::<A>(&old.data(NodeId(1))).unwrap());
+        survivors.push(Survivor::read::<A>(&old_cluster.data(NodeId(1))).unwrap());
     }
     assert!(!survivors.iter().any(Survivor::needs_state));
-    let new = dir.path().join("one");
-    let new = recovery::recover_with_state::<A, _>(&survivors[0], state.copy(), &new, &addresses);
-    assert_eq!(next_count::<A>(&new.unwrap()).await, 5);
+    let new_dir = dir.path().join("one");
+    let new_dir = recovery::recover_with_state::<A, _>(
+        &survivors[0],
+        state.deep_copy(),
+        &new_dir,
+        &addresses,
+    );
+    assert_eq!(start_and_increment::<A>(&new_dir.unwrap()).await, 5);
 
     // The shorter log comes with a state that is ahead of both.
-    let mut newest = state.copy();
-    newest.apply(survivors[1].last().next(), b"");
+    let mut newest_state = state.deep_copy();
+    newest_state.apply(survivors[1].last().next(), b"");
     let options = RecoveryOptions::default().with_state::<A, _>(|survivor| {
         let is_shorter = survivor.last() < survivors[1].last();
-        Ok(Some(if is_shorter { &newest } else { &state }.copy()))
+        Ok(Some(
+            if is_shorter { &newest_state } else { &state }.deep_copy(),
+        ))
     });
-    let (source, new) = (Source::Survivors(&survivors), dir.path().join("two"));
-    let new = recovery::create_cluster::<A>(source, &new, &free_addresses(1), options);
-    assert_eq!(next_count::<A>(&new.unwrap()).await, 6);
+    let (source, new_dir) = (Source::Survivors(&survivors), dir.path().join("two"));
+    let new_dir = recovery::create_cluster::<A>(source, &new_dir, &free_addresses(1), options);
+    assert_eq!(start_and_increment::<A>(&new_dir.unwrap()).await, 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_that_is_ahead_of_logs_without_a_checkpoint_is_recovered() {
-    recovers_the_newest_state::<Raft>().await;
-    recovers_the_newest_state::<MultiPaxos>().await;
+    check_newest_state_is_recovered::<Raft>().await;
+    check_newest_state_is_recovered::<MultiPaxos>().await;
 }
 
 /// The records behind the damage may have overwritten the entries before it, so these must not be
 /// taken for the commands that the state has applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log() {
-    let (mut cluster, state) = truncated::<Raft>().await;
+    let (mut cluster, state) = start_with_truncated_log::<Raft>().await;
     let call = async |cluster: &ClusterDir, sequence| {
         let client = cluster.client().unwrap();
         let pending_call = client.call(ClientId(7), Sequence(sequence), Bytes::new(), WAIT_LIMIT);
@@ -260,30 +276,31 @@ async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log(
     };
     call(cluster.dir(), 0).await;
     assert_eq!(call(cluster.dir(), 1).await, Answer::Done("11".into()));
-    let (state, data) = (state.copy(), cluster.dir().data(NodeId(1)));
-    let records = wal::places(&data).unwrap().len();
+    let (state, data_dir) = (state.deep_copy(), cluster.dir().data(NodeId(1)));
+    let intact_records = wal::places(&data_dir).unwrap().len();
     for sequence in 2..6 {
         call(cluster.dir(), sequence).await;
     }
     cluster.stop(NodeId(1)).await;
-    let damaged = &wal::places(&data).unwrap()[records];
-    let mut bytes = fs::read(&damaged.file).unwrap();
-    bytes[damaged.offset as usize] ^= 1;
-    fs::write(&damaged.file, bytes).unwrap();
-    let survivor = Survivor::read_damaged::<Raft>(&data).unwrap();
+    let damaged_record = &wal::places(&data_dir).unwrap()[intact_records];
+    let mut bytes = fs::read(&damaged_record.file).unwrap();
+    bytes[damaged_record.offset as usize] ^= 1;
+    fs::write(&damaged_record.file, bytes).unwrap();
+    let survivor = Survivor::read_damaged::<Raft>(&data_dir).unwrap();
     assert!(survivor.is_damaged() && state.applied() <= survivor.last());
 
-    let (new, addresses) = (data.with_extension("recovered"), free_addresses(1));
+    let (new_dir, addresses) = (data_dir.with_extension("recovered"), free_addresses(1));
     let is_known_committed = state.applied() <= survivor.committed();
-    let new = recovery::recover_with_state::<Raft, _>(&survivor, state, &new, &addresses).unwrap();
-    let node = new
+    let new_dir =
+        recovery::recover_with_state::<Raft, _>(&survivor, state, &new_dir, &addresses).unwrap();
+    let node = new_dir
         .start::<Raft, _>(NodeId(1), Counter::default())
         .await
         .unwrap();
-    let is_expired = call(&new, 1).await == Answer::Refused(Refusal::SessionExpired);
+    let is_expired = call(&new_dir, 1).await == Answer::Refused(Refusal::SessionExpired);
     // On a stalled machine the idle leader may have recorded its commit index in time.
     assert_eq!(is_expired, !is_known_committed);
-    assert_eq!(write(&new, 1).await, 12);
+    assert_eq!(write_commands(&new_dir, 1).await, 12);
     node.shutdown().await.unwrap();
 }
 
@@ -307,9 +324,12 @@ async fn start_host(
 #[tokio::test(flavor = "multi_thread")]
 async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(1));
-    let old = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
-    let (old, states) = (old.with_snapshot_every(COMMAND.len()), Default::default());
-    let count = async |cluster: &ClusterDir, group| {
+    let old_cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
+    let (old_cluster, states) = (
+        old_cluster.with_snapshot_every(COMMAND.len()),
+        Default::default(),
+    );
+    let increment = async |cluster: &ClusterDir, group| {
         let client = cluster.client().unwrap().group(GroupId(group));
         client
             .session(WAIT_LIMIT)
@@ -319,9 +339,9 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
             .await
             .unwrap()
     };
-    let (host, replicas) = start_host(&old, &states).await;
+    let (host, replicas) = start_host(&old_cluster, &states).await;
     for group in [1, 1, 1, 2, 2, 2, 2] {
-        count(&old, group).await;
+        increment(&old_cluster, group).await;
     }
     until("the logs are truncated", || {
         let mut logs = replicas
@@ -332,30 +352,31 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     .await;
     host.shutdown().await;
 
-    let hosts = [HostSurvivor::read::<Raft>(&old.data(NodeId(1))).unwrap()];
-    let new = dir.path().join("new");
-    let error = recovery::recover_groups::<Raft>(&hosts, &new, &addresses).unwrap_err();
+    let hosts = [HostSurvivor::read::<Raft>(&old_cluster.data(NodeId(1))).unwrap()];
+    let new_dir = dir.path().join("new");
+    let error = recovery::recover_groups::<Raft>(&hosts, &new_dir, &addresses).unwrap_err();
     assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
-    let recover = |state_of: fn(u32) -> u32| {
-        let open = |survivor: &Survivor| Ok(states[state_of(survivor.group().0) as usize].clone());
-        recovery::recover_groups_with_state::<Raft, _>(&hosts, open, &new, &addresses)
+    let recover = |state_index_of: fn(u32) -> u32| {
+        let open_state =
+            |survivor: &Survivor| Ok(states[state_index_of(survivor.group().0) as usize].clone());
+        recovery::recover_groups_with_state::<Raft, _>(&hosts, open_state, &new_dir, &addresses)
     };
     let error = recover(|group| 2 - group).unwrap_err();
     assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
-    let new = recover(|group| group - 1).unwrap();
+    let new_dir = recover(|group| group - 1).unwrap();
 
     // An old state would skip the new log's commands, even if it does not store its owner.
     states.iter().for_each(|state| state.stored().owner = None);
-    let (host, replicas) = start_host(&new, &states).await;
+    let (host, replicas) = start_host(&new_dir, &states).await;
     assert!(
         replicas
             .iter()
             .all(|replica| matches!(replica, Err(StartError::ForeignState { .. })))
     );
     host.shutdown().await;
-    let (host, _replicas) = start_host(&new, &Default::default()).await;
+    let (host, _replicas) = start_host(&new_dir, &Default::default()).await;
     assert_eq!(
-        (count(&new, 1).await, count(&new, 2).await),
+        (increment(&new_dir, 1).await, increment(&new_dir, 2).await),
         ("4".into(), "5".into())
     );
     host.shutdown().await;
@@ -363,9 +384,9 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_state_is_lost_stops_and_names_the_file() {
-    let (mut cluster, state) = truncated::<Raft>().await;
+    let (mut cluster, state) = start_with_truncated_log::<Raft>().await;
     cluster.stop(NodeId(1)).await;
-    *state.stored() = Stored::default();
+    *state.stored() = CounterFile::default();
     cluster.run(NodeId(1)).await;
     let error = net_quic::explain(&cluster.ended(NodeId(1)).await.unwrap_err());
     let is_explained = error.contains("counter.db has applied entries up to 0");

@@ -61,9 +61,9 @@ fn put(key: &'static str) -> Bytes {
 /// Three nodes, and a handle to each state through which a test can corrupt it.
 async fn start<A: LogProtocol<Options: Send>>() -> (TestCluster<A, Store>, [Store; 3]) {
     let states = NODES.map(|_| Store::default());
-    let shared = states.clone();
-    let state = move |_: &_, node: NodeId| shared[usize::from(node.0) - 1].clone();
-    let cluster = TestCluster::<A, _>::start(3, state).await;
+    let shared_states = states.clone();
+    let state_for_node = move |_: &_, node: NodeId| shared_states[usize::from(node.0) - 1].clone();
+    let cluster = TestCluster::<A, _>::start(3, state_for_node).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     session.call(put("replicated")).await.unwrap();
@@ -76,7 +76,7 @@ fn metric<A: LogProtocol>(node: &ReplicaNode<A>, name: &str) -> Option<u64> {
     values.next().map(|value| value.parse().unwrap())
 }
 
-async fn names_a_diverged_leader<A: LogProtocol<Options: Send>>() {
+async fn check_diverged_leader_is_reported<A: LogProtocol<Options: Send>>() {
     let (cluster, mut states) = start::<A>().await;
     let operator = cluster.dir().operator().unwrap();
     assert_eq!(metric(cluster.node(NodeId(1)), "state_diverged"), None);
@@ -99,19 +99,19 @@ async fn names_a_diverged_leader<A: LogProtocol<Options: Send>>() {
     .await;
 
     let client = cluster.dir().client().unwrap();
-    let denied = client.compare_checksums(WAIT_LIMIT).await.unwrap_err();
-    let is_denied = matches!(denied, CompareError::Call(CallError::Denied(_)));
-    assert!(is_denied, "{denied}");
+    let error = client.compare_checksums(WAIT_LIMIT).await.unwrap_err();
+    let is_denied = matches!(error, CompareError::Call(CallError::Denied(_)));
+    assert!(is_denied, "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_finds_a_diverged_raft_leader() {
-    names_a_diverged_leader::<Raft>().await;
+    check_diverged_leader_is_reported::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_finds_a_diverged_multipaxos_leader() {
-    names_a_diverged_leader::<MultiPaxos>().await;
+    check_diverged_leader_is_reported::<MultiPaxos>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,22 +132,23 @@ async fn periodic_comparisons_find_a_divergence_without_an_operator() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_group_of_a_host_is_compared_on_its_own() {
-    let mut all = Hosts::start().await;
+    let mut cluster = Hosts::start().await;
     let mut states = NODES.map(|_| Store::default());
     for (host, state) in (1..).zip(&states) {
         let settings = ReplicaSettings::new(GroupId(7), NODES);
-        let replica = all.hosts[&host].start_replica(settings, Limits::default(), state.clone());
-        all.replicas.insert((host, 7), replica.await.unwrap());
+        let replica =
+            cluster.hosts[&host].start_replica(settings, Limits::default(), state.clone());
+        cluster.replicas.insert((host, 7), replica.await.unwrap());
     }
-    all.start_groups([8]).await;
+    cluster.start_groups([8]).await;
     states[1].apply(Index(1), &put("planted"));
-    let operator = all.client(Role::Operator);
+    let operator = cluster.client(Role::Operator);
 
     let report = operator.group(GroupId(7));
     let report = report.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert_eq!(report.diverged(), [NodeId(2)], "{report}");
     until("the host raises the metric of that group", || {
-        let metrics = all.hosts[&2].metrics();
+        let metrics = cluster.hosts[&2].metrics();
         metrics.contains("consensus_state_diverged{group=\"7\"} 1")
     })
     .await;
@@ -157,6 +158,6 @@ async fn each_group_of_a_host_is_compared_on_its_own() {
     let report = report.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert_eq!(report.unknown(), NODES, "{report}");
     assert!(!report.all_agree());
-    let metrics = all.hosts[&2].metrics();
+    let metrics = cluster.hosts[&2].metrics();
     assert!(!metrics.contains("consensus_state_diverged{group=\"8\"}"));
 }

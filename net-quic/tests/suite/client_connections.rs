@@ -1,7 +1,7 @@
 //! Client connections: why a node rejects one, and how it closes one.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, WAIT_LIMIT, authority, config, in_virtual_time, start};
+use crate::cluster::{Echo, WAIT_LIMIT, config, generate_ca, in_virtual_time, start};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -14,24 +14,27 @@ use std::time::Duration;
 /// must not be sent before the decision, or the request would be lost with the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rejected_client_learns_why() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.clients_of_one = 1;
     let node_1 = start(settings);
     let identity = ca.issue(Role::Client).unwrap();
     let addresses = [(NodeId(1), node_1.address)];
     let connect = || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
-    let (first, second) = (connect(), connect());
-    let rejected = first.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
-    assert!(
-        rejected.to_string().contains("not serving yet"),
-        "{rejected}"
-    );
+    let (first_client, second_client) = (connect(), connect());
+    let error = first_client
+        .inspect(NodeId(1), WAIT_LIMIT)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("not serving yet"), "{error}");
     node_1.endpoint.serve(Echo, String::new);
-    first.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
-    let rejected = second.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
+    first_client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
+    let error = second_client
+        .inspect(NodeId(1), WAIT_LIMIT)
+        .await
+        .unwrap_err();
     let reason = "too many clients with this certificate";
-    assert!(rejected.to_string().contains(reason), "{rejected}");
+    assert!(error.to_string().contains(reason), "{error}");
 }
 
 /// Another node keeps redirecting the client to the leader. The client must back off and report the
@@ -45,7 +48,7 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
                 Answer::Refused(Refusal::NotLeader(Some(NodeId(3))))
             }
         }
-        let ca = authority();
+        let ca = generate_ca();
         let node_1 = start(config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1));
         node_1.endpoint.serve(FollowerGateway, String::new);
         let mut settings = config(ca.issue(Role::Node(NodeId(3))).unwrap(), 3, 1);
@@ -56,23 +59,20 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
         let addresses = [(NodeId(1), node_1.address), (NodeId(3), node_3.address)];
         let connect =
             || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
-        let (first, second) = (connect(), connect());
-        first.inspect(NodeId(3), WAIT_LIMIT).await.unwrap();
-        let time = Duration::from_secs(2);
-        let rejected = loop {
-            let call = second.call(ClientId(1), Sequence(1), Bytes::new(), time);
+        let (first_client, second_client) = (connect(), connect());
+        first_client.inspect(NodeId(3), WAIT_LIMIT).await.unwrap();
+        let timeout = Duration::from_secs(2);
+        let error = loop {
+            let call = second_client.call(ClientId(1), Sequence(1), Bytes::new(), timeout);
             match call.await {
                 // The timeout expired while node 1 had the request.
                 Err(CallError::Timeout) => {}
                 result => break result.unwrap_err().to_string(),
             }
         };
-        assert!(
-            rejected.starts_with("node 3 cannot be reached"),
-            "{rejected}"
-        );
+        assert!(error.starts_with("node 3 cannot be reached"), "{error}");
         let reason = "too many clients with this certificate";
-        assert!(rejected.contains(reason), "{rejected}");
+        assert!(error.contains(reason), "{error}");
         let handshakes = node_3.count(Counter::ClientsRefused);
         assert!((1..40).contains(&handshakes), "{handshakes}");
     });
@@ -82,19 +82,19 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
 #[test]
 fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
     in_virtual_time(async {
-        struct Slow;
-        impl Gateway for Slow {
+        struct SlowGateway;
+        impl Gateway for SlowGateway {
             async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 Answer::Done(Bytes::new())
             }
         }
-        let ca = authority();
+        let ca = generate_ca();
         let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
         // The node closes a connection at twice this age even with requests in flight.
         settings.limits.connection_age = Duration::from_secs(2);
         let node_1 = start(settings);
-        node_1.endpoint.serve(Slow, String::new);
+        node_1.endpoint.serve(SlowGateway, String::new);
         let limits = Limits {
             connection_age: Duration::MAX,
             ..Limits::default()
@@ -104,9 +104,9 @@ fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
             ca.issue(Role::Client).unwrap(),
         );
         let client = Client::connect(addresses.into(), &identity, limits, None).unwrap();
-        let since = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         while node_1.count(Counter::ClientsConnected) < 2 {
-            assert!(since.elapsed() < WAIT_LIMIT, "it never ends");
+            assert!(started_at.elapsed() < WAIT_LIMIT, "it never ends");
             let call = client.call_at(
                 NodeId(1),
                 ClientId(1),

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    CLUSTER, Echo, Node, WAIT_LIMIT, authority, client, config, in_virtual_time, node, start,
+    CLUSTER, Echo, Node, WAIT_LIMIT, client, config, generate_ca, in_virtual_time, node, start,
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -24,47 +24,48 @@ use tokio::{net::UdpSocket, runtime::Runtime, sync::Semaphore};
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
-fn serving(ca: &ClusterCa, id: u16) -> Node {
+fn start_echo_node(ca: &ClusterCa, id: u16) -> Node {
     let node = node(ca, id, 1);
     node.endpoint
         .serve(Echo, move || format!("{{\"node\":{id}}}"));
     node
 }
 
-fn done(sequence: u64, body: &[u8]) -> Answer {
+fn echo_response(sequence: u64, body: &[u8]) -> Answer {
     Answer::Done([&sequence.to_le_bytes()[..], body].concat().into())
 }
 
 /// Each `#[tokio::test]` has its own runtime, and a client in a `static` is created by one of them.
 #[test]
-fn a_client_outlives_runtimes_that_only_use_it_and_names_the_end_of_its_own() {
-    let [nodes, first, second, third] = [(); 4].map(|()| Runtime::new().unwrap());
+fn a_client_survives_caller_runtimes_and_reports_shutdown_of_its_own_runtime() {
+    let [node_runtime, owner_runtime, second_runtime, third_runtime] =
+        [(); 4].map(|()| Runtime::new().unwrap());
     let (_node_1, client) = {
-        let ca = authority();
-        let node_1 = nodes.block_on(async { serving(&ca, 1) });
-        let client = first.block_on(async { client(&ca, Role::Client, &[&node_1]) });
+        let ca = generate_ca();
+        let node_1 = node_runtime.block_on(async { start_echo_node(&ca, 1) });
+        let client = owner_runtime.block_on(async { client(&ca, Role::Client, &[&node_1]) });
         (node_1, client)
     };
     let inspect = || client.inspect(NodeId(1), WAIT_LIMIT);
-    second.block_on(inspect()).unwrap();
-    drop(second);
-    third.block_on(inspect()).unwrap();
-    drop(first);
-    let reason = third.block_on(inspect()).unwrap_err().to_string();
+    second_runtime.block_on(inspect()).unwrap();
+    drop(second_runtime);
+    third_runtime.block_on(inspect()).unwrap();
+    drop(owner_runtime);
+    let reason = third_runtime.block_on(inspect()).unwrap_err().to_string();
     assert!(reason.contains("create another client"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_response() {
-    let ca = authority();
-    let node_1 = serving(&ca, 1);
+    let ca = generate_ca();
+    let node_1 = start_echo_node(&ca, 1);
     let client = client(&ca, Role::Client, &[&node_1]);
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..4096u64 {
         let client = client.clone();
         callers.spawn(async move {
-            for turn in 0..4 {
-                let sequence = caller * 4 + turn;
+            for call_number in 0..4 {
+                let sequence = caller * 4 + call_number;
                 let body = Bytes::from(vec![caller as u8; 1 + (caller % 300) as usize]);
                 let call = client.call_at(
                     NodeId(1),
@@ -73,7 +74,7 @@ async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_respon
                     body.clone(),
                     WAIT_LIMIT,
                 );
-                assert_eq!(call.await, Ok(done(sequence, &body)));
+                assert_eq!(call.await, Ok(echo_response(sequence, &body)));
             }
         });
     }
@@ -106,9 +107,9 @@ async fn counting_relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn callers_that_are_woken_together_share_their_packets() {
     const CALLERS: u64 = 200;
-    const TURNS: u64 = 20;
-    let ca = authority();
-    let node_1 = serving(&ca, 1);
+    const CALLS_PER_CALLER: u64 = 20;
+    let ca = generate_ca();
+    let node_1 = start_echo_node(&ca, 1);
     let (address, packets) = counting_relay(node_1.address).await;
     let identity = ca.issue(Role::Client).unwrap();
     let limits = Limits::default();
@@ -117,23 +118,27 @@ async fn callers_that_are_woken_together_share_their_packets() {
     for caller in 0..CALLERS {
         let client = client.clone();
         callers.spawn(async move {
-            for turn in 0..TURNS {
-                let (id, turn, body) = (ClientId(caller.into()), Sequence(turn), "a body".into());
-                let call = client.call_at(NodeId(1), id, turn, body, WAIT_LIMIT);
+            for call_number in 0..CALLS_PER_CALLER {
+                let (id, call_number, body) = (
+                    ClientId(caller.into()),
+                    Sequence(call_number),
+                    "a body".into(),
+                );
+                let call = client.call_at(NodeId(1), id, call_number, body, WAIT_LIMIT);
                 call.await.unwrap();
             }
         });
     }
     callers.join_all().await;
-    let (packets, calls) = (packets.load(SeqCst) as u64, CALLERS * TURNS);
+    let (packets, calls) = (packets.load(SeqCst) as u64, CALLERS * CALLS_PER_CALLER);
     // A busy machine wakes them in smaller batches, and retransmits some packets.
     assert!(packets < calls / 10, "{packets} packets for {calls} calls");
 }
 
 #[tokio::test]
 async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
-    let ca = authority();
-    let node_1 = serving(&ca, 1);
+    let ca = generate_ca();
+    let node_1 = start_echo_node(&ca, 1);
     let client = client(&ca, Role::Client, &[&node_1]);
     let call = |body: &'static [u8], timeout| {
         client.call_at(
@@ -145,19 +150,22 @@ async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
         )
     };
     // Allow time for connecting.
-    assert_eq!(call(b"first", WAIT_LIMIT).await, Ok(done(1, b"first")));
+    assert_eq!(
+        call(b"first", WAIT_LIMIT).await,
+        Ok(echo_response(1, b"first"))
+    );
     let (unanswered, other) =
         tokio::join!(call(b"never", SHORT_TIMEOUT), call(b"other", WAIT_LIMIT));
     assert_eq!(unanswered, Err(CallError::Timeout));
     assert!(CallError::Timeout.is_unknown());
-    assert_eq!(other, Ok(done(1, b"other")));
+    assert_eq!(other, Ok(echo_response(1, b"other")));
     assert_eq!(call(b"unknown", WAIT_LIMIT).await, Ok(Answer::Unknown));
 }
 
 #[tokio::test]
 async fn a_call_that_was_never_sent_is_definitely_not_executed() {
-    let ca = authority();
-    let (node_1, not_serving) = (serving(&ca, 1), node(&ca, 2, 1));
+    let ca = generate_ca();
+    let (node_1, not_serving) = (start_echo_node(&ca, 1), node(&ca, 2, 1));
     let client = client(&ca, Role::Client, &[&node_1, &not_serving]);
     let call = |node, body| client.call_at(node, ClientId(1), Sequence(1), body, WAIT_LIMIT);
     let error = call(NodeId(2), Bytes::new()).await.unwrap_err();
@@ -181,7 +189,7 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     );
     assert_eq!(
         call(NodeId(1), Bytes::new()).await,
-        Ok(done(1, b"")),
+        Ok(echo_response(1, b"")),
         "the connection lives on"
     );
 }
@@ -189,7 +197,7 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
 /// All clients reconnect simultaneously after a node restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
-    let ca = authority();
+    let ca = generate_ca();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let mut settings = config(identity, 1, 1);
     settings.limits.handshakes_from_one = 2;
@@ -206,7 +214,7 @@ async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
                 Bytes::new(),
                 WAIT_LIMIT,
             );
-            assert_eq!(call.await, Ok(done(1, b"")));
+            assert_eq!(call.await, Ok(echo_response(1, b"")));
         });
     }
     calls.join_all().await;
@@ -217,7 +225,7 @@ async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
 /// would use up.
 #[tokio::test]
 async fn a_client_closes_a_connection_that_it_has_replaced() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.clients_of_one = 1;
     let node_1 = start(settings);
@@ -233,37 +241,49 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
         session.call("as before").await.unwrap();
     }
     // The program gives the node another port.
-    let (other, _) = counting_relay(address).await;
-    client.set_address(NodeId(1), other);
+    let (relay_address, _) = counting_relay(address).await;
+    client.set_address(NodeId(1), relay_address);
     session.call("as before").await.unwrap();
     assert_eq!(node_1.count(Counter::ClientsConnected), 4);
 }
 
 /// The other nodes would only redirect the client, and all its other callers, back to this one.
 #[test]
-fn a_node_that_responds_to_others_is_not_left_because_one_call_is_slow() {
+fn one_slow_call_does_not_cause_failover_from_a_responsive_node() {
     in_virtual_time(async {
-        let ca = authority();
-        let (node_1, node_2) = (serving(&ca, 1), serving(&ca, 2));
+        let ca = generate_ca();
+        let (node_1, node_2) = (start_echo_node(&ca, 1), start_echo_node(&ca, 2));
         let client = client(&ca, Role::Client, &[&node_1, &node_2]);
         let call = |body: &'static [u8], timeout| {
             client.call(ClientId(1), Sequence(1), Bytes::from_static(body), timeout)
         };
-        assert_eq!(call(b"first", WAIT_LIMIT).await, Ok(done(1, b"first")));
-        let others = async {
+        assert_eq!(
+            call(b"first", WAIT_LIMIT).await,
+            Ok(echo_response(1, b"first"))
+        );
+        let other_calls = async {
             loop {
-                assert_eq!(call(b"other", WAIT_LIMIT).await, Ok(done(1, b"other")));
+                assert_eq!(
+                    call(b"other", WAIT_LIMIT).await,
+                    Ok(echo_response(1, b"other"))
+                );
             }
         };
         tokio::select! {
             slow = call(b"never", 60 * SHORT_TIMEOUT) => assert_eq!(slow, Err(CallError::Timeout)),
-            () = others => {}
+            () = other_calls => {}
         }
-        assert_eq!(call(b"next", WAIT_LIMIT).await, Ok(done(1, b"next")));
+        assert_eq!(
+            call(b"next", WAIT_LIMIT).await,
+            Ok(echo_response(1, b"next"))
+        );
         assert_eq!(node_2.count(Counter::Calls), 0);
         // No other caller gets a response either, so the node may be down.
         assert_eq!(call(b"never", SHORT_TIMEOUT).await, Err(CallError::Timeout));
-        assert_eq!(call(b"next", WAIT_LIMIT).await, Ok(done(1, b"next")));
+        assert_eq!(
+            call(b"next", WAIT_LIMIT).await,
+            Ok(echo_response(1, b"next"))
+        );
         assert_eq!(node_2.count(Counter::Calls), 1);
     });
 }
@@ -273,8 +293,8 @@ fn a_node_that_responds_to_others_is_not_left_because_one_call_is_slow() {
 fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
     in_virtual_time(async {
         /// Opens one session, expires it, and ignores requests for another.
-        struct Forgetful(AtomicUsize);
-        impl Gateway for Forgetful {
+        struct ExpiringGateway(AtomicUsize);
+        impl Gateway for ExpiringGateway {
             async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
                 match sequence {
                     Sequence(0) if self.0.fetch_add(1, SeqCst) > 0 => std::future::pending().await,
@@ -283,16 +303,16 @@ fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
                 }
             }
         }
-        let ca = authority();
+        let ca = generate_ca();
         let node_1 = node(&ca, 1, 1);
         node_1
             .endpoint
-            .serve(Forgetful(AtomicUsize::new(0)), String::new);
+            .serve(ExpiringGateway(AtomicUsize::new(0)), String::new);
         let client = client(&ca, Role::Client, &[&node_1]);
         let sessions = client.session_pool(Duration::from_secs(2));
         let result = sessions.session().await.unwrap().call("a command").await;
-        let rejected = SessionError::Refused(Refusal::NotLeader(None)).to_string();
-        assert_eq!(result.unwrap_err().to_string(), rejected);
+        let expected_error = SessionError::Refused(Refusal::NotLeader(None)).to_string();
+        assert_eq!(result.unwrap_err().to_string(), expected_error);
     });
 }
 
@@ -302,13 +322,13 @@ async fn a_hint_is_followed_to_the_node_that_leads() {
     impl Gateway for LeaderOrFollower {
         async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
             if self.0 {
-                done(sequence.0, &body)
+                echo_response(sequence.0, &body)
             } else {
                 Answer::Refused(Refusal::NotLeader(Some(NodeId(3))))
             }
         }
     }
-    let ca = authority();
+    let ca = generate_ca();
     let nodes = [1, 2, 3].map(|id| node(&ca, id, 1));
     for (node, is_leader) in nodes.iter().zip([false, false, true]) {
         node.endpoint
@@ -317,7 +337,7 @@ async fn a_hint_is_followed_to_the_node_that_leads() {
     let client = client(&ca, Role::Client, &[&nodes[0], &nodes[1], &nodes[2]]);
     for sequence in 1..=3 {
         let call = client.call(ClientId(1), Sequence(sequence), Bytes::new(), WAIT_LIMIT);
-        assert_eq!(call.await, Ok(done(sequence, b"")));
+        assert_eq!(call.await, Ok(echo_response(sequence, b"")));
     }
     assert_eq!(nodes[0].count(Counter::Calls), 1, "the hint is remembered");
     assert_eq!(nodes[1].count(Counter::Calls), 0);
@@ -325,17 +345,19 @@ async fn a_hint_is_followed_to_the_node_that_leads() {
 
 #[tokio::test]
 async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
-    struct Slow(Arc<Semaphore>);
-    impl Gateway for Slow {
+    struct BlockedGateway(Arc<Semaphore>);
+    impl Gateway for BlockedGateway {
         async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
             let _permit = self.0.acquire().await;
-            done(sequence.0, &body)
+            echo_response(sequence.0, &body)
         }
     }
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let gate = Arc::new(Semaphore::new(0));
-    node_1.endpoint.serve(Slow(Arc::clone(&gate)), String::new);
+    node_1
+        .endpoint
+        .serve(BlockedGateway(Arc::clone(&gate)), String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
     let caller = client.clone();
     let call = tokio::spawn(async move {
@@ -353,10 +375,10 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
         node_1.count(Counter::Calls) == 1
     })
     .await;
-    let closing = tokio::spawn(node_1.endpoint.close());
+    let close_task = tokio::spawn(node_1.endpoint.close());
     gate.add_permits(1);
-    assert_eq!(call.await.unwrap(), Ok(done(1, b"")));
-    closing.await.unwrap();
+    assert_eq!(call.await.unwrap(), Ok(echo_response(1, b"")));
+    close_task.await.unwrap();
     let timed_out = client
         .call_at(
             NodeId(1),
@@ -372,29 +394,29 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
 /// At the limit the node stops reading, so further requests wait at the client.
 #[tokio::test]
 async fn calls_in_flight_on_one_connection_are_bounded() {
-    struct Counting {
-        now: AtomicUsize,
+    struct CountingGateway {
+        in_flight: AtomicUsize,
         peak: Arc<AtomicUsize>,
     }
-    impl Gateway for Counting {
+    impl Gateway for CountingGateway {
         async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
-            let now = 1 + self.now.fetch_add(1, SeqCst);
-            self.peak.fetch_max(now, SeqCst);
+            let in_flight = 1 + self.in_flight.fetch_add(1, SeqCst);
+            self.peak.fetch_max(in_flight, SeqCst);
             for _ in 0..10 {
                 tokio::task::yield_now().await;
             }
-            self.now.fetch_sub(1, SeqCst);
-            done(sequence.0, &body)
+            self.in_flight.fetch_sub(1, SeqCst);
+            echo_response(sequence.0, &body)
         }
     }
-    let ca = authority();
+    let ca = generate_ca();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let mut settings = config(identity, 1, 1);
     settings.limits.calls = 8;
     let node_1 = start(settings);
     let peak = Arc::new(AtomicUsize::new(0));
-    let gateway = Counting {
-        now: AtomicUsize::new(0),
+    let gateway = CountingGateway {
+        in_flight: AtomicUsize::new(0),
         peak: Arc::clone(&peak),
     };
     node_1.endpoint.serve(gateway, String::new);
@@ -416,7 +438,7 @@ async fn calls_in_flight_on_one_connection_are_bounded() {
 #[test]
 fn an_operator_isolates_a_node_and_heals_it_again() {
     in_virtual_time(async {
-        let ca = authority();
+        let ca = generate_ca();
         let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
         let mut settings = config(identity, 1, 1);
         settings.link = Some(LinkControl::new(1));
@@ -424,30 +446,30 @@ fn an_operator_isolates_a_node_and_heals_it_again() {
         settings.limits.keep_alive = Duration::from_millis(400);
         let (mut node_1, node_2) = (start(settings), node(&ca, 2, 1));
         node_1.endpoint.serve(Echo, String::new);
-        crate::cluster::introduce(&[&node_1, &node_2]);
-        node_1.connected_to(2).await;
+        crate::cluster::exchange_addresses(&[&node_1, &node_2]);
+        node_1.wait_for_connection(2).await;
         let operator = client(&ca, Role::Operator, &[&node_1]);
         operator
             .link(NodeId(1), "isolate", WAIT_LIMIT)
             .await
             .unwrap();
-        assert_eq!(node_1.loses().await, NodeId(2));
+        assert_eq!(node_1.wait_for_unreachable_peer().await, NodeId(2));
         let error = operator
             .link(NodeId(1), "lag 2", WAIT_LIMIT)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("known are cut"), "{error}");
         operator.link(NodeId(1), "heal", WAIT_LIMIT).await.unwrap();
-        node_1.connected_to(2).await;
+        node_1.wait_for_connection(2).await;
     });
 }
 
 /// A client's certificate names its cluster, and it sends no requests to a node of another.
 #[tokio::test]
 async fn a_client_of_another_authority_reaches_no_node() {
-    let (ca, other) = (authority(), ClusterCa::generate(CLUSTER).unwrap());
-    let node_1 = serving(&ca, 1);
-    let client = client(&other, Role::Client, &[&node_1]);
+    let (ca, other_ca) = (generate_ca(), ClusterCa::generate(CLUSTER).unwrap());
+    let node_1 = start_echo_node(&ca, 1);
+    let client = client(&other_ca, Role::Client, &[&node_1]);
     let error = client
         .call_at(
             NodeId(1),
@@ -477,7 +499,7 @@ impl Gateway for LargeResponses {
 /// others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(LargeResponses, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
@@ -491,13 +513,13 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
             assert!(result.len() == size && result.iter().all(|byte| *byte == 7));
         }
     };
-    let short = async {
+    let small_calls = async {
         for _ in 0..100 {
             call(10).await;
         }
     };
     let limit = 8 << 20;
-    tokio::join!(call(40 << 20), call(limit), call(limit - 16), short);
+    tokio::join!(call(40 << 20), call(limit), call(limit - 16), small_calls);
     assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
@@ -505,7 +527,7 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
 /// open.
 #[tokio::test]
 async fn an_old_client_gets_an_unknown_outcome_for_an_oversized_response() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(LargeResponses, String::new);
     let identity = ca.issue(Role::Client).unwrap();
@@ -513,7 +535,7 @@ async fn an_old_client_gets_an_unknown_outcome_for_an_oversized_response() {
         versions: 1..=1,
         ..Limits::default()
     };
-    let old = Client::connect(
+    let old_client = Client::connect(
         [(NodeId(1), node_1.address)].into(),
         &identity,
         limits,
@@ -522,7 +544,7 @@ async fn an_old_client_gets_an_unknown_outcome_for_an_oversized_response() {
     .unwrap();
     let call = |size: usize| {
         let body = size.to_string().into();
-        old.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT)
+        old_client.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT)
     };
     assert_eq!(call(9 << 20).await, Ok(Answer::Unknown));
     assert!(matches!(call(7 << 20).await, Ok(Answer::Done(_))));
@@ -531,8 +553,8 @@ async fn an_old_client_gets_an_unknown_outcome_for_an_oversized_response() {
 
 /// `Duration::MAX` means never.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_are_never_replaced_and_calls_that_never_end_are_possible() {
-    let ca = authority();
+async fn duration_max_disables_connection_and_call_timeouts() {
+    let ca = generate_ca();
     let limits = Limits {
         connection_age: Duration::MAX,
         handshake_deadline: Duration::MAX,
@@ -546,9 +568,9 @@ async fn connections_that_are_never_replaced_and_calls_that_never_end_are_possib
         start(config)
     };
     let (mut node_1, mut node_2) = (start_long_lived(1), start_long_lived(2));
-    crate::cluster::introduce(&[&node_1, &node_2]);
-    node_2.connected_to(1).await;
-    node_1.connected_to(2).await;
+    crate::cluster::exchange_addresses(&[&node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
+    node_1.wait_for_connection(2).await;
     let beat = crate::cluster::Message::Beat { number: 1 };
     node_2.send(1, beat.clone());
     assert_eq!(node_1.receive().await, (NodeId(2), beat));

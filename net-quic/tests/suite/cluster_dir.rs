@@ -26,21 +26,21 @@ use tempfile::TempDir;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Reissues the certificates of some roles.
-fn renew(cluster: &TestDir, names: &[&str], valid: Duration) {
+fn renew(cluster: &TestDir, names: &[&str], validity: Duration) {
     for name in names {
         let file = |extension: &str| cluster.path().join(format!("{name}.{extension}"));
         cluster
             .authority()
-            .renew(&file("pem"), &file("key"), valid)
+            .renew(&file("pem"), &file("key"), validity)
             .unwrap();
     }
 }
 
 /// Counts commands.
 #[derive(Default)]
-struct Count(u8);
+struct CommandCounter(u8);
 
-impl StateMachine for Count {
+impl StateMachine for CommandCounter {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         self.0 += 1;
         vec![self.0].into()
@@ -104,7 +104,7 @@ fn an_existing_empty_directory_is_rejected_and_stays_empty() {
 
 #[tokio::test]
 async fn a_test_cluster_survives_a_stopped_leader_and_removes_its_directory() {
-    let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Count::default()).await;
+    let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| CommandCounter::default()).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
@@ -115,19 +115,19 @@ async fn a_test_cluster_survives_a_stopped_leader_and_removes_its_directory() {
     cluster.run(leader).await;
     cluster.node(leader).wait_until_ready().await.unwrap();
 
-    let data = cluster.dir().data(leader);
-    assert!(data.exists());
+    let data_dir = cluster.dir().data(leader);
+    assert!(data_dir.exists());
     drop(cluster);
-    assert!(!data.parent().unwrap().exists());
+    assert!(!data_dir.parent().unwrap().exists());
 }
 
 #[tokio::test]
-async fn a_node_of_a_cluster_for_a_test_restarts_from_a_snapshot() {
+async fn a_test_cluster_node_restarts_from_a_snapshot() {
     let node = NodeId(1);
     let mut cluster = TestCluster::<Raft, _>::start(1, |dir, node| {
         // A state on disk would be stored here.
         assert!(dir.data(node).parent().unwrap().exists());
-        Count::default()
+        CommandCounter::default()
     })
     .await;
     let client = cluster.dir().client().unwrap();
@@ -156,13 +156,13 @@ fn an_invalid_certificate_file_does_not_block_other_renewals() {
         fs::write(file(name), b"\x00\x05\x16\x07\x00\x02").unwrap();
     }
     // Saved by the operator.
-    for kind in ["pem", "key"] {
-        let saved = file(&format!("ca-old.{kind}"));
-        fs::copy(file(&format!("ca.{kind}")), saved).unwrap();
+    for extension in ["pem", "key"] {
+        let saved = file(&format!("ca-old.{extension}"));
+        fs::copy(file(&format!("ca.{extension}")), saved).unwrap();
     }
     assert_eq!(cluster.renew().unwrap().len(), 3);
-    let [saved, used] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
-    assert_eq!(saved, used);
+    let [saved, current_ca] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
+    assert_eq!(saved, current_ca);
 
     renew(&cluster, &["node-1", "operator"], DAY);
     fs::write(file("client.pem"), "").unwrap();
@@ -177,7 +177,7 @@ fn an_invalid_certificate_file_does_not_block_other_renewals() {
 
 /// A node that ran without the list would accept leaked keys.
 #[test]
-fn a_list_on_a_disk_that_is_not_mounted_is_missed() {
+fn a_crl_on_an_unmounted_disk_is_an_error() {
     let cluster = TestDir::new(1);
     cluster.identity(Role::Client).unwrap();
     symlink("unmounted/revoked.pem", cluster.path().join("revoked.pem")).unwrap();
@@ -192,21 +192,22 @@ fn a_list_on_a_disk_that_is_not_mounted_is_missed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_day() {
     let cluster = TestDir::new(1);
-    let old = ClusterCa::load(cluster.path()).unwrap();
-    let started = cluster.start::<Raft, _>(NodeId(1), Count::default());
+    let old_ca = ClusterCa::load(cluster.path()).unwrap();
+    let started = cluster.start::<Raft, _>(NodeId(1), CommandCounter::default());
     let _node_1 = started.await.unwrap();
-    let renew = |valid| {
+    let renew = |validity| {
         let file = |extension: &str| cluster.path().join(format!("operator.{extension}"));
-        old.renew(&file("pem"), &file("key"), valid).unwrap();
+        old_ca.renew(&file("pem"), &file("key"), validity).unwrap();
     };
     renew(20 * DAY);
     ClusterCa::replace(cluster.path()).unwrap();
     let operator = cluster.operator().unwrap();
     operator.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
-    let is_of_old = || old.has_issued(&cluster.identity(Role::Operator).unwrap().chain()[0]);
-    assert!(is_of_old());
+    let is_issued_by_old_ca =
+        || old_ca.has_issued(&cluster.identity(Role::Operator).unwrap().chain()[0]);
+    assert!(is_issued_by_old_ca());
     renew(DAY / 2);
-    assert!(!is_of_old());
+    assert!(!is_issued_by_old_ca());
 }
 
 /// Node 1 has custom settings, node 2 is a host, and an operator queries both.
@@ -214,17 +215,17 @@ async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_da
 fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
     in_virtual_time(async {
         let cluster = TestDir::new(2);
-        let valid = Duration::from_secs(8);
-        renew(&cluster, &["node-1", "node-2", "operator"], valid);
-        let expires_at = wall_clock() + valid + Duration::from_secs(1);
+        let validity = Duration::from_secs(8);
+        renew(&cluster, &["node-1", "node-2", "operator"], validity);
+        let expires_at = wall_clock() + validity + Duration::from_secs(1);
         // Hide the CA's key, so that the certificates are not renewed before the start.
         let (key, moved_key) = (cluster.path().join("ca.key"), cluster.path().join("away"));
         fs::rename(&key, &moved_key).unwrap();
         let settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
-        let node_1 = cluster.start_with(settings, cluster.log_limits(), Count::default());
+        let node_1 = cluster.start_with(settings, cluster.log_limits(), CommandCounter::default());
         let _node_1 = node_1.await.unwrap();
         let settings = cluster.host_settings(NodeId(2)).unwrap();
-        let _two = cluster.start_host(settings).await.unwrap();
+        let _host_2 = cluster.start_host(settings).await.unwrap();
         let operator = cluster.operator().unwrap();
         fs::rename(&moved_key, &key).unwrap();
         until("the first certificates have expired", || {
@@ -249,7 +250,7 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     }
     let impostor = ClusterDir::open_or_create(&file("stolen"), &addresses).unwrap();
     let start = async || {
-        let started = cluster.start::<Raft, _>(NodeId(1), Count::default());
+        let started = cluster.start::<Raft, _>(NodeId(1), CommandCounter::default());
         started.await.unwrap()
     };
     let inspect = async |credentials: &ClusterDir| {
@@ -261,12 +262,13 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     node_1.shutdown().await.unwrap();
 
     let authority = ClusterCa::load(cluster.path()).unwrap();
-    let old = cluster.identity(Role::Operator).unwrap();
-    let list = authority.revoke(&[&old.chain()[0]]).unwrap();
-    let list = pem::encode(&pem::Pem::new("X509 CRL", list.to_vec()));
-    fs::write(file("revoked.pem"), list).unwrap();
-    let new = authority.issue(Role::Operator).unwrap();
-    new.save(&file("operator.pem"), &file("operator.key"))
+    let old_identity = cluster.identity(Role::Operator).unwrap();
+    let crl = authority.revoke(&[&old_identity.chain()[0]]).unwrap();
+    let crl = pem::encode(&pem::Pem::new("X509 CRL", crl.to_vec()));
+    fs::write(file("revoked.pem"), crl).unwrap();
+    let new_identity = authority.issue(Role::Operator).unwrap();
+    new_identity
+        .save(&file("operator.pem"), &file("operator.key"))
         .unwrap();
     let _node_1 = start().await;
     inspect(&cluster).await.unwrap();
@@ -287,8 +289,10 @@ fn settings_at<A: Runnable>(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     let directory = TempDir::new().unwrap();
-    let unknown = ["0.0.0.0:0".parse().unwrap(); 2];
-    let cluster = ClusterDir::open_or_create(&directory.path().join("cluster"), &unknown).unwrap();
+    let placeholder_addresses = ["0.0.0.0:0".parse().unwrap(); 2];
+    let cluster =
+        ClusterDir::open_or_create(&directory.path().join("cluster"), &placeholder_addresses)
+            .unwrap();
     let hosts: Vec<(NodeId, HostAddress)> = (1..)
         .map(NodeId)
         .zip(free_addresses(2))
@@ -302,7 +306,7 @@ async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     let mut nodes = Vec::new();
     for (node, host) in &hosts {
         let settings = settings_at::<Raft>(&cluster, *node, host.to_string().parse().unwrap());
-        let started = cluster.start_with(settings, limits, Count::default());
+        let started = cluster.start_with(settings, limits, CommandCounter::default());
         let started = started.await.unwrap();
         started.set_hosts(hosts.iter().cloned().collect());
         client.set_host(*node, host.clone());

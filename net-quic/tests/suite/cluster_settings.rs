@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::{WAIT_LIMIT, in_virtual_time, until},
-    groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session},
+    groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, open_session},
 };
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 use multipaxos::MultiPaxos;
@@ -46,19 +46,19 @@ impl<A: LogProtocol> Nodes<A> {
     }
 
     /// Commits a command, and waits until all these nodes have applied it.
-    async fn commit_at(&self, ids: &[u16]) {
+    async fn commit_and_wait_for(&self, ids: &[u16]) {
         let client = self.cluster.client().unwrap();
         add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await;
         let applied = |id: &u16| self.running[id].progress().applied;
-        let last = self.running.keys().map(applied).max().unwrap();
+        let max_applied = self.running.keys().map(applied).max().unwrap();
         until("the nodes have applied it", || {
-            ids.iter().all(|id| applied(id) >= last)
+            ids.iter().all(|id| applied(id) >= max_applied)
         })
         .await;
     }
 
     /// Waits until a field of a node's status contains `expected`.
-    async fn until_reported(&self, id: u16, field: &str, expected: &str) {
+    async fn wait_for_status_field(&self, id: u16, field: &str, expected: &str) {
         let operator = self.cluster.operator().unwrap();
         let inspect = async || {
             let text = operator.inspect(NodeId(id), WAIT_LIMIT).await.unwrap();
@@ -71,8 +71,8 @@ impl<A: LogProtocol> Nodes<A> {
 }
 
 /// A lease cannot be turned on at one node alone, but it can node by node through `transitional`.
-async fn leases_change_in_two_rounds<A: LogProtocol>(
-    name: &str,
+async fn check_leases_change_in_two_rounds<A: LogProtocol>(
+    setting_name: &str,
     transitional: A::Options,
     enabled: A::Options,
 ) {
@@ -85,9 +85,11 @@ async fn leases_change_in_two_rounds<A: LogProtocol>(
         nodes.restart(id, options).await;
     }
     for id in 1..=3 {
-        nodes.until_reported(id, "settings_differ", name).await;
+        nodes
+            .wait_for_status_field(id, "settings_differ", setting_name)
+            .await;
     }
-    nodes.commit_at(&[2, 3]).await;
+    nodes.commit_and_wait_for(&[2, 3]).await;
     let mismatched = nodes.running[&1].progress();
     assert_eq!(
         (mismatched.applied.0, mismatched.leadership.leader),
@@ -96,7 +98,7 @@ async fn leases_change_in_two_rounds<A: LogProtocol>(
     for options in [&transitional, &enabled] {
         for id in 1..=3 {
             nodes.restart(id, options).await;
-            nodes.commit_at(&[1, 2, 3]).await;
+            nodes.commit_and_wait_for(&[1, 2, 3]).await;
         }
     }
 }
@@ -108,7 +110,8 @@ fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
             lease_percent: Some(percent),
             ..Default::default()
         };
-        leases_change_in_two_rounds::<Raft>("`leases`", options_with(0), options_with(80)).await;
+        check_leases_change_in_two_rounds::<Raft>("`leases`", options_with(0), options_with(80))
+            .await;
     });
 }
 
@@ -119,26 +122,32 @@ fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
             lease: Some(Duration::from_millis(millis)),
             ..Default::default()
         };
-        leases_change_in_two_rounds::<MultiPaxos>("`lease`", options_with(0), options_with(200))
-            .await;
+        check_leases_change_in_two_rounds::<MultiPaxos>(
+            "`lease`",
+            options_with(0),
+            options_with(200),
+        )
+        .await;
     });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_quorum_sizes_are_named_on_both_sides() {
+async fn mismatched_quorum_sizes_are_reported_by_both_nodes() {
     let mut nodes = Nodes::<MultiPaxos>::new();
-    let flexible = multipaxos::Options {
+    let flexible_quorums = multipaxos::Options {
         phase1: Some(3),
         phase2: Some(1),
         ..Default::default()
     };
-    nodes.restart(1, &flexible).await;
+    nodes.restart(1, &flexible_quorums).await;
     nodes.restart(2, &Default::default()).await;
     for (id, text) in [
         (1, "`phase2` is 1 on this node and majority on node 2"),
         (2, "`phase2` is majority on this node and 1 on node 1"),
     ] {
-        nodes.until_reported(id, "settings_differ", text).await;
+        nodes
+            .wait_for_status_field(id, "settings_differ", text)
+            .await;
     }
 }
 
@@ -149,10 +158,10 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
     hosts.start_groups([1]).await;
     let settings = || ReplicaSettings::new(GroupId(2), INITIAL_MEMBERS);
     for id in [1, 2] {
-        hosts.try_start(id, settings()).await.unwrap();
+        hosts.try_start_replica(id, settings()).await.unwrap();
     }
     let client = hosts.client(Role::Client);
-    let mut second = session(&client, 2).await;
+    let mut group_2_session = open_session(&client, 2).await;
     let limits = Limits {
         sessions_max: 2,
         ..Limits::default()
@@ -164,14 +173,14 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
         stats.count(Counter::SettingsDiffer) > 0
     })
     .await;
-    assert_eq!(add(&mut second, 1).await, 1);
+    assert_eq!(add(&mut group_2_session, 1).await, 1);
     assert_eq!(mismatched.progress().applied.0, 0);
     // Node 3 is needed for a quorum from here on.
     hosts.stop(1).await;
-    assert_eq!(add(&mut session(&client, 1).await, 1).await, 1);
+    assert_eq!(add(&mut open_session(&client, 1).await, 1).await, 1);
     mismatched.shutdown().await.unwrap();
-    hosts.try_start(3, settings()).await.unwrap();
-    assert_eq!(add(&mut second, 1).await, 2);
+    hosts.try_start_replica(3, settings()).await.unwrap();
+    assert_eq!(add(&mut group_2_session, 1).await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -184,7 +193,9 @@ async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks(
         nodes.restart(id, &Default::default()).await;
     }
     for id in [1, 2] {
-        nodes.until_reported(id, "bootstrap_awaits", "[3]").await;
+        nodes
+            .wait_for_status_field(id, "bootstrap_awaits", "[3]")
+            .await;
         assert_eq!(nodes.running[&id].progress().leadership.leader, None);
     }
     for id in [1, 2] {
@@ -192,7 +203,7 @@ async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks(
         node::name_disks(&nodes.cluster.data(NodeId(id)), &disks).unwrap();
         nodes.restart(id, &Default::default()).await;
     }
-    nodes.commit_at(&[1, 2]).await;
+    nodes.commit_and_wait_for(&[1, 2]).await;
 }
 
 #[test]
@@ -214,15 +225,15 @@ fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
         ] {
             for (id, others) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
                 nodes.stop(id).await;
-                nodes.commit_at(&others).await;
+                nodes.commit_and_wait_for(&others).await;
                 nodes.restart(id, &options).await;
-                nodes.commit_at(&[1, 2, 3]).await;
+                nodes.commit_and_wait_for(&[1, 2, 3]).await;
             }
         }
         // This node could vote while a leader's lease lasts.
         nodes.restart(1, &options_with(0, 200)).await;
         nodes
-            .until_reported(1, "settings_differ", "`election_timeout` is 200ms")
+            .wait_for_status_field(1, "settings_differ", "`election_timeout` is 200ms")
             .await;
     });
 }
@@ -241,25 +252,25 @@ fn a_permanent_setting_cannot_change_even_on_all_nodes() {
         for id in 1..=3 {
             nodes.restart(id, &Default::default()).await;
         }
-        nodes.commit_at(&[1, 2, 3]).await;
+        nodes.commit_and_wait_for(&[1, 2, 3]).await;
         for id in 1..=3 {
             nodes.stop(id).await;
         }
-        for (changed, value) in [("phase1", "3"), ("phase2", "3"), ("alpha", "9")] {
+        for (changed_setting, value) in [("phase1", "3"), ("phase2", "3"), ("alpha", "9")] {
             let mut settings = nodes.cluster.settings::<MultiPaxos>(NodeId(1)).unwrap();
-            settings.protocol = options_with(changed, value);
+            settings.protocol = options_with(changed_setting, value);
             let started = nodes
                 .cluster
                 .start_with(settings, Limits::default(), Sum::default());
             let error = started.await.unwrap_err();
             assert!(
-                matches!(&error, node::StartError::OtherSetting { name, .. } if name == changed),
+                matches!(&error, node::StartError::OtherSetting { name, .. } if name == changed_setting),
                 "{error}"
             );
         }
         for id in 1..=3 {
             nodes.restart(id, &options_with("keep_bytes", "1KiB")).await;
         }
-        nodes.commit_at(&[1, 2, 3]).await;
+        nodes.commit_and_wait_for(&[1, 2, 3]).await;
     });
 }

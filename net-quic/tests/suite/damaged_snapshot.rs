@@ -1,7 +1,7 @@
 //! A snapshot that is corrupted on disk while its node runs.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, WAIT_LIMIT, until};
+use crate::cluster::{CommandHistory, WAIT_LIMIT, until};
 use consensus_core::{NodeId, service::replicated_log::Limits};
 use net_quic::{processes::free_addresses, testing::TestDir};
 use raft::Raft;
@@ -18,7 +18,7 @@ async fn a_node_joins_though_the_leaders_disk_has_damaged_its_snapshot() {
         snapshot_bytes: 64 << 10,
         ..Limits::default()
     };
-    let leader = cluster.start_with(settings, limits, Everything::default());
+    let leader = cluster.start_with(settings, limits, CommandHistory::default());
     let leader = leader.await.unwrap();
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     for number in 0..3 {
@@ -32,9 +32,10 @@ async fn a_node_joins_though_the_leaders_disk_has_damaged_its_snapshot() {
         bytes[middle] ^= 1;
         fs::write(&file, bytes).unwrap();
     }
-    let joined = cluster.join::<Raft, _>(NodeId(2), address, Everything::default(), WAIT_LIMIT);
-    let joined = joined.await.unwrap();
-    assert_eq!(joined.snapshots().received, 1);
+    let joined_node =
+        cluster.join::<Raft, _>(NodeId(2), address, CommandHistory::default(), WAIT_LIMIT);
+    let joined_node = joined_node.await.unwrap();
+    assert_eq!(joined_node.snapshots().received, 1);
     assert!(leader.snapshots().kept > 1, "another has taken its place");
-    drop((leader, joined));
+    drop((leader, joined_node));
 }

@@ -55,7 +55,7 @@ impl<const HAS_CHECKSUM: bool> Application for Store<HAS_CHECKSUM> {
 
 /// Why `check` fails after a command with `bug`. The command follows the faults, so that no replica
 /// gets its effect from another one's snapshot.
-fn failure<const HAS_CHECKSUM: bool>(
+fn failure_message<const HAS_CHECKSUM: bool>(
     bug: Option<Bug>,
     check: impl AsyncFn(TestCluster) + 'static,
 ) -> Option<String> {
@@ -76,15 +76,15 @@ fn failure<const HAS_CHECKSUM: bool>(
 }
 
 #[test]
-fn the_recipe_finds_replicas_that_differ_and_a_field_that_snapshots_omit() {
+fn assert_equal_states_detects_divergence_and_fields_missing_from_snapshots() {
     let check =
         async |cluster: TestCluster| cluster.assert_equal_states::<Typed<Store<false>>>().await;
-    assert_eq!(failure::<false>(None, check), None);
+    assert_eq!(failure_message::<false>(None, check), None);
     for (bug, expected) in [
         (Bug::HashOrder, "and node 2"),
         (Bug::FieldNotInSnapshots, "its snapshot restores"),
     ] {
-        let failure = failure::<false>(Some(bug), check).unwrap();
+        let failure = failure_message::<false>(Some(bug), check).unwrap();
         assert!(failure.contains(expected), "{failure}");
     }
 }
@@ -94,11 +94,17 @@ fn converge_compares_the_states_or_says_that_it_cannot() {
     let check = async |cluster: TestCluster| {
         cluster.converge().await;
     };
-    assert_eq!(failure::<true>(None, check), None);
-    let diverged = failure::<true>(Some(Bug::HashOrder), check).unwrap();
-    assert!(diverged.contains("different checksums"), "{diverged}");
-    let unknown = failure::<false>(None, check).unwrap();
-    assert!(unknown.contains("cannot be compared"), "{unknown}");
+    assert_eq!(failure_message::<true>(None, check), None);
+    let divergence_error = failure_message::<true>(Some(Bug::HashOrder), check).unwrap();
+    assert!(
+        divergence_error.contains("different checksums"),
+        "{divergence_error}"
+    );
+    let no_checksum_error = failure_message::<false>(None, check).unwrap();
+    assert!(
+        no_checksum_error.contains("cannot be compared"),
+        "{no_checksum_error}"
+    );
 }
 
 #[test]
@@ -125,9 +131,9 @@ fn checksum(state: impl Serialize + Send + 'static) -> u64 {
 
 #[test]
 fn a_typed_checksum_ignores_only_the_order_of_unordered_collections() {
-    let nested =
+    let nested_map =
         || HashMap::<u8, HashSet<u8>>::from_iter((0..50).map(|key| (key, (0..key).collect())));
-    assert_eq!(checksum(nested()), checksum(nested()));
+    assert_eq!(checksum(nested_map()), checksum(nested_map()));
     assert_eq!(
         checksum(BinaryHeap::from([3, 1, 2])),
         checksum(BinaryHeap::from([3, 2, 1]))

@@ -1,18 +1,18 @@
 //! Peer messages and client requests when no node misbehaves.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Message, WAIT_LIMIT, authority, client, introduce, node};
+use crate::cluster::{Echo, Message, WAIT_LIMIT, client, exchange_addresses, generate_ca, node};
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, runtime::Transport, service::Answer};
 use net_quic::Role;
 
 #[tokio::test]
 async fn two_peers_exchange_messages_of_every_class() {
-    let ca = authority();
+    let ca = generate_ca();
     let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
-    introduce(&[&node_1, &node_2]);
-    node_1.connected_to(2).await;
-    node_2.connected_to(1).await;
+    exchange_addresses(&[&node_1, &node_2]);
+    node_1.wait_for_connection(2).await;
+    node_2.wait_for_connection(1).await;
     let payload = Bytes::from(vec![7; 300_000]);
     for message in [
         Message::Beat { number: 1 },
@@ -31,10 +31,10 @@ async fn two_peers_exchange_messages_of_every_class() {
 
 #[tokio::test]
 async fn messages_of_one_class_keep_their_order() {
-    let ca = authority();
+    let ca = generate_ca();
     let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
-    introduce(&[&node_1, &node_2]);
-    node_2.connected_to(1).await;
+    exchange_addresses(&[&node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
     let sender = tokio::spawn(async move {
         for number in 0..20_000 {
             let payload = Bytes::from(vec![0; (number % 97) as usize]);
@@ -58,7 +58,7 @@ async fn messages_of_one_class_keep_their_order() {
 
 #[tokio::test]
 async fn a_client_gets_a_response() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1
         .endpoint

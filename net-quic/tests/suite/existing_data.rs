@@ -23,24 +23,27 @@ use std::{
 use tempfile::TempDir;
 
 /// The size of the set before the cluster exists.
-const OLD: u32 = 1_000;
+const INITIAL_SIZE: u32 = 1_000;
 
 /// A set of numbers that the test can inspect.
 #[derive(Clone, Default)]
-struct Numbers(Arc<Mutex<BTreeSet<u32>>>);
+struct NumberSet(Arc<Mutex<BTreeSet<u32>>>);
 
-impl Numbers {
+impl NumberSet {
     fn below(end: u32) -> Self {
         Self(Arc::new(Mutex::new((0..end).collect())))
     }
 
-    async fn become_those_below(&self, end: u32) {
-        let all: BTreeSet<u32> = (0..end).collect();
-        until("a node has all data", || *self.0.lock().unwrap() == all).await;
+    async fn wait_for_numbers_below(&self, end: u32) {
+        let expected: BTreeSet<u32> = (0..end).collect();
+        until("a node has all data", || {
+            *self.0.lock().unwrap() == expected
+        })
+        .await;
     }
 }
 
-impl StateMachine for Numbers {
+impl StateMachine for NumberSet {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         let number = u32::from_le_bytes(command.try_into().unwrap());
         self.0.lock().unwrap().insert(number);
@@ -57,8 +60,8 @@ impl StateMachine for Numbers {
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let bytes: Vec<u8> = chunks.flatten().collect();
-        let number = |bytes: &[u8]| Some(u32::from_le_bytes(bytes.try_into().ok()?));
-        let numbers: Option<BTreeSet<u32>> = bytes.chunks(4).map(number).collect();
+        let decode_number = |bytes: &[u8]| Some(u32::from_le_bytes(bytes.try_into().ok()?));
+        let numbers: Option<BTreeSet<u32>> = bytes.chunks(4).map(decode_number).collect();
         *self.0.lock().unwrap() = numbers.ok_or("half a number")?;
         Ok(())
     }
@@ -68,13 +71,13 @@ impl StateMachine for Numbers {
 async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNode<A>> {
     let (mut nodes, mut states) = (Vec::new(), Vec::new());
     for id in 1..=3 {
-        let state = Numbers::default();
+        let state = NumberSet::default();
         let started = cluster.start::<A, _>(NodeId(id), state.clone()).await;
         nodes.push(started.unwrap());
         states.push(state);
     }
     for state in states {
-        state.become_those_below(end).await;
+        state.wait_for_numbers_below(end).await;
     }
     nodes
 }
@@ -82,30 +85,34 @@ async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNod
 async fn check_existing_data<A: LogProtocol>() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("cluster");
-    let bootstrap =
-        || recovery::bootstrap_with::<A, _>(Numbers::below(OLD), &dir, &free_addresses(3));
+    let bootstrap = || {
+        recovery::bootstrap_with::<A, _>(NumberSet::below(INITIAL_SIZE), &dir, &free_addresses(3))
+    };
     let cluster = bootstrap().unwrap();
     let second_attempt = bootstrap();
     assert!(
         matches!(second_attempt, Err(RecoveryError::Exists(_))),
         "{second_attempt:?}"
     );
-    let remaining = fs::read_dir(directory.path()).unwrap().count();
-    assert_eq!(remaining, 1, "only the cluster is left");
+    let entry_count = fs::read_dir(directory.path()).unwrap().count();
+    assert_eq!(entry_count, 1, "only the cluster is left");
 
-    let mut nodes = start::<A>(&cluster, OLD).await;
+    let mut nodes = start::<A>(&cluster, INITIAL_SIZE).await;
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
-    session.call(OLD.to_le_bytes().to_vec()).await.unwrap();
+    session
+        .call(INITIAL_SIZE.to_le_bytes().to_vec())
+        .await
+        .unwrap();
     // No member has taken a snapshot yet, so this node receives the initial one.
-    let (joiner_state, address) = (Numbers::default(), free_addresses(1)[0]);
+    let (joiner_state, address) = (NumberSet::default(), free_addresses(1)[0]);
     let joined = cluster.join::<A, _>(NodeId(4), address, joiner_state.clone(), WAIT_LIMIT);
     nodes.push(joined.await.unwrap());
-    joiner_state.become_those_below(OLD + 1).await;
+    joiner_state.wait_for_numbers_below(INITIAL_SIZE + 1).await;
     for node in nodes {
         node.shutdown().await.unwrap();
     }
 
-    for node in start::<A>(&cluster, OLD + 1).await {
+    for node in start::<A>(&cluster, INITIAL_SIZE + 1).await {
         node.shutdown().await.unwrap();
     }
 }
@@ -122,12 +129,12 @@ async fn existing_data_reaches_nodes_of_multipaxos_that_join_later_and_survives_
 
 /// Models a database file, which survives a restart.
 #[derive(Clone, Default)]
-struct OnDisk {
+struct OnDiskState {
     applied: Arc<AtomicU64>,
-    restored: Arc<AtomicU32>,
+    restore_count: Arc<AtomicU32>,
 }
 
-impl StateMachine for OnDisk {
+impl StateMachine for OnDiskState {
     fn apply(&mut self, index: Index, _: &[u8]) -> Bytes {
         self.applied.store(index.0, SeqCst);
         Bytes::new()
@@ -147,7 +154,7 @@ impl StateMachine for OnDisk {
         let bytes: Vec<u8> = chunks.flatten().collect();
         let applied: [u8; 8] = bytes.try_into().map_err(|_| "no number")?;
         self.applied.store(u64::from_le_bytes(applied), SeqCst);
-        self.restored.fetch_add(1, SeqCst);
+        self.restore_count.fetch_add(1, SeqCst);
         Ok(())
     }
 }
@@ -157,15 +164,16 @@ impl StateMachine for OnDisk {
 async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
     let directory = TempDir::new().unwrap();
     let (dir, addresses) = (directory.path().join("cluster"), free_addresses(1));
-    let cluster = recovery::bootstrap_with::<Raft, _>(OnDisk::default(), &dir, &addresses).unwrap();
-    let state = OnDisk::default();
+    let cluster =
+        recovery::bootstrap_with::<Raft, _>(OnDiskState::default(), &dir, &addresses).unwrap();
+    let state = OnDiskState::default();
     for _ in 0..2 {
         let node = cluster.start::<Raft, _>(NodeId(1), state.clone()).await;
         let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("a command").await.unwrap();
         node.unwrap().shutdown().await.unwrap();
     }
-    assert_eq!(state.restored.load(SeqCst), 1);
+    assert_eq!(state.restore_count.load(SeqCst), 1);
 }
 
 /// The new group would skip its first commands.
@@ -173,10 +181,10 @@ async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
 fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("cluster");
-    let used = OnDisk::default();
-    used.applied.store(7, SeqCst);
-    let rejected = recovery::bootstrap_with::<Raft, _>(used, &dir, &free_addresses(1));
-    let reason = rejected.unwrap_err().to_string();
+    let used_state = OnDiskState::default();
+    used_state.applied.store(7, SeqCst);
+    let result = recovery::bootstrap_with::<Raft, _>(used_state, &dir, &free_addresses(1));
+    let reason = result.unwrap_err().to_string();
     assert!(
         reason.contains("entry 7") && reason.contains("`restore`"),
         "{reason}"
@@ -189,28 +197,36 @@ fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_used_state_is_rejected_beside_a_blank_or_a_restored_log() {
     let directory = TempDir::new().unwrap();
-    let (blank, restored) = (
+    let (blank_dir, restored_dir) = (
         directory.path().join("blank"),
         directory.path().join("restored"),
     );
     let clusters = [
-        ClusterDir::open_or_create(&blank, &free_addresses(1)).unwrap(),
-        recovery::bootstrap_with::<Raft, _>(OnDisk::default(), &restored, &free_addresses(1))
-            .unwrap(),
+        ClusterDir::open_or_create(&blank_dir, &free_addresses(1)).unwrap(),
+        recovery::bootstrap_with::<Raft, _>(
+            OnDiskState::default(),
+            &restored_dir,
+            &free_addresses(1),
+        )
+        .unwrap(),
     ];
     for cluster in clusters {
-        let used = OnDisk::default();
-        used.applied.store(7, SeqCst);
+        let used_state = OnDiskState::default();
+        used_state.applied.store(7, SeqCst);
         // A rejected start must not make the next one succeed.
         for _ in 0..2 {
-            let rejected = cluster.start::<Raft, _>(NodeId(1), used.clone()).await;
-            let reason = net_quic::explain(&rejected.unwrap_err());
+            let result = cluster
+                .start::<Raft, _>(NodeId(1), used_state.clone())
+                .await;
+            let reason = net_quic::explain(&result.unwrap_err());
             assert!(
                 reason.contains("entries up to 7, but no node has run"),
                 "{reason}"
             );
         }
-        let node = cluster.start::<Raft, _>(NodeId(1), OnDisk::default()).await;
+        let node = cluster
+            .start::<Raft, _>(NodeId(1), OnDiskState::default())
+            .await;
         let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("a command").await.unwrap();
         node.unwrap().shutdown().await.unwrap();

@@ -1,7 +1,7 @@
 //! Clients are still served while some nodes are down, full or hung.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Node, WAIT_LIMIT, authority, client, config, node, start};
+use crate::cluster::{Echo, Node, WAIT_LIMIT, client, config, generate_ca, node, start};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -20,7 +20,7 @@ impl Gateway for RejectingGateway {
     }
 }
 
-fn rejecting(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
+fn start_rejecting_node(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
     let node = node(ca, id, 1);
     node.endpoint.serve(RejectingGateway(refusal), String::new);
     node
@@ -28,9 +28,9 @@ fn rejecting(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
 
 /// Nodes 1 and 3 have no replica of the client's group, and node 2 is down.
 #[tokio::test]
-async fn a_node_that_is_down_hides_none_of_those_behind_it() {
-    let ca = authority();
-    let [node_1, node_3] = [1, 3].map(|id| rejecting(&ca, id, Refusal::NotLeader(None)));
+async fn a_client_tries_the_nodes_listed_after_an_unreachable_node() {
+    let ca = generate_ca();
+    let [node_1, node_3] = [1, 3].map(|id| start_rejecting_node(&ca, id, Refusal::NotLeader(None)));
     let node_2 = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let node_4 = node(&ca, 4, 1);
     node_4.endpoint.serve(Echo, String::new);
@@ -46,8 +46,11 @@ async fn a_node_that_is_down_hides_none_of_those_behind_it() {
 /// A node reports a full disk before it checks whether it leads.
 #[tokio::test]
 async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
-    let ca = authority();
-    let (node_1, node_2) = (rejecting(&ca, 1, Refusal::DiskFull), node(&ca, 2, 1));
+    let ca = generate_ca();
+    let (node_1, node_2) = (
+        start_rejecting_node(&ca, 1, Refusal::DiskFull),
+        node(&ca, 2, 1),
+    );
     node_2.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&node_1, &node_2]);
     client.session(WAIT_LIMIT).await.unwrap();
@@ -62,7 +65,7 @@ async fn abandoned_calls_use_bounded_memory() {
             std::future::pending().await
         }
     }
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.calls = 1;
     let node_1 = start(settings);

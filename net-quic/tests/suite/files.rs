@@ -1,7 +1,7 @@
 //! Certificate and key files, and errors that name the problem.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{CLUSTER, authority, config, node};
+use crate::cluster::{CLUSTER, config, generate_ca, node};
 use consensus_core::NodeId;
 use net_quic::{ClusterCa, Endpoint, Identity, NetError, Role};
 use std::{fs, os::unix::fs::PermissionsExt};
@@ -10,13 +10,13 @@ use tempfile::TempDir;
 #[tokio::test]
 async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
     let directory = TempDir::new().unwrap();
-    let ca = authority();
+    let ca = generate_ca();
     ca.save(directory.path()).unwrap();
-    let reloaded = ClusterCa::load(directory.path()).unwrap();
+    let reloaded_ca = ClusterCa::load(directory.path()).unwrap();
     let mut node_1 = node(&ca, 1, 1);
-    let mut node_2 = node(&reloaded, 2, 1);
-    crate::cluster::introduce(&[&node_1, &node_2]);
-    node_2.connected_to(1).await;
+    let mut node_2 = node(&reloaded_ca, 2, 1);
+    crate::cluster::exchange_addresses(&[&node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
     node_2.send(1, crate::cluster::Message::Beat { number: 1 });
     assert_eq!(node_1.receive().await.0, NodeId(2));
 }
@@ -24,7 +24,7 @@ async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
 #[test]
 fn identity_round_trips_through_files_and_its_key_is_private() {
     let directory = TempDir::new().unwrap();
-    let ca = authority();
+    let ca = generate_ca();
     ca.save(directory.path()).unwrap();
     let identity = ca.issue(Role::Node(NodeId(3))).unwrap();
     let (pem, key) = (
@@ -36,12 +36,12 @@ fn identity_round_trips_through_files_and_its_key_is_private() {
         fs::metadata(&key).unwrap().permissions().mode() & 0o777,
         0o600
     );
-    let read = Identity::load(&pem, &key, &directory.path().join("ca.pem")).unwrap();
+    let loaded_identity = Identity::load(&pem, &key, &directory.path().join("ca.pem")).unwrap();
     assert_eq!(
-        (read.name().cluster, read.name().role),
+        (loaded_identity.name().cluster, loaded_identity.name().role),
         (CLUSTER, Role::Node(NodeId(3)))
     );
-    assert_eq!(read.key(), identity.key());
+    assert_eq!(loaded_identity.key(), identity.key());
 
     fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
     let error = Identity::load(&pem, &key, &directory.path().join("ca.pem")).unwrap_err();
@@ -55,30 +55,30 @@ fn identity_round_trips_through_files_and_its_key_is_private() {
 #[test]
 fn an_error_names_the_file() {
     let directory = TempDir::new().unwrap();
-    authority().save(directory.path()).unwrap();
+    generate_ca().save(directory.path()).unwrap();
     let (ca, key) = (
         directory.path().join("ca.pem"),
         directory.path().join("ca.key"),
     );
-    let missing = directory.path().join("missing.pem");
-    let error = Identity::load(&missing, &key, &ca).unwrap_err();
+    let missing_file = directory.path().join("missing.pem");
+    let error = Identity::load(&missing_file, &key, &ca).unwrap_err();
     assert!(error.to_string().contains("missing.pem"), "{error}");
-    let junk = directory.path().join("junk.pem");
-    fs::write(&junk, "not a certificate").unwrap();
-    let error = Identity::load(&junk, &key, &ca).unwrap_err();
+    let junk_file = directory.path().join("junk.pem");
+    fs::write(&junk_file, "not a certificate").unwrap();
+    let error = Identity::load(&junk_file, &key, &ca).unwrap_err();
     assert!(error.to_string().contains("junk.pem"), "{error}");
 }
 
 #[test]
 fn a_key_never_reaches_a_log() {
-    let identity = authority().issue(Role::Client).unwrap();
+    let identity = generate_ca().issue(Role::Client).unwrap();
     let text = format!("{identity:?}");
     assert!(text.contains("Client") && text.len() < 200, "{text}");
 }
 
 #[tokio::test]
 async fn a_port_in_use_is_named() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let mut settings = config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 1);
     settings.address = node_1.address;
@@ -89,7 +89,7 @@ async fn a_port_in_use_is_named() {
 
 #[tokio::test]
 async fn a_node_does_not_start_with_the_certificate_of_another() {
-    let ca = authority();
+    let ca = generate_ca();
     let settings = config(ca.issue(Role::Node(NodeId(2))).unwrap(), 3, 1);
     let error = Endpoint::bind(settings).unwrap_err();
     assert!(matches!(error, NetError::WrongIdentity { .. }), "{error}");

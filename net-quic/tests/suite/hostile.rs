@@ -3,7 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    CLUSTER, Echo, Message, Node, WAIT_LIMIT, authority, client, config, introduce, node,
+    CLUSTER, Echo, Message, Node, WAIT_LIMIT, client, config, exchange_addresses, generate_ca,
+    node,
     raw::{self, CLIENT, PEER},
     start, until,
 };
@@ -27,17 +28,17 @@ fn node_identity(ca: &ClusterCa, id: u16) -> Identity {
     ca.issue(Role::Node(NodeId(id))).unwrap()
 }
 
-async fn call(client: &Client, number: u64) -> Answer {
+async fn call(client: &Client, sequence: u64) -> Answer {
     let body = b"hello".to_vec().into();
-    let call = client.call(ClientId(7), Sequence(number), body, WAIT_LIMIT);
+    let call = client.call(ClientId(7), Sequence(sequence), body, WAIT_LIMIT);
     call.await.expect("a response")
 }
 
 /// Checks that the node still works: an honest peer connects, and its messages arrive.
 async fn assert_still_serves(ca: &ClusterCa, node_1: &mut Node) {
     let mut node_2 = node(ca, 2, 1);
-    introduce(&[node_1, &node_2]);
-    node_2.connected_to(1).await;
+    exchange_addresses(&[node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
     node_2.send(1, Message::Beat { number: 7 });
     assert_eq!(
         node_1.receive().await,
@@ -65,8 +66,8 @@ impl Forger {
         }
     }
 
-    /// A certificate of node `id` for these purposes. Self-signed if `signs` is false.
-    fn issue(&self, id: u16, purposes: &[ExtendedKeyUsagePurpose], signs: bool) -> Identity {
+    /// A certificate of node `id` for these purposes. Self-signed if `is_ca_signed` is false.
+    fn issue(&self, id: u16, purposes: &[ExtendedKeyUsagePurpose], is_ca_signed: bool) -> Identity {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::default();
         params.extended_key_usages = purposes.to_vec();
@@ -76,13 +77,13 @@ impl Forger {
             SanType::URI(uri.try_into().unwrap()),
             SanType::DnsName(dns.try_into().unwrap()),
         ];
-        let issued = if signs {
+        let certificate = if is_ca_signed {
             params.signed_by(&key, &Issuer::from_params(&self.params, &self.key))
         } else {
             params.self_signed(&key)
         };
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let chain = vec![issued.unwrap().into()];
+        let chain = vec![certificate.unwrap().into()];
         Identity::new(chain, key, vec![self.certificate.clone()]).unwrap()
     }
 }
@@ -97,7 +98,7 @@ const SERVER_AND_CLIENT_AUTH: [ExtendedKeyUsagePurpose; 2] = [
 async fn a_certificate_that_proves_nothing_is_rejected() {
     let forger = Forger::new();
     let node_1 = start(config(forger.issue(1, &SERVER_AND_CLIENT_AUTH, true), 1, 1));
-    let valid = forger.issue(2, &SERVER_AND_CLIENT_AUTH, true);
+    let valid_identity = forger.issue(2, &SERVER_AND_CLIENT_AUTH, true);
     let cases = [
         (
             "signed by itself",
@@ -115,38 +116,41 @@ async fn a_certificate_that_proves_nothing_is_rejected() {
             false,
         ),
     ];
-    for (rejected, (description, identity, presents_certificate)) in (1..).zip(cases) {
+    for (expected_failures, (description, identity, presents_certificate)) in (1..).zip(cases) {
         let client_config = hostile::config(&identity, presents_certificate, PEER, None).unwrap();
-        let dialled = raw::dial(node_1.address, 1, client_config).await;
-        if let Ok(dialled) = dialled {
+        let raw_client = raw::dial(node_1.address, 1, client_config).await;
+        if let Ok(raw_client) = raw_client {
             // The dialer completes its handshake before the listener has verified the certificate.
-            dialled.connection.closed().await;
+            raw_client.connection.closed().await;
         }
         until(description, || {
-            node_1.count(Counter::HandshakeFailed) == rejected
+            node_1.count(Counter::HandshakeFailed) == expected_failures
         })
         .await;
         assert!(node_1.endpoint.connected().is_empty(), "{description}");
     }
-    let dialled = raw::dial(node_1.address, 1, raw::config(&valid, PEER, None));
-    let dialled = dialled.await.unwrap();
-    dialled.settle(&raw::hello(2, 1)).await.unwrap();
-    node_1.connected_to(2).await;
+    let raw_client = raw::dial(node_1.address, 1, raw::config(&valid_identity, PEER, None));
+    let raw_client = raw_client.await.unwrap();
+    raw_client.settle(&raw::hello(2, 1)).await.unwrap();
+    node_1.wait_for_connection(2).await;
 }
 
 /// X9: revoking a certificate, without a restart, closes its connections immediately and fails its
 /// handshakes. Other connections are not affected.
 #[tokio::test]
 async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
-    let ca = authority();
+    let ca = generate_ca();
     let own_identity = node_identity(&ca, 1);
-    let stolen = node_identity(&ca, 2);
+    let stolen_identity = node_identity(&ca, 2);
     let node_1 = start(config(own_identity.clone(), 1, 1));
     node_1.endpoint.serve(Echo, String::new);
-    let (impostor, node_3) = (start(config(stolen.clone(), 2, 1)), node(&ca, 3, 1));
-    introduce(&[&node_1, &impostor, &node_3]);
-    node_1.connected_to(2).await;
-    node_1.connected_to(3).await;
+    let (impostor, node_3) = (
+        start(config(stolen_identity.clone(), 2, 1)),
+        node(&ca, 3, 1),
+    );
+    exchange_addresses(&[&node_1, &impostor, &node_3]);
+    node_1.wait_for_connection(2).await;
+    node_1.wait_for_connection(3).await;
     let client_identity = ca.issue(Role::Client).unwrap();
     let addresses = [(NodeId(1), node_1.address)];
     let revoked_client =
@@ -154,12 +158,12 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
             .expect("a free port");
     call(&revoked_client, 1).await;
 
-    let list = ca
-        .revoke(&[&stolen.chain()[0], &client_identity.chain()[0]])
+    let crl = ca
+        .revoke(&[&stolen_identity.chain()[0], &client_identity.chain()[0]])
         .unwrap();
     node_1
         .endpoint
-        .reload(&own_identity.revoking(vec![list]))
+        .reload(&own_identity.revoking(vec![crl]))
         .unwrap();
     until("both are turned out", || {
         node_1.count(Counter::CertificateRevoked) >= 2
@@ -170,16 +174,16 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
     })
     .await;
     // The revoked node keeps dialing or being dialed.
-    let before = node_1.count(Counter::CertificateRevoked);
-    let dialled = raw::dial(node_1.address, 1, raw::config(&stolen, PEER, None)).await;
-    if let Ok(dialled) = dialled {
-        dialled.connection.closed().await;
+    let revocations_before = node_1.count(Counter::CertificateRevoked);
+    let raw_client = raw::dial(node_1.address, 1, raw::config(&stolen_identity, PEER, None)).await;
+    if let Ok(raw_client) = raw_client {
+        raw_client.connection.closed().await;
     }
     until("a handshake with it is rejected by name", || {
-        node_1.count(Counter::CertificateRevoked) > before
+        node_1.count(Counter::CertificateRevoked) > revocations_before
     })
     .await;
-    let pending_call = revoked_client
+    let result = revoked_client
         .call(
             ClientId(7),
             Sequence(2),
@@ -188,8 +192,8 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
         )
         .await;
     assert!(
-        pending_call.is_err(),
-        "a revoked client got a response: {pending_call:?}"
+        result.is_err(),
+        "a revoked client got a response: {result:?}"
     );
     assert_eq!(node_1.endpoint.connected(), [NodeId(3)]);
 }
@@ -198,15 +202,20 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
 /// trusted during a rotation.
 #[tokio::test]
 async fn a_list_of_the_old_authority_revokes_no_certificate_of_the_new() {
-    let (old, new) = (authority(), authority());
-    let both = vec![old.certificate().clone(), new.certificate().clone()];
-    let list = old.revoke(&[&node_identity(&old, 3).chain()[0]]).unwrap();
-    let with_revocations =
-        |identity: Identity| identity.trusting(both.clone()).revoking(vec![list.clone()]);
-    let node_1 = start(config(with_revocations(node_identity(&old, 1)), 1, 1));
-    let node_2 = start(config(with_revocations(node_identity(&new, 2)), 2, 1));
-    introduce(&[&node_1, &node_2]);
-    node_2.connected_to(1).await;
+    let (old_ca, new_ca) = (generate_ca(), generate_ca());
+    let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
+    let crl = old_ca
+        .revoke(&[&node_identity(&old_ca, 3).chain()[0]])
+        .unwrap();
+    let with_revocations = |identity: Identity| {
+        identity
+            .trusting(both_roots.clone())
+            .revoking(vec![crl.clone()])
+    };
+    let node_1 = start(config(with_revocations(node_identity(&old_ca, 1)), 1, 1));
+    let node_2 = start(config(with_revocations(node_identity(&new_ca, 2)), 2, 1));
+    exchange_addresses(&[&node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
     assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
 }
 
@@ -214,13 +223,13 @@ async fn a_list_of_the_old_authority_revokes_no_certificate_of_the_new() {
 /// certificate of the old CA is rejected.
 #[tokio::test]
 async fn nw_08_rotation_under_load_fails_no_request() {
-    let (old, new) = (authority(), authority());
-    let both = vec![old.certificate().clone(), new.certificate().clone()];
+    let (old_ca, new_ca) = (generate_ca(), generate_ca());
+    let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
     // Only the clients replace connections. Otherwise a request in flight could be cut off.
-    let node_1 = start(config(node_identity(&old, 1), 1, 1));
+    let node_1 = start(config(node_identity(&old_ca, 1), 1, 1));
     node_1.endpoint.serve(Echo, String::new);
-    let connect = |ca: &ClusterCa, trust: Vec<CertificateDer<'static>>| {
-        let identity = ca.issue(Role::Client).unwrap().trusting(trust);
+    let connect = |ca: &ClusterCa, trusted_roots: Vec<CertificateDer<'static>>| {
+        let identity = ca.issue(Role::Client).unwrap().trusting(trusted_roots);
         let limits = Limits {
             connection_age: Duration::from_millis(300),
             ..Limits::default()
@@ -234,30 +243,40 @@ async fn nw_08_rotation_under_load_fails_no_request() {
         .unwrap()
     };
     // Operators give both CAs first to clients, then to nodes. Then each gets a new certificate.
-    let mut caller = connect(&old, both.clone());
+    let mut caller = connect(&old_ca, both_roots.clone());
     let mut number = 0;
-    for (authority, trust, next) in [
-        (&old, both.clone(), Some(connect(&new, both.clone()))),
-        (&new, both.clone(), None),
-        (&new, vec![new.certificate().clone()], None),
+    for (authority, trusted_roots, next_client) in [
+        (
+            &old_ca,
+            both_roots.clone(),
+            Some(connect(&new_ca, both_roots.clone())),
+        ),
+        (&new_ca, both_roots.clone(), None),
+        (&new_ca, vec![new_ca.certificate().clone()], None),
     ] {
-        let identity = node_identity(authority, 1).trusting(trust);
+        let identity = node_identity(authority, 1).trusting(trusted_roots);
         node_1.endpoint.reload(&identity).unwrap();
-        let (connections_before, since) = (node_1.count(Counter::ClientsConnected), Instant::now());
+        let (connections_before, started_at) =
+            (node_1.count(Counter::ClientsConnected), Instant::now());
         while node_1.count(Counter::ClientsConnected) < connections_before + 2 {
-            assert!(since.elapsed() < WAIT_LIMIT, "it is never replaced");
+            assert!(started_at.elapsed() < WAIT_LIMIT, "it is never replaced");
             number += 1;
             call(&caller, number).await;
         }
-        if let Some(next) = next {
-            caller = next;
+        if let Some(next_client) = next_client {
+            caller = next_client;
         }
     }
-    let rejected = node_1.count(Counter::HandshakeFailed);
-    let late_client = old.issue(Role::Client).unwrap().trusting(both);
-    let _ = raw::dial(node_1.address, 1, raw::config(&late_client, CLIENT, None)).await;
+    let failures_before = node_1.count(Counter::HandshakeFailed);
+    let old_ca_identity = old_ca.issue(Role::Client).unwrap().trusting(both_roots);
+    let _ = raw::dial(
+        node_1.address,
+        1,
+        raw::config(&old_ca_identity, CLIENT, None),
+    )
+    .await;
     until("the old certificate is rejected", || {
-        node_1.count(Counter::HandshakeFailed) > rejected
+        node_1.count(Counter::HandshakeFailed) > failures_before
     })
     .await;
     println!("{number} calls during two exchanges of authority, none failed");
@@ -266,7 +285,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
 /// X9: operators monitor this value, so that no certificate expires unnoticed.
 #[tokio::test]
 async fn a_node_reports_the_lifetime_of_its_certificate() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let day = Duration::from_secs(24 * 3600);
     let remaining = node_1.endpoint.certificate_expires();
@@ -275,15 +294,18 @@ async fn a_node_reports_the_lifetime_of_its_certificate() {
         "{remaining:?}"
     );
     let now = std::time::SystemTime::now();
-    let short = ca.issue_between(Role::Node(NodeId(1)), now - day, now + day);
-    node_1.endpoint.reload(&short.unwrap()).unwrap();
+    let short_lived_identity = ca.issue_between(Role::Node(NodeId(1)), now - day, now + day);
+    node_1
+        .endpoint
+        .reload(&short_lived_identity.unwrap())
+        .unwrap();
     assert!(node_1.endpoint.certificate_expires() <= day);
 }
 
 /// Counts log lines.
-struct Lines(Arc<AtomicU64>);
+struct LogLineCounter(Arc<AtomicU64>);
 
-impl tracing::Subscriber for Lines {
+impl tracing::Subscriber for LogLineCounter {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         metadata.target().starts_with("net_quic") && *metadata.level() <= tracing::Level::WARN
     }
@@ -302,12 +324,13 @@ impl tracing::Subscriber for Lines {
 /// NW-02: forty attempts are all counted, but logged only once.
 #[tokio::test]
 async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
-    let lines = Arc::new(AtomicU64::new(0));
-    let _logged = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
+    let line_count = Arc::new(AtomicU64::new(0));
+    let _subscriber_guard =
+        tracing::subscriber::set_default(LogLineCounter(Arc::clone(&line_count)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _second_subscriber = tracing::Dispatch::new(Lines(Arc::clone(&lines)));
-    let ca = authority();
+    let _second_subscriber = tracing::Dispatch::new(LogLineCounter(Arc::clone(&line_count)));
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
     let forged_hello = hostile::Hello {
@@ -315,40 +338,41 @@ async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
         ..raw::hello(2, 1)
     };
     let endpoint = hostile::socket().unwrap();
-    for tries in 1..=40 {
+    for attempts in 1..=40 {
         let client_config = raw::config(&identity, PEER, None);
-        let to = (CLUSTER, NodeId(1));
-        let dialled = hostile::dial(endpoint.clone(), node_1.address, to, client_config).await;
-        let dialled = dialled.unwrap();
-        let _streams = dialled.begin(&forged_hello.frame()).await;
-        dialled.connection.closed().await;
+        let target = (CLUSTER, NodeId(1));
+        let raw_client =
+            hostile::dial(endpoint.clone(), node_1.address, target, client_config).await;
+        let raw_client = raw_client.unwrap();
+        let _streams = raw_client.begin(&forged_hello.frame()).await;
+        raw_client.connection.closed().await;
         until("it is counted", || {
-            node_1.count(Counter::WrongCluster) == tries
+            node_1.count(Counter::WrongCluster) == attempts
         })
         .await;
     }
-    assert_eq!(lines.load(Relaxed), 1);
+    assert_eq!(line_count.load(Relaxed), 1);
 }
 
 /// X5, X8: packets that are not QUIC, some of which resemble it.
 #[tokio::test]
 async fn random_packets_have_no_effect() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut node_1 = node(&ca, 1, 1);
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
-    let mut noise = 0x9e37_79b9_u64;
+    let mut rng_state = 0x9e37_79b9_u64;
     for length in (0..2000).map(|n| n * 37 % 1400) {
         let packet: Vec<u8> = (0..length)
             .map(|index| {
-                noise ^= noise << 13;
-                noise ^= noise >> 7;
-                noise ^= noise << 17;
+                rng_state ^= rng_state << 13;
+                rng_state ^= rng_state >> 7;
+                rng_state ^= rng_state << 17;
                 // Start a third of them with a long header, so that they are parsed further.
                 match (index, length % 3) {
-                    (0, 0) => 0xc0 | noise as u8,
+                    (0, 0) => 0xc0 | rng_state as u8,
                     (1..=3, 0) => 0,
                     (4, 0) => 1,
-                    _ => noise as u8,
+                    _ => rng_state as u8,
                 }
             })
             .collect();
@@ -363,29 +387,29 @@ async fn random_packets_have_no_effect() {
 /// state, and a peer can still connect.
 #[tokio::test]
 async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.handshakes_unvalidated = 4;
     settings.limits.handshakes = 8;
     settings.limits.handshake_deadline = Duration::from_millis(300);
     let mut node_1 = start(settings);
-    let foreign_identity = authority().issue(Role::Node(NodeId(2))).unwrap();
+    let foreign_identity = generate_ca().issue(Role::Node(NodeId(2))).unwrap();
     let foreign_identity = foreign_identity.trusting(vec![ca.certificate().clone()]);
-    let silent = node_identity(&ca, 3);
+    let silent_identity = node_identity(&ca, 3);
     let mut flood = tokio::task::JoinSet::new();
     for number in 0..200 {
         let identity = if number % 2 == 0 {
             &foreign_identity
         } else {
-            &silent
+            &silent_identity
         };
         let client_config = raw::config(identity, PEER, None);
         let address = node_1.address;
         flood.spawn(async move {
             let attempt = async {
-                if let Ok(dialled) = raw::dial(address, 1, client_config).await {
+                if let Ok(raw_client) = raw::dial(address, 1, client_config).await {
                     // Sends nothing until the node disconnects it.
-                    dialled.connection.closed().await;
+                    raw_client.connection.closed().await;
                 }
             };
             // Handshakes for which the node keeps no state may never get a reply.
@@ -393,9 +417,12 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
         });
     }
     flood.join_all().await;
-    let turned_away = node_1.count(Counter::Retried) + node_1.count(Counter::TurnedAway);
+    let deferred_or_rejected = node_1.count(Counter::Retried) + node_1.count(Counter::TurnedAway);
     // Quinn drops further packets before the node sees them.
-    assert!(turned_away >= 8, "{turned_away} of 200 were held off");
+    assert!(
+        deferred_or_rejected >= 8,
+        "{deferred_or_rejected} of 200 were held off"
+    );
     assert_still_serves(&ca, &mut node_1).await;
 }
 
@@ -403,7 +430,7 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
 /// served.
 #[tokio::test]
 async fn x8_one_address_cannot_block_the_handshakes_of_others() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.handshakes_unvalidated = 4;
     settings.limits.handshakes = 8;
@@ -412,19 +439,19 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
     settings.limits.handshake_deadline = 10 * WAIT_LIMIT;
     let node_1 = start(settings);
     node_1.endpoint.serve(Echo, String::new);
-    let silent = ca.issue(Role::Client).unwrap();
+    let silent_identity = ca.issue(Role::Client).unwrap();
     let mut flood = tokio::task::JoinSet::new();
     for _ in 0..24 {
-        let client_config = raw::config(&silent, CLIENT, None);
+        let client_config = raw::config(&silent_identity, CLIENT, None);
         let address = node_1.address;
         flood.spawn(async move {
             let socket = hostile::socket_at(2).unwrap();
             loop {
-                let to = (CLUSTER, NodeId(1));
-                let dialled =
-                    hostile::dial(socket.clone(), address, to, client_config.clone()).await;
-                if let Ok(dialled) = dialled {
-                    dialled.connection.closed().await;
+                let target = (CLUSTER, NodeId(1));
+                let raw_client =
+                    hostile::dial(socket.clone(), address, target, client_config.clone()).await;
+                if let Ok(raw_client) = raw_client {
+                    raw_client.connection.closed().await;
                 }
             }
         });
@@ -445,7 +472,7 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
 /// served.
 #[tokio::test]
 async fn idle_connections_are_bounded_and_disturb_no_client() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.clients = 100;
     settings.limits.handshakes_unvalidated = 1000;
@@ -454,16 +481,17 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
     node_1.endpoint.serve(Echo, String::new);
     let honest_client = client(&ca, Role::Client, &[&node_1]);
     call(&honest_client, 1).await;
-    let idle = ca.issue(Role::Client).unwrap();
+    let idle_identity = ca.issue(Role::Client).unwrap();
     let mut connections = Vec::new();
     let endpoint = hostile::socket().unwrap();
     for _ in 0..150 {
-        let client_config = raw::config(&idle, CLIENT, None);
-        let to = (CLUSTER, NodeId(1));
-        let dialled = hostile::dial(endpoint.clone(), node_1.address, to, client_config).await;
-        let dialled = dialled.unwrap();
-        let _streams = dialled.begin(&raw::hello(0, 0).frame()).await.unwrap();
-        connections.push((dialled, _streams));
+        let client_config = raw::config(&idle_identity, CLIENT, None);
+        let target = (CLUSTER, NodeId(1));
+        let raw_client =
+            hostile::dial(endpoint.clone(), node_1.address, target, client_config).await;
+        let raw_client = raw_client.unwrap();
+        let _streams = raw_client.begin(&raw::hello(0, 0).frame()).await.unwrap();
+        connections.push((raw_client, _streams));
     }
     until("those above the limit are turned away", || {
         node_1.count(Counter::TurnedAway) == 51
@@ -478,7 +506,7 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
 /// X6: a client that leaks connections uses up only the slots of its own certificate.
 #[tokio::test]
 async fn x6_one_certificate_cannot_take_all_client_slots() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.clients = 8;
     settings.limits.clients_of_one = 4;
@@ -487,14 +515,14 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
     let greedy_identity = ca.issue(Role::Client).unwrap();
     let mut connections = Vec::new();
     for _ in 0..20 {
-        let dialled = raw::dial(
+        let raw_client = raw::dial(
             node_1.address,
             1,
             raw::config(&greedy_identity, CLIENT, None),
         );
-        let dialled = dialled.await.unwrap();
-        let streams = dialled.begin(&raw::hello(0, 0).frame()).await.unwrap();
-        connections.push((dialled, streams));
+        let raw_client = raw_client.await.unwrap();
+        let streams = raw_client.begin(&raw::hello(0, 0).frame()).await.unwrap();
+        connections.push((raw_client, streams));
     }
     until("all others are turned away", || {
         node_1.count(Counter::TurnedAway) == 16
@@ -509,13 +537,13 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
         node_1.count(Counter::ClientsConnected) == 5
     })
     .await;
-    let dialled = raw::dial(
+    let raw_client = raw::dial(
         node_1.address,
         1,
         raw::config(&greedy_identity, CLIENT, None),
     );
-    let dialled = dialled.await.unwrap();
-    dialled.settle(&raw::hello(0, 0)).await.unwrap();
+    let raw_client = raw_client.await.unwrap();
+    raw_client.settle(&raw::hello(0, 0)).await.unwrap();
     until("it is let in", || {
         node_1.count(Counter::ClientsConnected) == 6
     })
@@ -526,28 +554,32 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
 /// class closes the connection.
 #[tokio::test]
 async fn streams_that_are_never_finished_are_bounded() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.frame_deadline = Duration::from_millis(200);
     let mut node_1 = start(settings);
     let identity = node_identity(&ca, 3);
-    let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None));
-    let dialled = dialled.await.unwrap();
-    let _hello = dialled.settle(&raw::hello(3, 1)).await.unwrap();
-    node_1.connected_to(3).await;
+    let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None));
+    let raw_client = raw_client.await.unwrap();
+    let _hello = raw_client.settle(&raw::hello(3, 1)).await.unwrap();
+    node_1.wait_for_connection(3).await;
     let mut streams = Vec::new();
     for class in [1, 2] {
-        let mut stream = dialled.connection.open_uni().await.unwrap();
+        let mut stream = raw_client.connection.open_uni().await.unwrap();
         stream.write_all(&[class]).await.unwrap();
         streams.push(stream);
     }
     // The node learns of the third stream only implicitly, when a fourth is requested.
-    let mut silent_stream = dialled.connection.open_uni().await.unwrap();
-    let fourth = tokio::time::timeout(Duration::from_millis(100), dialled.connection.open_uni());
-    assert!(fourth.await.is_err(), "a fourth stream was let through");
+    let mut silent_stream = raw_client.connection.open_uni().await.unwrap();
+    let fourth_stream =
+        tokio::time::timeout(Duration::from_millis(100), raw_client.connection.open_uni());
+    assert!(
+        fourth_stream.await.is_err(),
+        "a fourth stream was let through"
+    );
     silent_stream.write_all(&[]).await.unwrap();
     silent_stream.reset(0u32.into()).unwrap();
-    dialled.connection.closed().await;
+    raw_client.connection.closed().await;
     until("the peer is gone", || {
         node_1.endpoint.connected().is_empty()
     })
@@ -560,29 +592,29 @@ async fn streams_that_are_never_finished_are_bounded() {
 /// not use the lock file.
 #[test]
 fn the_quic_library_is_not_older_than_its_advisories() {
-    let parts = |version: &str| -> Vec<u64> {
+    let split_version = |version: &str| -> Vec<u64> {
         let numbers = version.split('.');
         numbers.map(|number| number.parse().unwrap()).collect()
     };
     let parse_version = |line: &str| {
         let (_, rest) = line.split_once("version = \"").unwrap();
-        parts(rest.split_once('"').unwrap().0)
+        split_version(rest.split_once('"').unwrap().0)
     };
-    let lock: Vec<&str> = include_str!("../../../Cargo.lock").lines().collect();
-    let locked = lock
+    let lock_lines: Vec<&str> = include_str!("../../../Cargo.lock").lines().collect();
+    let locked = lock_lines
         .iter()
         .position(|line| *line == "name = \"quinn-proto\"");
-    let locked = parse_version(lock[locked.unwrap() + 1]);
+    let locked = parse_version(lock_lines[locked.unwrap() + 1]);
     let mut manifest = include_str!("../../../Cargo.toml").lines();
-    let required = parse_version(
+    let required_version = parse_version(
         manifest
             .find(|line| line.starts_with("quinn-proto"))
             .unwrap(),
     );
-    for version in [locked, required] {
+    for version in [locked, required_version] {
         assert!(version >= vec![0, 11, 19], "quinn-proto {version:?}");
     }
-    let versions = lock
+    let versions = lock_lines
         .iter()
         .filter(|line| **line == "name = \"quinn-proto\"");
     assert_eq!(versions.count(), 1, "one version of quinn-proto");

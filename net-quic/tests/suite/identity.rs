@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    CLUSTER, Echo, Message, Node, WAIT_LIMIT, authority, client, config, in_virtual_time,
-    introduce, node,
+    CLUSTER, Echo, Message, Node, WAIT_LIMIT, client, config, exchange_addresses, generate_ca,
+    in_virtual_time, node,
     raw::{self, CLIENT, Hello, PEER, Raw},
     start, until,
 };
@@ -22,31 +22,36 @@ pub(crate) fn node_identity(ca: &ClusterCa, id: u16) -> Identity {
     ca.issue(Role::Node(NodeId(id))).unwrap()
 }
 
-/// Dials node 1 with a certificate, and sends `first`. The node may accept or reject it.
+/// Dials node 1 with a certificate, and sends `first_bytes`. The node may accept or reject it.
 pub(crate) async fn dial_and_send(
     node: &Node,
     identity: &Identity,
     alpn: &[u8],
-    first: &[u8],
+    first_bytes: &[u8],
 ) -> Option<Raw> {
-    let dialled = raw::dial(node.address, 1, raw::config(identity, alpn, None))
+    let raw_client = raw::dial(node.address, 1, raw::config(identity, alpn, None))
         .await
         .ok()?;
     // The rejection may arrive before anything is sent.
-    if let Ok((mut send, _recv)) = dialled.connection.open_bi().await {
-        let _ = send.write_all(first).await;
+    if let Ok((mut send, _recv)) = raw_client.connection.open_bi().await {
+        let _ = send.write_all(first_bytes).await;
     }
-    Some(dialled)
+    Some(raw_client)
 }
 
 /// Checks that the attempt incremented `counter` and was closed, and that an honest node can still
 /// connect.
-async fn rejected(ca: &ClusterCa, node_1: &mut Node, dialled: Option<Raw>, counter: Counter) {
+async fn assert_rejected(
+    ca: &ClusterCa,
+    node_1: &mut Node,
+    raw_client: Option<Raw>,
+    counter: Counter,
+) {
     until(&format!("{} is counted", counter.name()), || {
         node_1.count(counter) == 1
     })
     .await;
-    if let Some(raw) = dialled {
+    if let Some(raw) = raw_client {
         raw.connection.closed().await;
     }
     assert!(
@@ -54,8 +59,8 @@ async fn rejected(ca: &ClusterCa, node_1: &mut Node, dialled: Option<Raw>, count
         "no connection was accepted"
     );
     let mut node_2 = node(ca, 2, 1);
-    introduce(&[node_1, &node_2]);
-    node_2.connected_to(1).await;
+    exchange_addresses(&[node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
     node_2.send(1, Message::Beat { number: 7 });
     assert_eq!(
         node_1.receive().await,
@@ -63,17 +68,17 @@ async fn rejected(ca: &ClusterCa, node_1: &mut Node, dialled: Option<Raw>, count
     );
 }
 
-async fn check(
+async fn check_dial_is_rejected(
     identity: impl FnOnce(&ClusterCa) -> Identity,
     alpn: &[u8],
-    first: &[u8],
+    first_bytes: &[u8],
     counter: Counter,
 ) {
-    let ca = authority();
+    let ca = generate_ca();
     let mut node_1 = node(&ca, 1, 1);
     let identity = identity(&ca);
-    let dialled = dial_and_send(&node_1, &identity, alpn, first).await;
-    rejected(&ca, &mut node_1, dialled, counter).await;
+    let raw_client = dial_and_send(&node_1, &identity, alpn, first_bytes).await;
+    assert_rejected(&ca, &mut node_1, raw_client, counter).await;
 }
 
 /// X1.
@@ -82,8 +87,8 @@ async fn a_certificate_of_another_authority_is_rejected() {
     // The cluster ID matches and node 1 is trusted. Only the dialer's own certificate is from
     // another CA.
     let identity =
-        |ca: &ClusterCa| node_identity(&authority(), 2).trusting(vec![ca.certificate().clone()]);
-    check(
+        |ca: &ClusterCa| node_identity(&generate_ca(), 2).trusting(vec![ca.certificate().clone()]);
+    check_dial_is_rejected(
         identity,
         PEER,
         &raw::hello(2, 1).frame(),
@@ -100,7 +105,7 @@ async fn an_expired_certificate_is_rejected() {
         ca.issue_between(Role::Node(NodeId(2)), now - 2 * HOUR, now - HOUR)
             .unwrap()
     };
-    check(
+    check_dial_is_rejected(
         identity,
         PEER,
         &raw::hello(2, 1).frame(),
@@ -117,7 +122,7 @@ async fn a_certificate_that_is_not_yet_valid_is_rejected() {
         ca.issue_between(Role::Node(NodeId(2)), now + HOUR, now + 2 * HOUR)
             .unwrap()
     };
-    check(
+    check_dial_is_rejected(
         identity,
         PEER,
         &raw::hello(2, 1).frame(),
@@ -130,7 +135,7 @@ async fn a_certificate_that_is_not_yet_valid_is_rejected() {
 #[tokio::test]
 async fn the_certificate_of_node_two_cannot_claim_to_be_node_three() {
     let identity = |ca: &ClusterCa| node_identity(ca, 2);
-    check(
+    check_dial_is_rejected(
         identity,
         PEER,
         &raw::hello(3, 1).frame(),
@@ -142,7 +147,7 @@ async fn the_certificate_of_node_two_cannot_claim_to_be_node_three() {
 /// A dialer verifies which node it has reached. Here node 3 responds at the address of node 2.
 #[tokio::test]
 async fn a_node_that_impersonates_another_is_sent_nothing() {
-    let ca = authority();
+    let ca = generate_ca();
     let (node_1, node_3) = (node(&ca, 1, 1), node(&ca, 3, 1));
     node_1
         .endpoint
@@ -158,7 +163,7 @@ async fn a_node_that_impersonates_another_is_sent_nothing() {
 #[tokio::test]
 async fn a_client_cannot_speak_to_peers() {
     let identity = |ca: &ClusterCa| ca.issue(Role::Client).unwrap();
-    check(
+    check_dial_is_rejected(
         identity,
         PEER,
         &raw::hello(0, 0).frame(),
@@ -170,7 +175,7 @@ async fn a_client_cannot_speak_to_peers() {
 #[tokio::test]
 async fn an_operator_cannot_speak_to_peers() {
     let identity = |ca: &ClusterCa| ca.issue(Role::Operator).unwrap();
-    check(
+    check_dial_is_rejected(
         identity,
         PEER,
         &raw::hello(2, 1).frame(),
@@ -182,7 +187,7 @@ async fn an_operator_cannot_speak_to_peers() {
 #[tokio::test]
 async fn a_node_cannot_connect_as_a_client() {
     let identity = |ca: &ClusterCa| node_identity(ca, 2);
-    check(
+    check_dial_is_rejected(
         identity,
         CLIENT,
         &raw::hello(0, 0).frame(),
@@ -198,7 +203,7 @@ async fn a_hello_of_another_cluster_is_rejected() {
         cluster: 5,
         ..raw::hello(2, 1)
     };
-    check(
+    check_dial_is_rejected(
         |ca| node_identity(ca, 2),
         PEER,
         &hello.frame(),
@@ -210,12 +215,17 @@ async fn a_hello_of_another_cluster_is_rejected() {
 /// X4: in the certificate, from an authority that is trusted for both clusters.
 #[tokio::test]
 async fn a_certificate_of_another_cluster_is_rejected() {
-    let (ca, other) = (authority(), ClusterCa::generate(ClusterId(5)).unwrap());
-    let both = vec![ca.certificate().clone(), other.certificate().clone()];
-    let mut node_1 = start(config(node_identity(&ca, 1).trusting(both.clone()), 1, 1));
-    let foreign_identity = node_identity(&other, 2).trusting(both);
-    let dialled = dial_and_send(&node_1, &foreign_identity, PEER, &raw::hello(2, 1).frame()).await;
-    rejected(&ca, &mut node_1, dialled, Counter::WrongCluster).await;
+    let (ca, other_ca) = (generate_ca(), ClusterCa::generate(ClusterId(5)).unwrap());
+    let both_roots = vec![ca.certificate().clone(), other_ca.certificate().clone()];
+    let mut node_1 = start(config(
+        node_identity(&ca, 1).trusting(both_roots.clone()),
+        1,
+        1,
+    ));
+    let foreign_identity = node_identity(&other_ca, 2).trusting(both_roots);
+    let raw_client =
+        dial_and_send(&node_1, &foreign_identity, PEER, &raw::hello(2, 1).frame()).await;
+    assert_rejected(&ca, &mut node_1, raw_client, Counter::WrongCluster).await;
 }
 
 /// X4, NW-02.
@@ -225,7 +235,7 @@ async fn a_peer_without_a_version_in_common_is_rejected() {
         versions: (9, 12),
         ..raw::hello(2, 1)
     };
-    check(
+    check_dial_is_rejected(
         |ca| node_identity(ca, 2),
         PEER,
         &hello.frame(),
@@ -237,11 +247,11 @@ async fn a_peer_without_a_version_in_common_is_rejected() {
 /// NW-02: TLS finds no protocol in common.
 #[tokio::test]
 async fn an_unknown_protocol_is_rejected() {
-    let first = raw::hello(2, 1).frame();
-    check(
+    let hello_frame = raw::hello(2, 1).frame();
+    check_dial_is_rejected(
         |ca| node_identity(ca, 2),
         b"consensus/9",
-        &first,
+        &hello_frame,
         Counter::HandshakeFailed,
     )
     .await;
@@ -254,7 +264,7 @@ async fn garbage_instead_of_a_hello_is_rejected() {
         magic: *b"GET / HT",
         ..raw::hello(2, 1)
     };
-    check(
+    check_dial_is_rejected(
         |ca| node_identity(ca, 2),
         PEER,
         &hello.frame(),
@@ -266,7 +276,7 @@ async fn garbage_instead_of_a_hello_is_rejected() {
 /// X5, NW-04.
 #[tokio::test]
 async fn a_first_frame_of_four_gibibytes_is_rejected() {
-    check(
+    check_dial_is_rejected(
         |ca| node_identity(ca, 2),
         PEER,
         &[0xff; 9],
@@ -288,16 +298,16 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
         (&[2, 0, 0, 0, 0xff, 0xff], Counter::Undecodable), // no group
     ];
     for (bytes, counter) in cases {
-        let ca = authority();
+        let ca = generate_ca();
         let node_1 = node(&ca, 1, 1);
         let identity = node_identity(&ca, 3);
-        let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
+        let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
             .await
             .unwrap();
-        let _hello = dialled.settle(&raw::hello(3, 1)).await.unwrap();
-        node_1.connected_to(3).await;
-        let _stream = dialled.control(bytes).await.unwrap();
-        dialled.connection.closed().await;
+        let _hello = raw_client.settle(&raw::hello(3, 1)).await.unwrap();
+        node_1.wait_for_connection(3).await;
+        let _stream = raw_client.control(bytes).await.unwrap();
+        raw_client.connection.closed().await;
         until("the peer is gone", || {
             node_1.endpoint.connected().is_empty()
         })
@@ -309,16 +319,16 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
 /// X6, NW-05: one byte of a frame, then silence. A trickle of bytes does not reset the deadline.
 #[tokio::test]
 async fn an_incomplete_frame_times_out() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.frame_deadline = Duration::from_millis(60);
     let node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
+    let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
-    let _hello = dialled.settle(&raw::hello(2, 1)).await.unwrap();
-    let mut stream = dialled.control(&[200, 0, 0, 0]).await.unwrap();
+    let _hello = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
+    let mut stream = raw_client.control(&[200, 0, 0, 0]).await.unwrap();
     while stream.write_all(&[1]).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -328,50 +338,56 @@ async fn an_incomplete_frame_times_out() {
 /// A large frame on a slow link takes many times the deadline, and still arrives.
 #[tokio::test]
 async fn a_long_frame_may_take_longer_than_a_short_one() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.frame_deadline = Duration::from_millis(60);
     let mut node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
+    let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
-    let _hello = dialled.settle(&raw::hello(2, 1)).await.unwrap();
+    let _hello = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
     let mut payload = Vec::new();
     let number = 7;
-    let sent = Message::Entry {
+    let message = Message::Entry {
         number,
         payload: vec![1; 64 << 10].into(),
     };
-    sent.encode(&mut payload);
+    message.encode(&mut payload);
     // Of group 1.
     payload.insert(0, 1);
-    let mut stream = dialled.control(&[]).await.unwrap();
-    for piece in raw::frame(&payload).chunks(4 << 10) {
-        stream.write_all(piece).await.unwrap();
+    let mut stream = raw_client.control(&[]).await.unwrap();
+    for chunk in raw::frame(&payload).chunks(4 << 10) {
+        stream.write_all(chunk).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(node_1.receive().await, (NodeId(2), sent));
+    assert_eq!(node_1.receive().await, (NodeId(2), message));
 }
 
 /// X6: a connection that never sends a hello.
 #[tokio::test]
 async fn a_connection_without_a_hello_is_closed() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.handshake_deadline = Duration::from_secs(2);
     let mut node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let silent = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
+    let silent_peer = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
-    rejected(&ca, &mut node_1, Some(silent), Counter::HandshakeTimeout).await;
+    assert_rejected(
+        &ca,
+        &mut node_1,
+        Some(silent_peer),
+        Counter::HandshakeTimeout,
+    )
+    .await;
 }
 
 /// X7, NW-07: a client that asks for session resumption and early data gets neither.
 #[tokio::test]
 async fn no_ticket_is_issued_and_no_early_data_is_taken() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
     let store = Arc::new(ClientSessionMemoryCache::new(32));
@@ -399,33 +415,33 @@ async fn no_ticket_is_issued_and_no_early_data_is_taken() {
 /// address.
 #[tokio::test]
 async fn new_connections_validate_their_address_while_many_handshakes_are_pending() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 2), 2, 1);
     settings.limits.handshakes_unvalidated = 0;
     let (node_1, node_2) = (node(&ca, 1, 1), start(settings));
-    introduce(&[&node_1, &node_2]);
-    node_2.connected_to(1).await;
+    exchange_addresses(&[&node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
     assert!(node_2.count(Counter::Retried) >= 1);
 }
 
 /// NW-03: once a later incarnation of node 2 is known, frames of the earlier one are dropped.
 #[tokio::test]
 async fn frames_of_an_earlier_run_are_dropped() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
-    let (old, new) = (dial().await.unwrap(), dial().await.unwrap());
-    let _old_hello = old.settle(&raw::hello(2, 4)).await.unwrap();
-    let mut old_stream = old.control(&raw::beat(1)).await.unwrap();
+    let (old_peer, new_peer) = (dial().await.unwrap(), dial().await.unwrap());
+    let _old_hello = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
+    let mut old_stream = old_peer.control(&raw::beat_frame(1)).await.unwrap();
     assert_eq!(node_1.receive().await.1, Message::Beat { number: 1 });
 
-    let _new_hello = new.settle(&raw::hello(2, 5)).await.unwrap();
-    let _new_stream = new.control(&raw::beat(2)).await.unwrap();
+    let _new_hello = new_peer.settle(&raw::hello(2, 5)).await.unwrap();
+    let _new_stream = new_peer.control(&raw::beat_frame(2)).await.unwrap();
     assert_eq!(node_1.receive().await.1, Message::Beat { number: 2 });
-    let _ = old_stream.write_all(&raw::beat(3)).await;
-    old.connection.closed().await;
+    let _ = old_stream.write_all(&raw::beat_frame(3)).await;
+    old_peer.connection.closed().await;
 
     // The earlier incarnation cannot reconnect either.
     let late_connection = dial().await.unwrap();
@@ -435,7 +451,7 @@ async fn frames_of_an_earlier_run_are_dropped() {
         .unwrap();
     late_connection.connection.closed().await;
     assert!(node_1.count(Counter::StaleBoot) >= 1);
-    let _ = new.control(&raw::beat(4)).await.unwrap();
+    let _ = new_peer.control(&raw::beat_frame(4)).await.unwrap();
     assert!(node_1.inbox.try_recv().is_err(), "beat 3 was dropped");
 }
 
@@ -443,45 +459,51 @@ async fn frames_of_an_earlier_run_are_dropped() {
 /// reveal the rollback.
 #[tokio::test]
 async fn a_node_on_an_old_copy_of_its_disk_is_rejected_with_the_reason() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
-    let newest = dial().await.unwrap();
-    let _hello = newest.settle(&raw::hello(2, 5)).await.unwrap();
-    node_1.connected_to(2).await;
-    newest.connection.close(0u32.into(), b"");
+    let newest_peer = dial().await.unwrap();
+    let _hello = newest_peer.settle(&raw::hello(2, 5)).await.unwrap();
+    node_1.wait_for_connection(2).await;
+    newest_peer.connection.close(0u32.into(), b"");
     until("the newest run has ended", || {
         node_1.endpoint.connected().is_empty()
     })
     .await;
 
-    let copy = dial().await.unwrap();
-    let _streams = copy.begin(&raw::hello(2, 4).frame()).await.unwrap();
-    let rejected = copy.connection.closed().await.to_string();
-    assert!(rejected.contains("old copy of its data"), "{rejected}");
-    assert!(rejected.contains("boot number is 4, but 5 was connected"));
+    let old_copy_peer = dial().await.unwrap();
+    let _streams = old_copy_peer
+        .begin(&raw::hello(2, 4).frame())
+        .await
+        .unwrap();
+    let close_reason = old_copy_peer.connection.closed().await.to_string();
+    assert!(
+        close_reason.contains("old copy of its data"),
+        "{close_reason}"
+    );
+    assert!(close_reason.contains("boot number is 4, but 5 was connected"));
     assert_eq!(node_1.count(Counter::StaleBoot), 1);
 }
 
 /// A wiped node returns under its old ID.
 #[tokio::test]
 async fn another_disk_under_a_known_id_is_rejected() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
-    let (old, wiped) = (dial().await.unwrap(), dial().await.unwrap());
-    let _hello = old.settle(&raw::hello(2, 4)).await.unwrap();
-    node_1.connected_to(2).await;
+    let (old_peer, wiped_peer) = (dial().await.unwrap(), dial().await.unwrap());
+    let _hello = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
+    node_1.wait_for_connection(2).await;
     let hello = Hello {
         disk: 77,
         ..raw::hello(2, 9)
     };
-    let _streams = wiped.begin(&hello.frame()).await.unwrap();
-    wiped.connection.closed().await;
+    let _streams = wiped_peer.begin(&hello.frame()).await.unwrap();
+    wiped_peer.connection.closed().await;
     assert_eq!(node_1.count(Counter::OtherDisk), 1);
 }
 
@@ -489,18 +511,18 @@ async fn another_disk_under_a_known_id_is_rejected() {
 /// nothing is delivered twice.
 #[tokio::test]
 async fn of_two_connections_the_one_of_the_lower_id_stays() {
-    let ca = authority();
+    let ca = generate_ca();
     let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
     let identity = node_identity(&ca, 2);
     let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
-    let higher = dial().await.unwrap();
-    let _hello = higher.settle(&raw::hello(2, 1)).await.unwrap();
-    node_1.connected_to(2).await;
+    let higher_id_peer = dial().await.unwrap();
+    let _hello = higher_id_peer.settle(&raw::hello(2, 1)).await.unwrap();
+    node_1.wait_for_connection(2).await;
 
-    introduce(&[&node_1, &node_2]);
-    node_2.connected_to(1).await;
-    higher.connection.closed().await;
+    exchange_addresses(&[&node_1, &node_2]);
+    node_2.wait_for_connection(1).await;
+    higher_id_peer.connection.closed().await;
     assert_eq!(node_1.endpoint.connected(), [NodeId(2)]);
 
     // In the opposite order, the new connection does not replace the established one.
@@ -518,7 +540,7 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
         assert_eq!(node_2.receive().await.1, Message::Beat { number });
     }
     assert!(
-        node_1.lost.try_recv().is_err(),
+        node_1.unreachable_rx.try_recv().is_err(),
         "the connection that counts was never lost"
     );
 }
@@ -527,7 +549,7 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
 #[test]
 fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
     in_virtual_time(async {
-        let ca = authority();
+        let ca = generate_ca();
         let start_short_lived = |id| {
             let mut settings = config(node_identity(&ca, id), id, 1);
             // The replacement has a quarter of this time to be established.
@@ -542,14 +564,14 @@ fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
             node_1.count(Counter::PeersConnected) >= 3
         })
         .await;
-        assert!(node_1.lost.try_recv().is_err());
+        assert!(node_1.unreachable_rx.try_recv().is_err());
     });
 }
 
 /// Only operators change links.
 #[tokio::test]
 async fn a_client_cannot_change_links() {
-    let ca = authority();
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);

@@ -2,7 +2,7 @@
 //! lost disk.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, WAIT_LIMIT, in_virtual_time, retry_change, until};
+use crate::cluster::{CommandHistory, WAIT_LIMIT, in_virtual_time, retry_change, until};
 use consensus_core::{
     NodeId, platform,
     runtime::{ManageError, Management as _},
@@ -35,24 +35,24 @@ async fn bootstrap(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
         snapshot_bytes: 3 << 20,
         ..Limits::default()
     };
-    let started = node::start_replica(settings, limits, Everything::default());
+    let started = node::start_replica(settings, limits, CommandHistory::default());
     started.await.unwrap()
 }
 
 #[test]
-fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
+fn a_node_joins_though_the_state_transfer_outlasts_the_step_timeout() {
     in_virtual_time(async {
         let cluster = TestDir::new(3);
         let address = free_addresses(1)[0];
         let join = || {
-            let (machine, timeout) = (Everything::default(), Duration::from_secs(2));
+            let (machine, timeout) = (CommandHistory::default(), Duration::from_secs(2));
             cluster.join::<Raft, _>(NodeId(4), address, machine, timeout)
         };
         // No node is up yet. The next attempt finds the disk and the port free.
-        let lone_join = join().await;
+        let join_without_members = join().await;
         assert!(
-            matches!(lone_join, Err(JoinError::Manage { .. })),
-            "{lone_join:?}"
+            matches!(join_without_members, Err(JoinError::Manage { .. })),
+            "{join_without_members:?}"
         );
 
         let initial_members = [
@@ -71,15 +71,15 @@ fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
             snapshots.all(|snapshots| snapshots.kept + snapshots.received > 0)
         })
         .await;
-        let four = join().await.unwrap();
-        assert_eq!(four.snapshots().received, 1);
-        let failed = initial_members.iter().map(|node| node.snapshots().failed);
+        let node_4 = join().await.unwrap();
+        assert_eq!(node_4.snapshots().received, 1);
+        let failed_transfers = initial_members.iter().map(|node| node.snapshots().failed);
         assert_eq!(
-            failed.sum::<u64>(),
+            failed_transfers.sum::<u64>(),
             0,
             "it resumes over the next connection"
         );
-        drop((initial_members, four));
+        drop((initial_members, node_4));
     });
 }
 
@@ -96,10 +96,10 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     let cluster = TestDir::new(1);
     let addresses = [vec![cluster.address(NodeId(1))], free_addresses(2)].concat();
     let join = |id| {
-        let (machine, address) = (Everything::default(), addresses[usize::from(id) - 1]);
+        let (machine, address) = (CommandHistory::default(), addresses[usize::from(id) - 1]);
         cluster.join::<Raft, _>(NodeId(id), address, machine, WAIT_LIMIT)
     };
-    let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+    let node_1 = cluster.start::<Raft, _>(NodeId(1), CommandHistory::default());
     let node_1 = node_1.await.unwrap();
     let node_2 = join(2).await.unwrap();
     let operator = cluster.operator().unwrap();
@@ -112,12 +112,12 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     assert!(node_3.group().unwrap().is_voter(NodeId(3)));
 
     // A machine that runs no node.
-    let clients = cluster.scratch("clients");
-    fs::create_dir(&clients).unwrap();
+    let client_dir = cluster.scratch("clients");
+    fs::create_dir(&client_dir).unwrap();
     for file in ["ca.pem", "client.pem", "client.key"] {
-        fs::copy(cluster.path().join(file), clients.join(file)).unwrap();
+        fs::copy(cluster.path().join(file), client_dir.join(file)).unwrap();
     }
-    let cluster = ClusterDir::open_or_create(&clients, &addresses[..1]).unwrap();
+    let cluster = ClusterDir::open_or_create(&client_dir, &addresses[..1]).unwrap();
     let cluster = cluster.with_contacts([(NodeId(2), addresses[1])]);
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     session.call("second").await.unwrap();
@@ -131,11 +131,12 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
         let cluster = TestDir::new(1);
         let addresses = [vec![cluster.address(NodeId(1))], free_addresses(3)].concat();
         let dir = cluster.path();
-        let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+        let node_1 = cluster.start::<Raft, _>(NodeId(1), CommandHistory::default());
         let node_1 = node_1.await.unwrap();
         let node_2 = NodeId(2);
-        let join =
-            |address| cluster.join::<Raft, _>(node_2, address, Everything::default(), WAIT_LIMIT);
+        let join = |address| {
+            cluster.join::<Raft, _>(node_2, address, CommandHistory::default(), WAIT_LIMIT)
+        };
         let recorded_address = || address_of(node_1.group().unwrap().member(node_2).unwrap());
         stop(join(addresses[1]).await.unwrap()).await;
         assert_eq!(recorded_address(), Some(addresses[1]));
@@ -147,17 +148,17 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
         let (key, moved_key) = (dir.join("operator.key"), dir.join("away"));
         fs::rename(&key, &moved_key).unwrap();
         stop(join(addresses[3]).await.unwrap()).await;
-        let running = cluster
-            .start::<Raft, _>(node_2, Everything::default())
+        let running_node = cluster
+            .start::<Raft, _>(node_2, CommandHistory::default())
             .await;
-        let running = running.unwrap();
-        assert_eq!(running.address(), addresses[3]);
-        stop(running).await;
+        let running_node = running_node.unwrap();
+        assert_eq!(running_node.address(), addresses[3]);
+        stop(running_node).await;
         assert_eq!(recorded_address(), Some(addresses[2]));
         fs::rename(&moved_key, &key).unwrap();
-        let running = join(addresses[3]).await.unwrap();
+        let running_node = join(addresses[3]).await.unwrap();
         assert_eq!(recorded_address(), Some(addresses[3]));
-        drop((node_1, running));
+        drop((node_1, running_node));
     });
 }
 
@@ -169,66 +170,70 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
         let dir = cluster.path();
         let mut initial_members = Vec::new();
         for id in 1..=3 {
-            let started = cluster.start::<Raft, _>(NodeId(id), Everything::default());
+            let started = cluster.start::<Raft, _>(NodeId(id), CommandHistory::default());
             initial_members.push(started.await.unwrap());
         }
         let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("first").await.unwrap();
 
         // The certificate was written, but its key was not.
-        let four = NodeId(4);
+        let node_4 = NodeId(4);
         let (certificate, key) = (dir.join("node-4.pem"), dir.join("node-4.key"));
-        let issued = ClusterCa::load(dir).unwrap().issue(Role::Node(four));
-        issued.unwrap().save(&certificate, &key).unwrap();
+        let identity = ClusterCa::load(dir).unwrap().issue(Role::Node(node_4));
+        identity.unwrap().save(&certificate, &key).unwrap();
         fs::remove_file(&key).unwrap();
         let join = |node, address: SocketAddr, timeout| {
-            cluster.join::<Raft, _>(node, address, Everything::default(), timeout)
+            cluster.join::<Raft, _>(node, address, CommandHistory::default(), timeout)
         };
-        stop(join(four, address, WAIT_LIMIT).await.unwrap()).await;
+        stop(join(node_4, address, WAIT_LIMIT).await.unwrap()).await;
 
         // The group added the node, but the `.joined` file was not written.
         fs::remove_file(dir.join("node-4.joined")).unwrap();
-        let running = join(four, address, WAIT_LIMIT).await.unwrap();
-        assert!(running.group().unwrap().is_voter(four));
-        stop(running).await;
+        let running_node = join(node_4, address, WAIT_LIMIT).await.unwrap();
+        assert!(running_node.group().unwrap().is_voter(node_4));
+        stop(running_node).await;
 
         // From now on it starts like any other node.
-        let running = cluster.start::<Raft, _>(four, Everything::default()).await;
-        let running = running.unwrap();
-        assert_eq!(running.address(), address);
-        stop(running).await;
+        let running_node = cluster
+            .start::<Raft, _>(node_4, CommandHistory::default())
+            .await;
+        let running_node = running_node.unwrap();
+        assert_eq!(running_node.address(), address);
+        stop(running_node).await;
 
         // Node 4 loses its disk, and a new disk does not have its promises.
-        fs::remove_dir_all(cluster.data(four)).unwrap();
+        fs::remove_dir_all(cluster.data(node_4)).unwrap();
         for _ in 0..2 {
-            let rejected = join(four, address, Duration::from_secs(5)).await;
-            let is_rejected = |rejected: &_| {
-                matches!(rejected, Err(JoinError::Manage { source, .. })
+            let start_result = join(node_4, address, Duration::from_secs(5)).await;
+            let is_rejected = |start_result: &_| {
+                matches!(start_result, Err(JoinError::Manage { source, .. })
                 if *source == ManageError::Impossible)
             };
-            assert!(is_rejected(&rejected), "{rejected:?}");
+            assert!(is_rejected(&start_result), "{start_result:?}");
             // The failed node releases its port asynchronously.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        let rejected = cluster.start::<Raft, _>(four, Everything::default()).await;
+        let start_result = cluster
+            .start::<Raft, _>(node_4, CommandHistory::default())
+            .await;
         assert!(
-            matches!(rejected, Err(StartError::Members { .. })),
-            "{rejected:?}"
+            matches!(start_result, Err(StartError::Members { .. })),
+            "{start_result:?}"
         );
 
         // A node with a new ID replaces one whose disk is lost, even an initial member.
         let operator = cluster.operator().unwrap();
-        retry_change(|remaining| operator.remove(four, remaining)).await;
-        let two = initial_members.remove(1);
-        let old_address = two.address();
-        stop(two).await;
+        retry_change(|remaining| operator.remove(node_4, remaining)).await;
+        let node_2 = initial_members.remove(1);
+        let old_address = node_2.address();
+        stop(node_2).await;
         fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
         retry_change(|remaining| operator.remove(NodeId(2), remaining)).await;
-        let five = join(NodeId(5), old_address, WAIT_LIMIT).await.unwrap();
+        let node_5 = join(NodeId(5), old_address, WAIT_LIMIT).await.unwrap();
         stop(initial_members.remove(1)).await;
         session.call("second").await.unwrap();
-        assert!(five.group().unwrap().is_voter(NodeId(5)));
-        drop((initial_members, five));
+        assert!(node_5.group().unwrap().is_voter(NodeId(5)));
+        drop((initial_members, node_5));
     });
 }
 
@@ -238,80 +243,82 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
     let cluster = TestDir::new(1);
     let node_1 = NodeId(1);
     fs::remove_dir_all(cluster.data(node_1)).unwrap();
-    let joined = cluster.join::<Raft, _>(
+    let pending_join = cluster.join::<Raft, _>(
         node_1,
         cluster.address(NodeId(1)),
-        Everything::default(),
+        CommandHistory::default(),
         WAIT_LIMIT,
     );
-    let rejected = joined.await;
+    let start_result = pending_join.await;
     assert!(
-        matches!(rejected, Err(JoinError::Founder { .. })),
-        "{rejected:?}"
+        matches!(start_result, Err(JoinError::Founder { .. })),
+        "{start_result:?}"
     );
     assert!(!cluster.data(node_1).exists());
 }
 
 /// The node's certificate is missing too, but issuing a certificate would not help.
 #[tokio::test]
-async fn starting_a_node_before_it_has_joined_fails_with_the_remedy() {
+async fn starting_a_node_before_joining_fails_with_the_remedy() {
     let cluster = TestDir::new(1);
-    let started = cluster.start::<Raft, _>(NodeId(2), Everything::default());
-    let rejected = started.await.unwrap_err();
+    let started = cluster.start::<Raft, _>(NodeId(2), CommandHistory::default());
+    let start_result = started.await.unwrap_err();
     assert!(
-        rejected.to_string().contains("`ClusterDir::join`"),
-        "{rejected}"
+        start_result.to_string().contains("`ClusterDir::join`"),
+        "{start_result}"
     );
 }
 
 /// Otherwise the group would record an address that every node ignores.
 #[tokio::test]
-async fn a_node_joins_only_where_others_reach_it() {
+async fn joining_with_an_unspecified_address_or_port_is_rejected() {
     let cluster = TestDir::new(1);
     let dir = cluster.path();
-    let files = || fs::read_dir(dir).unwrap().count();
-    let before = files();
+    let file_count = || fs::read_dir(dir).unwrap().count();
+    let file_count_before = file_count();
     for (node, address) in [(2, "0.0.0.0:7000"), (3, "[::]:7000"), (4, "127.0.0.1:0")] {
         let (node, address) = (NodeId(node), address.parse().unwrap());
-        let joined = cluster.join::<Raft, _>(node, address, Everything::default(), WAIT_LIMIT);
-        let rejected = joined.await;
+        let pending_join =
+            cluster.join::<Raft, _>(node, address, CommandHistory::default(), WAIT_LIMIT);
+        let start_result = pending_join.await;
         assert!(
-            matches!(rejected, Err(JoinError::Address { .. })),
-            "{rejected:?}"
+            matches!(start_result, Err(JoinError::Address { .. })),
+            "{start_result:?}"
         );
     }
-    assert_eq!(files(), before, "no certificate, no disk");
+    assert_eq!(file_count(), file_count_before, "no certificate, no disk");
 }
 
 /// A start without the disk must not turn the node into a new one, which only an operator can add.
 #[test]
-fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
+fn a_member_with_an_unmounted_disk_keeps_its_membership() {
     in_virtual_time(async {
         let cluster = TestDir::new(1);
         let address = free_addresses(1)[0];
         let dir = cluster.path();
-        let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+        let node_1 = cluster.start::<Raft, _>(NodeId(1), CommandHistory::default());
         let node_1 = node_1.await.unwrap();
         let node_2 = NodeId(2);
-        let join = || cluster.join::<Raft, _>(node_2, address, Everything::default(), WAIT_LIMIT);
+        let join =
+            || cluster.join::<Raft, _>(node_2, address, CommandHistory::default(), WAIT_LIMIT);
         stop(join().await.unwrap()).await;
 
-        let (data, disk) = (cluster.data(node_2), dir.join("disk"));
-        fs::rename(&data, dir.join("away")).unwrap();
-        symlink(disk.join("data-2"), &data).unwrap();
-        let rejected = join().await;
+        let (data_dir, mount_point) = (cluster.data(node_2), dir.join("disk"));
+        fs::rename(&data_dir, dir.join("away")).unwrap();
+        symlink(mount_point.join("data-2"), &data_dir).unwrap();
+        let start_result = join().await;
         assert!(
-            matches!(rejected, Err(JoinError::NotMounted { .. })),
-            "{rejected:?}"
+            matches!(start_result, Err(JoinError::NotMounted { .. })),
+            "{start_result:?}"
         );
 
-        fs::create_dir(&disk).unwrap();
-        fs::rename(dir.join("away"), disk.join("data-2")).unwrap();
+        fs::create_dir(&mount_point).unwrap();
+        fs::rename(dir.join("away"), mount_point.join("data-2")).unwrap();
         // These files are needed only for the first start.
         for file in ["operator.pem", "operator.key"] {
             fs::remove_file(dir.join(file)).unwrap();
         }
-        let running = join().await.unwrap();
-        drop((node_1, running));
+        let running_node = join().await.unwrap();
+        drop((node_1, running_node));
     });
 }

@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    GROUP, Message, Node, authority, config, in_virtual_time, introduce, node, start, until,
+    GROUP, Message, Node, config, exchange_addresses, generate_ca, in_virtual_time, node, start,
+    until,
 };
 use bytes::Bytes;
 use consensus_core::{NodeId, contract::replicated_log::Membership, runtime::Transport};
@@ -23,7 +24,7 @@ fn config_with_link(ca: &ClusterCa, id: u16, link: &LinkControl) -> EndpointConf
     settings
 }
 
-fn linked(ca: &ClusterCa, id: u16, link: &LinkControl) -> Node {
+fn start_with_link(ca: &ClusterCa, id: u16, link: &LinkControl) -> Node {
     start(config_with_link(ca, id, link))
 }
 
@@ -31,12 +32,12 @@ fn linked(ca: &ClusterCa, id: u16, link: &LinkControl) -> Node {
 /// within a class.
 #[tokio::test]
 async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
-    let ca = authority();
+    let ca = generate_ca();
     let link = LinkControl::of_spec("delay=1ms,jitter=1ms,loss=5%,dup=20%,reorder=10%", 3).unwrap();
-    let (mut node_1, mut node_2) = (linked(&ca, 1, &link), node(&ca, 2, 1));
-    introduce(&[&node_1, &node_2]);
-    node_1.connected_to(2).await;
-    node_2.connected_to(1).await;
+    let (mut node_1, mut node_2) = (start_with_link(&ca, 1, &link), node(&ca, 2, 1));
+    exchange_addresses(&[&node_1, &node_2]);
+    node_1.wait_for_connection(2).await;
+    node_2.wait_for_connection(1).await;
     for number in 0..200 {
         let payload = Bytes::from(vec![number as u8; 1000]);
         node_1
@@ -54,12 +55,12 @@ async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
 
 #[tokio::test]
 async fn a_delay_is_at_least_the_configured_one() {
-    let ca = authority();
+    let ca = generate_ca();
     let link = LinkControl::new(3);
-    let (mut node_1, mut node_2) = (linked(&ca, 1, &link), node(&ca, 2, 1));
-    introduce(&[&node_1, &node_2]);
-    node_1.connected_to(2).await;
-    node_2.connected_to(1).await;
+    let (mut node_1, mut node_2) = (start_with_link(&ca, 1, &link), node(&ca, 2, 1));
+    exchange_addresses(&[&node_1, &node_2]);
+    node_1.wait_for_connection(2).await;
+    node_2.wait_for_connection(1).await;
     link.command("delay 2 30ms").unwrap();
     for number in 0..3 {
         let started_at = Instant::now();
@@ -73,34 +74,38 @@ async fn a_delay_is_at_least_the_configured_one() {
 #[test]
 fn a_cut_is_noticed_and_a_healed_link_is_used_again() {
     in_virtual_time(async {
-        let ca = authority();
+        let ca = generate_ca();
         // Run them concurrently, because each waits for the idle timeout.
         tokio::join!(
-            cut_and_healed(&ca, "cut 2"),
-            cut_and_healed(&ca, "cut 2 in"),
-            cut_and_healed(&ca, "cut 2 out"),
-            cut_and_healed(&ca, "isolate"),
+            check_cut_and_heal(&ca, "cut 2"),
+            check_cut_and_heal(&ca, "cut 2 in"),
+            check_cut_and_heal(&ca, "cut 2 out"),
+            check_cut_and_heal(&ca, "isolate"),
         );
     });
 }
 
-async fn cut_and_healed(ca: &ClusterCa, command: &str) {
+async fn check_cut_and_heal(ca: &ClusterCa, command: &str) {
     let link = LinkControl::new(3);
     let mut settings = config_with_link(ca, 1, &link);
     settings.limits.idle_timeout = Duration::from_secs(2);
     settings.limits.keep_alive = Duration::from_millis(400);
     let (mut node_1, mut node_2) = (start(settings), node(ca, 2, 1));
-    introduce(&[&node_1, &node_2]);
-    node_1.connected_to(2).await;
-    node_2.connected_to(1).await;
+    exchange_addresses(&[&node_1, &node_2]);
+    node_1.wait_for_connection(2).await;
+    node_2.wait_for_connection(1).await;
     link.command(command).unwrap();
-    assert_eq!(node_1.loses().await, NodeId(2), "{command}");
+    assert_eq!(
+        node_1.wait_for_unreachable_peer().await,
+        NodeId(2),
+        "{command}"
+    );
     until("node 2 notices", || node_2.endpoint.connected().is_empty()).await;
     node_2.send(1, Message::Beat { number: 1 });
     assert!(node_2.count(Counter::DroppedUnreachable) >= 1);
     link.command("heal").unwrap();
-    node_1.connected_to(2).await;
-    node_2.connected_to(1).await;
+    node_1.wait_for_connection(2).await;
+    node_2.wait_for_connection(1).await;
     node_2.send(1, Message::Beat { number: 2 });
     assert_eq!(
         node_1.receive().await.1,
@@ -127,7 +132,7 @@ impl Inbound<Message> for StuckInbound {
 /// Heartbeats still arrive.
 #[tokio::test]
 async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
-    let ca = authority();
+    let ca = generate_ca();
     let settings = |id: u16| {
         let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
         settings.limits.queue_bytes = 1 << 20;
@@ -135,13 +140,13 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
         settings
     };
     let mut node_1 = start(settings(1));
-    let stuck = Endpoint::bind(settings(2)).unwrap();
-    let beats = Arc::new(AtomicU64::new(0));
-    let _peers = stuck.peers(GROUP, StuckInbound(Arc::clone(&beats)));
+    let stuck_endpoint = Endpoint::bind(settings(2)).unwrap();
+    let heartbeats_received = Arc::new(AtomicU64::new(0));
+    let _peers = stuck_endpoint.peers(GROUP, StuckInbound(Arc::clone(&heartbeats_received)));
     node_1
         .endpoint
-        .set_members([(NodeId(2), stuck.local_address().unwrap())].into());
-    node_1.connected_to(2).await;
+        .set_members([(NodeId(2), stuck_endpoint.local_address().unwrap())].into());
+    node_1.wait_for_connection(2).await;
     let payload = Bytes::from(vec![1; 64 << 10]);
     for number in 0..200 {
         node_1.send(
@@ -161,27 +166,33 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
     for number in 0..10 {
         node_1.send(2, Message::Beat { number });
     }
-    until("the beats have passed", || beats.load(SeqCst) == 10).await;
+    until("the beats have passed", || {
+        heartbeats_received.load(SeqCst) == 10
+    })
+    .await;
 }
 
 /// A follower cannot use anything after a dropped message, so the leader would resend and drop it
 /// again.
 #[tokio::test]
 async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
-    let of_raft = raft::Config::new(NodeId(1), Membership::default());
-    let of_paxos = multipaxos::Options::default();
-    for (window, longest) in [
-        (of_raft.inflight_bytes_max, of_raft.append_bytes_max),
-        (of_paxos.inflight_bytes_max, of_paxos.append_bytes_max),
+    let raft_config = raft::Config::new(NodeId(1), Membership::default());
+    let paxos_options = multipaxos::Options::default();
+    for (window_bytes, append_bytes_max) in [
+        (raft_config.inflight_bytes_max, raft_config.append_bytes_max),
+        (
+            paxos_options.inflight_bytes_max,
+            paxos_options.append_bytes_max,
+        ),
     ] {
-        let ca = authority();
+        let ca = generate_ca();
         let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
-        introduce(&[&node_1, &node_2]);
-        node_1.connected_to(2).await;
-        node_2.connected_to(1).await;
-        let payload = Bytes::from(vec![1; longest]);
+        exchange_addresses(&[&node_1, &node_2]);
+        node_1.wait_for_connection(2).await;
+        node_2.wait_for_connection(1).await;
+        let payload = Bytes::from(vec![1; append_bytes_max]);
         // A message is sent while the window is not full, so the last one may exceed it.
-        for number in 0..=(window / longest) as u64 {
+        for number in 0..=(window_bytes / append_bytes_max) as u64 {
             let payload = payload.clone();
             node_1
                 .peers
@@ -198,8 +209,8 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
 /// still arrive.
 #[derive(Clone)]
 struct LaggingInbound {
-    sender: Arc<Stats>,
-    long: Arc<AtomicU64>,
+    sender_stats: Arc<Stats>,
+    large_entries: Arc<AtomicU64>,
 }
 
 impl Inbound<Message> for LaggingInbound {
@@ -208,9 +219,9 @@ impl Inbound<Message> for LaggingInbound {
             return;
         };
         if !payload.is_empty() {
-            self.long.fetch_add(1, SeqCst);
+            self.large_entries.fetch_add(1, SeqCst);
         }
-        while self.sender.count(Counter::PeersConnected) <= number {
+        while self.sender_stats.count(Counter::PeersConnected) <= number {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -220,23 +231,23 @@ impl Inbound<Message> for LaggingInbound {
 /// If truncated, the last message of a busy connection would be logged as malformed.
 #[tokio::test]
 async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_whole() {
-    let ca = authority();
+    let ca = generate_ca();
     let settings = |id: u16| {
         let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
         settings.limits.stream_receive_window = 64 << 10;
         settings
     };
-    let mut short_lived = settings(1);
-    short_lived.limits.connection_age = Duration::from_secs(1);
-    let mut node_1 = start(short_lived);
+    let mut short_lived_config = settings(1);
+    short_lived_config.limits.connection_age = Duration::from_secs(1);
+    let mut node_1 = start(short_lived_config);
     let node_2 = Endpoint::bind(settings(2)).unwrap();
-    let long = Arc::new(AtomicU64::new(0));
-    let sender = node_1.endpoint.stats();
+    let large_entries = Arc::new(AtomicU64::new(0));
+    let sender_stats = node_1.endpoint.stats();
     let _peers = node_2.peers(
         GROUP,
         LaggingInbound {
-            sender,
-            long: Arc::clone(&long),
+            sender_stats,
+            large_entries: Arc::clone(&large_entries),
         },
     );
     node_1
@@ -244,16 +255,16 @@ async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_who
         .set_members([(NodeId(2), node_2.local_address().unwrap())].into());
     let mut connections = 0;
     until("a long message has arrived", || {
-        let now = node_1.count(Counter::PeersConnected);
-        if now > connections {
-            connections = now;
+        let current_connections = node_1.count(Counter::PeersConnected);
+        if current_connections > connections {
+            connections = current_connections;
             // The first message blocks the reader, and the second exceeds the stream's window.
             for payload in [Bytes::new(), vec![1; 256 << 10].into()] {
                 let number = connections;
                 node_1.send(2, Message::Entry { number, payload });
             }
         }
-        long.load(SeqCst) > 0
+        large_entries.load(SeqCst) > 0
     })
     .await;
     assert_eq!(node_2.stats().count(Counter::Undecodable), 0);
@@ -262,33 +273,33 @@ async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_who
 /// P9: a message that the peer's wire version does not support is not sent.
 #[tokio::test]
 async fn a_newer_node_sends_an_older_one_only_messages_of_its_version() {
-    let ca = authority();
-    let of_version = |id: u16, newest| {
+    let ca = generate_ca();
+    let start_with_version = |id: u16, max_version| {
         let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
-        settings.limits.versions = 1..=newest;
+        settings.limits.versions = 1..=max_version;
         start(settings)
     };
-    let (mut new, mut newer) = (of_version(1, 2), of_version(2, 3));
-    let mut old = of_version(3, 1);
-    introduce(&[&new, &newer, &old]);
-    new.connected_to(2).await;
-    new.connected_to(3).await;
-    new.send(3, Message::Novelty { number: 1 });
-    new.send(3, Message::Beat { number: 2 });
-    assert_eq!(old.receive().await.1, Message::Beat { number: 2 });
-    assert_eq!(new.count(Counter::DroppedTooNew), 1);
-    new.send(2, Message::Novelty { number: 3 });
-    assert_eq!(newer.receive().await.1, Message::Novelty { number: 3 });
+    let (mut v2_node, mut v3_node) = (start_with_version(1, 2), start_with_version(2, 3));
+    let mut v1_node = start_with_version(3, 1);
+    exchange_addresses(&[&v2_node, &v3_node, &v1_node]);
+    v2_node.wait_for_connection(2).await;
+    v2_node.wait_for_connection(3).await;
+    v2_node.send(3, Message::Novelty { number: 1 });
+    v2_node.send(3, Message::Beat { number: 2 });
+    assert_eq!(v1_node.receive().await.1, Message::Beat { number: 2 });
+    assert_eq!(v2_node.count(Counter::DroppedTooNew), 1);
+    v2_node.send(2, Message::Novelty { number: 3 });
+    assert_eq!(v3_node.receive().await.1, Message::Novelty { number: 3 });
 }
 
 #[tokio::test]
 async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
-    let ca = authority();
+    let ca = generate_ca();
     let mut settings = config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 1);
     settings.limits.frame_bytes_max = 1000;
     let (mut node_1, mut node_2) = (node(&ca, 1, 1), start(settings));
-    introduce(&[&node_1, &node_2]);
-    node_1.connected_to(2).await;
+    exchange_addresses(&[&node_1, &node_2]);
+    node_1.wait_for_connection(2).await;
     node_1.send(
         2,
         Message::Entry {
@@ -315,19 +326,19 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
 #[test]
 fn flow_control_admits_the_bytes_that_a_leader_may_have_in_flight() {
     in_virtual_time(async {
-        let ca = authority();
+        let ca = generate_ca();
         let settings = |id: u16| {
             let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
             settings.limits.queue_bytes = 2 << 20;
             settings
         };
         let mut sender = start(settings(1));
-        let stalled = Endpoint::bind(settings(2)).unwrap();
-        let _peers = stalled.peers(GROUP, StuckInbound(Arc::default()));
+        let stalled_endpoint = Endpoint::bind(settings(2)).unwrap();
+        let _peers = stalled_endpoint.peers(GROUP, StuckInbound(Arc::default()));
         sender
             .endpoint
-            .set_members([(NodeId(2), stalled.local_address().unwrap())].into());
-        sender.connected_to(2).await;
+            .set_members([(NodeId(2), stalled_endpoint.local_address().unwrap())].into());
+        sender.wait_for_connection(2).await;
         let mut mebibytes = 0;
         while sender.count(Counter::DroppedFull) == 0 {
             mebibytes += 1;

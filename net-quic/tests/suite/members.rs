@@ -1,7 +1,7 @@
 //! The membership that a running node reports.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, WAIT_LIMIT};
+use crate::cluster::{CommandHistory, WAIT_LIMIT};
 use consensus_core::NodeId;
 use net_quic::{processes::free_addresses, testing::TestCluster};
 use raft::Raft;
@@ -10,12 +10,12 @@ use tokio::time::timeout;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_reports_members_that_join_and_its_own_shutdown() {
     let (node_1, node_4) = (NodeId(1), NodeId(4));
-    let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Everything::default()).await;
+    let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| CommandHistory::default()).await;
     let mut changes = cluster.node(node_1).group_changes();
     let (dir, address) = (cluster.dir().clone(), free_addresses(1)[0]);
-    let joining = dir.join::<Raft, _>(node_4, address, Everything::default(), WAIT_LIMIT);
-    let _joined = joining.await.unwrap();
-    let votes = async {
+    let pending_join = dir.join::<Raft, _>(node_4, address, CommandHistory::default(), WAIT_LIMIT);
+    let _joined = pending_join.await.unwrap();
+    let becomes_voter = async {
         loop {
             let group = changes.borrow_and_update().clone();
             if group.is_some_and(|group| group.is_voter(node_4)) {
@@ -24,11 +24,13 @@ async fn a_node_reports_members_that_join_and_its_own_shutdown() {
             changes.changed().await.unwrap();
         }
     };
-    timeout(WAIT_LIMIT, votes)
+    timeout(WAIT_LIMIT, becomes_voter)
         .await
         .expect("it hears of node 4");
 
     cluster.stop(node_1).await;
-    let closed = async { while changes.changed().await.is_ok() {} };
-    timeout(WAIT_LIMIT, closed).await.expect("it has ended");
+    let channel_closed = async { while changes.changed().await.is_ok() {} };
+    timeout(WAIT_LIMIT, channel_closed)
+        .await
+        .expect("it has ended");
 }

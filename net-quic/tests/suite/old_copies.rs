@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::{WAIT_LIMIT, in_virtual_time, retry_change, until},
-    groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session},
+    groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, open_session},
 };
 use consensus_core::{
     GroupId, NodeId,
@@ -49,17 +49,17 @@ impl Nodes {
         for id in 1..=3 {
             nodes.start(id).await;
         }
-        nodes.write().await;
+        nodes.commit_command().await;
         nodes
     }
 
     async fn start_with(
         &self,
         id: u16,
-        change: impl FnOnce(&mut Settings<Raft>),
+        configure: impl FnOnce(&mut Settings<Raft>),
     ) -> Result<ReplicaNode<Raft>, StartError> {
         let mut settings = self.dir.settings(NodeId(id)).unwrap();
-        change(&mut settings);
+        configure(&mut settings);
         self.dir
             .start_with(settings, Limits::default(), Sum::default())
             .await
@@ -70,10 +70,10 @@ impl Nodes {
         self.running.insert(id, node.unwrap());
     }
 
-    /// Starts node 3 on `copy`, at another address.
-    async fn start_copy(&self, copy: &Path) -> Result<ReplicaNode<Raft>, StartError> {
+    /// Starts node 3 on `copy_dir`, at another address.
+    async fn start_copy(&self, copy_dir: &Path) -> Result<ReplicaNode<Raft>, StartError> {
         self.start_with(3, |settings| {
-            settings.durability = Durability::fsync(copy);
+            settings.durability = Durability::fsync(copy_dir);
             settings.listen = Some(([127, 0, 0, 1], 0).into());
         })
         .await
@@ -84,26 +84,32 @@ impl Nodes {
     }
 
     /// Commits a command, and waits until all running nodes have applied it.
-    async fn write(&self) {
+    async fn commit_command(&self) {
         let client = self.dir.client().unwrap();
         add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await;
-        let applied = || self.running.values().map(|node| node.progress().applied);
-        until("all have applied it", || applied().min() == applied().max()).await;
+        let applied_indexes = || self.running.values().map(|node| node.progress().applied);
+        until("all have applied it", || {
+            applied_indexes().min() == applied_indexes().max()
+        })
+        .await;
     }
 
-    fn copy(&self) -> PathBuf {
-        let copy = self.dir.scratch("copy");
-        copy_directory(&self.dir.data(NodeId(3)), &copy);
-        copy
+    fn copy_node_3_dir(&self) -> PathBuf {
+        let copy_dir = self.dir.scratch("copy");
+        copy_directory(&self.dir.data(NodeId(3)), &copy_dir);
+        copy_dir
     }
 
-    /// Checks that a node on `copy` stops and stays stopped. Returns the evidence.
-    async fn evidence_against(&self, copy: &Path) -> String {
-        let mut node = self.start_copy(copy).await.unwrap();
+    /// Checks that a node on `copy_dir` stops and stays stopped. Returns the evidence.
+    async fn assert_stops_as_old_copy(&self, copy_dir: &Path) -> String {
+        let mut node = self.start_copy(copy_dir).await.unwrap();
         let error = timeout(WAIT_LIMIT, node.wait()).await.unwrap().unwrap_err();
         assert!(node.readiness().is_err());
-        let restart = self.start_copy(copy).await.unwrap_err();
-        for later_error in [restart, node::check_not_old_copy(copy).unwrap_err()] {
+        let restart_error = self.start_copy(copy_dir).await.unwrap_err();
+        for later_error in [
+            restart_error,
+            node::check_not_old_copy(copy_dir).unwrap_err(),
+        ] {
             assert_eq!(later_error.to_string(), error.to_string());
         }
         match error {
@@ -118,19 +124,19 @@ fn an_old_copy_stops_although_its_only_witness_has_restarted() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
         nodes.stop(2).await;
-        let copy = nodes.copy();
-        nodes.write().await;
+        let copy_dir = nodes.copy_node_3_dir();
+        nodes.commit_command().await;
         for id in [3, 1] {
             nodes.stop(id).await;
         }
         nodes.start(1).await;
-        let evidence = nodes.evidence_against(&copy).await;
+        let evidence = nodes.assert_stops_as_old_copy(&copy_dir).await;
         assert!(
             evidence.contains("node 1 reports that the disk had written"),
             "{evidence}"
         );
         nodes.start(3).await;
-        nodes.write().await;
+        nodes.commit_command().await;
     });
 }
 
@@ -139,10 +145,12 @@ fn a_clone_of_an_idle_node_stops_and_the_original_stays_the_member() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
         sleep(Duration::from_secs(3)).await;
-        let evidence = nodes.evidence_against(&nodes.copy()).await;
+        let evidence = nodes
+            .assert_stops_as_old_copy(&nodes.copy_node_3_dir())
+            .await;
         assert!(evidence.contains("still running"), "{evidence}");
         nodes.stop(2).await;
-        nodes.write().await;
+        nodes.commit_command().await;
     });
 }
 
@@ -151,12 +159,14 @@ fn a_directory_that_is_moved_after_a_stop_is_no_old_copy_but_its_source_becomes_
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
         nodes.stop(3).await;
-        let moved = nodes.start_copy(&nodes.copy()).await.unwrap();
-        nodes.running.insert(3, moved);
-        nodes.write().await;
-        let evidence = nodes.evidence_against(&nodes.dir.data(NodeId(3))).await;
+        let moved_node = nodes.start_copy(&nodes.copy_node_3_dir()).await.unwrap();
+        nodes.running.insert(3, moved_node);
+        nodes.commit_command().await;
+        let evidence = nodes
+            .assert_stops_as_old_copy(&nodes.dir.data(NodeId(3)))
+            .await;
         assert!(evidence.contains("lacks that start"), "{evidence}");
-        nodes.write().await;
+        nodes.commit_command().await;
     });
 }
 
@@ -164,21 +174,21 @@ fn a_directory_that_is_moved_after_a_stop_is_no_old_copy_but_its_source_becomes_
 fn an_operator_can_accept_an_old_copy() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
-        let copy = nodes.copy();
+        let copy_dir = nodes.copy_node_3_dir();
         nodes.stop(2).await;
-        nodes.write().await;
+        nodes.commit_command().await;
         nodes.start(2).await;
-        nodes.write().await;
+        nodes.commit_command().await;
         nodes.stop(3).await;
-        nodes.evidence_against(&copy).await;
-        fs::write(copy.join("accept-old-copy"), "").unwrap();
+        nodes.assert_stops_as_old_copy(&copy_dir).await;
+        fs::write(copy_dir.join("accept-old-copy"), "").unwrap();
         for _ in 0..2 {
-            let accepted = nodes.start_copy(&copy).await.unwrap();
-            nodes.running.insert(3, accepted);
-            nodes.write().await;
+            let accepted_node = nodes.start_copy(&copy_dir).await.unwrap();
+            nodes.running.insert(3, accepted_node);
+            nodes.commit_command().await;
             nodes.stop(3).await;
         }
-        assert!(!copy.join("accept-old-copy").exists());
+        assert!(!copy_dir.join("accept-old-copy").exists());
     });
 }
 
@@ -186,15 +196,16 @@ fn an_operator_can_accept_an_old_copy() {
 fn a_rolling_upgrade_raises_no_alarm() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
-        for newest in [5, 6] {
+        for max_version in [5, 6] {
             for id in 1..=3 {
                 nodes.stop(id).await;
                 // Release 0.1.2 has wire version 5, and does not write this file.
                 fs::remove_file(nodes.dir.data(NodeId(id)).join("lineage")).unwrap();
-                let node = nodes.start_with(id, |settings| settings.limits.versions = 1..=newest);
+                let node =
+                    nodes.start_with(id, |settings| settings.limits.versions = 1..=max_version);
                 let node = node.await.unwrap();
                 nodes.running.insert(id, node);
-                nodes.write().await;
+                nodes.commit_command().await;
             }
         }
     });
@@ -204,15 +215,18 @@ fn a_rolling_upgrade_raises_no_alarm() {
 fn a_damaged_lineage_is_reported_and_an_older_log_beside_an_intact_one_is_an_old_copy() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
-        let copy = nodes.copy();
-        nodes.write().await;
+        let copy_dir = nodes.copy_node_3_dir();
+        nodes.commit_command().await;
         nodes.stop(3).await;
-        let newest = fs::read(nodes.dir.data(NodeId(3)).join("lineage")).unwrap();
-        let mut damaged = newest.clone();
-        damaged[5] ^= 1;
-        for (lineage, expected) in [(damaged, "it is damaged"), (newest, "is an old copy")] {
-            fs::write(copy.join("lineage"), lineage).unwrap();
-            let error = net_quic::explain(&nodes.start_copy(&copy).await.unwrap_err());
+        let current_lineage = fs::read(nodes.dir.data(NodeId(3)).join("lineage")).unwrap();
+        let mut damaged_lineage = current_lineage.clone();
+        damaged_lineage[5] ^= 1;
+        for (lineage, expected) in [
+            (damaged_lineage, "it is damaged"),
+            (current_lineage, "is an old copy"),
+        ] {
+            fs::write(copy_dir.join("lineage"), lineage).unwrap();
+            let error = net_quic::explain(&nodes.start_copy(&copy_dir).await.unwrap_err());
             assert!(error.contains(expected), "{error}");
         }
     });
@@ -222,61 +236,61 @@ fn a_damaged_lineage_is_reported_and_an_older_log_beside_an_intact_one_is_an_old
 fn a_downgrade_and_a_torn_write_raise_no_alarm() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
-        let data = nodes.dir.data(NodeId(3));
+        let data_dir = nodes.dir.data(NodeId(3));
         nodes.stop(3).await;
         // Release 0.1.2 leaves the file as it is.
-        let lineage = fs::read(data.join("lineage")).unwrap();
-        let older = nodes.start_with(3, |settings| settings.limits.versions = 1..=5);
-        let older = older.await.unwrap();
-        nodes.running.insert(3, older);
-        nodes.write().await;
+        let lineage = fs::read(data_dir.join("lineage")).unwrap();
+        let downgraded_node = nodes.start_with(3, |settings| settings.limits.versions = 1..=5);
+        let downgraded_node = downgraded_node.await.unwrap();
+        nodes.running.insert(3, downgraded_node);
+        nodes.commit_command().await;
         nodes.stop(3).await;
-        fs::write(data.join("lineage"), lineage).unwrap();
+        fs::write(data_dir.join("lineage"), lineage).unwrap();
 
-        let newest = wal::inspect(&data).unwrap().segments.pop().unwrap();
-        let mut bytes = fs::read(&newest.file).unwrap();
-        bytes.truncate(newest.used as usize);
+        let last_segment = wal::inspect(&data_dir).unwrap().segments.pop().unwrap();
+        let mut bytes = fs::read(&last_segment.file).unwrap();
+        bytes.truncate(last_segment.used as usize);
         bytes.extend([7; 100]);
-        fs::write(&newest.file, bytes).unwrap();
+        fs::write(&last_segment.file, bytes).unwrap();
         nodes.start(3).await;
         assert!(nodes.running[&3].report().torn.is_some());
-        nodes.write().await;
+        nodes.commit_command().await;
     });
 }
 
 #[test]
 fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
     in_virtual_time(async {
-        let (mut hosts, removed) = (Hosts::start().await, GroupId(7));
+        let (mut hosts, removed_group) = (Hosts::start().await, GroupId(7));
         hosts.start_groups([7]).await;
         let client = hosts.client(Role::Client);
-        let mut session = session(&client, 7).await;
+        let mut session = open_session(&client, 7).await;
         add(&mut session, 1).await;
-        let data = hosts.data(3);
+        let data_dir = hosts.data_dir(3);
         let has_records = || {
-            let segments = wal::inspect(&data).unwrap().segments;
+            let segments = wal::inspect(&data_dir).unwrap().segments;
             segments
                 .iter()
-                .any(|segment| segment.records.contains_key(&removed))
+                .any(|segment| segment.records.contains_key(&removed_group))
         };
         until("node 3 has records", has_records).await;
-        hosts.hosts[&3].remove(removed).await.unwrap();
+        hosts.hosts[&3].remove(removed_group).await.unwrap();
         // The first start begins a new segment, and the second finds only that.
         for _ in 0..2 {
             hosts.stop(3).await;
             hosts.start_host(3).await;
             until("the segment is deleted", || !has_records()).await;
         }
-        let joining = || ReplicaSettings::joining(removed, INITIAL_MEMBERS);
-        hosts.try_start(3, joining()).await.unwrap();
+        let join_settings = || ReplicaSettings::joining(removed_group, INITIAL_MEMBERS);
+        hosts.try_start_replica(3, join_settings()).await.unwrap();
         let disk = hosts.replicas[&(3, 7)].disk();
         let member = member(NodeId(3), disk, hosts.addresses[&NodeId(3)]);
-        let group = hosts.client(Role::Operator).group(removed);
+        let group = hosts.client(Role::Operator).group(removed_group);
         retry_change(|remaining| group.readmit(member.clone(), remaining)).await;
         retry_change(|remaining| group.promote(NodeId(3), remaining)).await;
         hosts.stop(3).await;
         hosts.start_host(3).await;
-        hosts.try_start(3, joining()).await.unwrap();
+        hosts.try_start_replica(3, join_settings()).await.unwrap();
         hosts.stop(2).await;
         assert_eq!(add(&mut session, 1).await, 2);
     });

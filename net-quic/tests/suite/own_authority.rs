@@ -2,7 +2,7 @@
 //! docs/operating/external-ca.md.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, WAIT_LIMIT};
+use crate::cluster::{CommandHistory, WAIT_LIMIT};
 use consensus_core::NodeId;
 use net_quic::{Role, testing::TestDir};
 use raft::Raft;
@@ -16,31 +16,33 @@ use tokio::time::timeout;
 const MANUAL: &str = include_str!("../../../docs/operating/external-ca.md");
 
 /// An intermediate CA, which signs certificates when the root's key is kept offline.
-struct Authority {
-    root: String,
-    intermediate: String,
+struct ExternalCa {
+    root_pem: String,
+    intermediate_pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl ExternalCa {
     fn new() -> Self {
-        let [(root, root_key), (intermediate, key)] = ["root", "intermediate"].map(|name| {
-            let mut params = CertificateParams::default();
-            params.distinguished_name.push(DnType::CommonName, name);
-            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            (params, KeyPair::generate().unwrap())
-        });
-        let signed = intermediate.signed_by(&key, &Issuer::from_params(&root, &root_key));
+        let [(root_pem, root_key), (intermediate_pem, key)] =
+            ["root", "intermediate"].map(|name| {
+                let mut params = CertificateParams::default();
+                params.distinguished_name.push(DnType::CommonName, name);
+                params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+                (params, KeyPair::generate().unwrap())
+            });
+        let intermediate_certificate =
+            intermediate_pem.signed_by(&key, &Issuer::from_params(&root_pem, &root_key));
         Self {
-            root: root.self_signed(&root_key).unwrap().pem(),
-            intermediate: signed.unwrap().pem(),
-            issuer: Issuer::new(intermediate, key),
+            root_pem: root_pem.self_signed(&root_key).unwrap().pem(),
+            intermediate_pem: intermediate_certificate.unwrap().pem(),
+            issuer: Issuer::new(intermediate_pem, key),
         }
     }
 
     /// Replaces the certificate and key of a role in `dir`. The key stays readable only by its
     /// owner.
-    fn issue(&self, dir: &Path, file: &str, uri: String, dns: Option<String>) {
+    fn issue(&self, dir: &Path, file_stem: &str, uri: String, dns: Option<String>) {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -52,14 +54,14 @@ impl Authority {
         }
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap().pem();
-        let chain = certificate + &self.intermediate;
-        fs::write(dir.join(format!("{file}.pem")), chain).unwrap();
-        fs::write(dir.join(format!("{file}.key")), key.serialize_pem()).unwrap();
+        let chain = certificate + &self.intermediate_pem;
+        fs::write(dir.join(format!("{file_stem}.pem")), chain).unwrap();
+        fs::write(dir.join(format!("{file_stem}.key")), key.serialize_pem()).unwrap();
     }
 }
 
 /// The URI and DNS name of a node in `cluster`.
-fn names(node: NodeId, cluster: &str) -> (String, String) {
+fn subject_alt_names(node: NodeId, cluster: &str) -> (String, String) {
     (
         format!("consensus://{cluster}/node/{node}"),
         format!("n{node}.{cluster}.consensus.invalid"),
@@ -68,25 +70,25 @@ fn names(node: NodeId, cluster: &str) -> (String, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_runs_with_certificates_of_another_authority() {
-    let (uri, dns) = names(NodeId(3), "CLUSTER");
+    let (uri, dns) = subject_alt_names(NodeId(3), "CLUSTER");
     assert!(MANUAL.contains(&uri) && MANUAL.contains(&dns));
 
     let cluster = TestDir::new(3);
     let dir = cluster.path();
     let name = cluster.identity(Role::Client).unwrap().name();
-    let number = name.cluster.to_string();
-    let authority = Authority::new();
+    let cluster_id = name.cluster.to_string();
+    let authority = ExternalCa::new();
     fs::remove_file(dir.join("ca.key")).unwrap();
-    fs::write(dir.join("ca.pem"), &authority.root).unwrap();
-    let uri = format!("consensus://{number}/client");
+    fs::write(dir.join("ca.pem"), &authority.root_pem).unwrap();
+    let uri = format!("consensus://{cluster_id}/client");
     authority.issue(dir, "client", uri, None);
 
     let mut nodes = Vec::new();
     for id in [1, 2, 3].map(NodeId) {
-        let (uri, dns) = names(id, &number);
+        let (uri, dns) = subject_alt_names(id, &cluster_id);
         authority.issue(dir, &format!("node-{id}"), uri, Some(dns));
         let settings = cluster.small_settings::<Raft>(id);
-        let state = Everything::default();
+        let state = CommandHistory::default();
         let started = cluster.start_with(settings, cluster.log_limits(), state);
         nodes.push(started.await.unwrap());
     }

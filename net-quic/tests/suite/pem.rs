@@ -22,21 +22,25 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// A directory with two CA certificates and node 3's identity from the first CA. Removed on drop.
 struct Credentials {
     dir: TempDir,
-    old: String,
-    new: String,
+    old_ca_pem: String,
+    new_ca_pem: String,
 }
 
 impl Credentials {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
-        let text = |authority: &ClusterCa| {
+        let save_as_pem = |authority: &ClusterCa| {
             authority.save(dir.path()).unwrap();
             fs::read_to_string(dir.path().join("ca.pem")).unwrap()
         };
-        let new = text(&ClusterCa::generate(CLUSTER).unwrap());
+        let new_ca_pem = save_as_pem(&ClusterCa::generate(CLUSTER).unwrap());
         let authority = ClusterCa::generate(CLUSTER).unwrap();
-        let old = text(&authority);
-        let directory = Self { dir, old, new };
+        let old_ca_pem = save_as_pem(&authority);
+        let directory = Self {
+            dir,
+            old_ca_pem,
+            new_ca_pem,
+        };
         directory.save(&authority.issue(NODE).unwrap());
         directory
     }
@@ -57,11 +61,11 @@ impl Credentials {
 }
 
 /// Valid ways to save two blocks in one file.
-fn readable(first: &str, second: &str) -> Vec<(&'static str, Vec<u8>)> {
+fn valid_encodings(first: &str, second: &str) -> Vec<(&'static str, Vec<u8>)> {
     let both = format!("{first}{second}");
-    let utf16 = |unit: fn(u16) -> [u8; 2]| {
+    let utf16 = |encode_unit: fn(u16) -> [u8; 2]| {
         let units = std::iter::once(0xfeff).chain(both.encode_utf16());
-        units.flat_map(unit).collect::<Vec<u8>>()
+        units.flat_map(encode_unit).collect::<Vec<u8>>()
     };
     vec![
         ("plain", both.clone().into()),
@@ -95,8 +99,8 @@ fn readable(first: &str, second: &str) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Ways in which one of the blocks is lost or corrupt.
-fn damaged(first: &str, second: &str) -> Vec<(&'static str, String)> {
-    let begin = second.lines().next().unwrap();
+fn damaged_encodings(first: &str, second: &str) -> Vec<(&'static str, String)> {
+    let begin_line = second.lines().next().unwrap();
     let lines: Vec<_> = second.lines().collect();
     vec![
         (
@@ -125,22 +129,22 @@ fn damaged(first: &str, second: &str) -> Vec<(&'static str, String)> {
         ),
         (
             "another kind",
-            format!("{first}{}", second.replace(&begin[11..], "PKCS7-----")),
+            format!("{first}{}", second.replace(&begin_line[11..], "PKCS7-----")),
         ),
     ]
 }
 
 #[test]
-fn a_bundle_of_two_authorities_never_counts_as_one() {
+fn a_bundle_of_two_cas_is_read_completely_or_rejected() {
     let directory = Credentials::new();
-    for (case, bytes) in readable(&directory.old, &directory.new) {
+    for (case, bytes) in valid_encodings(&directory.old_ca_pem, &directory.new_ca_pem) {
         fs::write(directory.file("ca.pem"), bytes).unwrap();
-        let read = directory
+        let loaded = directory
             .load()
             .unwrap_or_else(|error| panic!("{case}: {error}"));
-        assert_eq!(read.trust().len(), 2, "{case}");
+        assert_eq!(loaded.trust().len(), 2, "{case}");
     }
-    for (case, text) in damaged(&directory.old, &directory.new) {
+    for (case, text) in damaged_encodings(&directory.old_ca_pem, &directory.new_ca_pem) {
         fs::write(directory.file("ca.pem"), text).unwrap();
         let error = directory.load().expect_err(case).to_string();
         assert!(error.contains("ca.pem, line "), "{case}: {error}");
@@ -149,34 +153,34 @@ fn a_bundle_of_two_authorities_never_counts_as_one() {
 
 /// Otherwise every peer that presents its full chain would be rejected.
 #[test]
-fn an_authority_that_an_earlier_list_names_is_on_no_new_one() {
+fn a_new_crl_omits_a_ca_that_an_earlier_crl_revoked() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let self_revocation = authority.revoke(&[authority.certificate()]).unwrap();
-    let revoked = authority.issue(Role::Client).unwrap();
-    let list = authority.revoke_more(&[&revoked.chain()[0]], &[self_revocation]);
-    let list = list.unwrap();
-    let (_, list) = CertificateRevocationList::from_der(&list).unwrap();
-    assert_eq!(list.iter_revoked_certificates().count(), 1);
+    let revoked_identity = authority.issue(Role::Client).unwrap();
+    let crl = authority.revoke_more(&[&revoked_identity.chain()[0]], &[self_revocation]);
+    let crl = crl.unwrap();
+    let (_, crl) = CertificateRevocationList::from_der(&crl).unwrap();
+    assert_eq!(crl.iter_revoked_certificates().count(), 1);
 }
 
 #[test]
-fn a_file_of_two_lists_of_revoked_certificates_never_counts_as_one() {
+fn a_file_of_two_crls_is_read_completely_or_rejected() {
     let directory = Credentials::new();
-    let list = || {
+    let crl = || {
         let authority = ClusterCa::load(directory.dir.path()).unwrap();
-        let revoked = authority.issue(Role::Client).unwrap();
-        let list = authority.revoke(&[&revoked.chain()[0]]).unwrap();
-        pem::encode(&pem::Pem::new("X509 CRL", list.to_vec())).replace("\r\n", "\n")
+        let revoked_identity = authority.issue(Role::Client).unwrap();
+        let crl = authority.revoke(&[&revoked_identity.chain()[0]]).unwrap();
+        pem::encode(&pem::Pem::new("X509 CRL", crl.to_vec())).replace("\r\n", "\n")
     };
-    let (first, second) = (list(), list());
+    let (first, second) = (crl(), crl());
     let file = directory.file("revoked.pem");
     let load = || directory.load().unwrap().with_crl_file(&file);
-    for (case, bytes) in readable(&first, &second) {
+    for (case, bytes) in valid_encodings(&first, &second) {
         fs::write(&file, bytes).unwrap();
-        let read = load().unwrap_or_else(|error| panic!("{case}: {error}"));
-        assert_eq!(read.revoked().len(), 2, "{case}");
+        let loaded = load().unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(loaded.revoked().len(), 2, "{case}");
     }
-    for (case, text) in damaged(&first, &second) {
+    for (case, text) in damaged_encodings(&first, &second) {
         fs::write(&file, text).unwrap();
         let error = load().expect_err(case).to_string();
         assert!(error.contains("revoked.pem, line "), "{case}: {error}");
@@ -195,8 +199,8 @@ fn a_certificate_and_its_key_are_read_as_editors_save_them() {
             ("no last line end", text.trim_end().to_owned()),
         ] {
             fs::write(directory.file(name), bytes).unwrap();
-            let read = directory.load();
-            assert!(read.is_ok(), "{name}, {case}: {}", read.unwrap_err());
+            let loaded = directory.load();
+            assert!(loaded.is_ok(), "{name}, {case}: {}", loaded.unwrap_err());
         }
         fs::write(directory.file(name), &text[..text.len() / 2]).unwrap();
         let error = directory.load().unwrap_err().to_string();
@@ -205,7 +209,7 @@ fn a_certificate_and_its_key_are_read_as_editors_save_them() {
     }
 }
 
-fn made_by_openssl(name: &str) -> PathBuf {
+fn openssl_fixture(name: &str) -> PathBuf {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/openssl");
     directory.join(name)
 }
@@ -216,29 +220,29 @@ fn load_openssl(
     certificate: &str,
     key: &str,
 ) -> Result<Identity, NetError> {
-    let private = directory.file(key);
-    fs::copy(made_by_openssl(key), &private).unwrap();
-    fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).unwrap();
+    let private_key_file = directory.file(key);
+    fs::copy(openssl_fixture(key), &private_key_file).unwrap();
+    fs::set_permissions(&private_key_file, fs::Permissions::from_mode(0o600)).unwrap();
     Identity::load(
-        &made_by_openssl(certificate),
-        &private,
-        &made_by_openssl("ca.pem"),
+        &openssl_fixture(certificate),
+        &private_key_file,
+        &openssl_fixture("ca.pem"),
     )
 }
 
 #[tokio::test]
 async fn keys_are_read_in_every_form_that_openssl_writes() {
     let directory = Credentials::new();
-    for form in ["sec1", "pkcs1", "pkcs8-ec", "pkcs8-rsa", "pkcs8-ed25519"] {
-        let (pem, key) = (format!("{form}.pem"), format!("{form}.key"));
+    for key_format in ["sec1", "pkcs1", "pkcs8-ec", "pkcs8-rsa", "pkcs8-ed25519"] {
+        let (pem, key) = (format!("{key_format}.pem"), format!("{key_format}.key"));
         let identity = load_openssl(&directory, &pem, &key);
-        let identity = identity.unwrap_or_else(|error| panic!("{form}: {error}"));
+        let identity = identity.unwrap_or_else(|error| panic!("{key_format}: {error}"));
         // The key is saved in its original format, and still works.
         directory.save(&identity);
         let certificate = (directory.file("node.pem"), directory.file("node.key"));
-        let reloaded = Identity::load(&certificate.0, &certificate.1, &made_by_openssl("ca.pem"));
-        assert_eq!(reloaded.unwrap().key(), identity.key(), "{form}");
-        let bound = Endpoint::bind(EndpointConfig {
+        let reloaded = Identity::load(&certificate.0, &certificate.1, &openssl_fixture("ca.pem"));
+        assert_eq!(reloaded.unwrap().key(), identity.key(), "{key_format}");
+        let bind_result = Endpoint::bind(EndpointConfig {
             node: NodeId(3),
             boot: Default::default(),
             disk: Default::default(),
@@ -249,12 +253,16 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
             limits: Limits::default(),
             link: None,
         });
-        assert!(bound.is_ok(), "{form}: {}", bound.unwrap_err());
+        assert!(
+            bind_result.is_ok(),
+            "{key_format}: {}",
+            bind_result.unwrap_err()
+        );
     }
-    for form in ["encrypted", "encrypted-sec1"] {
-        let error = load_openssl(&directory, "sec1.pem", &format!("{form}.key")).unwrap_err();
+    for key_format in ["encrypted", "encrypted-sec1"] {
+        let error = load_openssl(&directory, "sec1.pem", &format!("{key_format}.key")).unwrap_err();
         let error = error.to_string();
-        assert!(error.contains(&format!("{form}.key")), "{error}");
+        assert!(error.contains(&format!("{key_format}.key")), "{error}");
         assert!(
             error.contains("encrypted") && error.contains("openssl pkey"),
             "{error}"
@@ -266,16 +274,16 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
 #[test]
 fn small_keys_are_read_without_pem_too() {
     let directory = Credentials::new();
-    for form in ["sec1", "pkcs8-ed25519"] {
-        let (pem, key) = (format!("{form}.pem"), format!("{form}.key"));
+    for key_format in ["sec1", "pkcs8-ed25519"] {
+        let (pem, key) = (format!("{key_format}.pem"), format!("{key_format}.key"));
         let identity = load_openssl(&directory, &pem, &key).unwrap();
         let bytes = identity.key().secret_der();
-        assert!(bytes.len() < 130, "{form}");
-        let (pem, key) = (made_by_openssl(&pem), directory.file(&key));
+        assert!(bytes.len() < 130, "{key_format}");
+        let (pem, key) = (openssl_fixture(&pem), directory.file(&key));
         fs::write(&key, bytes).unwrap();
-        let reloaded = Identity::load(&pem, &key, &made_by_openssl("ca.pem"));
-        let reloaded = reloaded.unwrap_or_else(|error| panic!("{form}: {error}"));
-        assert_eq!(reloaded.key(), identity.key(), "{form}");
+        let reloaded = Identity::load(&pem, &key, &openssl_fixture("ca.pem"));
+        let reloaded = reloaded.unwrap_or_else(|error| panic!("{key_format}: {error}"));
+        assert_eq!(reloaded.key(), identity.key(), "{key_format}");
     }
 }
 
@@ -284,14 +292,18 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
-    for (from, until, expected) in [
+    for (valid_from, valid_until, expected) in [
         (now - 9 * DAY, now - 2 * DAY, "issue another"),
         (now + 2 * DAY, now + 9 * DAY, "set the clock"),
         // Both times are usually on today's date.
         (now - 2 * HOUR, now - HOUR, " UTC: issue another"),
         (now + HOUR, now + 2 * HOUR, " UTC: set the clock"),
     ] {
-        directory.save(&authority.issue_between(NODE, from, until).unwrap());
+        directory.save(
+            &authority
+                .issue_between(NODE, valid_from, valid_until)
+                .unwrap(),
+        );
         let error = directory.load().unwrap_err();
         assert!(matches!(error, NetError::NotValidNow { .. }), "{error}");
         let error = error.to_string();
@@ -323,11 +335,11 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
 #[test]
 fn a_certificate_without_a_cluster_name_is_rejected_with_its_file_and_the_remedy() {
     let directory = Credentials::new();
-    let other = rcgen::generate_simple_self_signed(["node-3".to_owned()]).unwrap();
-    fs::write(directory.file("node.pem"), other.cert.pem()).unwrap();
+    let foreign_certificate = rcgen::generate_simple_self_signed(["node-3".to_owned()]).unwrap();
+    fs::write(directory.file("node.pem"), foreign_certificate.cert.pem()).unwrap();
     fs::write(
         directory.file("node.key"),
-        other.signing_key.serialize_pem(),
+        foreign_certificate.signing_key.serialize_pem(),
     )
     .unwrap();
     let error = directory.load().unwrap_err();
@@ -341,12 +353,12 @@ fn a_certificate_without_a_cluster_name_is_rejected_with_its_file_and_the_remedy
 
 /// During a rotation the file holds two CA certificates, and the one that matches the key signs.
 #[test]
-fn an_authority_is_the_one_whose_key_is_beside_it() {
+fn loading_a_ca_selects_the_certificate_that_matches_the_key() {
     let directory = Credentials::new();
     let ca_pem = fs::read_to_string(directory.file("ca.pem")).unwrap();
     for text in [
-        format!("{}{ca_pem}", directory.new),
-        format!("{ca_pem}{}", directory.new),
+        format!("{}{ca_pem}", directory.new_ca_pem),
+        format!("{ca_pem}{}", directory.new_ca_pem),
     ] {
         fs::write(directory.file("ca.pem"), text).unwrap();
         let authority = ClusterCa::load(directory.dir.path()).unwrap();
@@ -360,24 +372,27 @@ fn an_authority_is_the_one_whose_key_is_beside_it() {
 #[test]
 fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
     let directory = Credentials::new();
-    let old = ClusterCa::load(directory.dir.path()).unwrap();
+    let old_ca = ClusterCa::load(directory.dir.path()).unwrap();
     fs::remove_file(directory.file("ca.key")).unwrap();
-    let new = ClusterCa::replace(directory.dir.path()).unwrap();
+    let new_ca = ClusterCa::replace(directory.dir.path()).unwrap();
     let replaced_again = ClusterCa::replace(directory.dir.path()).unwrap();
-    assert_eq!(new.certificate(), replaced_again.certificate());
-    let first = directory.load().unwrap();
+    assert_eq!(new_ca.certificate(), replaced_again.certificate());
+    let original_identity = directory.load().unwrap();
     assert_eq!(
-        first.trust(),
-        [old.certificate(), new.certificate()].map(Clone::clone)
+        original_identity.trust(),
+        [old_ca.certificate(), new_ca.certificate()].map(Clone::clone)
     );
-    assert!(old.has_issued(&first.chain()[0]) && !new.has_issued(&first.chain()[0]));
+    assert!(
+        old_ca.has_issued(&original_identity.chain()[0])
+            && !new_ca.has_issued(&original_identity.chain()[0])
+    );
 
-    let present = ClusterCa::load(directory.dir.path()).unwrap();
+    let current_ca = ClusterCa::load(directory.dir.path()).unwrap();
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
-    present.renew(&certificate, &key, 90 * DAY).unwrap();
-    present.save(directory.dir.path()).unwrap();
+    current_ca.renew(&certificate, &key, 90 * DAY).unwrap();
+    current_ca.save(directory.dir.path()).unwrap();
     let renewed = directory.load().unwrap();
-    assert!(new.has_issued(&renewed.chain()[0]));
+    assert!(new_ca.has_issued(&renewed.chain()[0]));
     assert_eq!(
         (renewed.name().cluster, renewed.trust().len()),
         (CLUSTER, 1)
@@ -389,13 +404,13 @@ fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
 fn a_new_authority_stays_when_its_key_cannot_be_read() {
     let directory = Credentials::new();
     ClusterCa::replace(directory.dir.path()).unwrap();
-    let (trusted, key) = (directory.file("ca.pem"), directory.file("ca.key"));
-    let before = [&trusted, &key].map(|file| fs::read(file).unwrap());
+    let (ca_file, key) = (directory.file("ca.pem"), directory.file("ca.key"));
+    let before = [&ca_file, &key].map(|file| fs::read(file).unwrap());
     // Copying a key through another file system can widen its permissions.
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     let error = ClusterCa::replace(directory.dir.path()).unwrap_err();
     assert!(matches!(error, NetError::KeyExposed { .. }), "{error}");
-    assert!([&trusted, &key].map(|file| fs::read(file).unwrap()) == before);
+    assert!([&ca_file, &key].map(|file| fs::read(file).unwrap()) == before);
 
     fs::remove_file(&key).unwrap();
     symlink("unmounted/ca.key", &key).unwrap();
@@ -403,7 +418,7 @@ fn a_new_authority_stays_when_its_key_cannot_be_read() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("mount its disk"), "{error}");
-    assert!(key.is_symlink() && fs::read(&trusted).unwrap() == before[0]);
+    assert!(key.is_symlink() && fs::read(&ca_file).unwrap() == before[0]);
 }
 
 /// An expired certificate is reissued for the same key, and the cluster keeps working.
@@ -434,7 +449,7 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let (file, link) = (directory.file("node.pem"), directory.file("node.key"));
     let [certificate, key] = [&file, &link].map(|file| fs::read_to_string(file).unwrap());
-    fs::write(&file, format!("{key}{certificate}{}", directory.new)).unwrap();
+    fs::write(&file, format!("{key}{certificate}{}", directory.new_ca_pem)).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     fs::remove_file(&link).unwrap();
     symlink("node.pem", &link).unwrap();
@@ -448,15 +463,15 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
     assert_eq!(renewed.chain()[1..], before.chain()[1..]);
 
     // Simulate `cargo xtask certs DIR --replace NAME`.
-    let replaced = authority.issue(NODE).unwrap();
-    directory.save(&replaced);
-    assert_eq!(directory.load().unwrap().key(), replaced.key());
+    let replacement = authority.issue(NODE).unwrap();
+    directory.save(&replacement);
+    assert_eq!(directory.load().unwrap().key(), replacement.key());
     assert!(link.is_symlink());
 
     // The symlink dangles until the certificate is written.
     fs::remove_file(&file).unwrap();
-    directory.save(&replaced);
-    assert_eq!(directory.load().unwrap().key(), replaced.key());
+    directory.save(&replacement);
+    assert_eq!(directory.load().unwrap().key(), replacement.key());
 }
 
 /// A node that runs as another user must be able to read the files that root renews.
@@ -489,12 +504,16 @@ fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
 /// With a fast clock, a certificate that every node accepts would be replaced by one that is not
 /// valid yet.
 #[test]
-fn a_renewed_certificate_begins_no_later_than_the_one_before() {
+fn renewal_keeps_the_original_not_before_date() {
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
-    let (from, until) = (now - 60 * DAY, now + 29 * DAY);
-    directory.save(&authority.issue_between(NODE, from, until).unwrap());
+    let (valid_from, valid_until) = (now - 60 * DAY, now + 29 * DAY);
+    directory.save(
+        &authority
+            .issue_between(NODE, valid_from, valid_until)
+            .unwrap(),
+    );
     let not_before = || {
         let identity = directory.load().unwrap();
         let (_, parsed) = X509Certificate::from_der(&identity.chain()[0]).unwrap();
@@ -503,7 +522,7 @@ fn a_renewed_certificate_begins_no_later_than_the_one_before() {
     let before = not_before();
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
     let name = authority.renew(&certificate, &key, 90 * DAY).unwrap();
-    assert!(name.not_after > until + 50 * DAY);
+    assert!(name.not_after > valid_until + 50 * DAY);
     assert_eq!(not_before(), before);
 }
 
@@ -514,7 +533,7 @@ fn a_clock_that_is_behind_renews_nothing() {
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
-    let rejected = || {
+    let assert_renewal_is_rejected = || {
         let before = fs::read(&certificate).unwrap();
         let error = authority.renew(&certificate, &key, 90 * DAY).unwrap_err();
         assert!(matches!(error, NetError::ClockBehind { .. }), "{error}");
@@ -525,13 +544,13 @@ fn a_clock_that_is_behind_renews_nothing() {
     let now = SystemTime::now();
     let not_yet_valid = authority.issue_between(NODE, now + 10 * DAY, now + 100 * DAY);
     directory.save(&not_yet_valid.unwrap());
-    rejected();
+    assert_renewal_is_rejected();
 
     // A renewed certificate keeps its original start date.
     directory.save(&authority.issue(NODE).unwrap());
     let dir = fs::File::open(directory.dir.path()).unwrap();
     dir.set_modified(now + 10 * DAY).unwrap();
-    rejected();
+    assert_renewal_is_rejected();
     // Some clock skew between machines is tolerated.
     dir.set_modified(now + DAY / 24).unwrap();
     authority.renew(&certificate, &key, 90 * DAY).unwrap();

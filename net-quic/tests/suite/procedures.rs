@@ -19,34 +19,37 @@ use raft::Raft;
 use std::{cell::Cell, fs, path::PathBuf, time::Duration};
 use tokio::time::sleep;
 
-const ONE: NodeId = NodeId(1);
+const NODE_1: NodeId = NodeId(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The group of a host, or `None` for single-group nodes.
-const KINDS: [Option<GroupId>; 3] = [None, Some(GroupId(0)), Some(GroupId(7))];
+const HOSTED_GROUP_CASES: [Option<GroupId>; 3] = [None, Some(GroupId(0)), Some(GroupId(7))];
 
 struct GrownCluster {
     world: World,
     dir: ClusterDir,
-    hosted: Option<GroupId>,
+    hosted_group: Option<GroupId>,
     operator: Client,
 }
 
 impl GrownCluster {
     /// The only snapshot lists node 1 as the only voter.
-    async fn start(world: World, hosted: Option<GroupId>) -> Self {
+    async fn start(world: World, hosted_group: Option<GroupId>) -> Self {
         let path = world.root().join("cluster");
-        let dir = ClusterDir::open_or_create(&path, &[world.address(ONE)]).unwrap();
-        let joining = [2, 3].map(NodeId).map(|id| (id, world.address(id)));
-        let dir = dir.with_contacts(joining);
-        let operator = dir.operator().unwrap().group(hosted.unwrap_or_default());
+        let dir = ClusterDir::open_or_create(&path, &[world.address(NODE_1)]).unwrap();
+        let joining_nodes = [2, 3].map(NodeId).map(|id| (id, world.address(id)));
+        let dir = dir.with_contacts(joining_nodes);
+        let operator = dir
+            .operator()
+            .unwrap()
+            .group(hosted_group.unwrap_or_default());
         let cluster = Self {
             world,
             dir,
-            hosted,
+            hosted_group,
             operator,
         };
-        cluster.install(ONE, false);
+        cluster.install(NODE_1, false);
         cluster.write().await;
         let backup = path.join("backup");
         cluster
@@ -54,7 +57,7 @@ impl GrownCluster {
             .backup(&backup, &Default::default())
             .await
             .unwrap();
-        for (id, address) in joining {
+        for (id, address) in joining_nodes {
             let file = |extension| path.join(format!("node-{id}.{extension}"));
             let identity = ClusterCa::load(&path).unwrap().issue(Role::Node(id));
             identity.unwrap().save(&file("pem"), &file("key")).unwrap();
@@ -72,10 +75,10 @@ impl GrownCluster {
 
     /// Only the first start receives the `joins` setting.
     fn install(&self, id: NodeId, joins: bool) {
-        let (dir, hosted, joins) = (self.dir.clone(), self.hosted, Cell::new(joins));
+        let (dir, hosted_group, joins) = (self.dir.clone(), self.hosted_group, Cell::new(joins));
         self.world.install(id, async move |process| {
             let (listen, limits) = (Some(process.world().address(id)), dir.log_limits());
-            let Some(group) = hosted else {
+            let Some(group) = hosted_group else {
                 let mut settings = dir.settings::<Raft>(id)?;
                 settings.listen = listen;
                 if joins.take() {
@@ -89,7 +92,7 @@ impl GrownCluster {
             let mut settings = dir.host_settings(id)?;
             settings.listen = listen;
             let host = dir.start_host(settings).await?;
-            let mut settings = ReplicaSettings::<Raft>::new(group, [ONE]);
+            let mut settings = ReplicaSettings::<Raft>::new(group, [NODE_1]);
             settings.joins = joins.take();
             let mut replica = host
                 .start_replica(settings, limits, KeyValue::default())
@@ -118,38 +121,38 @@ impl GrownCluster {
     }
 
     async fn lose_disk(&self) {
-        self.world.crash(ONE).await;
-        fs::remove_dir_all(self.dir.data(ONE)).unwrap();
+        self.world.crash(NODE_1).await;
+        fs::remove_dir_all(self.dir.data(NODE_1)).unwrap();
     }
 
     /// Returns the disk with which node 1 votes afterwards.
     async fn rejoin(&self) -> DiskId {
-        self.world.crash(ONE).await;
+        self.world.crash(NODE_1).await;
         let (protocol, options) = (
             Default::default(),
-            ChangeOptions::default().with_groups(self.hosted),
+            ChangeOptions::default().with_groups(self.hosted_group),
         );
         let start = async {
-            self.world.start(ONE);
+            self.world.start(NODE_1);
             Ok(())
         };
         self.dir
-            .rejoin::<Raft, _>(ONE, &protocol, &options, start)
+            .rejoin::<Raft, _>(NODE_1, &protocol, &options, start)
             .await
             .unwrap();
-        self.disk()
+        self.disk_id()
     }
 
-    fn disk(&self) -> DiskId {
-        wal::whose(&self.dir.data(ONE)).unwrap().1
+    fn disk_id(&self) -> DiskId {
+        wal::whose(&self.dir.data(NODE_1)).unwrap().1
     }
 
-    fn snapshot(&self) -> Option<PathBuf> {
-        let dir = match self.hosted {
+    fn snapshot_file(&self) -> Option<PathBuf> {
+        let dir = match self.hosted_group {
             Some(GroupId(7)) => "groups/7/snapshots",
             _ => "snapshots",
         };
-        let files = fs::read_dir(self.dir.data(ONE).join(dir)).ok()?;
+        let files = fs::read_dir(self.dir.data(NODE_1).join(dir)).ok()?;
         let mut files = files.map(|file| file.unwrap().path());
         files.find(|file| {
             file.extension()
@@ -163,58 +166,70 @@ impl GrownCluster {
             .dir
             .client()
             .unwrap()
-            .group(self.hosted.unwrap_or_default());
-        let call = client.call_at(ONE, ClientId(7), Sequence(0), Default::default(), TIMEOUT);
+            .group(self.hosted_group.unwrap_or_default());
+        let call = client.call_at(
+            NODE_1,
+            ClientId(7),
+            Sequence(0),
+            Default::default(),
+            TIMEOUT,
+        );
         matches!(call.await.unwrap(), Answer::Done(_))
     }
 }
 
 #[test]
 fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
-    let check_serves = |hosted, bug| {
+    let check_serves = |hosted_group, bug| {
         Simulation::new(1)
             .with_planted_bug(bug)
             .check(async move |world| {
-                let cluster = GrownCluster::start(world.clone(), hosted).await;
+                let cluster = GrownCluster::start(world.clone(), hosted_group).await;
                 cluster.lose_disk().await;
-                let cut_off = async {
-                    while cluster.snapshot().is_none() {
+                let isolate_after_snapshot = async {
+                    while cluster.snapshot_file().is_none() {
                         sleep(Duration::from_millis(1)).await;
                     }
-                    world.inject(&Fault::Isolate(Target::Node(ONE)));
+                    world.inject(&Fault::Isolate(Target::Node(NODE_1)));
                     sleep(Duration::from_secs(2)).await;
                 };
                 tokio::select! {
                     _ = cluster.rejoin() => panic!("the node was not cut off"),
-                    () = cut_off => cluster.is_serving().await,
+                    () = isolate_after_snapshot => cluster.is_serving().await,
                 }
             })
     };
-    assert!(check_serves(KINDS[1], Some(NodeBug::UnnamedGroupZero)));
-    assert_eq!(KINDS.map(|hosted| check_serves(hosted, None)), [false; 3]);
+    assert!(check_serves(
+        HOSTED_GROUP_CASES[1],
+        Some(NodeBug::UnnamedGroupZero)
+    ));
+    assert_eq!(
+        HOSTED_GROUP_CASES.map(|hosted| check_serves(hosted, None)),
+        [false; 3]
+    );
 }
 
 #[test]
 fn a_blank_initial_member_does_not_serve_beside_later_members() {
-    let check_serves = |hosted, bug| {
+    let check_serves = |hosted_group, bug| {
         Simulation::new(1)
             .with_planted_bug(bug)
             .check(async move |world| {
-                let cluster = GrownCluster::start(world.clone(), hosted).await;
+                let cluster = GrownCluster::start(world.clone(), hosted_group).await;
                 cluster.lose_disk().await;
-                let blank = cluster.format(ONE);
-                world.start(ONE);
+                let blank_disk = cluster.format(NODE_1);
+                world.start(NODE_1);
                 sleep(Duration::from_secs(12)).await;
-                let at_first = cluster.is_serving().await;
-                world.crash(ONE).await;
+                let serves_at_first = cluster.is_serving().await;
+                world.crash(NODE_1).await;
                 world.inject(&Fault::Deaf(Target::Node(NodeId(2))));
                 world.inject(&Fault::Deaf(Target::Node(NodeId(3))));
-                world.start(ONE);
+                world.start(NODE_1);
                 sleep(Duration::from_secs(1)).await;
-                let after_restart = cluster.is_serving().await;
+                let serves_after_restart = cluster.is_serving().await;
                 world.heal();
-                assert_ne!(cluster.rejoin().await, blank);
-                (at_first, after_restart)
+                assert_ne!(cluster.rejoin().await, blank_disk);
+                (serves_at_first, serves_after_restart)
             })
     };
     assert_eq!(
@@ -222,33 +237,33 @@ fn a_blank_initial_member_does_not_serve_beside_later_members() {
         (true, true)
     );
     assert_eq!(
-        KINDS.map(|hosted| check_serves(hosted, None)),
+        HOSTED_GROUP_CASES.map(|hosted| check_serves(hosted, None)),
         [(false, false); 3]
     );
 }
 
 #[test]
 fn a_disk_is_replaced_only_if_it_is_damaged_or_not_admitted() {
-    for hosted in KINDS {
+    for hosted_group in HOSTED_GROUP_CASES {
         Simulation::new(1).check(async move |world| {
-            let cluster = GrownCluster::start(world.clone(), hosted).await;
-            let first = cluster.disk();
-            assert_eq!(cluster.rejoin().await, first);
+            let cluster = GrownCluster::start(world.clone(), hosted_group).await;
+            let first_disk = cluster.disk_id();
+            assert_eq!(cluster.rejoin().await, first_disk);
 
-            world.crash(ONE).await;
-            fs::remove_file(cluster.snapshot().unwrap()).unwrap();
-            let second = cluster.rejoin().await;
-            assert_ne!(second, first);
-            assert_eq!(cluster.rejoin().await, second);
+            world.crash(NODE_1).await;
+            fs::remove_file(cluster.snapshot_file().unwrap()).unwrap();
+            let second_disk = cluster.rejoin().await;
+            assert_ne!(second_disk, first_disk);
+            assert_eq!(cluster.rejoin().await, second_disk);
 
-            assert!(cluster.ensure(Change::Remove(ONE)).await);
-            assert_ne!(cluster.rejoin().await, second);
+            assert!(cluster.ensure(Change::Remove(NODE_1)).await);
+            assert_ne!(cluster.rejoin().await, second_disk);
 
             // The quorum is nodes 1 and 2, and neither restart specifies how the node has joined.
             for id in [1, 2, 3].map(NodeId) {
                 world.crash(id).await;
             }
-            world.start(ONE);
+            world.start(NODE_1);
             world.start(NodeId(2));
             cluster.write().await;
         });
@@ -265,9 +280,12 @@ fn a_change_that_is_already_made_succeeds() {
         for change in [Change::Readmit, Change::Add, Change::AddVoter] {
             assert!(!cluster.ensure(change(new_member.clone())).await);
         }
-        let other = Change::Add(member(id, DiskId(7), world.address(id)));
-        let rejected = cluster.operator.ensure(&other, &Default::default()).await;
-        assert_eq!(rejected.unwrap_err().obstacle, Some(Obstacle::IdInUse(id)));
+        let add_with_other_disk = Change::Add(member(id, DiskId(7), world.address(id)));
+        let result = cluster
+            .operator
+            .ensure(&add_with_other_disk, &Default::default())
+            .await;
+        assert_eq!(result.unwrap_err().obstacle, Some(Obstacle::IdInUse(id)));
         assert!(cluster.ensure(Change::Remove(id)).await);
         assert!(!cluster.ensure(Change::Remove(id)).await);
     });

@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::{
-        Echo, Message, WAIT_LIMIT, authority, config, in_virtual_time, introduce, node,
+        Echo, Message, WAIT_LIMIT, config, exchange_addresses, generate_ca, in_virtual_time, node,
         raw::{self, PEER},
         start, until,
     },
@@ -21,16 +21,16 @@ const SHORT_LIFETIME: Duration = Duration::from_secs(6);
 /// NW-09.
 #[tokio::test]
 async fn a_connection_closes_when_its_certificate_expires() {
-    let ca = authority();
+    let ca = generate_ca();
     let now = SystemTime::now();
     let expires_at = now + SHORT_LIFETIME;
     let identity = ca
         .issue_between(Role::Node(NodeId(2)), now - HOUR, expires_at)
         .unwrap();
     let (mut node_1, node_2) = (node(&ca, 1, 1), start(config(identity, 2, 1)));
-    introduce(&[&node_1, &node_2]);
-    node_1.connected_to(2).await;
-    assert_eq!(node_1.loses().await, NodeId(2));
+    exchange_addresses(&[&node_1, &node_2]);
+    node_1.wait_for_connection(2).await;
+    assert_eq!(node_1.wait_for_unreachable_peer().await, NodeId(2));
     assert_eq!(node_1.count(Counter::CertificateExpired), 1);
     assert!(SystemTime::now() >= expires_at - Duration::from_secs(1));
 }
@@ -39,17 +39,17 @@ async fn a_connection_closes_when_its_certificate_expires() {
 #[test]
 fn a_connection_is_replaced_before_its_certificates_expire_and_uses_the_renewed_ones() {
     in_virtual_time(async {
-        let ca = authority();
+        let ca = generate_ca();
         let now = wall_clock();
         let expires_at = now + SHORT_LIFETIME;
-        let short = |id| {
+        let start_short_lived = |id| {
             let identity = ca.issue_between(Role::Node(NodeId(id)), now - HOUR, expires_at);
             start(config(identity.unwrap(), id, 1))
         };
-        let (mut node_1, mut node_2) = (short(1), short(2));
-        introduce(&[&node_1, &node_2]);
-        node_1.connected_to(2).await;
-        node_2.connected_to(1).await;
+        let (mut node_1, mut node_2) = (start_short_lived(1), start_short_lived(2));
+        exchange_addresses(&[&node_1, &node_2]);
+        node_1.wait_for_connection(2).await;
+        node_2.wait_for_connection(1).await;
         for (node, id) in [(&node_1, 1), (&node_2, 2)] {
             node.endpoint.reload(&node_identity(&ca, id)).unwrap();
         }
@@ -59,7 +59,7 @@ fn a_connection_is_replaced_before_its_certificates_expire_and_uses_the_renewed_
         .await;
         for node in [&mut node_1, &mut node_2] {
             assert_eq!(node.count(Counter::CertificateExpired), 0);
-            assert!(node.lost.try_recv().is_err());
+            assert!(node.unreachable_rx.try_recv().is_err());
         }
     });
 }
@@ -67,16 +67,17 @@ fn a_connection_is_replaced_before_its_certificates_expire_and_uses_the_renewed_
 #[test]
 fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
     in_virtual_time(async {
-        let ca = authority();
+        let ca = generate_ca();
         let node_1 = node(&ca, 1, 1);
         node_1.endpoint.serve(Echo, String::new);
         let now = wall_clock();
         let expires_at = now + SHORT_LIFETIME;
-        let short = ca
+        let short_lived_identity = ca
             .issue_between(Role::Client, now - HOUR, expires_at)
             .unwrap();
         let addresses = [(NodeId(1), node_1.address)].into();
-        let client = Client::connect(addresses, &short, Limits::default(), None).unwrap();
+        let client =
+            Client::connect(addresses, &short_lived_identity, Limits::default(), None).unwrap();
         let call = async || {
             let body = Bytes::from_static(b"body");
             let response = client
@@ -85,9 +86,12 @@ fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
             assert!(matches!(response, Ok(Answer::Done(_))), "{response:?}");
         };
         call().await;
-        for other in [ca.issue(Role::Operator), authority().issue(Role::Operator)] {
-            let rejected = client.reload(&other.unwrap());
-            assert!(matches!(rejected, Err(NetError::WrongIdentity { .. })));
+        for other_identity in [
+            ca.issue(Role::Operator),
+            generate_ca().issue(Role::Operator),
+        ] {
+            let rejection = client.reload(&other_identity.unwrap());
+            assert!(matches!(rejection, Err(NetError::WrongIdentity { .. })));
         }
         client.reload(&ca.issue(Role::Client).unwrap()).unwrap();
         call().await;
@@ -109,30 +113,31 @@ fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
 /// NW-08, X9: rotating the CA while messages flow.
 #[tokio::test]
 async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certificates() {
-    let (old, new) = (authority(), authority());
-    let both = vec![old.certificate().clone(), new.certificate().clone()];
-    let mut settings = config(node_identity(&old, 1), 1, 1);
+    let (old_ca, new_ca) = (generate_ca(), generate_ca());
+    let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
+    let mut settings = config(node_identity(&old_ca, 1), 1, 1);
     // Only this node dials, and it closes a connection at twice the age at which it replaces it.
     settings.limits.connection_age = Duration::from_millis(600);
     let mut node_1 = start(settings);
-    let mut node_2 = start(config(node_identity(&old, 2), 2, 1));
+    let mut node_2 = start(config(node_identity(&old_ca, 2), 2, 1));
     node_1
         .endpoint
         .set_members([(NodeId(2), node_2.address)].into());
-    node_2.connected_to(1).await;
-    for (authority, trust) in [
-        (&old, both.clone()),
-        (&new, both),
-        (&new, vec![new.certificate().clone()]),
+    node_2.wait_for_connection(1).await;
+    for (authority, trusted_roots) in [
+        (&old_ca, both_roots.clone()),
+        (&new_ca, both_roots),
+        (&new_ca, vec![new_ca.certificate().clone()]),
     ] {
         for (node, id) in [(&node_1, 1), (&node_2, 2)] {
-            let identity = node_identity(authority, id).trusting(trust.clone());
+            let identity = node_identity(authority, id).trusting(trusted_roots.clone());
             node.endpoint.reload(&identity).unwrap();
         }
-        let (connections_before, since) = (node_1.count(Counter::PeersConnected), Instant::now());
+        let (connections_before, started_at) =
+            (node_1.count(Counter::PeersConnected), Instant::now());
         let mut number = 0;
         while node_1.count(Counter::PeersConnected) < connections_before + 2 {
-            assert!(since.elapsed() < WAIT_LIMIT, "it is never replaced");
+            assert!(started_at.elapsed() < WAIT_LIMIT, "it is never replaced");
             number += 1;
             node_2.send(1, Message::Beat { number });
             assert_eq!(node_1.receive().await.1, Message::Beat { number });
@@ -141,7 +146,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         }
     }
     assert!(
-        node_1.lost.try_recv().is_err(),
+        node_1.unreachable_rx.try_recv().is_err(),
         "no connection was lost before its successor stood"
     );
     assert_eq!(
@@ -149,7 +154,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         0,
         "no lost peer is reported"
     );
-    let identity = node_identity(&old, 3).trusting(vec![new.certificate().clone()]);
+    let identity = node_identity(&old_ca, 3).trusting(vec![new_ca.certificate().clone()]);
     let _connection = dial_and_send(&node_1, &identity, PEER, &raw::hello(3, 1).frame()).await;
     until("the old certificate is rejected", || {
         node_1.count(Counter::HandshakeFailed) == 1
@@ -160,45 +165,57 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
 /// TLS consults only the first list.
 #[tokio::test]
 async fn a_client_rejects_a_node_that_any_of_its_lists_names() {
-    let ca = authority();
-    let (stolen, other) = (node_identity(&ca, 3), node_identity(&ca, 2));
-    let lists = [&other, &stolen].map(|revoked| ca.revoke(&[&revoked.chain()[0]]).unwrap());
-    let impostor = start(config(stolen, 3, 1));
+    let ca = generate_ca();
+    let (stolen_identity, other_identity) = (node_identity(&ca, 3), node_identity(&ca, 2));
+    let crls = [&other_identity, &stolen_identity]
+        .map(|revoked| ca.revoke(&[&revoked.chain()[0]]).unwrap());
+    let impostor = start(config(stolen_identity, 3, 1));
     impostor.endpoint.serve(Echo, String::new);
-    let without_lists = ca.issue(Role::Client).unwrap();
-    let with_lists = without_lists.clone().revoking(lists.into());
-    let [reloaded, new] = [&without_lists, &with_lists].map(|identity| {
-        let addresses = [(NodeId(3), impostor.address)].into();
-        Client::connect(addresses, identity, Limits::default(), None).unwrap()
-    });
-    reloaded.inspect(NodeId(3), WAIT_LIMIT).await.unwrap();
-    reloaded.reload(&with_lists).unwrap();
-    for client in [reloaded, new] {
-        let rejected = client.inspect(NodeId(3), WAIT_LIMIT).await.unwrap_err();
-        assert!(rejected.to_string().contains("was revoked"), "{rejected}");
+    let identity_without_crls = ca.issue(Role::Client).unwrap();
+    let identity_with_crls = identity_without_crls.clone().revoking(crls.into());
+    let [reloaded_client, new_client] =
+        [&identity_without_crls, &identity_with_crls].map(|identity| {
+            let addresses = [(NodeId(3), impostor.address)].into();
+            Client::connect(addresses, identity, Limits::default(), None).unwrap()
+        });
+    reloaded_client
+        .inspect(NodeId(3), WAIT_LIMIT)
+        .await
+        .unwrap();
+    reloaded_client.reload(&identity_with_crls).unwrap();
+    for client in [reloaded_client, new_client] {
+        let rejection = client.inspect(NodeId(3), WAIT_LIMIT).await.unwrap_err();
+        assert!(rejection.to_string().contains("was revoked"), "{rejection}");
     }
 }
 
 /// TLS applies a list only to certificates of the CA that signed it.
 #[tokio::test]
 async fn an_old_certificate_that_the_new_authority_revoked_is_rejected_before_it_is_served() {
-    let (old, new) = (authority(), authority());
-    let both = vec![old.certificate().clone(), new.certificate().clone()];
-    let node = node_identity(&old, 2).trusting(both.clone());
-    let client = old.issue(Role::Client).unwrap().trusting(both.clone());
-    let list = new.revoke(&[&node.chain()[0], &client.chain()[0]]).unwrap();
-    let own_identity = node_identity(&new, 1).trusting(both).revoking(vec![list]);
+    let (old_ca, new_ca) = (generate_ca(), generate_ca());
+    let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
+    let node = node_identity(&old_ca, 2).trusting(both_roots.clone());
+    let client = old_ca
+        .issue(Role::Client)
+        .unwrap()
+        .trusting(both_roots.clone());
+    let crl = new_ca
+        .revoke(&[&node.chain()[0], &client.chain()[0]])
+        .unwrap();
+    let own_identity = node_identity(&new_ca, 1)
+        .trusting(both_roots)
+        .revoking(vec![crl]);
     let (node_1, node_2) = (start(config(own_identity, 1, 1)), start(config(node, 2, 1)));
     node_1.endpoint.serve(Echo, String::new);
-    introduce(&[&node_1, &node_2]);
+    exchange_addresses(&[&node_1, &node_2]);
     until("the node is rejected", || {
         node_1.count(Counter::CertificateRevoked) > 0
     })
     .await;
     let addresses = [(NodeId(1), node_1.address)].into();
     let client = Client::connect(addresses, &client, Limits::default(), None).unwrap();
-    let rejected = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
-    assert!(rejected.to_string().contains("was revoked"), "{rejected}");
+    let rejection = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
+    assert!(rejection.to_string().contains("was revoked"), "{rejection}");
     assert_eq!(node_1.count(Counter::PeersConnected), 0);
     assert_eq!(node_1.count(Counter::ClientsConnected), 0);
 }

@@ -1,7 +1,7 @@
 //! Options of the protocol that configure the service, on every way to start a node.
 #![allow(clippy::unwrap_used)]
 
-use crate::application_names::create;
+use crate::application_names::create_cluster;
 use consensus_core::{
     GroupId, NodeId,
     kv::{self, store::KeyValue},
@@ -30,7 +30,7 @@ fn options() -> raft::Options {
 #[test]
 fn follower_reads_and_the_snapshot_interval_apply_to_a_state_machine() {
     Simulation::new(1).check(async |world| {
-        let (cluster, ids) = (create(&world, 3), [1, 2, 3].map(NodeId));
+        let (cluster, ids) = (create_cluster(&world, 3), [1, 2, 3].map(NodeId));
         let settings = |id| node::Settings::<Raft> {
             protocol: options(),
             ..cluster.settings(id).unwrap()
@@ -39,13 +39,16 @@ fn follower_reads_and_the_snapshot_interval_apply_to_a_state_machine() {
             .start_host(cluster.host_settings(ids[2]).unwrap())
             .await
             .unwrap();
-        let mut hosted = ReplicaSettings::<Raft>::new(GroupId(0), ids);
-        hosted.protocol = options();
-        let (limits, store) = (cluster.log_limits(), KeyValue::default);
+        let mut replica_settings = ReplicaSettings::<Raft>::new(GroupId(0), ids);
+        replica_settings.protocol = options();
+        let (limits, new_store) = (cluster.log_limits(), KeyValue::default);
         let nodes = [
-            cluster.start_with(settings(ids[0]), limits, store()).await,
-            node::start_replica(settings(ids[1]), Limits::default(), store()).await,
-            host.start_replica(hosted, limits, store()).await,
+            cluster
+                .start_with(settings(ids[0]), limits, new_store())
+                .await,
+            node::start_replica(settings(ids[1]), Limits::default(), new_store()).await,
+            host.start_replica(replica_settings, limits, new_store())
+                .await,
         ]
         .map(Result::unwrap);
         for node in &nodes {
@@ -72,7 +75,7 @@ fn follower_reads_and_the_snapshot_interval_apply_to_a_state_machine() {
 #[test]
 fn an_option_that_has_no_effect_is_logged() {
     let outcome = Simulation::new(1).traced(true).run(async |world| {
-        let cluster = create(&world, 3).with_snapshot_every(5000);
+        let cluster = create_cluster(&world, 3).with_snapshot_every(5000);
         let settings = |id| node::Settings::<Raft> {
             protocol: options(),
             ..cluster.settings(NodeId(id)).unwrap()

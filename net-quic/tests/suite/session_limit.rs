@@ -23,7 +23,7 @@ use std::{
 struct AppliedCommands(Arc<Mutex<Vec<Bytes>>>);
 
 impl AppliedCommands {
-    fn all(&self) -> Vec<Bytes> {
+    fn commands(&self) -> Vec<Bytes> {
         self.0.lock().unwrap().clone()
     }
 }
@@ -38,7 +38,7 @@ impl StateMachine for AppliedCommands {
     type Snapshot = std::vec::IntoIter<Bytes>;
 
     fn snapshot(&self) -> Self::Snapshot {
-        self.all().into_iter()
+        self.commands().into_iter()
     }
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
@@ -54,8 +54,9 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         let cluster = TestDir::new(1);
         let address = free_addresses(1)[0];
         let (node_1, node_2) = (NodeId(1), NodeId(2));
-        let joined = AppliedCommands::default();
-        let join = |timeout| cluster.join::<Raft, _>(node_2, address, joined.clone(), timeout);
+        let joiner_state = AppliedCommands::default();
+        let join =
+            |timeout| cluster.join::<Raft, _>(node_2, address, joiner_state.clone(), timeout);
         // No node can report the limit, so the next attempt has to ask again.
         join(Duration::from_millis(100)).await.unwrap_err();
 
@@ -75,62 +76,62 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
             sessions.push(client.session(WAIT_LIMIT).await.unwrap());
         }
         sessions[2].call("first").await.unwrap();
-        let expired = sessions[0].call("late").await;
-        assert!(expired.is_err(), "{expired:?}");
+        let expired_result = sessions[0].call("late").await;
+        assert!(expired_result.is_err(), "{expired_result:?}");
 
         // The programs now configure another limit.
         let newcomer = join(WAIT_LIMIT).await.unwrap();
-        let last = initial_member.progress().applied;
+        let last_applied = initial_member.progress().applied;
         until("the new node has it all", || {
-            newcomer.progress().applied >= last
+            newcomer.progress().applied >= last_applied
         })
         .await;
-        assert_eq!(joined.all(), ["first"]);
+        assert_eq!(joiner_state.commands(), ["first"]);
         let stored_limit = fs::read_to_string(cluster.data(node_2).join("sessions"));
         assert_eq!(stored_limit.unwrap(), "2 2\n");
         newcomer.shutdown().await.unwrap();
         initial_member.shutdown().await.unwrap();
 
         let survivor = Survivor::read::<Raft>(&cluster.data(node_1)).unwrap();
-        let new = recovery::create_cluster::<Raft>(
+        let new_cluster = recovery::create_cluster::<Raft>(
             Source::Survivors(std::slice::from_ref(&survivor)),
             &cluster.scratch("new"),
             &free_addresses(1),
             RecoveryOptions::default(),
         )
         .unwrap();
-        let recovered = AppliedCommands::default();
-        let node = new
-            .start::<Raft, _>(node_1, recovered.clone())
+        let recovered_state = AppliedCommands::default();
+        let node = new_cluster
+            .start::<Raft, _>(node_1, recovered_state.clone())
             .await
             .unwrap();
         until("the new group has it all", || {
             node.progress().applied >= survivor.last()
         })
         .await;
-        assert_eq!(recovered.all(), ["first"]);
+        assert_eq!(recovered_state.commands(), ["first"]);
         node.shutdown().await.unwrap();
 
         // A survivor with a corrupt file is still readable, because another may know the limit.
         fs::write(cluster.data(node_1).join("sessions"), "2 3\n").unwrap();
-        let damaged = Survivor::read::<Raft>(&cluster.data(node_1)).unwrap();
-        let rejected = recovery::create_cluster::<Raft>(
-            Source::Survivors(std::slice::from_ref(&damaged)),
+        let damaged_survivor = Survivor::read::<Raft>(&cluster.data(node_1)).unwrap();
+        let result = recovery::create_cluster::<Raft>(
+            Source::Survivors(std::slice::from_ref(&damaged_survivor)),
             &cluster.scratch("newer"),
             &free_addresses(1),
             RecoveryOptions::default(),
         );
-        let reason = explain(&rejected.unwrap_err());
+        let reason = explain(&result.unwrap_err());
         assert!(
             reason.contains("sessions") && reason.contains("damaged"),
             "{reason}"
         );
 
-        fs::write(new.data(node_1).join("sessions"), "2 3\n").unwrap();
-        let rejected = new
+        fs::write(new_cluster.data(node_1).join("sessions"), "2 3\n").unwrap();
+        let result = new_cluster
             .start::<Raft, _>(node_1, AppliedCommands::default())
             .await;
-        let reason = explain(&rejected.unwrap_err());
+        let reason = explain(&result.unwrap_err());
         assert!(
             reason.contains("sessions") && reason.contains("damaged"),
             "{reason}"
@@ -190,12 +191,12 @@ fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
             nodes.push(started.await.unwrap());
         }
         // Elections take many round trips.
-        let elected = tokio::time::timeout(4 * WAIT_LIMIT, async {
+        let election = tokio::time::timeout(4 * WAIT_LIMIT, async {
             while !nodes.iter().all(|node| node.progress().is_ready()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         });
-        assert!(elected.await.is_ok(), "it has no leader");
+        assert!(election.await.is_ok(), "it has no leader");
         for node in nodes {
             node.shutdown().await.unwrap();
         }

@@ -2,7 +2,7 @@
 //! reported.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Node, WAIT_LIMIT, authority, client, in_virtual_time, node};
+use crate::cluster::{Echo, Node, WAIT_LIMIT, client, generate_ca, in_virtual_time, node};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, Sequence,
@@ -16,8 +16,8 @@ use std::{
 use tokio::time::sleep;
 
 /// A node that serves `gateway`, and a client of it.
-fn serving(gateway: impl Gateway) -> (Node, Client) {
-    let ca = authority();
+fn start_node_and_client(gateway: impl Gateway) -> (Node, Client) {
+    let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(gateway, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
@@ -25,7 +25,7 @@ fn serving(gateway: impl Gateway) -> (Node, Client) {
 }
 
 /// The response of [`Echo`].
-fn echo(sequence: u64, body: &str) -> Bytes {
+fn echo_response(sequence: u64, body: &str) -> Bytes {
     [&sequence.to_le_bytes()[..], body.as_bytes()]
         .concat()
         .into()
@@ -34,41 +34,53 @@ fn echo(sequence: u64, body: &str) -> Bytes {
 /// A `select!` that polls its timeout first drops the call unpolled. `repeat` must not return the
 /// previous call's result.
 #[tokio::test]
-async fn a_call_that_was_dropped_before_it_ran_is_the_one_that_is_repeated() {
-    let (_node_1, client) = serving(Echo);
+async fn repeat_retries_a_call_that_was_dropped_unpolled() {
+    let (_node_1, client) = start_node_and_client(Echo);
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
-    assert_eq!(session.call("one").await.unwrap(), echo(1, "one"));
+    assert_eq!(session.call("one").await.unwrap(), echo_response(1, "one"));
     drop(session.call("two"));
-    assert_eq!(session.repeat("two").await.unwrap(), echo(2, "two"));
-    assert_eq!(session.repeat("two").await.unwrap(), echo(2, "two"));
+    assert_eq!(
+        session.repeat("two").await.unwrap(),
+        echo_response(2, "two")
+    );
+    assert_eq!(
+        session.repeat("two").await.unwrap(),
+        echo_response(2, "two")
+    );
 
     let sessions = client.session_pool(WAIT_LIMIT);
-    assert_eq!(sessions.call("one").await.unwrap(), echo(1, "one"));
+    assert_eq!(sessions.call("one").await.unwrap(), echo_response(1, "one"));
     let mut session = sessions.session().await.unwrap();
     drop(session.call("two"));
-    assert_eq!(session.repeat("two").await.unwrap(), echo(2, "two"));
+    assert_eq!(
+        session.repeat("two").await.unwrap(),
+        echo_response(2, "two")
+    );
     drop(session);
     // The last call of this session was another caller's.
     let mut session = sessions.session().await.unwrap();
-    assert_eq!(session.repeat("three").await.unwrap(), echo(3, "three"));
+    assert_eq!(
+        session.repeat("three").await.unwrap(),
+        echo_response(3, "three")
+    );
 }
 
 /// On a slow link, a large command takes longer than one attempt, and each attempt resends it.
 #[test]
 fn a_call_that_takes_longer_than_an_attempt_completes() {
     in_virtual_time(async {
-        const ATTEMPT: Duration = Duration::from_millis(50);
-        struct Slow;
-        impl Gateway for Slow {
+        const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
+        struct SlowGateway;
+        impl Gateway for SlowGateway {
             async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
                 if sequence > Sequence(0) {
-                    sleep(10 * ATTEMPT).await;
+                    sleep(10 * ATTEMPT_TIMEOUT).await;
                 }
                 Answer::Done(Bytes::new())
             }
         }
-        let (_node_1, client) = serving(Slow);
-        let options = SessionOptions::new(WAIT_LIMIT).with_attempt(ATTEMPT);
+        let (_node_1, client) = start_node_and_client(SlowGateway);
+        let options = SessionOptions::new(WAIT_LIMIT).with_attempt(ATTEMPT_TIMEOUT);
         let mut session = client.session_with(options).await.unwrap();
         session.call("a long command").await.unwrap();
     });
@@ -77,8 +89,8 @@ fn a_call_that_takes_longer_than_an_attempt_completes() {
 #[test]
 fn one_call_of_a_pool_has_a_deadline_of_its_own() {
     in_virtual_time(async {
-        struct Silent;
-        impl Gateway for Silent {
+        struct SilentGateway;
+        impl Gateway for SilentGateway {
             async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
                 if sequence > Sequence(0) {
                     std::future::pending::<()>().await;
@@ -86,7 +98,7 @@ fn one_call_of_a_pool_has_a_deadline_of_its_own() {
                 Answer::Done(Bytes::new())
             }
         }
-        let (_node_1, client) = serving(Silent);
+        let (_node_1, client) = start_node_and_client(SilentGateway);
         let sessions = client.session_pool(Duration::MAX);
         // Open the session first, because connecting takes time too.
         drop(sessions.session().await.unwrap());
@@ -101,8 +113,8 @@ fn one_call_of_a_pool_has_a_deadline_of_its_own() {
 fn a_rejection_after_an_attempt_of_unknown_outcome_does_not_rule_out_execution() {
     in_virtual_time(async {
         #[derive(Default)]
-        struct Changed(AtomicBool);
-        impl Gateway for Changed {
+        struct UnknownThenRejectGateway(AtomicBool);
+        impl Gateway for UnknownThenRejectGateway {
             async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
                 match sequence {
                     Sequence(0) => Answer::Done(Bytes::new()),
@@ -111,18 +123,19 @@ fn a_rejection_after_an_attempt_of_unknown_outcome_does_not_rule_out_execution()
                 }
             }
         }
-        let (_node_1, client) = serving(Changed::default());
+        let (_node_1, client) = start_node_and_client(UnknownThenRejectGateway::default());
         let mut session = client.session(WAIT_LIMIT).await.unwrap();
         // Enough for the second attempt.
         session.patience = Duration::from_secs(2);
         let result = session.call("a long command").await;
         let expired = Refusal::SessionExpired;
-        let may_be_done = matches!(&result, Err(SessionError::Refused(why)) if *why == expired);
-        assert!(may_be_done, "{result:?}");
+        let may_have_executed =
+            matches!(&result, Err(SessionError::Refused(why)) if *why == expired);
+        assert!(may_have_executed, "{result:?}");
         session.patience = WAIT_LIMIT;
-        let rejected = session.call("another").await;
-        let is_rejected = matches!(rejected, Err(SessionError::Refused(Refusal::TooLarge)));
-        assert!(is_rejected, "{rejected:?}");
+        let second_result = session.call("another").await;
+        let is_rejected = matches!(second_result, Err(SessionError::Refused(Refusal::TooLarge)));
+        assert!(is_rejected, "{second_result:?}");
     });
 }
 
@@ -133,8 +146,8 @@ fn all_steps_of_a_pooled_call_have_one_deadline() {
     in_virtual_time(async {
         const TIMEOUT: Duration = Duration::from_secs(2);
         /// Takes most of the time for each step.
-        struct Forgetful;
-        impl Gateway for Forgetful {
+        struct ExpiringGateway;
+        impl Gateway for ExpiringGateway {
             async fn call(&self, _: ClientId, sequence: Sequence, _: Bytes) -> Answer {
                 sleep(TIMEOUT * 3 / 4).await;
                 match sequence {
@@ -143,7 +156,7 @@ fn all_steps_of_a_pooled_call_have_one_deadline() {
                 }
             }
         }
-        let (_node_1, client) = serving(Forgetful);
+        let (_node_1, client) = start_node_and_client(ExpiringGateway);
         let options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
         let sessions = client.session_pool_with(options);
         tokio::select! {

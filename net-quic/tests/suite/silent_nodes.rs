@@ -2,7 +2,7 @@
 //! virtual.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Node, WAIT_LIMIT, authority, client, config, in_virtual_time, start};
+use crate::cluster::{Node, WAIT_LIMIT, client, config, generate_ca, in_virtual_time, start};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -26,9 +26,9 @@ const fn ms(millis: u64) -> Duration {
 }
 
 /// A service without a leader or sessions, like Paxos. It responds with its node's ID.
-struct Register(u8);
+struct RegisterGateway(u8);
 
-impl Gateway for Register {
+impl Gateway for RegisterGateway {
     async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
         if sequence == Sequence(0) {
             return Answer::Done(Bytes::from_static(REMEMBERS_NO_CALLS));
@@ -43,8 +43,8 @@ impl Gateway for Register {
 }
 
 /// Two nodes that execute one call at a time and buffer little, their links, and a client.
-fn registers() -> ([Node; 2], [LinkControl; 2], Client) {
-    let ca = authority();
+fn start_register_nodes() -> ([Node; 2], [LinkControl; 2], Client) {
+    let ca = generate_ca();
     let links = [1, 2].map(LinkControl::new);
     let nodes = [1_u8, 2].map(|id| {
         let identity = ca.issue(Role::Node(NodeId(id.into()))).unwrap();
@@ -52,23 +52,23 @@ fn registers() -> ([Node; 2], [LinkControl; 2], Client) {
         settings.link = Some(links[usize::from(id) - 1].clone());
         (settings.limits.calls, settings.limits.stream_receive_window) = (1, 16 << 10);
         let node = start(settings);
-        node.endpoint.serve(Register(id), String::new);
+        node.endpoint.serve(RegisterGateway(id), String::new);
         node
     });
     let client = client(&ca, Role::Client, &[&nodes[0], &nodes[1]]);
     (nodes, links, client)
 }
 
-fn silence(link: &LinkControl) {
+fn drop_client_packets(link: &LinkControl) {
     link.command("loss clients 100%").unwrap();
 }
 
 #[test]
 fn at_a_silent_node_a_write_ends_as_unknown_and_a_read_is_resent() {
     in_virtual_time(async {
-        let (nodes, links, client) = registers();
+        let (nodes, links, client) = start_register_nodes();
         let mut session = client.session(WAIT_LIMIT).await.unwrap();
-        silence(&links[0]);
+        drop_client_packets(&links[0]);
         let started_at = Instant::now();
         let (write, read) = tokio::join!(session.call("put"), client.read("get", WAIT_LIMIT));
         assert!(started_at.elapsed() < ms(350), "{:?}", started_at.elapsed());
@@ -80,9 +80,9 @@ fn at_a_silent_node_a_write_ends_as_unknown_and_a_read_is_resent() {
 }
 
 #[test]
-fn a_node_that_is_too_busy_to_read_requests_is_not_left() {
+fn a_client_does_not_fail_over_from_a_node_too_busy_to_read() {
     in_virtual_time(async {
-        let (_nodes, _, client) = registers();
+        let (_nodes, _, client) = start_register_nodes();
         let body = Bytes::from(b"slow".repeat(8 << 10));
         let calls =
             (1..=4).map(|id| client.call(ClientId(id), Sequence(1), body.clone(), WAIT_LIMIT));
@@ -95,10 +95,10 @@ fn a_node_that_is_too_busy_to_read_requests_is_not_left() {
 #[test]
 fn a_write_outlasts_a_failure_of_the_clients_own_network() {
     in_virtual_time(async {
-        let (_nodes, links, client) = registers();
+        let (_nodes, links, client) = start_register_nodes();
         let mut session = client.session(WAIT_LIMIT).await.unwrap();
         client.inspect(NodeId(2), WAIT_LIMIT).await.unwrap();
-        links.iter().for_each(silence);
+        links.iter().for_each(drop_client_packets);
         let repair = async {
             sleep(ms(1_000)).await;
             links[0].command("clear").unwrap();
@@ -111,7 +111,7 @@ fn a_write_outlasts_a_failure_of_the_clients_own_network() {
 #[test]
 fn queries_stay_at_the_nearest_node_when_it_redirects_commands() {
     in_virtual_time(async {
-        let (nodes, _, client) = registers();
+        let (nodes, _, client) = start_register_nodes();
         let client = client.near(NodeId(2));
         let mut session = client.session(WAIT_LIMIT).await.unwrap();
         for _ in 0..20 {
@@ -127,10 +127,10 @@ fn queries_stay_at_the_nearest_node_when_it_redirects_commands() {
 #[test]
 fn a_client_returns_to_its_nearest_node_and_loses_no_write_by_trying() {
     in_virtual_time(async {
-        let (_nodes, links, client) = registers();
+        let (_nodes, links, client) = start_register_nodes();
         let client = client.near(NodeId(2));
         let mut session = client.session(WAIT_LIMIT).await.unwrap();
-        silence(&links[1]);
+        drop_client_packets(&links[1]);
         assert!(session.call("put").await.is_err());
         // Longer than the idle timeout.
         for _ in 0..30 {
@@ -146,7 +146,7 @@ fn a_client_returns_to_its_nearest_node_and_loses_no_write_by_trying() {
     });
 }
 
-fn delay(world: &World, mean: Duration) {
+fn inject_delay(world: &World, mean: Duration) {
     let jitter = Duration::ZERO;
     world.inject(&Fault::Delay { mean, jitter });
 }
@@ -154,7 +154,7 @@ fn delay(world: &World, mean: Duration) {
 /// Kills the leader, and returns the time from the next election to the client's next result.
 fn delay_after_election<A: LogProtocol>(round_trip: Duration, timeout: Duration) -> Duration {
     Simulation::new(1).check(async move |world| {
-        delay(&world, round_trip / 2);
+        inject_delay(&world, round_trip / 2);
         let cluster = TestCluster::start::<A, _>(&world, 3, |_, _| KeyValue::default());
         let mut session = cluster.client().session(WAIT_LIMIT).await.unwrap();
         session.call(kv::put(b"key", b"before")).await.unwrap();
@@ -170,8 +170,8 @@ fn delay_after_election<A: LogProtocol>(round_trip: Duration, timeout: Duration)
             while session.call(kv::put(b"key", b"after")).await.is_err() {}
             world.elapsed()
         };
-        let (elected, served) = tokio::join!(election, write);
-        served - elected
+        let (elected_at, served_at) = tokio::join!(election, write);
+        served_at - elected_at
     })
 }
 

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MACHINE: NodeId = NodeId(1);
 
-fn writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
+fn run_writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
     simulation.run(async |world| {
         let cluster = TestCluster::start::<Raft, _>(&world, 3, |_, _| KeyValue::default());
         let mut session = cluster.client().session(TIMEOUT).await.unwrap();
@@ -40,7 +40,7 @@ fn writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
 #[cfg_attr(not(tokio_unstable), ignore = "needs `--cfg tokio_unstable`")]
 fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
     let traced = Simulation::new(1).traced(true);
-    let [first, second] = [(); 2].map(|()| writes_under_faults(&traced));
+    let [first, second] = [(); 2].map(|()| run_writes_under_faults(&traced));
     assert!(first.result.unwrap() > Index(30));
     assert_eq!(first.trace, second.trace);
     assert!(
@@ -53,16 +53,16 @@ fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
     assert_eq!(first.digest, second.digest);
     assert_eq!(
         first.digest,
-        writes_under_faults(&Simulation::new(1)).digest
+        run_writes_under_faults(&Simulation::new(1)).digest
     );
     assert_ne!(
         first.digest,
-        writes_under_faults(&Simulation::new(2)).digest
+        run_writes_under_faults(&Simulation::new(2)).digest
     );
 }
 
 /// Writes two files, of which only `synced` is made durable. Then injects `fault` and returns both.
-fn files_after(seed: u64, fault: Fault) -> [Option<Vec<u8>>; 2] {
+fn files_after_fault(seed: u64, fault: Fault) -> [Option<Vec<u8>>; 2] {
     Simulation::new(seed).check(async move |world| {
         world.install(MACHINE, async |node| {
             let (files, root) = (platform::files(), node.world().root());
@@ -85,21 +85,27 @@ fn files_after(seed: u64, fault: Fault) -> [Option<Vec<u8>>; 2] {
 fn a_killed_process_keeps_its_unsynced_writes_and_a_power_loss_may_lose_any_of_them() {
     let target = Target::Node(MACHINE);
     assert_eq!(
-        files_after(1, Fault::Kill(target)),
+        files_after_fault(1, Fault::Kill(target)),
         [Some(vec![2; 1024]), Some(vec![3])]
     );
     assert_eq!(
-        files_after(1, Fault::Lost(target)),
+        files_after_fault(1, Fault::Lost(target)),
         [Some(vec![1; 1024]), None]
     );
-    let (mut sectors, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let (mut sector_outcomes, mut unsynced_outcomes) = (BTreeSet::new(), BTreeSet::new());
     for seed in 0..60 {
-        let [synced, unsynced] = files_after(seed, Fault::Powerloss);
-        sectors.insert(synced.map(|bytes| (bytes[0], bytes[512])));
-        names.insert(unsynced);
+        let [synced, unsynced] = files_after_fault(seed, Fault::Powerloss);
+        sector_outcomes.insert(synced.map(|bytes| (bytes[0], bytes[512])));
+        unsynced_outcomes.insert(unsynced);
     }
-    assert_eq!(sectors, [(1, 1), (1, 2), (2, 1), (2, 2)].map(Some).into());
-    assert_eq!(names, [None, Some(vec![]), Some(vec![3])].into());
+    assert_eq!(
+        sector_outcomes,
+        [(1, 1), (1, 2), (2, 1), (2, 2)].map(Some).into()
+    );
+    assert_eq!(
+        unsynced_outcomes,
+        [None, Some(vec![]), Some(vec![3])].into()
+    );
 }
 
 fn failure_of(program: impl AsyncFn() -> Result<(), &'static str> + 'static) -> Failure {
@@ -113,26 +119,31 @@ fn failure_of(program: impl AsyncFn() -> Result<(), &'static str> + 'static) -> 
 
 #[test]
 fn a_run_reports_why_it_cannot_continue() {
-    let failed = failure_of(async || Err("no reason"));
-    assert!(matches!(&failed, Failure::Exited { machine: MACHINE, error } if error == "no reason"));
+    let exit_failure = failure_of(async || Err("no reason"));
+    assert!(
+        matches!(&exit_failure, Failure::Exited { machine: MACHINE, error } if error == "no reason")
+    );
 
-    let panicked = failure_of(async || {
+    let panic_failure = failure_of(async || {
         tokio::spawn(async { panic!("in a detached task") });
         pending().await
     });
     assert!(
         matches!(
-            panicked,
+            panic_failure,
             Failure::Panic {
                 machine: MACHINE,
                 ..
             }
         ),
-        "{panicked}"
+        "{panic_failure}"
     );
 
-    let threaded = failure_of(async || tokio::task::spawn_blocking(|| Ok(())).await.unwrap());
-    assert!(matches!(threaded, Failure::Thread(MACHINE)), "{threaded}");
+    let thread_failure = failure_of(async || tokio::task::spawn_blocking(|| Ok(())).await.unwrap());
+    assert!(
+        matches!(thread_failure, Failure::Thread(MACHINE)),
+        "{thread_failure}"
+    );
 
     let spin_failure = failure_of(async || {
         let spin = async {
@@ -148,8 +159,11 @@ fn a_run_reports_why_it_cannot_continue() {
         "{spin_failure}"
     );
 
-    let waiting = failure_of(async || pending().await);
-    assert!(matches!(waiting, Failure::TimeLimit(_)), "{waiting}");
+    let time_limit_failure = failure_of(async || pending().await);
+    assert!(
+        matches!(time_limit_failure, Failure::TimeLimit(_)),
+        "{time_limit_failure}"
+    );
 }
 
 #[test]
@@ -220,7 +234,7 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
             let addresses = nodes.map(|node| world.address(node));
             let dir =
                 ClusterDir::open_or_create(&world.root().join("cluster"), &addresses).unwrap();
-            let data = dir.data(MACHINE);
+            let data_dir = dir.data(MACHINE);
             let mut disks = Vec::new();
             for id in nodes {
                 // A bootstrap in which no operator names the disks.
@@ -241,18 +255,20 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
             sleep(Duration::from_secs(2)).await;
             world.heal();
             sleep(Duration::from_secs(2)).await;
-            let saved_in = if is_host {
-                data.join("groups/met")
+            let founding_dir = if is_host {
+                data_dir.join("groups/met")
             } else {
-                data
+                data_dir
             };
-            let saved = Founding::read(&RealFileSystem, &saved_in).unwrap().unwrap();
-            assert_eq!(saved.disks.get(&nodes[1]), Some(&disks[1]));
+            let founding = Founding::read(&RealFileSystem, &founding_dir)
+                .unwrap()
+                .unwrap();
+            assert_eq!(founding.disks.get(&nodes[1]), Some(&disks[1]));
         })
     };
     for is_host in [false, true] {
         // Half of the seeds leave a little room on the full disk.
-        let failed_writes = (1..=64).filter(|seed| {
+        let seeds_with_failed_write = (1..=64).filter(|seed| {
             let outcome = run(*seed, is_host);
             outcome.result.unwrap();
             outcome
@@ -260,7 +276,7 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
                 .iter()
                 .any(|line| line.contains("cannot save the peers' disk IDs"))
         });
-        assert_eq!(failed_writes.take(3).count(), 3);
+        assert_eq!(seeds_with_failed_write.take(3).count(), 3);
     }
 }
 
@@ -271,15 +287,15 @@ fn a_certificate_is_renewed_soon_after_the_clock_jumps_towards_its_expiry() {
         let cluster = TestCluster::start::<Raft, _>(&world, 1, |_, _| KeyValue::default());
         cluster.leader().await;
         let certificate = || fs::read(world.root().join("cluster/node-1.pem")).unwrap();
-        let before = certificate();
+        let original_certificate = certificate();
         sleep(Duration::from_secs(35)).await;
-        assert_eq!(certificate(), before);
+        assert_eq!(certificate(), original_certificate);
         world.inject(&Fault::Skew {
             target: Target::Node(MACHINE),
             by: net_quic::VALIDITY - Duration::from_secs(24 * 3600),
             behind: false,
         });
         sleep(Duration::from_secs(35)).await;
-        assert_ne!(certificate(), before);
+        assert_ne!(certificate(), original_certificate);
     });
 }

@@ -53,8 +53,8 @@ async fn concurrent_commands_get_distinct_indexes_that_survive_a_restart() {
 
     cluster.stop(NodeId(1)).await;
     cluster.run(NodeId(1)).await;
-    let (applied, replayed) = journal.read(&()).await.unwrap();
-    assert_eq!(replayed, indexes);
+    let (applied, replayed_indexes) = journal.read(&()).await.unwrap();
+    assert_eq!(replayed_indexes, indexes);
     assert!(applied >= indexes[7], "{applied} {indexes:?}");
 }
 
@@ -66,21 +66,21 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
     let mut session = journal.session().await.unwrap();
     let is_nothing_to_repeat = |result| matches!(result, Err(TypedCallError::NothingToRepeat));
     assert!(is_nothing_to_repeat(session.repeat().await));
-    let first = session.call(&Command::Append).await.unwrap();
-    assert_eq!(session.repeat().await.unwrap(), first);
+    let first_reply = session.call(&Command::Append).await.unwrap();
+    assert_eq!(session.repeat().await.unwrap(), first_reply);
 
     // `repeat` resumes a call that was dropped before it was polled.
     drop(session.call(&Command::Append));
-    let (second, applied) = session.repeat().await.unwrap();
-    assert_eq!(applied, [first.0, second]);
+    let (second_index, applied) = session.repeat().await.unwrap();
+    assert_eq!(applied, [first_reply.0, second_index]);
 
     let error = session.call(&Command::Unencodable).await.unwrap_err();
     assert!(!error.is_unknown(), "{error}");
     assert!(is_nothing_to_repeat(session.repeat().await));
 
     /// `Journal` decodes only the command "Append", and its replies are not booleans.
-    struct Mismatched;
-    impl Application for Mismatched {
+    struct MismatchedApplication;
+    impl Application for MismatchedApplication {
         type Command = String;
         type Query = ();
         type Reply = bool;
@@ -91,12 +91,15 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
             true
         }
     }
-    let mismatched = client.typed::<Mismatched>(WAIT_LIMIT);
-    let error = mismatched.call(&"Truncate".into()).await.unwrap_err();
+    let mismatched_client = client.typed::<MismatchedApplication>(WAIT_LIMIT);
+    let error = mismatched_client
+        .call(&"Truncate".into())
+        .await
+        .unwrap_err();
     let is_rejected = matches!(error, TypedCallError::Encoding(TypedError::Refused(_)));
     assert!(is_rejected, "{error}");
     assert_eq!(journal.read(&()).await.unwrap().1.len(), 2);
-    let error = mismatched.call(&"Append".into()).await.unwrap_err();
+    let error = mismatched_client.call(&"Append".into()).await.unwrap_err();
     assert!(error.is_unknown(), "{error}");
     assert_eq!(journal.read(&()).await.unwrap().1.len(), 3);
 }

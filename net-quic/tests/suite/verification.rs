@@ -1,7 +1,7 @@
 //! Certificates and revocation lists that peers would reject are rejected when they are loaded.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{CLUSTER, Node, authority, config, introduce, node, start};
+use crate::cluster::{CLUSTER, Node, config, exchange_addresses, generate_ca, node, start};
 use consensus_core::NodeId;
 use net_quic::{ClusterCa, ClusterDir, Identity, NetError, Role, processes::free_addresses};
 use raft::Raft;
@@ -17,7 +17,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-const ONE: Role = Role::Node(NodeId(1));
+const NODE_1: Role = Role::Node(NodeId(1));
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Saves the identity and loads it again.
@@ -34,10 +34,10 @@ fn write_pem(file: &Path, label: &str, der: &[u8]) {
 }
 
 /// Edits the parameters of a CA and of a node's certificate.
-type Edit = fn(&mut CertificateParams, &mut CertificateParams);
+type ParamsEdit = fn(&mut CertificateParams, &mut CertificateParams);
 
 /// Node 1's identity from an external CA.
-fn external(edit: Edit) -> Identity {
+fn external_identity(edit: ParamsEdit) -> Identity {
     let (mut ca, mut leaf) = (CertificateParams::default(), CertificateParams::default());
     ca.distinguished_name.push(DnType::CommonName, "root");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -72,10 +72,10 @@ fn with_sha224(identity: &Identity) -> Identity {
 #[tokio::test]
 async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
     let directory = TempDir::new().unwrap();
-    let valid = external(|_, _| {});
-    save_and_load(&directory, &valid).unwrap();
-    let node_1 = start(config(valid.clone(), 1, 1));
-    let constrained: Edit = |ca, _| {
+    let valid_identity = external_identity(|_, _| {});
+    save_and_load(&directory, &valid_identity).unwrap();
+    let node_1 = start(config(valid_identity.clone(), 1, 1));
+    let add_name_constraint: ParamsEdit = |ca, _| {
         ca.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("example.org".to_owned())],
             excluded_subtrees: Vec::new(),
@@ -83,23 +83,26 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
     };
     for (identity, cause) in [
         (
-            external(|_, leaf| leaf.subject_alt_names.truncate(1)),
+            external_identity(|_, leaf| leaf.subject_alt_names.truncate(1)),
             "lacks the DNS name n1.",
         ),
         (
-            external(|_, leaf| leaf.extended_key_usages = vec![Usage::ClientAuth]),
+            external_identity(|_, leaf| leaf.extended_key_usages = vec![Usage::ClientAuth]),
             "usage serverAuth",
         ),
         (
-            external(|_, leaf| leaf.extended_key_usages = vec![Usage::ServerAuth]),
+            external_identity(|_, leaf| leaf.extended_key_usages = vec![Usage::ServerAuth]),
             "usage clientAuth",
         ),
         (
-            external(|_, leaf| leaf.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
+            external_identity(|_, leaf| leaf.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
             "it is a CA certificate",
         ),
-        (external(constrained), "a name constraint"),
-        (with_sha224(&valid), "signature algorithm is not supported"),
+        (external_identity(add_name_constraint), "a name constraint"),
+        (
+            with_sha224(&valid_identity),
+            "signature algorithm is not supported",
+        ),
     ] {
         let error = save_and_load(&directory, &identity)
             .unwrap_err()
@@ -113,16 +116,19 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
 
 #[test]
 fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
-    let (directory, ca) = (TempDir::new().unwrap(), authority());
-    let (identity, file) = (ca.issue(ONE).unwrap(), directory.path().join("revoked.pem"));
+    let (directory, ca) = (TempDir::new().unwrap(), generate_ca());
+    let (identity, file) = (
+        ca.issue(NODE_1).unwrap(),
+        directory.path().join("revoked.pem"),
+    );
     let load = |der: &[u8]| {
         write_pem(&file, "X509 CRL", der);
         identity.clone().with_crl_file(&file)
     };
-    let mut list = ca.revoke(&[]).unwrap().to_vec();
-    load(&list).unwrap();
-    *list.last_mut().unwrap() ^= 1;
-    let error = load(&list).unwrap_err().to_string();
+    let mut crl = ca.revoke(&[]).unwrap().to_vec();
+    load(&crl).unwrap();
+    *crl.last_mut().unwrap() ^= 1;
+    let error = load(&crl).unwrap_err().to_string();
     assert!(error.contains("line 1: the list's signature"), "{error}");
 
     let version_1 = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/openssl/crl-version-1.pem");
@@ -131,17 +137,21 @@ fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
 }
 
 #[tokio::test]
-async fn a_revoked_certificate_replaces_no_other_but_a_list_always_applies() {
-    let ca = authority();
-    let (current, next) = (ca.issue(ONE).unwrap(), ca.issue(ONE).unwrap());
-    let list = ca.revoke(&[&current.chain()[0], &next.chain()[0]]).unwrap();
-    let node_1 = start(config(current.clone(), 1, 1));
-    let error = node_1.endpoint.reload(&next.revoking(vec![list.clone()]));
+async fn reload_rejects_a_new_revoked_certificate_but_always_applies_a_crl() {
+    let ca = generate_ca();
+    let (current_identity, next_identity) = (ca.issue(NODE_1).unwrap(), ca.issue(NODE_1).unwrap());
+    let crl = ca
+        .revoke(&[&current_identity.chain()[0], &next_identity.chain()[0]])
+        .unwrap();
+    let node_1 = start(config(current_identity.clone(), 1, 1));
+    let error = node_1
+        .endpoint
+        .reload(&next_identity.revoking(vec![crl.clone()]));
     let error = error.unwrap_err().to_string();
     assert!(error.contains("has been revoked"), "{error}");
     node_1
         .endpoint
-        .reload(&current.revoking(vec![list]))
+        .reload(&current_identity.revoking(vec![crl]))
         .unwrap();
 }
 
@@ -150,18 +160,18 @@ fn a_node_of_a_cluster_directory_does_not_start_with_a_revoked_certificate() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
-    let (ca, own_identity) = (ClusterCa::load(&dir).unwrap(), cluster.identity(ONE));
-    let list = ca.revoke(&[&own_identity.unwrap().chain()[0]]).unwrap();
-    write_pem(&dir.join("revoked.pem"), "X509 CRL", &list);
-    let single = cluster.settings::<Raft>(NodeId(1)).err();
-    for error in [single, cluster.host_settings(NodeId(1)).err()] {
+    let (ca, own_identity) = (ClusterCa::load(&dir).unwrap(), cluster.identity(NODE_1));
+    let crl = ca.revoke(&[&own_identity.unwrap().chain()[0]]).unwrap();
+    write_pem(&dir.join("revoked.pem"), "X509 CRL", &crl);
+    let single_group_error = cluster.settings::<Raft>(NodeId(1)).err();
+    for error in [single_group_error, cluster.host_settings(NodeId(1)).err()] {
         let error = error.unwrap().to_string();
         assert!(error.contains("has been revoked"), "{error}");
     }
 }
 
 /// Retries while the peers are too slow to respond.
-async fn reload(node: &Node, identity: &Identity) -> Result<(), NetError> {
+async fn reload_with_retries(node: &Node, identity: &Identity) -> Result<(), NetError> {
     for _ in 0..20 {
         match node.endpoint.reload_if_accepted(identity).await {
             Err(NetError::Unconfirmed) => {}
@@ -174,34 +184,40 @@ async fn reload(node: &Node, identity: &Identity) -> Result<(), NetError> {
 /// Each node gets a new CA and a certificate of that CA in one step.
 #[tokio::test]
 async fn a_new_certificate_is_used_only_once_the_peers_accept_it() {
-    let (old, new, now) = (authority(), authority(), SystemTime::now());
-    let (node_1, node_2) = (node(&old, 1, 1), node(&old, 2, 1));
-    introduce(&[&node_1, &node_2]);
-    node_1.connected_to(2).await;
-    node_2.connected_to(1).await;
-    let [first, second] = [1, 2].map(|id| {
-        let issued = new.issue_between(Role::Node(NodeId(id)), now - DAY, now + DAY);
+    let (old_ca, new_ca, now) = (generate_ca(), generate_ca(), SystemTime::now());
+    let (node_1, node_2) = (node(&old_ca, 1, 1), node(&old_ca, 2, 1));
+    exchange_addresses(&[&node_1, &node_2]);
+    node_1.wait_for_connection(2).await;
+    node_2.wait_for_connection(1).await;
+    let [identity_1, identity_2] = [1, 2].map(|id| {
+        let issued = new_ca.issue_between(Role::Node(NodeId(id)), now - DAY, now + DAY);
         issued.unwrap()
     });
-    let uses_new = |node: &Node| node.endpoint.certificate_expires() <= DAY;
+    let uses_new_certificate = |node: &Node| node.endpoint.certificate_expires() <= DAY;
 
-    let error = reload(&node_1, &first).await.unwrap_err().to_string();
+    let error = reload_with_retries(&node_1, &identity_1)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("node 2 rejects"), "{error}");
     assert!(error.contains("does not trust the issuer"), "{error}");
-    assert!(!uses_new(&node_1));
+    assert!(!uses_new_certificate(&node_1));
     // Node 1 trusts the new CA already.
-    reload(&node_2, &second).await.unwrap();
-    reload(&node_1, &first).await.unwrap();
-    assert!(uses_new(&node_1) && uses_new(&node_2));
+    reload_with_retries(&node_2, &identity_2).await.unwrap();
+    reload_with_retries(&node_1, &identity_1).await.unwrap();
+    assert!(uses_new_certificate(&node_1) && uses_new_certificate(&node_2));
 
     // Only the peer has the list, and TLS does not apply it, because its issuer is another CA.
-    let renewed = new.issue(ONE).unwrap();
-    let list = old.revoke(&[&renewed.chain()[0]]).unwrap();
+    let renewed = new_ca.issue(NODE_1).unwrap();
+    let crl = old_ca.revoke(&[&renewed.chain()[0]]).unwrap();
     node_2
         .endpoint
-        .reload(&second.revoking(vec![list]))
+        .reload(&identity_2.revoking(vec![crl]))
         .unwrap();
-    let error = reload(&node_1, &renewed).await.unwrap_err().to_string();
+    let error = reload_with_retries(&node_1, &renewed)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("was revoked"), "{error}");
-    assert!(uses_new(&node_1));
+    assert!(uses_new_certificate(&node_1));
 }

@@ -66,7 +66,7 @@ fn measure(load: Load) -> Measurement {
         world.call_at(Time::ZERO + load.round_trip * client as u32 / 3, client);
     }
     let (mut calls, mut completed) = (0_u64, 0);
-    let mut writes = vec![0.0; load.proposers];
+    let mut writes_by_client = vec![0.0; load.proposers];
     let mut start = (world.now(), world.counts());
     while completed < WARM_UP_WRITES + WRITES {
         assert!(
@@ -95,15 +95,15 @@ fn measure(load: Load) -> Measurement {
             completed += 1;
             match completed <= WARM_UP_WRITES {
                 true => start = (world.now(), world.counts()),
-                false => writes[(id % clients) as usize] += 1.0,
+                false => writes_by_client[(id % clients) as usize] += 1.0,
             }
             world.call_at(world.now() + Duration::from_micros(200), id % clients);
         }
     }
-    let squares: f64 = writes.iter().map(|count| count * count).sum();
+    let sum_of_squares: f64 = writes_by_client.iter().map(|count| count * count).sum();
     Measurement {
         round_trips: world.now().since(start.0).div_duration_f64(load.round_trip),
-        fairness: (WRITES * WRITES) as f64 / (clients as f64 * squares),
+        fairness: (WRITES * WRITES) as f64 / (clients as f64 * sum_of_squares),
         counts: world.counts().since(start.1),
     }
 }
@@ -113,18 +113,18 @@ fn measure(load: Load) -> Measurement {
 fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
     let mut failures = Vec::new();
     for (millis, jitter_percent) in [(10, 1), (10, 20), (100, 0), (100, 2)] {
-        let alone = Load {
+        let uncontended_load = Load {
             round_trip: Duration::from_millis(millis),
             jitter_percent,
             ..UNCONTENDED
         };
-        let baseline = measure(alone).round_trips;
+        let baseline = measure(uncontended_load).round_trips;
         for backoff in [Options::default().backoff, Backoff::STICKY] {
             for proposers in [2, 3, 8] {
                 let load = Load {
                     backoff,
                     proposers,
-                    ..alone
+                    ..uncontended_load
                 };
                 let Measurement {
                     round_trips,
@@ -172,8 +172,8 @@ fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
                 (2 * phases + 1) * peers * WRITES,
                 "{load:?}"
             );
-            let copies = counts.bytes as f64 / (peers * WRITES * VALUE_BYTES as u64) as f64;
-            assert!(copies < 1.15, "{load:?}: {copies}");
+            let value_copies = counts.bytes as f64 / (peers * WRITES * VALUE_BYTES as u64) as f64;
+            assert!(value_copies < 1.15, "{load:?}: {value_copies}");
         }
     }
 }
@@ -184,7 +184,7 @@ fn a_preempted_proposer_waits_for_the_winner_unless_it_is_unreachable() {
         give_up: GiveUp::FirstReject,
         ..Options::default()
     };
-    let mut c = with(3, options.clone());
+    let mut c = cluster_with(3, options.clone());
     let token = c.propose(1, "x");
     c.propose(3, "y");
     c.deliver(1, 3, "Prepare");
@@ -192,9 +192,9 @@ fn a_preempted_proposer_waits_for_the_winner_unless_it_is_unreachable() {
     assert_eq!(*c[1].timers[&Timer::Retry(1)].start(), options.resend);
     c.input(1, Input::Unreachable(NodeId(3)));
     assert!(*c[1].timers[&Timer::Retry(1)].end() < options.resend / 10);
-    assert!(c.fire(1, Timer::Retry));
+    assert!(c.fire_timer(1, Timer::Retry));
     c.settle_without(&[3]);
-    assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(c.chosen_value(1, token), Some(&b"x"[..]));
 }
 
 #[test]
@@ -213,5 +213,5 @@ fn an_acceptor_whose_rejection_is_late_still_gets_the_chosen_value() {
     ));
     c.deliver(3, 1, "Reject");
     c.deliver(1, 3, "Chosen");
-    assert_eq!(c.chosen(3, token), Some(&b"x"[..]));
+    assert_eq!(c.chosen_value(3, token), Some(&b"x"[..]));
 }

@@ -25,7 +25,7 @@ fn is_chosen(event: &Event) -> bool {
     matches!(event, Event::Chosen { .. })
 }
 
-fn decide(nodes: usize, options: Options) -> Decision {
+fn measure_decision(nodes: usize, options: Options) -> Decision {
     let laboratory = Laboratory {
         nodes,
         options,
@@ -42,7 +42,7 @@ fn decide(nodes: usize, options: Options) -> Decision {
 fn one_command_takes_two_round_trips() {
     for nodes in [3, 5, 7] {
         let n = nodes as u64;
-        let decision = decide(nodes, Options::default());
+        let decision = measure_decision(nodes, Options::default());
         println!("{nodes} nodes: {decision:?}");
         assert_eq!(decision.asked.latency, Duration::from_millis(4));
         assert_eq!(decision.asked.messages, 4 * (n - 1));
@@ -59,7 +59,7 @@ fn one_command_takes_two_round_trips() {
 fn a_thrifty_proposer_asks_a_quorum() {
     for nodes in [3, 5, 7] {
         let quorum = nodes as u64 / 2 + 1;
-        let decision = decide(
+        let decision = measure_decision(
             nodes,
             Options {
                 thrifty: true,
@@ -75,14 +75,14 @@ fn a_thrifty_proposer_asks_a_quorum() {
 /// A node on its own needs no message.
 #[test]
 fn a_single_node_decides_alone() {
-    let decision = decide(1, Options::default());
+    let decision = measure_decision(1, Options::default());
     assert_eq!(
         (decision.asked.messages, decision.asked.sequential_writes),
         (0, 2)
     );
 }
 
-fn undecided(backoff: Backoff, proposers: usize) -> (usize, f64) {
+fn run_duels(backoff: Backoff, proposers: usize) -> (usize, f64) {
     let options = Options {
         backoff,
         give_up: paxos::GiveUp::FirstReject,
@@ -106,38 +106,41 @@ fn undecided(backoff: Backoff, proposers: usize) -> (usize, f64) {
         })
         .collect();
     let attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();
-    let share = attempts as f64 / verdicts.len() as f64;
+    let mean_attempts = attempts as f64 / verdicts.len() as f64;
     (
         verdicts
             .iter()
             .filter(|verdict| verdict.decided.is_none())
             .count(),
-        share,
+        mean_attempts,
     )
 }
 
 /// Immediate retries leave seven duelling proposers undecided in most runs, exponential back-off
 /// leaves none.
 #[test]
-fn livelock_is_shown_and_cured() {
+fn backoff_prevents_the_livelock_of_immediate_retries() {
     let exponential = Backoff::Exponential {
         base: Duration::from_millis(1),
         cap: Duration::from_millis(64),
     };
-    let mut before = 0;
+    let mut previous_undecided = 0;
     for proposers in [2, 3, 5, 7] {
-        let (stuck, attempts) = undecided(Backoff::None, proposers);
-        let (undecided_count, backoff_messages) = undecided(exponential, proposers);
+        let (undecided_without_backoff, attempts) = run_duels(Backoff::None, proposers);
+        let (undecided_with_backoff, backoff_attempts) = run_duels(exponential, proposers);
         println!(
-            "{proposers} proposers: {stuck} of 60 undecided after {attempts:.1} attempts; with back-off {undecided_count} after {backoff_messages:.1}"
+            "{proposers} proposers: {undecided_without_backoff} of 60 undecided after {attempts:.1} attempts; with back-off {undecided_with_backoff} after {backoff_attempts:.1}"
         );
-        assert_eq!(undecided_count, 0);
-        assert!(stuck >= before, "more proposers must not help");
-        before = stuck;
+        assert_eq!(undecided_with_backoff, 0);
+        assert!(
+            undecided_without_backoff >= previous_undecided,
+            "more proposers must not help"
+        );
+        previous_undecided = undecided_without_backoff;
     }
     assert!(
-        before > 30,
+        previous_undecided > 30,
         "immediate retries decided {} of 60",
-        60 - before
+        60 - previous_undecided
     );
 }

@@ -39,7 +39,7 @@ fn small_state_options() -> Options {
     }
 }
 
-fn chosen(state: &State<Paxos>, value: &str) -> bool {
+fn is_chosen(state: &State<Paxos>, value: &str) -> bool {
     state.told().any(|(_, event)| {
         matches!(event, Event::Chosen { value: chosen, .. } if *chosen == value.as_bytes())
     })
@@ -55,7 +55,7 @@ fn only_proposals_are_accepted(state: &State<Paxos>) -> bool {
 }
 
 /// Node 1 wants x and node 2 wants y.
-fn duel() -> [Vec<Request>; 2] {
+fn duel_requests() -> [Vec<Request>; 2] {
     [vec![propose(1, "x")], vec![propose(2, "y")]]
 }
 
@@ -70,8 +70,8 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
     }
     world
         .always("validity", only_proposals_are_accepted)
-        .sometimes("x is chosen", |state| chosen(state, "x"))
-        .sometimes("y is chosen", |state| chosen(state, "y"))
+        .sometimes("x is chosen", |state| is_chosen(state, "x"))
+        .sometimes("y is chosen", |state| is_chosen(state, "y"))
         .explore()
 }
 
@@ -82,7 +82,7 @@ fn two_proposers_agree_through_a_crash_and_a_third_round() {
         alarms: 1,
         ..Bounds::default()
     };
-    let report = explore(&small_state_options(), bounds, &duel());
+    let report = explore(&small_state_options(), bounds, &duel_requests());
     report.assert_complete("two proposers, one crash, one timer", 100_000, &[]);
 }
 
@@ -93,12 +93,12 @@ fn two_proposers_agree_although_messages_repeat_and_a_node_crashes() {
         repeats: 1,
         ..Bounds::default()
     };
-    let report = explore(&small_state_options(), bounds, &duel());
+    let report = explore(&small_state_options(), bounds, &duel_requests());
     report.assert_complete("two proposers, one crash, one repeat", 10_000, &[]);
 }
 
 #[test]
-fn a_proposer_that_comes_back_agrees_with_itself() {
+fn a_restarted_proposer_agrees_with_its_earlier_incarnation() {
     let bounds = Bounds {
         crashes: 1,
         ..Bounds::default()
@@ -118,7 +118,7 @@ fn two_proposers_agree_although_a_log_is_rewritten_before_a_crash() {
         reclaims: 1,
         ..Bounds::default()
     };
-    let report = explore(&small_state_options(), bounds, &duel());
+    let report = explore(&small_state_options(), bounds, &duel_requests());
     report.assert_complete("two proposers, one crash, one log rewritten", 10_000, &[]);
 }
 
@@ -199,7 +199,7 @@ mod planted {
         assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }
 
-    const CRASH: Bounds = Bounds {
+    const ONE_CRASH_BOUNDS: Bounds = Bounds {
         crashes: 1,
         alarms: 0,
         reclaims: 0,
@@ -208,10 +208,10 @@ mod planted {
         transitions: 2_000_000,
     };
 
-    const ALARM: Bounds = Bounds {
+    const ONE_TIMER_BOUNDS: Bounds = Bounds {
         crashes: 0,
         alarms: 1,
-        ..CRASH
+        ..ONE_CRASH_BOUNDS
     };
 
     #[test]
@@ -219,8 +219,8 @@ mod planted {
         assert_bug_found(
             PlantedBug::PromiseBeforeDisk,
             small_state_options(),
-            CRASH,
-            &duel(),
+            ONE_CRASH_BOUNDS,
+            &duel_requests(),
         );
     }
 
@@ -229,8 +229,8 @@ mod planted {
         assert_bug_found(
             PlantedBug::AcceptedBeforeDisk,
             small_state_options(),
-            CRASH,
-            &duel(),
+            ONE_CRASH_BOUNDS,
+            &duel_requests(),
         );
     }
 
@@ -239,8 +239,8 @@ mod planted {
         assert_bug_found(
             PlantedBug::WrongEarly,
             small_state_options(),
-            CRASH,
-            &duel(),
+            ONE_CRASH_BOUNDS,
+            &duel_requests(),
         );
     }
 
@@ -252,7 +252,12 @@ mod planted {
             thrifty: false,
             ..small_state_options()
         };
-        assert_bug_found(PlantedBug::BallotReused, options, CRASH, &requests);
+        assert_bug_found(
+            PlantedBug::BallotReused,
+            options,
+            ONE_CRASH_BOUNDS,
+            &requests,
+        );
     }
 
     #[test]
@@ -260,8 +265,8 @@ mod planted {
         assert_bug_found(
             PlantedBug::LearnerMixesBallots,
             small_state_options(),
-            ALARM,
-            &duel(),
+            ONE_TIMER_BOUNDS,
+            &duel_requests(),
         );
     }
 
@@ -270,8 +275,8 @@ mod planted {
         assert_bug_found(
             PlantedBug::WrongPromiseValue,
             small_state_options(),
-            ALARM,
-            &duel(),
+            ONE_TIMER_BOUNDS,
+            &duel_requests(),
         );
     }
 
@@ -283,13 +288,13 @@ mod planted {
         };
         let bounds = Bounds {
             crashes: 0,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         assert_bug_found(
             PlantedBug::AcceptDoesNotRaisePromise,
             options,
             bounds,
-            &duel(),
+            &duel_requests(),
         );
     }
 
@@ -298,7 +303,7 @@ mod planted {
         let requests = [vec![propose(1, "x")], vec![], vec![read(2)]];
         let bounds = Bounds {
             crashes: 0,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         assert_bug_found(
             PlantedBug::ReadUnchosen,

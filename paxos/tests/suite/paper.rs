@@ -11,12 +11,12 @@ use paxos::{Backoff, Config, ConfigError, GiveUp, Message, Options, Timer};
 /// A failure free decision takes four delays and 4(N−1) messages at the proposer, N−1 more to
 /// inform the learners, and two writes one after the other [Lamport01 §2.2, §2.3].
 #[test]
-fn a_decision_takes_four_messages_a_peer_and_one_to_tell_it() {
+fn a_decision_takes_four_messages_per_peer_plus_one_announcement() {
     for n in [1u16, 3, 5, 7] {
         let mut cluster = cluster(n);
         let token = cluster.propose(1, "x");
         cluster.settle();
-        assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+        assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
         assert_eq!(cluster.sent.len(), 5 * (usize::from(n) - 1), "{n} nodes");
         for node in 1..=n {
             assert_eq!(cluster[node].writes, 2, "{n} nodes");
@@ -28,10 +28,10 @@ fn a_decision_takes_four_messages_a_peer_and_one_to_tell_it() {
 #[test]
 fn a_thrifty_decision_asks_only_a_quorum() {
     for (n, q) in [(3, 2), (5, 3), (7, 4)] {
-        let mut cluster = with(n, thrifty());
+        let mut cluster = cluster_with(n, thrifty_options());
         let token = cluster.propose(1, "x");
         cluster.settle();
-        assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+        assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
         assert_eq!(
             cluster.sent.len(),
             4 * (q - 1) + usize::from(n) - 1,
@@ -44,19 +44,19 @@ fn a_thrifty_decision_asks_only_a_quorum() {
 /// silent ones.
 #[test]
 fn a_thrifty_proposer_asks_the_others_when_a_peer_is_silent() {
-    let mut cluster = with(3, thrifty());
+    let mut cluster = cluster_with(3, thrifty_options());
     let token = cluster.propose(1, "x");
     cluster.settle_without(&[2]);
-    assert_eq!(cluster.chosen(1, token), None);
-    assert!(cluster.fire(1, Timer::Resend));
+    assert_eq!(cluster.chosen_value(1, token), None);
+    assert!(cluster.fire_timer(1, Timer::Resend));
     cluster.settle_without(&[2]);
-    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
-    let next = cluster.propose_version(1, 2, "y");
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
+    let next_token = cluster.propose_version(1, 2, "y");
     cluster.settle_without(&[2]);
-    assert_eq!(cluster.chosen(1, next), Some(&b"y"[..]));
+    assert_eq!(cluster.chosen_value(1, next_token), Some(&b"y"[..]));
 }
 
-fn thrifty() -> Options {
+fn thrifty_options() -> Options {
     Options {
         thrifty: true,
         ..Options::default()
@@ -77,50 +77,50 @@ fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
     );
     cluster.deliver(1, 2, "Prepare");
     assert!(
-        !cluster.has(2, 1, "Promise"),
+        !cluster.has_message(2, 1, "Promise"),
         "the promise waits for the disk of 2"
     );
     cluster.sync(2);
     cluster.deliver(2, 1, "Promise");
     assert!(
-        !cluster.has(1, 2, "Accept"),
+        !cluster.has_message(1, 2, "Accept"),
         "one promise on disk is not a quorum"
     );
     cluster.sync(1);
     cluster.deliver(1, 2, "Accept");
     assert!(
-        !cluster.has(2, 1, "Accepted"),
+        !cluster.has_message(2, 1, "Accepted"),
         "the acceptance waits for the disk of 2"
     );
     cluster.sync(2);
     cluster.deliver(2, 1, "Accepted");
     assert_eq!(
-        cluster.chosen(1, token),
+        cluster.chosen_value(1, token),
         None,
         "one acceptance on disk is not a quorum"
     );
     cluster.sync(1);
-    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
 }
 
 /// PX-01: an acceptor that responded keeps its promise through a crash.
 #[test]
 fn px_01_a_promise_survives_a_crash() {
     let mut cluster = cluster(3);
-    cluster.invent(1, 2, prepare(1, 1));
+    cluster.inject_message(1, 2, prepare(1, 1));
     cluster.syncs_immediately = false;
-    cluster.invent(3, 2, prepare(2, 3));
+    cluster.inject_message(3, 2, prepare(2, 3));
     assert!(
-        !cluster.has(2, 3, "Promise"),
+        !cluster.has_message(2, 3, "Promise"),
         "no promise leaves before its sync"
     );
     cluster.sync(2);
     cluster.deliver(2, 3, "Promise");
     cluster.syncs_immediately = true;
     cluster.crash(2);
-    cluster.invent(1, 2, accept(1, 1, "x"));
-    assert!(cluster.has(2, 1, "Reject"));
-    assert!(!cluster.has(2, 1, "Accepted"));
+    cluster.inject_message(1, 2, accept(1, 1, "x"));
+    assert!(cluster.has_message(2, 1, "Reject"));
+    assert!(!cluster.has_message(2, 1, "Accepted"));
 }
 
 /// The other half of PX-01: a promise that no disk held is void, because it was never sent.
@@ -128,12 +128,12 @@ fn px_01_a_promise_survives_a_crash() {
 fn a_promise_lost_by_a_crash_was_never_sent() {
     let mut cluster = cluster(3);
     cluster.syncs_immediately = false;
-    cluster.invent(3, 2, prepare(2, 3));
+    cluster.inject_message(3, 2, prepare(2, 3));
     cluster.crash(2);
-    assert!(!cluster.has(2, 3, "Promise"));
-    cluster.invent(1, 2, accept(1, 1, "x"));
+    assert!(!cluster.has_message(2, 3, "Promise"));
+    cluster.inject_message(1, 2, accept(1, 1, "x"));
     cluster.sync(2);
-    assert!(cluster.has(2, 1, "Accepted"));
+    assert!(cluster.has_message(2, 1, "Accepted"));
 }
 
 /// PX-02: an acceptance survives a crash and is reported to the next proposer, which completes it.
@@ -142,11 +142,11 @@ fn px_02_an_acceptance_survives_a_crash() {
     let mut cluster = cluster(3);
     let first = cluster.propose(1, "x");
     cluster.settle_without(&[3]);
-    assert_eq!(cluster.chosen(1, first), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, first), Some(&b"x"[..]));
     cluster.crash(2);
     let second = cluster.propose(3, "y");
     cluster.settle_without(&[1]);
-    assert_eq!(cluster.chosen(3, second), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(3, second), Some(&b"x"[..]));
 }
 
 /// PX-03: ballots carry the boot, so promises to an earlier run count for nothing.
@@ -155,36 +155,36 @@ fn px_03_a_restarted_proposer_never_uses_a_ballot_twice() {
     let mut cluster = cluster(3);
     cluster.syncs_immediately = false;
     cluster.propose(1, "x");
-    let old = cluster.lose(1, 2, "Prepare");
+    let stale_prepare = cluster.take_message(1, 2, "Prepare");
     cluster.crash(1); // Its own promise was not on disk: nothing says that ballot 1 was used.
     cluster.syncs_immediately = true;
     let token = cluster.propose(1, "y");
-    cluster.invent(2, 1, promise(1, 1, None));
-    cluster.invent(3, 1, promise(1, 1, None));
+    cluster.inject_message(2, 1, promise(1, 1, None));
+    cluster.inject_message(3, 1, promise(1, 1, None));
     assert!(
-        !cluster.has(1, 2, "Accept"),
+        !cluster.has_message(1, 2, "Accept"),
         "promises to the run before count for nothing"
     );
-    cluster.receive(1, 2, old);
+    cluster.receive(1, 2, stale_prepare);
     cluster.settle();
-    assert!(cluster.fire(1, Timer::Retry) || cluster.chosen(1, token).is_some());
+    assert!(cluster.fire_timer(1, Timer::Retry) || cluster.chosen_value(1, token).is_some());
     cluster.settle();
-    assert_eq!(cluster.chosen(1, token), Some(&b"y"[..]));
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"y"[..]));
 }
 
 /// PX-03: an acceptor rejects a second value for one ballot and counts it in its status.
 #[test]
 fn px_03_one_ballot_carries_one_value() {
     let mut cluster = cluster(3);
-    cluster.invent(1, 2, accept(1, 1, "x"));
+    cluster.inject_message(1, 2, accept(1, 1, "x"));
     cluster.deliver(2, 1, "Accepted");
-    cluster.invent(1, 2, accept(1, 1, "y"));
-    assert!(!cluster.has(2, 1, "Accepted"));
+    cluster.inject_message(1, 2, accept(1, 1, "y"));
+    assert!(!cluster.has_message(2, 1, "Accepted"));
     let status = consensus_core::Protocol::status(&cluster[2].protocol);
     assert_eq!(status.refused.second_values, 1);
-    cluster.invent(1, 2, accept(1, 1, "x"));
+    cluster.inject_message(1, 2, accept(1, 1, "x"));
     assert!(
-        cluster.has(2, 1, "Accepted"),
+        cluster.has_message(2, 1, "Accepted"),
         "a repeat of the first gets a response"
     );
 }
@@ -195,20 +195,20 @@ fn px_05_a_duplicate_response_counts_once() {
     let mut cluster = cluster(5);
     let token = cluster.propose(1, "x");
     cluster.deliver(1, 2, "Prepare");
-    let repeated = cluster.deliver(2, 1, "Promise");
-    cluster.receive(2, 1, repeated.clone());
-    cluster.receive(2, 1, repeated);
-    assert!(!cluster.has(1, 2, "Accept"));
+    let duplicate = cluster.deliver(2, 1, "Promise");
+    cluster.receive(2, 1, duplicate.clone());
+    cluster.receive(2, 1, duplicate);
+    assert!(!cluster.has_message(1, 2, "Accept"));
     cluster.deliver(1, 3, "Prepare");
     cluster.deliver(3, 1, "Promise");
     cluster.deliver(1, 2, "Accept");
-    let repeated = cluster.deliver(2, 1, "Accepted");
-    cluster.receive(2, 1, repeated.clone());
-    cluster.receive(2, 1, repeated);
-    assert_eq!(cluster.chosen(1, token), None);
+    let duplicate = cluster.deliver(2, 1, "Accepted");
+    cluster.receive(2, 1, duplicate.clone());
+    cluster.receive(2, 1, duplicate);
+    assert_eq!(cluster.chosen_value(1, token), None);
     cluster.deliver(1, 3, "Accept");
     cluster.deliver(3, 1, "Accepted");
-    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
 }
 
 /// PX-06: the proposer adopts the value of the highest ballot among the promises, in any order of
@@ -220,10 +220,10 @@ fn px_06_the_highest_ballot_decides_the_value() {
     for order in orders {
         let mut cluster = cluster(5);
         for node in [1, 2] {
-            cluster.invent(3, node, accept(1, 3, "x"));
+            cluster.inject_message(3, node, accept(1, 3, "x"));
         }
         for node in [3, 4, 5] {
-            cluster.invent(
+            cluster.inject_message(
                 if node == 4 { 5 } else { 4 },
                 node,
                 match node {
@@ -232,11 +232,14 @@ fn px_06_the_highest_ballot_decides_the_value() {
                 },
             );
         }
-        cluster.invent(5, 1, prepare(2, 5)); // So that 1 chooses round 3, above all of these.
+        cluster.inject_message(5, 1, prepare(2, 5)); // So that 1 chooses round 3, above all of these.
         cluster.network.clear();
         cluster.syncs_immediately = false;
         cluster.propose(1, "z");
-        assert!(cluster.fire(1, Timer::Retry), "it was the turn of node 5");
+        assert!(
+            cluster.fire_timer(1, Timer::Retry),
+            "it was the turn of node 5"
+        );
         for to in 2..=5 {
             cluster.deliver(1, to, "Prepare");
             cluster.sync(to);
@@ -247,7 +250,7 @@ fn px_06_the_highest_ballot_decides_the_value() {
                 _ => drop(cluster.deliver(acceptor as u16 + 1, 1, "Promise")),
             }
         }
-        let accept = cluster.lose(1, 2, "Accept");
+        let accept = cluster.take_message(1, 2, "Accept");
         let Message::Accept { value, .. } = accept else {
             panic!("{accept:?}");
         };
@@ -260,21 +263,24 @@ fn px_06_the_highest_ballot_decides_the_value() {
 fn px_07_accept_raises_the_promise() {
     let mut cluster = cluster(5);
     for node in [1, 2] {
-        cluster.invent(4, node, prepare(1, 4));
+        cluster.inject_message(4, node, prepare(1, 4));
     }
     for node in [2, 3] {
-        cluster.invent(5, node, prepare(2, 5));
+        cluster.inject_message(5, node, prepare(2, 5));
     }
     for node in [1, 3] {
-        cluster.invent(5, node, accept(2, 5, "y"));
+        cluster.inject_message(5, node, accept(2, 5, "y"));
     }
     cluster.network.clear();
-    cluster.invent(4, 1, accept(1, 4, "x"));
-    assert!(cluster.has(1, 4, "Reject") && !cluster.has(1, 4, "Accepted"));
+    cluster.inject_message(4, 1, accept(1, 4, "x"));
+    assert!(cluster.has_message(1, 4, "Reject") && !cluster.has_message(1, 4, "Accepted"));
     cluster.crash(1);
     cluster.network.clear();
-    cluster.invent(4, 1, accept(1, 4, "x"));
-    assert!(cluster.has(1, 4, "Reject"), "the raised promise is durable");
+    cluster.inject_message(4, 1, accept(1, 4, "x"));
+    assert!(
+        cluster.has_message(1, 4, "Reject"),
+        "the raised promise is durable"
+    );
 }
 
 /// PX-09: a value is learned from one quorum at one ballot, not from a sum over ballots.
@@ -287,16 +293,16 @@ fn px_09_acceptances_of_different_ballots_are_not_added_up() {
         cluster.deliver(peer, 1, "Promise");
     }
     cluster.deliver(1, 2, "Accept");
-    let delayed = cluster.deliver(2, 1, "Accepted"); // Two of five: 1 and 2.
-    let higher = Message::Reject {
+    let delayed_acceptance = cluster.deliver(2, 1, "Accepted"); // Two of five: 1 and 2.
+    let rejection = Message::Reject {
         instance: instance(1),
         ballot: ballot(1, 1),
         promised: ballot(1, 5),
     };
     for from in [3, 4, 5] {
-        cluster.invent(from, 1, higher.clone());
+        cluster.inject_message(from, 1, rejection.clone());
     }
-    assert!(cluster.fire(1, Timer::Retry));
+    assert!(cluster.fire_timer(1, Timer::Retry));
     cluster.network.retain(
         |(.., message)| matches!(message, Message::Prepare { ballot, .. } if ballot.round == 2),
     );
@@ -306,17 +312,17 @@ fn px_09_acceptances_of_different_ballots_are_not_added_up() {
     }
     cluster.deliver(1, 3, "Accept");
     cluster.deliver(3, 1, "Accepted"); // Two of five again: 1 and 3.
-    cluster.receive(2, 1, delayed);
-    assert_eq!(cluster.chosen(1, token), None);
+    cluster.receive(2, 1, delayed_acceptance);
+    assert_eq!(cluster.chosen_value(1, token), None);
     cluster.deliver(1, 4, "Accept");
     cluster.deliver(4, 1, "Accepted");
-    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
 }
 
 /// Plays duelling proposers: each one's prepare reaches the acceptors between the other's prepare
 /// and accept. Returns the number of rounds until a value was chosen, at most `max_rounds`.
-fn duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
-    let mut cluster = with(
+fn run_duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
+    let mut cluster = cluster_with(
         3,
         Options {
             backoff,
@@ -330,46 +336,46 @@ fn duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
         // A proposer that backs off does not interfere: with a wait longer than a round the duel ends.
         let is_backing_off = |cluster: &Cluster, node: u16| {
             let mut timers = cluster[node].timers.iter();
-            timers.any(|(t, after)| {
-                matches!(t, Timer::Retry(_)) && *after.end() > Duration::ZERO && node == 2
+            timers.any(|(t, delay)| {
+                matches!(t, Timer::Retry(_)) && *delay.end() > Duration::ZERO && node == 2
             })
         };
         if !is_backing_off(&cluster, me) {
-            cluster.fire(me, Timer::Retry);
+            cluster.fire_timer(me, Timer::Retry);
         }
-        while cluster.has(me, 3, "Prepare") {
+        while cluster.has_message(me, 3, "Prepare") {
             cluster.deliver(me, 3, "Prepare");
         }
-        while cluster.has(3, me, "Promise") {
+        while cluster.has_message(3, me, "Promise") {
             cluster.deliver(3, me, "Promise");
         }
         // The rival's accept, sent in its own turn, comes too late now.
-        while cluster.has(rival, 3, "Accept") {
+        while cluster.has_message(rival, 3, "Accept") {
             cluster.deliver(rival, 3, "Accept");
         }
-        while cluster.has(3, rival, "Reject") {
+        while cluster.has_message(3, rival, "Reject") {
             cluster.deliver(3, rival, "Reject");
         }
-        while cluster.has(3, rival, "Accepted") {
+        while cluster.has_message(3, rival, "Accepted") {
             cluster.deliver(3, rival, "Accepted");
         }
         cluster
             .network
             .retain(|(from, to, _)| *to == 3 || *from == 3);
-        let decided = |node: u16| {
+        let has_decided = |node: u16| {
             cluster
-                .chosen(node, tokens[usize::from(node) - 1])
+                .chosen_value(node, tokens[usize::from(node) - 1])
                 .is_some()
         };
-        if decided(1) || decided(2) {
+        if has_decided(1) || has_decided(2) {
             return Some(round);
         }
     }
-    let lost = [1, 2]
+    let preemptions = [1, 2]
         .map(|node| consensus_core::Protocol::status(&cluster[node].protocol).preempted as usize);
     assert!(
-        lost[0] + lost[1] >= max_rounds - 2,
-        "every loss is counted: {lost:?}"
+        preemptions[0] + preemptions[1] >= max_rounds - 2,
+        "every loss is counted: {preemptions:?}"
     );
     None
 }
@@ -378,12 +384,12 @@ fn duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
 /// the other decides.
 #[test]
 fn px_10_duelling_proposers_need_a_back_off() {
-    assert_eq!(duel(Backoff::None, 1000), None);
-    let patient = Backoff::Exponential {
+    assert_eq!(run_duel(Backoff::None, 1000), None);
+    let exponential_backoff = Backoff::Exponential {
         base: Duration::from_millis(1),
         cap: Duration::from_millis(64),
     };
-    assert!(duel(patient, 10).is_some());
+    assert!(run_duel(exponential_backoff, 10).is_some());
 }
 
 /// PX-11: any later proposer completes a value that a quorum has accepted. Its own value is not
@@ -399,10 +405,10 @@ fn px_11_a_later_proposer_completes_the_chosen_value() {
     cluster.network.clear();
     let token = cluster.propose(3, "y");
     cluster.settle_without(&[1]);
-    if cluster.fire(3, Timer::Retry) {
+    if cluster.fire_timer(3, Timer::Retry) {
         cluster.settle_without(&[1]);
     }
-    assert_eq!(cluster.chosen(3, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(3, token), Some(&b"x"[..]));
 }
 
 /// PX-14: quorums that could decide without each other are rejected when they are configured
@@ -421,14 +427,14 @@ fn px_14_quorums_that_need_not_meet_are_rejected() {
     assert!(matches!(config(2, 2), Err(ConfigError::Quorums(_))));
     assert!(matches!(config(5, 1), Err(ConfigError::Quorums(_))));
     assert!(config(3, 2).is_ok());
-    let unknown = Config::new(NodeId(9), members, Options::default());
-    assert_eq!(unknown, Err(ConfigError::NotAMember(NodeId(9))));
+    let non_member_config = Config::new(NodeId(9), members, Options::default());
+    assert_eq!(non_member_config, Err(ConfigError::NotAMember(NodeId(9))));
 }
 
 /// Phase 2 quorums may be smaller than a majority if phase 1 quorums are larger [Howard16].
 #[test]
 fn flexible_quorums_decide_with_two_of_four() {
-    let mut cluster = with(
+    let mut cluster = cluster_with(
         4,
         Options {
             phase1: Some(3),
@@ -438,13 +444,13 @@ fn flexible_quorums_decide_with_two_of_four() {
     );
     let token = cluster.propose(1, "x");
     for peer in [2, 3] {
-        assert!(!cluster.has(1, 2, "Accept"));
+        assert!(!cluster.has_message(1, 2, "Accept"));
         cluster.deliver(1, peer, "Prepare");
         cluster.deliver(peer, 1, "Promise");
     }
     cluster.deliver(1, 4, "Accept");
     cluster.deliver(4, 1, "Accepted");
-    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
 }
 
 /// PX-15: ballots that no correct node can have are rejected and counted; nothing wraps.
@@ -452,24 +458,24 @@ fn flexible_quorums_decide_with_two_of_four() {
 fn px_15_extreme_and_foreign_ballots_are_rejected() {
     let mut cluster = cluster(3);
     for round in [0, Ballot::ROUND_LIMIT, u64::MAX] {
-        cluster.invent(1, 2, prepare(round, 1));
-        cluster.invent(1, 2, accept(round, 1, "x"));
+        cluster.inject_message(1, 2, prepare(round, 1));
+        cluster.inject_message(1, 2, accept(round, 1, "x"));
     }
-    cluster.invent(1, 2, prepare(5, 3));
-    cluster.invent(1, 2, accept(5, 3, "x"));
-    cluster.invent(9, 2, prepare(5, 9));
-    let extreme = Message::Prepare {
+    cluster.inject_message(1, 2, prepare(5, 3));
+    cluster.inject_message(1, 2, accept(5, 3, "x"));
+    cluster.inject_message(9, 2, prepare(5, 9));
+    let max_version_prepare = Message::Prepare {
         instance: instance(u64::MAX),
         ballot: ballot(1, 1),
     };
-    cluster.invent(1, 2, extreme);
+    cluster.inject_message(1, 2, max_version_prepare);
     assert!(cluster.network.is_empty(), "{:?}", cluster.network);
-    let rejected = consensus_core::Protocol::status(&cluster[2].protocol).refused;
+    let rejection_counts = consensus_core::Protocol::status(&cluster[2].protocol).refused;
     assert_eq!(
         (
-            rejected.unsound_numbers,
-            rejected.foreign_ballots,
-            rejected.strangers
+            rejection_counts.unsound_numbers,
+            rejection_counts.foreign_ballots,
+            rejection_counts.strangers
         ),
         (7, 2, 1)
     );
@@ -480,9 +486,9 @@ fn px_15_extreme_and_foreign_ballots_are_rejected() {
         ballot: ballot(1, 2),
         promised: ballot(u64::MAX, 3),
     };
-    cluster.invent(3, 2, reject);
+    cluster.inject_message(3, 2, reject);
     cluster.settle();
-    assert_eq!(cluster.chosen(2, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(2, token), Some(&b"x"[..]));
 }
 
 /// PX-15: when a hostile peer has exhausted the rounds, the proposal is rejected with that reason,
@@ -490,12 +496,15 @@ fn px_15_extreme_and_foreign_ballots_are_rejected() {
 #[test]
 fn px_15_exhausted_ballots_cause_a_rejection() {
     let mut cluster = cluster(3);
-    cluster.invent(1, 2, prepare(Ballot::ROUND_LIMIT - 1, 1));
+    cluster.inject_message(1, 2, prepare(Ballot::ROUND_LIMIT - 1, 1));
     let token = cluster.propose(2, "x");
-    assert!(cluster.fire(2, Timer::Retry), "it was the turn of node 1");
+    assert!(
+        cluster.fire_timer(2, Timer::Retry),
+        "it was the turn of node 1"
+    );
     let reason = Reason::Exhausted;
     assert_eq!(
-        cluster.told(2, token),
+        cluster.event_for(2, token),
         Some(&Event::Rejected { token, reason })
     );
 }
@@ -504,10 +513,10 @@ fn px_15_exhausted_ballots_cause_a_rejection() {
 #[test]
 fn px_17_ballots_of_one_round_are_ordered_by_node() {
     let mut cluster = cluster(3);
-    cluster.invent(2, 3, prepare(5, 2));
-    assert!(cluster.has(3, 2, "Promise"));
-    cluster.invent(1, 3, prepare(5, 1));
-    let reject = cluster.lose(3, 1, "Reject");
+    cluster.inject_message(2, 3, prepare(5, 2));
+    assert!(cluster.has_message(3, 2, "Promise"));
+    cluster.inject_message(1, 3, prepare(5, 1));
+    let reject = cluster.take_message(3, 1, "Reject");
     assert_eq!(
         reject,
         Message::Reject {

@@ -15,14 +15,14 @@ fn a_rejected_proposer_outranks_immediately() {
     let mut cluster = cluster(3);
     for node in [2, 3] {
         let from = if node == 2 { 3 } else { 2 };
-        cluster.invent(from, node, prepare(40, from));
+        cluster.inject_message(from, node, prepare(40, from));
     }
     cluster.network.clear();
     let token = cluster.propose(1, "x");
     cluster.settle();
-    assert!(cluster.fire(1, Timer::Retry));
+    assert!(cluster.fire_timer(1, Timer::Retry));
     cluster.settle();
-    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
     assert_eq!(
         consensus_core::Protocol::status(&cluster[1].protocol).rounds,
         2
@@ -36,51 +36,51 @@ fn a_lossy_network_only_delays() {
     let mut cluster = cluster(3);
     let token = cluster.propose(1, "x");
     cluster.network.clear();
-    assert!(cluster.fire(1, Timer::Resend));
+    assert!(cluster.fire_timer(1, Timer::Resend));
     cluster.deliver(1, 2, "Prepare");
-    cluster.lose(2, 1, "Promise");
-    assert!(cluster.fire(1, Timer::Resend));
-    let repeated = cluster.deliver(1, 2, "Prepare");
-    cluster.receive(1, 2, repeated);
+    cluster.take_message(2, 1, "Promise");
+    assert!(cluster.fire_timer(1, Timer::Resend));
+    let duplicate = cluster.deliver(1, 2, "Prepare");
+    cluster.receive(1, 2, duplicate);
     cluster.deliver(2, 1, "Promise");
-    cluster.lose(1, 2, "Accept");
-    assert!(cluster.fire(1, Timer::Resend));
-    let repeated = cluster.deliver(1, 2, "Accept");
-    cluster.receive(1, 2, repeated);
-    cluster.lose(2, 1, "Accepted");
-    assert!(cluster.fire(1, Timer::Resend));
+    cluster.take_message(1, 2, "Accept");
+    assert!(cluster.fire_timer(1, Timer::Resend));
+    let duplicate = cluster.deliver(1, 2, "Accept");
+    cluster.receive(1, 2, duplicate);
+    cluster.take_message(2, 1, "Accepted");
+    assert!(cluster.fire_timer(1, Timer::Resend));
     cluster.settle();
-    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
     assert!(cluster[1].timers.is_empty(), "nothing is left to wait for");
 }
 
 /// How often node 1 retransmits within ten seconds without a response.
-fn repeats(cluster: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
-    let (mut waited, mut repeats) = (Duration::ZERO, 0);
+fn count_retransmissions(cluster: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
+    let (mut elapsed, mut retransmissions) = (Duration::ZERO, 0);
     loop {
-        let after = cluster[1].timers.values().next();
-        waited += *after.expect("it waits for responses").start();
-        if waited > Duration::from_secs(10) {
-            return repeats;
+        let timeout = cluster[1].timers.values().next();
+        elapsed += *timeout.expect("it waits for responses").start();
+        if elapsed > Duration::from_secs(10) {
+            return retransmissions;
         }
-        assert!(cluster.fire(1, timer));
-        repeats += 1;
+        assert!(cluster.fire_timer(1, timer));
+        retransmissions += 1;
     }
 }
 
 /// 1 MiB takes a second on a link of 8 Mbit/s, and copies of it would keep the link busy.
 #[test]
-fn a_long_value_is_seldom_asked_for_or_sent_again() {
+fn a_large_value_is_rarely_retransmitted() {
     let mut cluster = cluster(3);
     let value = "x".repeat(1 << 20);
     let token = cluster.propose(1, &value);
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(2, 1, "Promise");
-    assert_eq!(repeats(&mut cluster, Timer::Resend), 3);
+    assert_eq!(count_retransmissions(&mut cluster, Timer::Resend), 3);
     cluster.settle();
-    assert!(cluster.chosen(1, token) == Some(value.as_bytes()));
+    assert!(cluster.chosen_value(1, token) == Some(value.as_bytes()));
     cluster.read(1);
-    assert_eq!(repeats(&mut cluster, Timer::Ask), 3);
+    assert_eq!(count_retransmissions(&mut cluster, Timer::Ask), 3);
 }
 
 /// The messages in flight are lost with the connection, and a long value would be retransmitted
@@ -92,21 +92,28 @@ fn a_long_proposal_that_needs_a_lost_node_restarts() {
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(2, 1, "Promise");
     cluster.input(1, Input::Unreachable(NodeId(3)));
-    assert!(!cluster.has(1, 2, "Prepare"), "node 2 may accept it yet");
+    assert!(
+        !cluster.has_message(1, 2, "Prepare"),
+        "node 2 may accept it yet"
+    );
     cluster.input(1, Input::Unreachable(NodeId(2)));
     cluster.network.clear();
-    assert_eq!(repeats(&mut cluster, Timer::Resend), 100);
+    assert_eq!(count_retransmissions(&mut cluster, Timer::Resend), 100);
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(2, 1, "Promise");
-    assert_eq!(repeats(&mut cluster, Timer::Resend), 3, "the value is long");
+    assert_eq!(
+        count_retransmissions(&mut cluster, Timer::Resend),
+        3,
+        "the value is long"
+    );
     cluster.settle();
-    assert!(cluster.chosen(1, token).is_some());
+    assert!(cluster.chosen_value(1, token).is_some());
 }
 
 /// Attempts are unbounded unless a limit is configured.
 #[test]
 fn a_bounded_proposer_gives_up_as_undecided() {
-    let mut cluster = with(
+    let mut cluster = cluster_with(
         3,
         Options {
             attempts: Some(3),
@@ -115,11 +122,14 @@ fn a_bounded_proposer_gives_up_as_undecided() {
     );
     let token = cluster.propose(1, "x");
     for _ in 0..2 {
-        assert!(cluster.fire(1, Timer::Resend));
-        assert_eq!(cluster.told(1, token), None);
+        assert!(cluster.fire_timer(1, Timer::Resend));
+        assert_eq!(cluster.event_for(1, token), None);
     }
-    assert!(cluster.fire(1, Timer::Resend));
-    assert_eq!(cluster.told(1, token), Some(&Event::Undecided { token }));
+    assert!(cluster.fire_timer(1, Timer::Resend));
+    assert_eq!(
+        cluster.event_for(1, token),
+        Some(&Event::Undecided { token })
+    );
     assert!(cluster[1].timers.is_empty());
 }
 
@@ -145,16 +155,16 @@ fn every_prefix_of_a_log_is_a_legal_state() {
     ];
     let members = Members::new((1..=3).map(NodeId)).expect("distinct");
     let config = Config::new(NodeId(1), members, Options::default()).expect("valid");
-    for cut in 0..=log.len() {
-        let records = (1..).map(Lsn).zip(log[..cut].iter().cloned());
+    for prefix_len in 0..=log.len() {
+        let records = (1..).map(Lsn).zip(log[..prefix_len].iter().cloned());
         let recovered =
             <paxos::Paxos as consensus_core::Protocol>::recover(config.clone(), Boot(2), records);
-        assert!(recovered.is_ok(), "cut at {cut}");
+        assert!(recovered.is_ok(), "cut at {prefix_len}");
     }
     let contradiction = [record(1, Some("x")), record(1, Some("y"))];
     let records = (1..).map(Lsn).zip(contradiction);
-    let rejected = <paxos::Paxos as consensus_core::Protocol>::recover(config, Boot(2), records);
-    assert_eq!(rejected.map(drop).map_err(|error| error.lsn), Err(Lsn(2)));
+    let result = <paxos::Paxos as consensus_core::Protocol>::recover(config, Boot(2), records);
+    assert_eq!(result.map(drop).map_err(|error| error.lsn), Err(Lsn(2)));
 }
 
 /// Proposals for one instance at one node share one proposal; each gets a response.
@@ -165,7 +175,7 @@ fn proposals_of_one_node_share_a_ballot() {
     cluster.settle();
     assert_eq!(cluster.sent.len(), 5 * 2);
     for token in tokens {
-        assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+        assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
     }
 }
 
@@ -176,7 +186,7 @@ fn a_cancelled_proposal_gets_no_response() {
     let token = cluster.propose(1, "x");
     cluster.input(1, Input::Request(Request::Cancel { token }));
     cluster.settle();
-    assert_eq!(cluster.told(1, token), None);
+    assert_eq!(cluster.event_for(1, token), None);
     assert!(cluster[1].timers.is_empty());
     assert_eq!(
         consensus_core::Protocol::status(&cluster[1].protocol).proposals,
@@ -187,7 +197,7 @@ fn a_cancelled_proposal_gets_no_response() {
 /// The number of concurrent proposals is bounded, and version zero is invalid.
 #[test]
 fn too_many_proposals_and_version_zero_are_rejected() {
-    let mut cluster = with(
+    let mut cluster = cluster_with(
         3,
         Options {
             running_max: 1,
@@ -197,24 +207,27 @@ fn too_many_proposals_and_version_zero_are_rejected() {
     cluster.propose(1, "x");
     let reject = |reason| move |token| Event::Rejected { token, reason };
     let token = cluster.read(1);
-    assert_eq!(cluster.told(1, token), Some(&reject(Reason::Busy)(token)));
+    assert_eq!(
+        cluster.event_for(1, token),
+        Some(&reject(Reason::Busy)(token))
+    );
     let token = cluster.propose_version(1, 0, "x");
     let expected = reject(Reason::NoSuchVersion)(token);
-    assert_eq!(cluster.told(1, token), Some(&expected));
+    assert_eq!(cluster.event_for(1, token), Some(&expected));
 }
 
 /// Learners other than the proposer report the choice once each.
 #[test]
-fn learners_are_told_once() {
+fn learners_report_a_chosen_value_once() {
     let mut cluster = cluster(3);
     cluster.propose(1, "x");
     cluster.settle();
-    let repeat = Message::Chosen {
+    let duplicate = Message::Chosen {
         instance: instance(1),
         ballot: ballot(1, 1),
         value: Some(bytes("x")),
     };
-    cluster.receive(1, 2, repeat);
+    cluster.receive(1, 2, duplicate);
     let expected = Event::Chosen {
         token: None,
         instance: Instance {

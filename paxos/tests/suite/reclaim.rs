@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 struct Log {
     records: VecDeque<(Lsn, usize)>,
     bytes: usize,
-    released: Lsn,
+    released_lsn: Lsn,
 }
 
 impl Log {
@@ -25,15 +25,18 @@ impl Log {
     }
 
     fn delete_released(&mut self) {
-        while let Some((_, bytes)) = self.records.pop_front_if(|(lsn, _)| *lsn < self.released) {
+        while let Some((_, bytes)) = self
+            .records
+            .pop_front_if(|(lsn, _)| *lsn < self.released_lsn)
+        {
             self.bytes -= bytes;
         }
     }
 }
 
-struct Out(Lsn);
+struct ReleaseRecorder(Lsn);
 
-impl Outlet<Message, Event> for Out {
+impl Outlet<Message, Event> for ReleaseRecorder {
     fn message(&mut self, _: NodeId, _: Message) {}
     fn event(&mut self, _: Event) {}
     fn release(&mut self, before: Lsn) {
@@ -49,12 +52,12 @@ struct Node {
 
 impl Node {
     fn input(&mut self, input: Input<Paxos>) {
-        let mut out = Out(self.log.released);
+        let mut outlet = ReleaseRecorder(self.log.released_lsn);
         let (paxos, log) = (&mut self.paxos, &mut self.log);
         let write = |lsn, record| log.write(lsn, &record);
         self.stepper
-            .settle(paxos, Time::ZERO, [input], &mut out, write);
-        self.log.released = out.0;
+            .settle(paxos, Time::ZERO, [input], &mut outlet, write);
+        self.log.released_lsn = outlet.0;
         self.log.delete_released();
     }
 
@@ -88,28 +91,31 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
         stepper: Stepper::new(Lsn::ZERO),
         log: Log::default(),
     };
-    let (cold, hot) = (Bytes::from(vec![1; 150]), Bytes::from(vec![2; 1_000]));
-    (1..=KEYS).for_each(|key| node.accept(key, 1, &cold));
-    let alive = node.log.bytes;
-    let (mut reclaim_request, mut passes, mut longest) = (None, 0, 0);
+    let (cold_value, hot_value) = (Bytes::from(vec![1; 150]), Bytes::from(vec![2; 1_000]));
+    (1..=KEYS).for_each(|key| node.accept(key, 1, &cold_value));
+    let live_bytes = node.log.bytes;
+    let (mut reclaim_request, mut passes, mut peak_log_bytes) = (None, 0, 0);
     for version in 1..=60_000 {
         // Before and after all others.
-        node.accept(version % 2 * (KEYS + 1), version, &hot);
-        longest = longest.max(node.log.bytes);
+        node.accept(version % 2 * (KEYS + 1), version, &hot_value);
+        peak_log_bytes = peak_log_bytes.max(node.log.bytes);
         if version % 1_000 > 0 {
             continue;
         }
-        if reclaim_request.is_none() && node.log.bytes > 2 * alive {
+        if reclaim_request.is_none() && node.log.bytes > 2 * live_bytes {
             reclaim_request = Some(node.stepper.durable().next());
         }
         if let Some(before) = reclaim_request {
             node.input(Input::Reclaim(before));
-            longest = longest.max(node.log.bytes);
-            if node.log.released >= before {
+            peak_log_bytes = peak_log_bytes.max(node.log.bytes);
+            if node.log.released_lsn >= before {
                 (reclaim_request, passes) = (None, passes + 1);
             }
         }
     }
     assert!(passes > 2, "{passes} passes");
-    assert!(longest < 4 * alive, "{longest} bytes, {alive} are alive");
+    assert!(
+        peak_log_bytes < 4 * live_bytes,
+        "{peak_log_bytes} bytes, {live_bytes} are alive"
+    );
 }

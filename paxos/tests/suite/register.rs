@@ -10,16 +10,16 @@ use paxos::{Message, Timer};
 
 /// A quiet read takes one round trip and writes nothing.
 #[test]
-fn a_quiet_read_takes_one_round_trip() {
+fn an_uncontended_read_takes_one_round_trip() {
     let mut cluster = cluster(3);
     cluster.propose(1, "x");
     cluster.settle();
-    let (sent, written) = (cluster.sent.len(), cluster[2].writes);
+    let (sent_before, writes_before) = (cluster.sent.len(), cluster[2].writes);
     let token = cluster.read(3);
     cluster.settle();
-    assert_eq!(cluster.newest(3, token), Some((1, &b"x"[..])));
-    assert_eq!(cluster.sent.len() - sent, 4);
-    assert_eq!(cluster[2].writes, written);
+    assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
+    assert_eq!(cluster.sent.len() - sent_before, 4);
+    assert_eq!(cluster[2].writes, writes_before);
 }
 
 /// A quorum that reports one ballot is proof enough after all nodes have forgotten the learned
@@ -32,7 +32,7 @@ fn a_read_after_a_power_loss_needs_no_repair() {
     (1..=3).for_each(|node| cluster.crash(node));
     let token = cluster.read(2);
     cluster.settle();
-    assert_eq!(cluster.newest(2, token), Some((1, &b"x"[..])));
+    assert_eq!(cluster.read_result(2, token), Some((1, &b"x"[..])));
 }
 
 /// Before the first choice a read returns version zero, even after a promise.
@@ -44,7 +44,7 @@ fn a_read_before_the_first_choice_finds_nothing() {
     cluster.network.clear();
     let token = cluster.read(3);
     cluster.settle();
-    assert_eq!(cluster.newest(3, token), Some((0, &b""[..])));
+    assert_eq!(cluster.read_result(3, token), Some((0, &b""[..])));
 }
 
 /// A value that some nodes accepted is never returned before it is known to be chosen; the reader
@@ -61,13 +61,13 @@ fn a_read_completes_an_open_instance() {
     cluster.deliver(2, 1, "Query");
     cluster.deliver(1, 2, "Report");
     cluster.settle();
-    assert_eq!(cluster.told(2, token), None);
-    assert!(cluster.fire(2, Timer::Ask));
+    assert_eq!(cluster.event_for(2, token), None);
+    assert!(cluster.fire_timer(2, Timer::Ask));
     cluster.settle();
-    if cluster.fire(2, Timer::Retry) {
+    if cluster.fire_timer(2, Timer::Retry) {
         cluster.settle();
     }
-    assert_eq!(cluster.newest(2, token), Some((1, &b"x"[..])));
+    assert_eq!(cluster.read_result(2, token), Some((1, &b"x"[..])));
 }
 
 /// If the proposer finishes in time, the reader does not get in its way.
@@ -82,10 +82,10 @@ fn a_read_waits_for_a_living_proposer() {
         cluster.deliver(3, from, "Query");
         cluster.deliver(from, 3, "Report");
     }
-    assert_eq!(cluster.told(3, token), None);
+    assert_eq!(cluster.event_for(3, token), None);
     cluster.settle();
-    assert_eq!(cluster.chosen(1, proposal), Some(&b"x"[..]));
-    assert_eq!(cluster.newest(3, token), Some((1, &b"x"[..])));
+    assert_eq!(cluster.chosen_value(1, proposal), Some(&b"x"[..]));
+    assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
     assert!(cluster[3].timers.is_empty());
 }
 
@@ -107,12 +107,12 @@ fn a_promise_for_the_next_version_hides_nothing() {
     cluster.deliver(3, 2, "Query");
     cluster.deliver(2, 3, "Report");
     assert_eq!(
-        cluster.told(3, token),
+        cluster.event_for(3, token),
         None,
         "one old report may be older than the choice"
     );
     cluster.settle_without(&[1]);
-    assert_eq!(cluster.newest(3, token), Some((1, &b"x"[..])));
+    assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
 }
 
 /// Reports given at different moments must not be mixed: 3 reported before anything was chosen.
@@ -120,7 +120,7 @@ fn a_promise_for_the_next_version_hides_nothing() {
 fn a_read_does_not_mix_reports_from_before_a_choice() {
     let mut cluster = cluster(3);
     let token = cluster.read(3);
-    cluster.lose(3, 1, "Query");
+    cluster.take_message(3, 1, "Query");
     // Node 3's own acceptor has reported no accepted value. Now x is chosen by 1 and 3, and 2 takes
     // part in version 2.
     cluster.propose(1, "x");
@@ -137,11 +137,11 @@ fn a_read_does_not_mix_reports_from_before_a_choice() {
     cluster.deliver(2, 3, "Report");
     // Nothing accepted in either report: "nothing chosen" is correct, because the read began
     // earlier.
-    assert_eq!(cluster.newest(3, token), Some((0, &b""[..])));
+    assert_eq!(cluster.read_result(3, token), Some((0, &b""[..])));
     // A read that begins now finds it.
     let token = cluster.read(3);
     cluster.settle();
-    let (version, value) = cluster.newest(3, token).expect("all are alive");
+    let (version, value) = cluster.read_result(3, token).expect("all are alive");
     assert!((version, value) == (1, b"x") || (version, value) == (2, b"y"));
 }
 
@@ -157,7 +157,7 @@ fn an_older_version_is_superseded() {
     let token = cluster.propose(3, "z");
     cluster.settle();
     assert_eq!(
-        cluster.told(3, token),
+        cluster.event_for(3, token),
         Some(&Event::Superseded {
             token,
             instance: instance(1),
@@ -167,7 +167,7 @@ fn an_older_version_is_superseded() {
     );
     let token = cluster.propose(1, "z");
     assert!(matches!(
-        cluster.told(1, token),
+        cluster.event_for(1, token),
         Some(Event::Superseded { .. })
     ));
 }
@@ -179,12 +179,12 @@ fn a_late_proposer_is_told_the_chosen_value() {
     cluster.propose(1, "x");
     cluster.settle_without(&[3]);
     cluster.network.clear();
-    let sent = cluster.sent.len();
+    let sent_before = cluster.sent.len();
     let token = cluster.propose(3, "z");
     cluster.deliver(3, 2, "Prepare");
     cluster.settle();
-    assert_eq!(cluster.chosen(3, token), Some(&b"x"[..]));
-    assert!(cluster.sent.len() - sent <= 4, "no second ballot");
+    assert_eq!(cluster.chosen_value(3, token), Some(&b"x"[..]));
+    assert!(cluster.sent.len() - sent_before <= 4, "no second ballot");
 }
 
 /// The state in old records is rewritten, a bounded number per call, and the old records are
@@ -195,7 +195,7 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
         reclaim_step: 2,
         ..paxos::Options::default()
     };
-    let mut cluster = with(3, options);
+    let mut cluster = cluster_with(3, options);
     for version in 1..=20 {
         cluster.propose_version(1, version, &format!("value {version}"));
         cluster.settle();
@@ -214,25 +214,28 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
     }
     cluster.propose_version(1, 21, "open"); // Promised by 1 alone.
     cluster.network.clear();
-    let before = *cluster[1].disk.keys().last().expect("records");
+    let reclaim_lsn = *cluster[1].disk.keys().last().expect("records");
     let mut calls = 0;
-    while cluster[1].released < before {
-        cluster.input(1, Input::Reclaim(before));
+    while cluster[1].released < reclaim_lsn {
+        cluster.input(1, Input::Reclaim(reclaim_lsn));
         calls += 1;
         assert!(calls < 20, "a pass ends");
     }
     assert!(calls >= 3, "six keys, two a call");
     assert!(cluster[1].disk.len() <= 13, "{:#?}", cluster[1].disk);
-    assert!(cluster[1].disk.keys().all(|lsn| *lsn >= before));
-    let full = cluster[1].protocol.clone();
+    assert!(cluster[1].disk.keys().all(|lsn| *lsn >= reclaim_lsn));
+    let state_before_crash = cluster[1].protocol.clone();
     cluster.crash(1);
     cluster.crash(2);
     cluster.crash(3);
     let token = cluster.read(1);
     cluster.settle_without(&[3]);
-    assert_eq!(cluster.newest(1, token), Some((20, &b"value 20"[..])));
-    let count = |paxos: &paxos::Paxos| consensus_core::Protocol::status(paxos).keys;
-    assert_eq!(count(&cluster[1].protocol), count(&full));
+    assert_eq!(cluster.read_result(1, token), Some((20, &b"value 20"[..])));
+    let key_count = |paxos: &paxos::Paxos| consensus_core::Protocol::status(paxos).keys;
+    assert_eq!(
+        key_count(&cluster[1].protocol),
+        key_count(&state_before_crash)
+    );
 }
 
 /// The log grows during a pass, and each time asks to reclaim more. Registers visited earlier have
@@ -243,8 +246,8 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
         reclaim_step: 1,
         ..paxos::Options::default()
     };
-    let mut cluster = with(1, options);
-    let mut written = Vec::new();
+    let mut cluster = cluster_with(1, options);
+    let mut record_lsns = Vec::new();
     for key in ["b", "c", "a"] {
         let request = Request::Propose {
             token: consensus_core::Token(1000),
@@ -256,13 +259,13 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
         };
         cluster.input(1, Input::Request(request));
         cluster.settle();
-        written.push(*cluster[1].disk.keys().last().expect("records"));
+        record_lsns.push(*cluster[1].disk.keys().last().expect("records"));
     }
     let next = |lsn: consensus_core::Lsn| consensus_core::Lsn(lsn.0 + 1);
     // "a" is new enough and "b" is not; "a" has become old when "c" is looked at.
-    cluster.input(1, Input::Reclaim(next(written[0])));
+    cluster.input(1, Input::Reclaim(next(record_lsns[0])));
     for _ in 0..10 {
-        cluster.input(1, Input::Reclaim(next(written[2])));
+        cluster.input(1, Input::Reclaim(next(record_lsns[2])));
         cluster.settle();
         let is_on_disk = |key: &str| {
             cluster[1].disk.values().any(
@@ -276,7 +279,7 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
         );
     }
     assert!(
-        cluster[1].released > written[2],
+        cluster[1].released > record_lsns[2],
         "and in the end it is done"
     );
 }
@@ -284,7 +287,7 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
 /// A register is rewritten as its acceptance followed by the higher promise. A crash between the
 /// two keeps only the acceptance, so the promise still depends on the old record.
 #[test]
-fn half_a_register_that_was_rewritten_does_not_stand_for_the_whole() {
+fn a_partially_rewritten_register_retains_its_promise_record() {
     let mut cluster = cluster(3);
     cluster.propose(2, "v");
     cluster.settle();
@@ -315,13 +318,13 @@ fn half_a_register_that_was_rewritten_does_not_stand_for_the_whole() {
 #[test]
 fn a_read_continues_when_the_version_it_completed_is_outdated() {
     let mut cluster = cluster(3);
-    let pass = |cluster: &mut Cluster, messages: &[(u16, u16, &'static str)]| {
+    let deliver_all = |cluster: &mut Cluster, messages: &[(u16, u16, &'static str)]| {
         for (from, to, kind) in messages {
             cluster.deliver(*from, *to, kind);
         }
     };
     cluster.propose(1, "x");
-    pass(
+    deliver_all(
         &mut cluster,
         &[
             (1, 2, "Prepare"),
@@ -333,14 +336,14 @@ fn a_read_continues_when_the_version_it_completed_is_outdated() {
     // No other node learns that it was chosen.
     cluster.network.clear();
     let token = cluster.read(3);
-    pass(&mut cluster, &[(3, 2, "Query"), (2, 3, "Report")]);
-    assert!(cluster.fire(3, Timer::Ask));
-    pass(
+    deliver_all(&mut cluster, &[(3, 2, "Query"), (2, 3, "Report")]);
+    assert!(cluster.fire_timer(3, Timer::Ask));
+    deliver_all(
         &mut cluster,
         &[(3, 2, "Prepare"), (2, 3, "Promise"), (3, 2, "Accept")],
     );
     cluster.propose_version(1, 2, "y");
-    pass(
+    deliver_all(
         &mut cluster,
         &[
             (1, 2, "Prepare"),
@@ -353,11 +356,11 @@ fn a_read_continues_when_the_version_it_completed_is_outdated() {
     cluster.crash(1);
     cluster.network.clear();
     assert!(
-        cluster.fire(3, Timer::Ask),
+        cluster.fire_timer(3, Timer::Ask),
         "nothing would ever end this read"
     );
     cluster.settle();
-    assert_eq!(cluster.newest(3, token), Some((2, &b"y"[..])));
+    assert_eq!(cluster.read_result(3, token), Some((2, &b"y"[..])));
 }
 
 /// Forgetting never drops state that other nodes may need.
@@ -374,10 +377,10 @@ fn a_forgotten_instance_is_still_superseded() {
     }
     let token = cluster.read(1);
     cluster.settle();
-    assert_eq!(cluster.newest(1, token), Some((2, &b"y"[..])));
+    assert_eq!(cluster.read_result(1, token), Some((2, &b"y"[..])));
     let token = cluster.propose(1, "z");
     assert!(matches!(
-        cluster.told(1, token),
+        cluster.event_for(1, token),
         Some(Event::Superseded { .. })
     ));
 }
@@ -430,7 +433,7 @@ fn messages_and_records_survive_the_wire() {
             chosen,
         });
     }
-    messages.iter().for_each(round_trip);
+    messages.iter().for_each(assert_round_trips);
     let records = [
         paxos::Record::Promised {
             instance: instance(),
@@ -442,16 +445,16 @@ fn messages_and_records_survive_the_wire() {
             value: bytes("value"),
         },
     ];
-    records.iter().for_each(round_trip);
+    records.iter().for_each(assert_round_trips);
 }
 
-fn round_trip<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
+fn assert_round_trips<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
     let mut encoded = Vec::new();
     value.encode(&mut encoded);
     assert_eq!(T::decode(encoded.clone().into()).as_ref(), Ok(value));
-    for cut in 0..encoded.len() {
-        let prefix = Bytes::copy_from_slice(&encoded[..cut]);
-        assert!(T::decode(prefix).is_err(), "{value:?} cut at {cut}");
+    for prefix_len in 0..encoded.len() {
+        let prefix = Bytes::copy_from_slice(&encoded[..prefix_len]);
+        assert!(T::decode(prefix).is_err(), "{value:?} cut at {prefix_len}");
     }
     encoded.push(0);
     assert!(T::decode(encoded.into()).is_err(), "{value:?} and more");

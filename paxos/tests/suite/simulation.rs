@@ -30,7 +30,7 @@ mod planted {
     use paxos::PlantedBug;
 
     /// How many seeds each planted bug may survive, under which faults.
-    fn bound(fault: PlantedBug) -> (u64, Settings) {
+    fn seed_budget(fault: PlantedBug) -> (u64, Settings) {
         let seeds = match fault {
             PlantedBug::PromiseBeforeDisk | PlantedBug::WrongEarly | PlantedBug::ReadUnchosen => 20,
             PlantedBug::AcceptedBeforeDisk => 50,
@@ -56,7 +56,7 @@ mod planted {
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let (seeds, settings) = bound(fault);
+            let (seeds, settings) = seed_budget(fault);
             let plant = |options: &mut paxos::Options| {
                 options.fault = Some(fault);
                 if fault == PlantedBug::BallotReused {
@@ -75,27 +75,27 @@ mod planted {
         let plant =
             |options: &mut paxos::Options| options.fault = Some(PlantedBug::WrongPromiseValue);
         let rerun = |seed, settings: &Settings| run_with::<Paxos>(seed, settings, &plant, None);
-        let failing = (0..200).map(|seed| rerun(seed, &Settings::default()));
-        let first = failing
+        let outcomes = (0..200).map(|seed| rerun(seed, &Settings::default()));
+        let first_failure = outcomes
             .into_iter()
             .find(|o| o.violation.is_some())
             .expect("a bug is planted");
         let minimal = minimise(&Settings::default(), &|settings| {
-            rerun(first.seed, settings)
+            rerun(first_failure.seed, settings)
         })
         .expect("the seed fails again");
-        let line = minimal.replay("paxos");
+        let replay_command = minimal.replay("paxos");
         println!(
-            "{line}\n{} runs, {} events instead of {}",
-            minimal.tried, minimal.outcome.events, first.events
+            "{replay_command}\n{} runs, {} events instead of {}",
+            minimal.tried, minimal.outcome.events, first_failure.events
         );
         let property = |outcome: &Outcome| outcome.violation.as_ref().map(|v| v.property);
-        assert_eq!(property(&minimal.outcome), property(&first));
-        assert!(minimal.outcome.events <= first.events);
-        assert!(minimal.settings.faults.len() < 12, "{line}");
+        assert_eq!(property(&minimal.outcome), property(&first_failure));
+        assert!(minimal.outcome.events <= first_failure.events);
+        assert!(minimal.settings.faults.len() < 12, "{replay_command}");
         assert!(
-            line.starts_with("cargo xtask sim --algorithm paxos --seed "),
-            "{line}"
+            replay_command.starts_with("cargo xtask sim --algorithm paxos --seed "),
+            "{replay_command}"
         );
         assert!(!minimal.outcome.trace.is_empty());
     }

@@ -11,7 +11,7 @@ use consensus_core::{
 };
 use paxos::{Backoff, GiveUp, Message, Options, Paxos, Record};
 
-fn sticky() -> Options {
+fn sticky_options() -> Options {
     Options {
         backoff: Backoff::STICKY,
         ..Options::default()
@@ -21,20 +21,21 @@ fn sticky() -> Options {
 /// Writes `version` through node 1. Returns whether it skipped phase 1.
 fn skips_phase_1(c: &mut Cluster, version: u64) -> bool {
     let token = c.propose_version(1, version, "x");
-    let has_skipped = c.has(1, 2, "Accept");
+    let has_skipped = c.has_message(1, 2, "Accept");
     c.settle();
-    assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(c.chosen_value(1, token), Some(&b"x"[..]));
     has_skipped
 }
 
 #[test]
 fn the_option_requires_turns() {
-    let mut named = Options::default();
-    named.set("sticky", "on").unwrap();
-    assert_eq!(named, sticky());
-    named.set("sticky", "off").unwrap();
-    assert_eq!(named, Options::default());
-    let error = options::apply::<Paxos>(&mut named, [("sticky", "on"), ("backoff", "none")]);
+    let mut parsed_options = Options::default();
+    parsed_options.set("sticky", "on").unwrap();
+    assert_eq!(parsed_options, sticky_options());
+    parsed_options.set("sticky", "off").unwrap();
+    assert_eq!(parsed_options, Options::default());
+    let error =
+        options::apply::<Paxos>(&mut parsed_options, [("sticky", "on"), ("backoff", "none")]);
     assert!(
         error
             .unwrap_err()
@@ -44,8 +45,8 @@ fn the_option_requires_turns() {
 }
 
 #[test]
-fn the_right_lapses_with_a_restart_and_with_the_prepare_of_another_node() {
-    let mut c = with(3, sticky());
+fn the_round_0_claim_ends_on_restart_or_a_competing_prepare() {
+    let mut c = cluster_with(3, sticky_options());
     assert_eq!(
         [1, 2, 3].map(|v| skips_phase_1(&mut c, v)),
         [false, true, true]
@@ -54,19 +55,19 @@ fn the_right_lapses_with_a_restart_and_with_the_prepare_of_another_node() {
     let token = c.read(2);
     c.settle();
     assert_eq!(
-        c.newest(2, token),
+        c.read_result(2, token),
         Some((3, &b"x"[..])),
         "round 0 is recovered"
     );
     assert_eq!([4, 5].map(|v| skips_phase_1(&mut c, v)), [false, true]);
-    c.invent(2, 1, prepare(1, 2));
+    c.inject_message(2, 1, prepare(1, 2));
     assert_eq!([6, 7].map(|v| skips_phase_1(&mut c, v)), [false, true]);
 }
 
 /// A node without the option responds to the negotiation exactly as release 0.1.2 does.
 #[test]
 fn round_0_is_used_only_while_every_member_is_sticky() {
-    let mut c = with(3, sticky());
+    let mut c = cluster_with(3, sticky_options());
     let restart_with = |c: &mut Cluster, options| {
         let members = Members::new([1, 2, 3].map(NodeId)).unwrap();
         c.network.clear();
@@ -78,7 +79,7 @@ fn round_0_is_used_only_while_every_member_is_sticky() {
     };
     restart_with(&mut c, Options::default());
     assert!((1..=5).all(|version| !skips_phase_1(&mut c, version)));
-    restart_with(&mut c, sticky());
+    restart_with(&mut c, sticky_options());
     assert!(skips_phase_1(&mut c, 6));
     restart_with(&mut c, Options::default());
     assert!(
@@ -97,11 +98,13 @@ fn seeds_keep_every_guarantee() {
 
 /// The application's duty: no node works on version 2 before some node was told of version 1.
 fn respects_succession(state: &State<Paxos>) -> bool {
-    let is_second = |message: &Message| matches!(message, Message::Prepare { instance, .. } | Message::Accept { instance, .. } if instance.version == Version(2));
+    let is_for_version_2 = |message: &Message| matches!(message, Message::Prepare { instance, .. } | Message::Accept { instance, .. } if instance.version == Version(2));
     state
         .told()
         .any(|(_, event)| matches!(event, Event::Chosen { .. }))
-        || !state.network().any(|envelope| is_second(&envelope.message))
+        || !state
+            .network()
+            .any(|envelope| is_for_version_2(&envelope.message))
 }
 
 fn uses_round_0(state: &State<Paxos>) -> bool {
@@ -138,7 +141,7 @@ fn model(nodes: u16, options: Options, crashes: u8, proposals: &[(u16, u64)]) ->
 }
 
 /// Either of two nodes can choose a value alone, once both have promised.
-fn flexible(options: Options) -> Options {
+fn with_flexible_quorums(options: Options) -> Options {
     Options {
         phase1: Some(2),
         phase2: Some(1),
@@ -148,40 +151,43 @@ fn flexible(options: Options) -> Options {
 
 const TWO_DUELS: [(u16, u64); 4] = [(1, 1), (2, 1), (1, 2), (2, 2)];
 
-fn owner_cancels() -> World<Paxos> {
+fn owner_cancels_model() -> World<Paxos> {
     let cancel = Request::Cancel { token: Token(2) };
-    model(2, sticky(), 0, &[(1, 1), (1, 2), (1, 2)]).ask(NodeId(1), cancel)
+    model(2, sticky_options(), 0, &[(1, 1), (1, 2), (1, 2)]).ask(NodeId(1), cancel)
 }
 
-fn owner_restarts() -> World<Paxos> {
-    model(2, sticky(), 1, &[(1, 1), (1, 2), (1, 2)])
+fn owner_restarts_model() -> World<Paxos> {
+    model(2, sticky_options(), 1, &[(1, 1), (1, 2), (1, 2)])
 }
 
 #[test]
 fn round_0_agrees_with_a_competitor_in_every_order() {
     for proposals in [[(1, 1), (1, 2), (2, 2)], [(1, 1), (2, 1), (2, 2)]] {
-        let found = model(3, sticky(), 0, &proposals).explore();
-        found.assert_complete("an owner and a competitor", 500, &[]);
+        let result = model(3, sticky_options(), 0, &proposals).explore();
+        result.assert_complete("an owner and a competitor", 500, &[]);
     }
-    let found = model(2, flexible(sticky()), 0, &TWO_DUELS).explore();
-    found.assert_complete("two versions with flexible quorums", 500, &[]);
+    let result = model(2, with_flexible_quorums(sticky_options()), 0, &TWO_DUELS).explore();
+    result.assert_complete("two versions with flexible quorums", 500, &[]);
 }
 
 #[test]
 fn round_0_has_one_value_although_its_owner_cancels_or_restarts() {
-    owner_cancels()
+    owner_cancels_model()
         .explore()
         .assert_complete("a cancellation", 100, &[]);
-    owner_restarts()
+    owner_restarts_model()
         .explore()
         .assert_complete("a restart", 500, &[]);
 }
 
 #[test]
 fn without_the_option_proposers_take_turns_and_never_use_round_0() {
-    for options in [Options::default(), flexible(Options::default())] {
-        let found = model(2, options, 0, &TWO_DUELS).explore();
-        found.assert_complete("two versions in turns", 500, &["round 0 is used"]);
+    for options in [
+        Options::default(),
+        with_flexible_quorums(Options::default()),
+    ] {
+        let result = model(2, options, 0, &TWO_DUELS).explore();
+        result.assert_complete("two versions in turns", 500, &["round 0 is used"]);
     }
 }
 
@@ -193,38 +199,38 @@ mod planted {
 
     #[test]
     fn the_model_checker_finds_a_second_proposal_in_round_0() {
-        let duels = model(2, sticky(), 0, &[(1, 1), (2, 1), (2, 2)]);
+        let duels = model(2, sticky_options(), 0, &[(1, 1), (2, 1), (2, 2)]);
         for world in [
             duels.prepare(|node| node.plant(StickyBug::AdopterOwnsRoundZero)),
-            owner_cancels().prepare(|node| node.plant(StickyBug::RoundZeroReused)),
-            owner_restarts().prepare(|node| node.plant(StickyBug::RoundZeroSurvivesRestart)),
+            owner_cancels_model().prepare(|node| node.plant(StickyBug::RoundZeroReused)),
+            owner_restarts_model().prepare(|node| node.plant(StickyBug::RoundZeroSurvivesRestart)),
         ] {
-            let found = world.explore();
-            eprintln!("{found}");
-            assert!(found.counterexample.is_some(), "{found}");
+            let result = world.explore();
+            eprintln!("{result}");
+            assert!(result.counterexample.is_some(), "{result}");
         }
     }
 
     #[test]
     fn seeds_find_a_node_that_does_not_own_round_0() {
-        let plants: [fn(&mut Paxos); 3] = [
+        let bug_injectors: [fn(&mut Paxos); 3] = [
             |node| node.plant(StickyBug::AdopterOwnsRoundZero),
             |node| node.plant(StickyBug::RoundZeroSurvivesRestart),
             |node| node.plant(StickyBug::RoundZeroOfAnyVersion),
         ];
         let adjust = |options: &mut Options| options.backoff = Backoff::STICKY;
-        for (index, plant) in plants.into_iter().enumerate() {
-            let found = (0..500).find_map(|seed| {
+        for (index, plant) in bug_injectors.into_iter().enumerate() {
+            let result = (0..500).find_map(|seed| {
                 let options = RunOptions::<Paxos>::default()
                     .with_adjustment(adjust)
                     .with_preparation(plant);
                 let outcome = simulate(seed, options).outcome;
                 Some((seed, outcome.violation?.property))
             });
-            println!("bug {index}: {found:?}");
+            println!("bug {index}: {result:?}");
             assert!(
-                matches!(found, Some((_, "accept_needs_promises"))),
-                "bug {index}: {found:?}"
+                matches!(result, Some((_, "accept_needs_promises"))),
+                "bug {index}: {result:?}"
             );
         }
     }

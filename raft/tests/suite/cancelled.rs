@@ -12,12 +12,12 @@ const TOKEN: Token = Token(7);
 /// The events of node 1 for the token.
 fn token_events(group: &mut Group) -> Vec<Event> {
     let events = std::mem::take(&mut group.node(1).events).into_iter();
-    let of_token = events.filter(|event| match event {
+    let matching_events = events.filter(|event| match event {
         Event::Appended { token, .. } | Event::ReadReady { token, .. } => *token == TOKEN,
         Event::Rejected { token, .. } => *token == Some(TOKEN),
         _ => false,
     });
-    of_token.collect()
+    matching_events.collect()
 }
 
 #[test]

@@ -1,65 +1,72 @@
 //! Messages and forced writes of each operation, counted exactly.
 
-use crate::story::{cost_of, play, timeout};
+use crate::story::{cost_of, election_timeout_steps, play};
 use std::collections::BTreeMap;
 
-fn counted(sent: &[&'static str]) -> BTreeMap<&'static str, usize> {
+fn count_by_kind(sent: &[&'static str]) -> BTreeMap<&'static str, usize> {
     let mut counts = BTreeMap::new();
     sent.iter()
         .for_each(|kind| *counts.entry(*kind).or_default() += 1);
     counts
 }
 
-const LINE: &str = "deliver all";
+const DELIVER_ALL: &str = "deliver all";
 
 /// An idle pipeline: per follower, an append, an acknowledgement and an immediate commit message.
 /// One forced write per node.
 #[test]
-fn a_lone_command_costs_three_messages_a_follower() {
+fn a_single_command_costs_three_messages_per_follower() {
     for n in [3, 5, 7] {
         let script = format!("nodes {n}\nelect a\ndeliver all\npropose a X\nrun 1ms");
         let transcript = play(&script);
-        let (before, written) = cost_of(&transcript, "propose a X");
-        let (after, remote_writes) = cost_of(&transcript, "run 1ms");
+        let (proposal_messages, leader_writes) = cost_of(&transcript, "propose a X");
+        let (later_messages, remote_writes) = cost_of(&transcript, "run 1ms");
         let followers = n - 1;
         let expected = [
             ("Append", followers),
             ("Appended", followers),
             ("Commit", followers),
         ];
-        assert_eq!(counted(&[before, after].concat()), expected.into());
-        assert_eq!((written, remote_writes), (1, followers));
+        assert_eq!(
+            count_by_kind(&[proposal_messages, later_messages].concat()),
+            expected.into()
+        );
+        assert_eq!((leader_writes, remote_writes), (1, followers));
     }
 }
 
 /// Under load the commit index is piggybacked: two messages per command and follower.
 #[test]
-fn a_loaded_pipeline_costs_two_messages_a_follower() {
+fn a_loaded_pipeline_costs_two_messages_per_follower() {
     // Ten commands are in flight before the first response.
     let proposals: String = (0..10).map(|i| format!("propose a X{i}\n")).collect();
-    let script = format!("nodes 3\nelect a\ndeliver all\n{proposals}{LINE}\nexpect told X9 at b");
+    let script =
+        format!("nodes 3\nelect a\ndeliver all\n{proposals}{DELIVER_ALL}\nexpect told X9 at b");
     let transcript = play(&script);
     let appends: usize = (0..10)
         .map(|i| cost_of(&transcript, &format!("propose a X{i}")).0.len())
         .sum();
     assert_eq!(appends, 20);
-    let sent = counted(&cost_of(&transcript, LINE).0);
+    let sent = count_by_kind(&cost_of(&transcript, DELIVER_ALL).0);
     assert!(sent["Appended"] >= 20, "{sent:?}");
 }
 
 /// Without a split an election takes a request to every other node, and a vote from it.
 #[test]
-fn an_election_costs_two_messages_a_peer_and_with_pre_vote_four() {
+fn an_election_costs_two_messages_per_peer_or_four_with_pre_vote() {
     for n in [3, 5, 7] {
-        for (pre_vote, kinds) in [("off", 2), ("on", 4)] {
-            let script = format!("nodes {n} pre_vote={pre_vote}\n{}{LINE}", timeout('a'));
+        for (pre_vote, messages_per_peer) in [("off", 2), ("on", 4)] {
+            let script = format!(
+                "nodes {n} pre_vote={pre_vote}\n{}{DELIVER_ALL}",
+                election_timeout_steps('a')
+            );
             let transcript = play(&script);
             let (mut sent, _) = cost_of(&transcript, "tick Election at a");
-            sent.extend(cost_of(&transcript, LINE).0);
-            let votes = |kind: &&&str| ["RequestVote", "Vote"].contains(kind);
+            sent.extend(cost_of(&transcript, DELIVER_ALL).0);
+            let is_vote_message = |kind: &&&str| ["RequestVote", "Vote"].contains(kind);
             assert_eq!(
-                sent.iter().filter(votes).count(),
-                kinds * (n - 1),
+                sent.iter().filter(is_vote_message).count(),
+                messages_per_peer * (n - 1),
                 "{sent:?}"
             );
         }
@@ -68,15 +75,18 @@ fn an_election_costs_two_messages_a_peer_and_with_pre_vote_four() {
 
 /// A read is a round of heartbeats, and writes nothing.
 #[test]
-fn a_read_costs_two_messages_a_follower_and_no_write() {
+fn a_read_costs_two_messages_per_follower_and_no_write() {
     for n in [3, 5, 7] {
         let script =
             format!("nodes {n}\nelect a\ndeliver all\nread a\nrun 1ms\nexpect answered at a");
         let transcript = play(&script);
-        let (requests, written) = cost_of(&transcript, "read a");
+        let (requests, leader_writes) = cost_of(&transcript, "read a");
         let (responses, remote_writes) = cost_of(&transcript, "run 1ms");
         let expected = [("Heard", n - 1), ("Heartbeat", n - 1)];
-        assert_eq!(counted(&[requests, responses].concat()), expected.into());
-        assert_eq!(written + remote_writes, 0);
+        assert_eq!(
+            count_by_kind(&[requests, responses].concat()),
+            expected.into()
+        );
+        assert_eq!(leader_writes + remote_writes, 0);
     }
 }

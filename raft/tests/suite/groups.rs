@@ -16,19 +16,19 @@ const GROUPS: u16 = 4;
 
 /// A replica as it was last seen.
 #[derive(Clone, Copy, Default)]
-struct Replica {
+struct ObservedReplica {
     crashes: u64,
     is_quiescent: bool,
-    last: Lsn,
-    synced: Lsn,
+    last_lsn: Lsn,
+    synced_lsn: Lsn,
 }
 
 /// Observations of the replicas on one machine.
 #[derive(Default)]
-struct Machine {
-    replicas: BTreeMap<GroupId, Replica>,
+struct ObservedMachine {
+    replicas: BTreeMap<GroupId, ObservedReplica>,
     /// Records that no replica has seen durable, in the order in which they were written.
-    written: Vec<(GroupId, Lsn)>,
+    unsynced_records: Vec<(GroupId, Lsn)>,
     /// When the machine was last observed.
     observed_at: Time,
     /// Whether the replica had crashed by then. A start is not visible before the replica's first
@@ -40,12 +40,12 @@ struct Machine {
 struct Counts {
     crashes: u64,
     /// Crashes in which more than one group lost records.
-    common_losses: u64,
+    multi_group_losses: u64,
     /// Moments at which one replica of a machine was quiesced and another was not.
     partly_quiescent: u64,
 }
 
-impl Machine {
+impl ObservedMachine {
     fn observe(&mut self, group: GroupId, world: &World<Raft>, node: NodeId, counts: &mut Counts) {
         if std::mem::replace(&mut self.observed_at, world.now()) < world.now() {
             self.check(counts);
@@ -55,15 +55,15 @@ impl Machine {
         replica.crashes += u64::from(protocol.is_none());
         self.has_crashed |= protocol.is_none();
         replica.is_quiescent = protocol.is_some_and(Raft::is_resting);
-        let mut last = replica.synced;
+        let mut last_lsn = replica.synced_lsn;
         for (lsn, _, is_synced) in world.records(node) {
-            if lsn > replica.last {
-                self.written.push((group, lsn));
+            if lsn > replica.last_lsn {
+                self.unsynced_records.push((group, lsn));
             }
-            replica.synced = if is_synced { lsn } else { replica.synced };
-            last = lsn;
+            replica.synced_lsn = if is_synced { lsn } else { replica.synced_lsn };
+            last_lsn = lsn;
         }
-        replica.last = last;
+        replica.last_lsn = last_lsn;
     }
 
     /// Called after all events of one instant.
@@ -71,25 +71,27 @@ impl Machine {
         let replicas = || self.replicas.values();
         let crashes: BTreeSet<u64> = replicas().map(|replica| replica.crashes).collect();
         assert!(crashes.len() <= 1, "a part of a machine has crashed");
-        let is_durable = |(group, lsn): &(GroupId, Lsn)| *lsn <= self.replicas[group].synced;
-        let durable = self
-            .written
+        let is_durable = |(group, lsn): &(GroupId, Lsn)| *lsn <= self.replicas[group].synced_lsn;
+        let durable_count = self
+            .unsynced_records
             .iter()
             .take_while(|write| is_durable(write))
             .count();
-        let rest = self.written.split_off(durable);
+        let unsynced = self.unsynced_records.split_off(durable_count);
         assert!(
-            !rest.iter().any(is_durable),
+            !unsynced.iter().any(is_durable),
             "the durable records are not a prefix of the log"
         );
-        let quiescent = replicas().filter(|replica| replica.is_quiescent).count();
-        counts.partly_quiescent += u64::from(0 < quiescent && quiescent < self.replicas.len());
+        let quiescent_count = replicas().filter(|replica| replica.is_quiescent).count();
+        counts.partly_quiescent +=
+            u64::from(0 < quiescent_count && quiescent_count < self.replicas.len());
         if !std::mem::take(&mut self.has_crashed) {
-            self.written = rest;
+            self.unsynced_records = unsynced;
         } else {
             counts.crashes += 1;
-            counts.common_losses += u64::from(rest.iter().any(|lost| lost.0 != rest[0].0));
-            self.written.clear();
+            counts.multi_group_losses +=
+                u64::from(unsynced.iter().any(|lost| lost.0 != unsynced[0].0));
+            self.unsynced_records.clear();
         }
     }
 }
@@ -100,22 +102,25 @@ fn options<'a>(settings: &Settings) -> RunOptions<'a, Raft> {
 
 #[test]
 fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
-    let (mut sum, counts) = (Outcome::default(), Rc::new(RefCell::new(Counts::default())));
+    let (mut totals, counts) = (Outcome::default(), Rc::new(RefCell::new(Counts::default())));
     for seed in 0..60 {
-        let (mut machines, counts) = (BTreeMap::<NodeId, Machine>::new(), Rc::clone(&counts));
+        let (mut machines, counts) = (
+            BTreeMap::<NodeId, ObservedMachine>::new(),
+            Rc::clone(&counts),
+        );
         let options = options(&Settings::default()).with_watch(move |group, world, node| {
             let machine = machines.entry(node).or_default();
             machine.observe(group, world, node, &mut counts.borrow_mut());
         });
         let outcome = simulate(seed, options).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
-        sum.add(&outcome);
+        totals.add(&outcome);
     }
-    sum.assert_busy(20, 8_000);
+    totals.assert_busy(20, 8_000);
     let counts = counts.borrow();
     println!("{counts:?}");
     assert!(
-        counts.crashes > 100 && counts.common_losses > 10 && counts.partly_quiescent > 1_000,
+        counts.crashes > 100 && counts.multi_group_losses > 10 && counts.partly_quiescent > 1_000,
         "{counts:?}"
     );
 }
@@ -126,25 +131,26 @@ fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
         faults: vec![FaultKind::Lost],
         ..Settings::default()
     };
-    let mut sum = Outcome::default();
+    let mut totals = Outcome::default();
     for seed in 0..20 {
         let outcome = simulate(seed, options(&settings)).outcome;
         let count = |kind| outcome.faults.get(&kind).copied().unwrap_or_default();
         // Nodes that are down in the end have not restarted.
         assert!(count(FaultKind::Lost) <= count(FaultKind::Restart) + outcome.nodes as u64);
-        sum.add(&outcome);
+        totals.add(&outcome);
     }
     assert!(
-        sum.faults
+        totals
+            .faults
             .keys()
             .eq(BTreeSet::from([FaultKind::Lost, FaultKind::Restart]).iter()),
         "{:?}",
-        sum.faults
+        totals.faults
     );
 }
 
 #[test]
-fn a_seed_decides_everything_and_a_trace_changes_nothing() {
+fn a_run_is_determined_by_its_seed_with_or_without_tracing() {
     let run = |seed, trace| {
         let settings = Settings {
             trace,

@@ -7,15 +7,15 @@ use consensus_core::{
 use raft::{Message, Timer};
 
 /// A group that may quiesce, whose leader has just sent a round of heartbeats.
-fn hosted() -> Group {
+fn hosted_group() -> Group {
     let mut group = Group::with_leader(3);
     group.node(1).protocol.may_rest(100);
-    heartbeats(&mut group);
+    tick_and_count_heartbeats(&mut group);
     group
 }
 
 /// Expires the leader's heartbeat timer, and counts the heartbeats.
-fn heartbeats(group: &mut Group) -> usize {
+fn tick_and_count_heartbeats(group: &mut Group) -> usize {
     group.node(1).batch([Input::Timer(Timer::Heartbeat)]);
     let mut count = 0;
     group.settle(|_, message| count += usize::from(matches!(message, Message::Heartbeat { .. })));
@@ -24,28 +24,28 @@ fn heartbeats(group: &mut Group) -> usize {
 
 #[test]
 fn an_acknowledged_append_replaces_one_heartbeat() {
-    let mut group = hosted();
+    let mut group = hosted_group();
     group.node(1).propose(Commands::one(b"x"));
     group.settle(|_, _| {});
-    assert_eq!(heartbeats(&mut group), 0);
-    assert_eq!(heartbeats(&mut group), 2);
+    assert_eq!(tick_and_count_heartbeats(&mut group), 0);
+    assert_eq!(tick_and_count_heartbeats(&mut group), 2);
 }
 
 #[test]
 fn an_append_that_a_follower_missed_replaces_no_heartbeat() {
-    let mut group = hosted();
+    let mut group = hosted_group();
     group.node(1).propose(Commands::one(b"x"));
     group.settle_without(3);
-    assert_eq!(heartbeats(&mut group), 2);
+    assert_eq!(tick_and_count_heartbeats(&mut group), 2);
 }
 
 #[test]
 fn a_read_whose_round_was_lost_gets_another() {
-    let mut group = hosted();
+    let mut group = hosted_group();
     group.node(1).propose(Commands::one(b"x"));
     group.settle(|_, _| {});
     let read = Request::Read { token: Token(1) };
     group.node(1).batch([Input::Request(read)]);
     group.node(1).take_sent();
-    assert_eq!(heartbeats(&mut group), 2);
+    assert_eq!(tick_and_count_heartbeats(&mut group), 2);
 }

@@ -5,7 +5,7 @@ use consensus_core::{Index, Input};
 use raft::{Config, Message, Timer};
 
 /// Whether the node votes for node 3 in term 2.
-fn votes(node: &mut Node) -> bool {
+fn grants_vote(node: &mut Node) -> bool {
     node.take_sent();
     let request = Message::RequestVote {
         term: 2,
@@ -26,7 +26,7 @@ fn a_late_election_timeout_ends_no_lease() {
         lease_percent: Some(50),
         ..config(2, 3)
     };
-    let mut node = Node::with(config, []);
+    let mut node = Node::with_records(config, []);
     node.batch([Input::Timer(Timer::Quiet)]);
     let heartbeat = Message::Heartbeat {
         term: 1,
@@ -35,7 +35,7 @@ fn a_late_election_timeout_ends_no_lease() {
     };
     node.receive(1, heartbeat);
     node.batch([Input::Timer(Timer::Election)]);
-    assert!(!votes(&mut node));
+    assert!(!grants_vote(&mut node));
     node.batch([Input::Timer(Timer::Quiet)]);
-    assert!(votes(&mut node), "the shortest timeout is over");
+    assert!(grants_vote(&mut node), "the shortest timeout is over");
 }

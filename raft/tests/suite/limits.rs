@@ -8,7 +8,7 @@ use consensus_core::{
 use raft::Config;
 
 #[test]
-fn a_leader_that_may_send_nothing_is_rejected() {
+fn zero_in_flight_limits_are_rejected() {
     let zero_limits = [
         Config {
             inflight_appends_max: 0,
@@ -21,8 +21,9 @@ fn a_leader_that_may_send_nothing_is_rejected() {
     ];
     for (config, name) in zero_limits.iter().zip(["appends", "bytes"]) {
         let error = config.validate().expect_err("no entry would be committed");
-        let text = format!("inflight_{name}_max is 0, so that followers would get no entries");
-        assert!(error.to_string().starts_with(&text), "{error}");
+        let expected_prefix =
+            format!("inflight_{name}_max is 0, so that followers would get no entries");
+        assert!(error.to_string().starts_with(&expected_prefix), "{error}");
     }
 }
 
@@ -35,7 +36,7 @@ fn a_learner_is_promoted_where_appends_have_no_limit() {
         };
         let learner = config.members.voters.pop();
         config.members.learners.extend(learner);
-        Node::with(config, [])
+        Node::with_records(config, [])
     };
     let mut group = Group((1..=4).map(start).collect());
     group.campaign(1);

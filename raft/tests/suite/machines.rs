@@ -51,7 +51,7 @@ impl Store {
         }
     }
 
-    fn first(&self) -> Option<String> {
+    fn key_to_evict(&self) -> Option<String> {
         if self.bug != Some(Bug::HashOrder) {
             return self.words.keys().next().cloned();
         }
@@ -68,8 +68,8 @@ impl StateMachine for Store {
         let (key, value) = command.split_once('=').unwrap();
         self.words.insert(key.into(), value.into());
         if self.words.len() > 5 {
-            let first = self.first().unwrap();
-            self.words.remove(&first);
+            let evicted_key = self.key_to_evict().unwrap();
+            self.words.remove(&evicted_key);
         }
         format!("write {}", self.writes).into()
     }
@@ -125,7 +125,7 @@ impl StateMachine for Store {
 }
 
 /// Writes, and one read in four.
-fn command(rng: &mut Chance) -> Vec<u8> {
+fn random_command(rng: &mut Chance) -> Vec<u8> {
     let key = rng.below(12);
     match rng.below(4) {
         0 => format!("{key}").into(),
@@ -135,30 +135,30 @@ fn command(rng: &mut Chance) -> Vec<u8> {
 
 #[test]
 fn a_correct_state_machine_passes_a_thousand_seeds() {
-    let sum = run_machine::<Raft, Store>(0..1_000, command);
+    let totals = run_machine::<Raft, Store>(0..1_000, random_command);
     println!(
         "{} events, {:?}, {:?}",
-        sum.events, sum.snapshots, sum.checks
+        totals.events, totals.snapshots, totals.checks
     );
     assert!(
-        sum.snapshots.0 > 1_000 && sum.snapshots.1 > 100,
+        totals.snapshots.0 > 1_000 && totals.snapshots.1 > 100,
         "{:?}",
-        sum.snapshots
+        totals.snapshots
     );
-    assert!(sum.checks["replicas have the same state"] > 100_000);
-    assert!(sum.checks["snapshots restore the state"] > 1_000);
+    assert!(totals.checks["replicas have the same state"] > 100_000);
+    assert!(totals.checks["snapshots restore the state"] > 1_000);
 }
 
 #[test]
-fn a_state_that_others_can_read_passes_as_it_does_alone() {
-    let single_threaded = run_machine::<Raft, Store>(0..20, command);
-    let shared = run_machine::<Raft, Shared<Store>>(0..20, command);
-    assert_eq!(shared.checks, single_threaded.checks);
+fn a_shared_state_passes_the_same_checks_as_an_unshared_state() {
+    let unshared = run_machine::<Raft, Store>(0..20, random_command);
+    let shared = run_machine::<Raft, Shared<Store>>(0..20, random_command);
+    assert_eq!(shared.checks, unshared.checks);
 }
 
 /// The first of `seeds` that finds the bug, and its report.
 fn first_failure(bug: Bug, seeds: u64) -> (u64, String) {
-    let test = MachineTest::new(move |_| Store::with_bug(bug), command);
+    let test = MachineTest::new(move |_| Store::with_bug(bug), random_command);
     let violation = (0..seeds).find_map(|seed| Some((seed, test.run::<Raft>(seed).violation?)));
     let (seed, violation) = violation.unwrap_or_else(|| panic!("{bug:?} survives {seeds} seeds"));
     println!("{bug:?}, seed {seed}: {violation}");
@@ -199,11 +199,14 @@ fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_te
         text.contains("`BTreeMap`") && text.contains("`MachineTest::compare_by`"),
         "{text}"
     );
-    let test = MachineTest::new(|_| Store::with_bug(Bug::HashOrderInSnapshots), command);
-    let sum = test
+    let test = MachineTest::new(
+        |_| Store::with_bug(Bug::HashOrderInSnapshots),
+        random_command,
+    );
+    let totals = test
         .compare_by(|store| format!("{:?}", store.words))
         .hold::<Raft>(0..20);
-    assert!(sum.checks["replicas have the same state"] > 100);
+    assert!(totals.checks["replicas have the same state"] > 100);
 }
 
 /// A real node rejects such a query and continues. It is recognized by its tokio runtime, which a
@@ -212,8 +215,8 @@ fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_te
 fn a_query_at_which_the_application_panics_is_found_inside_a_runtime_too() {
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.build().unwrap();
-    let single_threaded = first_failure(Bug::PanicsAtQueries, 5);
-    let _inside = runtime.enter();
+    let outside_runtime = first_failure(Bug::PanicsAtQueries, 5);
+    let _runtime_guard = runtime.enter();
     let in_runtime = first_failure(Bug::PanicsAtQueries, 5);
     assert!(in_runtime.1.starts_with("panic: node "), "{}", in_runtime.1);
     assert!(
@@ -221,7 +224,7 @@ fn a_query_at_which_the_application_panics_is_found_inside_a_runtime_too() {
         "{}",
         in_runtime.1
     );
-    assert_eq!(in_runtime, single_threaded);
+    assert_eq!(in_runtime, outside_runtime);
 }
 
 /// Counts how often each word was written. Its snapshots are not frozen: they share the words, which change while they
@@ -241,12 +244,12 @@ impl StateMachine for UnfrozenCounts {
     type Snapshot = Box<dyn Iterator<Item = Bytes> + Send>;
 
     fn snapshot(&self) -> Self::Snapshot {
-        let (words, mut last) = (Arc::clone(&self.0), String::new());
+        let (words, mut last_word) = (Arc::clone(&self.0), String::new());
         Box::new(std::iter::from_fn(move || {
             let words = words.lock().unwrap();
-            let after = (Excluded(last.clone()), Unbounded);
-            let (word, count) = words.range(after).next()?;
-            last.clone_from(word);
+            let remaining_range = (Excluded(last_word.clone()), Unbounded);
+            let (word, count) = words.range(remaining_range).next()?;
+            last_word.clone_from(word);
             Some(format!("{word}={count}").into())
         }))
     }
@@ -277,18 +280,18 @@ fn a_snapshot_that_changes_while_it_is_read_is_found_within_ten_seeds() {
 
 /// Reports the leader itself, without using the log.
 #[derive(Default)]
-struct Directory(Store);
+struct LeaderReporter(Store);
 
-const WHO_LEADS: &[u8] = b"leader=?";
+const LEADER_QUERY: &[u8] = b"leader=?";
 
-impl StateMachine for Directory {
+impl StateMachine for LeaderReporter {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        assert_ne!(command, WHO_LEADS, "it is no command");
+        assert_ne!(command, LEADER_QUERY, "it is no command");
         self.0.apply(index, command)
     }
 
     fn who_leads(&self, body: &[u8], leader: Option<NodeId>) -> Option<Bytes> {
-        (body == WHO_LEADS).then(|| format!("{leader:?}").into())
+        (body == LEADER_QUERY).then(|| format!("{leader:?}").into())
     }
 
     type Snapshot = vec::IntoIter<Bytes>;
@@ -304,19 +307,22 @@ impl StateMachine for Directory {
 
 #[test]
 fn a_query_for_the_leader_is_served_as_at_a_real_node() {
-    let sum = run_machine::<Raft, Directory>(0..20, |rng| match rng.below(3) {
-        0 => WHO_LEADS.into(),
+    let totals = run_machine::<Raft, LeaderReporter>(0..20, |rng| match rng.below(3) {
+        0 => LEADER_QUERY.into(),
         _ => format!("{}=1", rng.below(12)).into(),
     });
-    assert!(sum.checks["replicas have the same state"] > 100);
+    assert!(totals.checks["replicas have the same state"] > 100);
 }
 
 #[test]
 fn a_failure_names_the_seed_and_the_smallest_run() {
-    let test = MachineTest::new(|_| Store::with_bug(Bug::SnapshotDropsAnEntry), command);
+    let test = MachineTest::new(
+        |_| Store::with_bug(Bug::SnapshotDropsAnEntry),
+        random_command,
+    );
     let test = test.compare_by(|store| format!("{:?}", store.words));
-    let failed = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..5)));
-    let text = *failed.unwrap_err().downcast::<String>().unwrap();
+    let panic_result = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..5)));
+    let text = *panic_result.unwrap_err().downcast::<String>().unwrap();
     println!("{text}");
     assert!(
         text.contains("replay it with raft and the seeds "),
@@ -328,19 +334,19 @@ fn a_failure_names_the_seed_and_the_smallest_run() {
 /// Minimising begins with the same run again, and ends with one.
 #[test]
 fn a_failure_that_does_not_repeat_is_not_called_minimal() {
-    for last in [1, 2] {
+    for failing_runs in [1, 2] {
         let runs = Cell::new(0);
-        let begin = move || {
+        let begin_run = move || {
             runs.set(runs.get() + 1);
-            let bug = (runs.get() <= last).then_some(Bug::PanicsAtQueries);
+            let bug = (runs.get() <= failing_runs).then_some(Bug::PanicsAtQueries);
             move |_| Store {
                 bug,
                 ..Store::default()
             }
         };
-        let test = MachineTest::on_disk(begin, |_| b"a query".to_vec());
-        let failed = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..1)));
-        let text = *failed.unwrap_err().downcast::<String>().unwrap();
+        let test = MachineTest::on_disk(begin_run, |_| b"a query".to_vec());
+        let panic_result = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..1)));
+        let text = *panic_result.unwrap_err().downcast::<String>().unwrap();
         assert!(text.contains("the order of a hash table"), "{text}");
         assert!(!text.contains("are enough"), "{text}");
     }
@@ -377,7 +383,7 @@ impl StateMachine for ReadsOnly {
 #[test]
 #[should_panic(expected = "never checked: replicas have the same state")]
 fn a_state_machine_to_which_nothing_is_applied_does_not_pass() {
-    run_machine::<Raft, ReadsOnly>(0..3, command);
+    run_machine::<Raft, ReadsOnly>(0..3, random_command);
 }
 
 /// The group also makes no progress, but the violation names the real cause.

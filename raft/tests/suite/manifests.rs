@@ -10,28 +10,31 @@ use raft::{Message, Timer};
 
 #[test]
 fn a_snapshot_with_a_wrong_epoch_costs_no_entry_at_a_restart() {
-    let mut node = Node::with(config(1, 1), []);
+    let mut node = Node::with_records(config(1, 1), []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     for _ in 0..3 {
         node.propose(Commands::one(b"x"));
     }
-    node.snapshot(Index(2), Epoch::of_term(7));
-    let before = node.protocol.status();
-    assert_eq!((before.base, before.last), (Index(2), Index(4)));
+    node.report_snapshot(Index(2), Epoch::of_term(7));
+    let status_before = node.protocol.status();
+    assert_eq!(
+        (status_before.base, status_before.last),
+        (Index(2), Index(4))
+    );
     let restarted = Node::start(config(1, 1), node.disk).expect("a legal disk");
-    assert_eq!(restarted.protocol.status().last, before.last);
+    assert_eq!(restarted.protocol.status().last, status_before.last);
 }
 
 #[test]
 fn a_snapshot_of_a_group_without_voters_is_rejected() {
-    let mut node = Node::with(config(2, 3), []);
+    let mut node = Node::with_records(config(2, 3), []);
     let heartbeat = Message::Heartbeat {
         term: 1,
         commit: Index::ZERO,
         round: 1,
     };
     node.receive(1, heartbeat);
-    for (members, last) in [(Membership::default(), 0), (config(2, 3).members, 5)] {
+    for (members, expected_last) in [(Membership::default(), 0), (config(2, 3).members, 5)] {
         let manifest = Manifest {
             id: SnapshotId(1),
             index: Index(5),
@@ -44,6 +47,6 @@ fn a_snapshot_of_a_group_without_voters_is_rejected() {
             from: NodeId(1),
             manifest: Box::new(manifest),
         })]);
-        assert_eq!(node.protocol.status().last, Index(last));
+        assert_eq!(node.protocol.status().last, Index(expected_last));
     }
 }

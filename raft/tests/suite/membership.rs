@@ -9,10 +9,10 @@ use consensus_core::{
 use raft::{Config, Message, Record, Role, Timer};
 
 /// Asks for a change. Returns whether the node has appended it.
-fn change(node: &mut Node, changes: &[MemberChange]) -> bool {
-    let (token, changes, before) = (Token(1), changes.to_vec(), node.protocol.status().last);
+fn try_change_members(node: &mut Node, changes: &[MemberChange]) -> bool {
+    let (token, changes, last_before) = (Token(1), changes.to_vec(), node.protocol.status().last);
     node.batch([Input::Request(Request::ChangeMembers { token, changes })]);
-    node.protocol.status().last > before
+    node.protocol.status().last > last_before
 }
 
 fn add_learner(node: u16) -> MemberChange {
@@ -29,7 +29,7 @@ fn no_change_begins_during_a_leadership_transfer() {
     let (token, to) = (Token(9), Some(NodeId(2)));
     let leader = group.node(1);
     leader.batch([Input::Request(Request::TransferLeadership { token, to })]);
-    assert!(!change(leader, &[add_learner(4)]));
+    assert!(!try_change_members(leader, &[add_learner(4)]));
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn only_a_change_of_voters_needs_a_quorum_that_keeps_up() {
             check_quorum: false,
             ..config(node, 3)
         };
-        Node::with(config, [])
+        Node::with_records(config, [])
     };
     let mut group = Group((1..=3).map(start).collect());
     group.campaign(1);
@@ -47,8 +47,11 @@ fn only_a_change_of_voters_needs_a_quorum_that_keeps_up() {
     let leader = group.node(1);
     // The followers are silent for a whole check period.
     leader.batch([Timer::CheckQuorum; 2].map(Input::Timer));
-    assert!(!change(leader, &[MemberChange::Remove(NodeId(3))]));
-    assert!(change(leader, &[add_learner(4)]));
+    assert!(!try_change_members(
+        leader,
+        &[MemberChange::Remove(NodeId(3))]
+    ));
+    assert!(try_change_members(leader, &[add_learner(4)]));
 }
 
 #[test]
@@ -56,7 +59,7 @@ fn a_learner_that_has_responded_but_holds_no_entry_is_not_promoted() {
     let mut config = config(1, 3);
     let learner = config.members.voters.pop();
     config.members.learners.extend(learner);
-    let mut leader = Node::with(config, []);
+    let mut leader = Node::with_records(config, []);
     leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     let (term, granted) = (1, true);
     for pre in [true, false] {
@@ -70,11 +73,11 @@ fn a_learner_that_has_responded_but_holds_no_entry_is_not_promoted() {
             matched: last,
         },
     );
-    let mut promotes = |matched| {
+    let mut is_promoted_at = |matched| {
         leader.receive(3, Message::Appended { term, matched });
-        change(&mut leader, &[MemberChange::Promote(NodeId(3))])
+        try_change_members(&mut leader, &[MemberChange::Promote(NodeId(3))])
     };
-    assert_eq!([Index::ZERO, last].map(&mut promotes), [false, true]);
+    assert_eq!([Index::ZERO, last].map(&mut is_promoted_at), [false, true]);
 }
 
 #[test]
@@ -82,9 +85,9 @@ fn a_joint_membership_is_left_only_when_its_own_entry_is_committed() {
     let mut group = Group::with_leader(5);
     let leader = group.node(1);
     leader.propose(Commands::one(b"x"));
-    let command = leader.protocol.status().last;
+    let command_index = leader.protocol.status().last;
     let removals = [4, 5].map(|node| MemberChange::Remove(NodeId(node)));
-    assert!(change(leader, &removals));
+    assert!(try_change_members(leader, &removals));
     let mut acknowledge = |matched| {
         for peer in [2, 3] {
             leader.receive(peer, Message::Appended { term: 1, matched });
@@ -92,36 +95,38 @@ fn a_joint_membership_is_left_only_when_its_own_entry_is_committed() {
         let status = leader.protocol.status();
         (status.commit, status.last)
     };
-    let joint = command.next();
-    assert_eq!(acknowledge(command), (command, joint));
-    assert_eq!(acknowledge(joint), (joint, joint.next()));
+    let joint_index = command_index.next();
+    assert_eq!(acknowledge(command_index), (command_index, joint_index));
+    assert_eq!(acknowledge(joint_index), (joint_index, joint_index.next()));
 }
 
-const REMOVAL: Index = Index(1);
+const REMOVAL_INDEX: Index = Index(1);
 
-fn without_node_3() -> Membership {
+fn members_without_node_3() -> Membership {
     config(1, 2).members
 }
 
 /// A node of three, whose only entry removes node 3.
-fn after_removal(node: u16, is_committed: bool) -> Node {
+fn node_with_removal_entry(node: u16, is_committed: bool) -> Node {
     let place = Place {
-        first: REMOVAL,
+        first: REMOVAL_INDEX,
         epoch: Epoch::of_term(1),
         previous: Epoch::ZERO,
         kind: EntryKind::Membership,
     };
-    let run = Run::single(place, &without_node_3().to_entry());
+    let run = Run::single(place, &members_without_node_3().to_entry());
     let (term, vote) = (1, None);
     let records = [Record::HardState { term, vote }, Record::Append { run }];
-    let commit = is_committed.then_some(Record::Commit { index: REMOVAL });
-    Node::with(config(node, 3), records.into_iter().chain(commit))
+    let commit = is_committed.then_some(Record::Commit {
+        index: REMOVAL_INDEX,
+    });
+    Node::with_records(config(node, 3), records.into_iter().chain(commit))
 }
 
 #[test]
 fn a_removed_voter_campaigns_until_it_knows_its_removal_as_committed() {
     let campaigns = |is_committed| {
-        let mut node = after_removal(3, is_committed);
+        let mut node = node_with_removal_entry(3, is_committed);
         node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
         node.protocol.status().role != Role::Follower
     };
@@ -129,7 +134,7 @@ fn a_removed_voter_campaigns_until_it_knows_its_removal_as_committed() {
 }
 
 #[test]
-fn only_a_candidate_that_lacks_a_committed_removal_is_told_of_it() {
+fn only_a_candidate_that_lacks_a_committed_removal_is_notified() {
     let reports_removal = |mut node: Node, last: u64| {
         let request = Message::RequestVote {
             term: 2,
@@ -143,20 +148,20 @@ fn only_a_candidate_that_lacks_a_committed_removal_is_told_of_it() {
         sent.iter()
             .any(|envelope| matches!(envelope.1, Message::Removed { .. }))
     };
-    assert!(reports_removal(after_removal(1, true), 0));
-    assert!(!reports_removal(after_removal(1, true), 1));
-    assert!(!reports_removal(after_removal(1, false), 0));
+    assert!(reports_removal(node_with_removal_entry(1, true), 0));
+    assert!(!reports_removal(node_with_removal_entry(1, true), 1));
+    assert!(!reports_removal(node_with_removal_entry(1, false), 0));
     // The initial membership has removed no node.
     let mut group = Group::with_leader(2);
     assert!(!reports_removal(group.0.remove(1), 0));
 }
 
 #[test]
-fn a_report_of_a_removal_counts_only_if_it_is_news() {
-    let is_dismissed = |is_committed, index| {
-        let mut node = after_removal(3, is_committed);
+fn a_stale_removal_notice_is_ignored() {
+    let accepts_removal = |is_committed, index| {
+        let mut node = node_with_removal_entry(3, is_committed);
         node.events.clear();
-        let (term, members) = (1, Box::new(without_node_3()));
+        let (term, members) = (1, Box::new(members_without_node_3()));
         node.receive(
             1,
             Message::Removed {
@@ -168,8 +173,8 @@ fn a_report_of_a_removal_counts_only_if_it_is_news() {
         let is_report = |event: &Event| matches!(event, Event::MembersChanged { .. });
         node.events.iter().any(is_report)
     };
-    assert!(is_dismissed(false, REMOVAL));
-    assert!(is_dismissed(true, REMOVAL.next()));
-    assert!(!is_dismissed(true, REMOVAL));
-    assert!(!is_dismissed(false, Index::ZERO));
+    assert!(accepts_removal(false, REMOVAL_INDEX));
+    assert!(accepts_removal(true, REMOVAL_INDEX.next()));
+    assert!(!accepts_removal(true, REMOVAL_INDEX));
+    assert!(!accepts_removal(false, Index::ZERO));
 }

@@ -15,7 +15,7 @@ fn propose(command: &[u8]) -> Request {
 }
 
 /// Elections as in the paper's third section; pre-votes and the quorum check have their own tests.
-fn plain() -> Options {
+fn basic_election_options() -> Options {
     Options {
         pre_vote: false,
         check_quorum: false,
@@ -58,7 +58,7 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
 }
 
 /// Bounds the messages in flight, so that the state space is finite. A candidacy takes two timers.
-const NARROW: Bounds = Bounds {
+const NARROW_BOUNDS: Bounds = Bounds {
     crashes: 0,
     alarms: 4,
     reclaims: 0,
@@ -70,7 +70,7 @@ const NARROW: Bounds = Bounds {
 #[test]
 fn two_candidates_agree() {
     let requests = [vec![propose(b"x")], vec![propose(b"y")]];
-    let report = explore(&plain(), NARROW, &requests);
+    let report = explore(&basic_election_options(), NARROW_BOUNDS, &requests);
     eprintln!("two candidates: {report}");
     assert!(report.exhausted && report.unreached.is_empty(), "{report}");
     assert!(report.states > 10_000, "{report}");
@@ -81,22 +81,22 @@ fn one_leader_and_a_crash() {
     let bounds = Bounds {
         crashes: 1,
         alarms: 2,
-        ..NARROW
+        ..NARROW_BOUNDS
     };
     let requests = [vec![propose(b"x"), propose(b"y")]];
-    let report = explore(&plain(), bounds, &requests);
+    let report = explore(&basic_election_options(), bounds, &requests);
     eprintln!("one leader, one crash: {report}");
     assert!(report.exhausted && report.unreached.is_empty(), "{report}");
     assert!(report.states > 1_000, "{report}");
 }
 
 /// Node 2 reads at any point of an election and of the first commit.
-fn with_a_read(options: &Options) -> Exploration {
+fn explore_with_read(options: &Options) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     let bounds = Bounds {
         alarms: 2,
         messages: 3,
-        ..NARROW
+        ..NARROW_BOUNDS
     };
     let world = World::<Raft>::new(options, &members, bounds).expect("the options fit");
     world
@@ -118,35 +118,40 @@ fn with_a_read(options: &Options) -> Exploration {
         .sometimes("a follower is sent its read index", |state| {
             state
                 .network()
-                .any(|sent| matches!(sent.message, raft::Message::ReadIndexed { .. }))
+                .any(|envelope| matches!(envelope.message, raft::Message::ReadIndexed { .. }))
         })
         .explore()
 }
 
 #[test]
 fn a_follower_reads_only_after_the_first_commit() {
-    with_a_read(&plain()).assert_complete("a follower's read", 100, &[]);
+    explore_with_read(&basic_election_options()).assert_complete("a follower's read", 100, &[]);
     #[cfg(feature = "faults")]
     {
         let fault = Some(raft::PlantedBug::ReadBeforeOwnCommit);
         assert!(
-            with_a_read(&Options { fault, ..plain() })
-                .counterexample
-                .is_some()
+            explore_with_read(&Options {
+                fault,
+                ..basic_election_options()
+            })
+            .counterexample
+            .is_some()
         );
     }
 }
 
 /// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
 /// ones.
-fn with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
+fn explore_with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
     let bounds = Bounds {
         crashes: 1,
-        ..NARROW
+        ..NARROW_BOUNDS
     };
-    let world = World::<Raft>::new(&plain(), &members, bounds).expect("the options fit");
-    let has_asked = |state: &State<Raft>| state.network().any(|sent| sent.from == NodeId(1));
+    let world =
+        World::<Raft>::new(&basic_election_options(), &members, bounds).expect("the options fit");
+    let has_requested_votes =
+        |state: &State<Raft>| state.network().any(|envelope| envelope.from == NodeId(1));
     world
         .own_disk(NodeId(2), disk(DiskId(2)))
         .own_disk(NodeId(3), disk(DiskId(3)))
@@ -157,15 +162,15 @@ fn with_two_blank_disks(disk: fn(DiskId) -> OwnDisk) -> Exploration {
                 !records.any(|record| matches!(record, Record::HardState { vote: Some(_), .. }))
             },
         )
-        .sometimes("node 1 asks for votes", has_asked)
+        .sometimes("node 1 asks for votes", has_requested_votes)
         .explore()
 }
 
 #[test]
 fn blank_disks_neither_campaign_nor_vote() {
-    with_two_blank_disks(OwnDisk::replacement).assert_complete("two blank disks", 100, &[]);
+    explore_with_two_blank_disks(OwnDisk::replacement).assert_complete("two blank disks", 100, &[]);
     assert!(
-        with_two_blank_disks(OwnDisk::initial)
+        explore_with_two_blank_disks(OwnDisk::initial)
             .counterexample
             .is_some()
     );
@@ -182,7 +187,7 @@ mod planted {
     fn assert_bug_found(fault: PlantedBug, bounds: Bounds, requests: &[Vec<Request>]) {
         let options = Options {
             fault: Some(fault),
-            ..plain()
+            ..basic_election_options()
         };
         let report = explore(&options, bounds, requests);
         eprintln!("{fault:?}: {report}");
@@ -194,7 +199,7 @@ mod planted {
         let bounds = Bounds {
             crashes: 1,
             alarms: 2,
-            ..NARROW
+            ..NARROW_BOUNDS
         };
         assert_bug_found(PlantedBug::OwnAckBeforeSync, bounds, &[vec![propose(b"x")]]);
     }

@@ -12,9 +12,9 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
     for (voters, responses) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
         let mut group = Group::with_leader(voters);
         let node = group.node(1);
-        let (last, _) = node.disk.last_key_value().expect("it has voted");
-        let (mut raft, mut effects) = (node.protocol.clone(), Effects::new(*last));
-        let mut batch = |raft: &mut Raft, input| {
+        let (last_lsn, _) = node.disk.last_key_value().expect("it has voted");
+        let (mut raft, mut effects) = (node.protocol.clone(), Effects::new(*last_lsn));
+        let mut step = |raft: &mut Raft, input| {
             raft.handle(Time::ZERO, input, &mut effects);
             raft.flush(Time::ZERO, &mut effects);
             raft.status().commit
@@ -22,17 +22,17 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
         assert!(raft.needs_disk(), "{voters} voters have nothing to commit");
         let (token, commands) = (None, Commands::one(b"x"));
         let propose = Request::Propose { token, commands };
-        batch(&mut raft, Input::Request(propose));
+        step(&mut raft, Input::Request(propose));
         for peer in 0..responses {
             assert!(!raft.needs_disk(), "{peer} of {voters} have responded");
             let (term, matched) = (1, Index(2));
             let message = Message::Appended { term, matched };
             let from = NodeId(2 + peer);
-            let committed = batch(&mut raft, Input::Receive { from, message });
-            assert_eq!(committed, Index(1));
+            let commit_index = step(&mut raft, Input::Receive { from, message });
+            assert_eq!(commit_index, Index(1));
         }
         assert!(raft.needs_disk(), "{responses} of {voters} have responded");
-        let committed = batch(&mut raft, Input::Durable(last.next()));
-        assert_eq!(committed, Index(2));
+        let commit_index = step(&mut raft, Input::Durable(last_lsn.next()));
+        assert_eq!(commit_index, Index(2));
     }
 }

@@ -1,16 +1,16 @@
 //! One test per claim of the thesis, \[Ongaro14\]. Longer scenarios are in `scenarios.rs`.
 
-use crate::story::{play, timeout};
+use crate::story::{election_timeout_steps, play};
 
-const OFF: &str = "pre_vote=off check_quorum=off";
+const BASIC_ELECTION_OPTIONS: &str = "pre_vote=off check_quorum=off";
 
 /// §3.4: a candidate with the votes of a majority leads, and announces that to all nodes.
 #[test]
 fn a_majority_of_votes_elects() {
     play(&format!(
-        "nodes 5 {OFF}\n{}deliver a->b RequestVote\ndeliver b->a Vote\nexpect status a role: Candidate
+        "nodes 5 {BASIC_ELECTION_OPTIONS}\n{}deliver a->b RequestVote\ndeliver b->a Vote\nexpect status a role: Candidate
          deliver a->c RequestVote\ndeliver c->a Vote\nexpect status a role: Leader, term: 1",
-        timeout('a')
+        election_timeout_steps('a')
     ));
 }
 
@@ -18,11 +18,11 @@ fn a_majority_of_votes_elects() {
 #[test]
 fn a_split_vote_elects_no_leader_in_its_term() {
     play(&format!(
-        "nodes 4 {OFF}\n{}{}deliver a->c RequestVote\ndeliver b->d RequestVote\ndeliver c->a Vote
+        "nodes 4 {BASIC_ELECTION_OPTIONS}\n{}{}deliver a->c RequestVote\ndeliver b->d RequestVote\ndeliver c->a Vote
          deliver d->b Vote\nexpect status a role: Candidate\nexpect status b role: Candidate
          deliver all\nexpect status a role: Candidate\nexpect status b role: Candidate\nuntil agreed",
-        timeout('a'),
-        timeout('b')
+        election_timeout_steps('a'),
+        election_timeout_steps('b')
     ));
 }
 
@@ -30,10 +30,10 @@ fn a_split_vote_elects_no_leader_in_its_term() {
 #[test]
 fn a_candidate_that_hears_its_terms_leader_follows() {
     play(&format!(
-        "nodes 3 {OFF}\n{}{}deliver a->c RequestVote\ndeliver c->a Vote\nexpect status a role: Leader, term: 1
+        "nodes 3 {BASIC_ELECTION_OPTIONS}\n{}{}deliver a->c RequestVote\ndeliver c->a Vote\nexpect status a role: Leader, term: 1
          expect status b role: Candidate, term: 1\ndeliver a->b Append\nexpect status b role: Follower, term: 1",
-        timeout('a'),
-        timeout('b')
+        election_timeout_steps('a'),
+        election_timeout_steps('b')
     ).replace("deliver a->b Append", "deliver a->b RequestVote\ndeliver a->b Append"));
 }
 
@@ -51,12 +51,12 @@ fn a_gap_is_rejected_and_filled() {
 #[test]
 fn an_older_last_term_loses_to_a_shorter_log() {
     play(&format!(
-        "nodes 3 {OFF}\nelect a\ndeliver all\npropose a P\npropose a Q\ndrop a->* *\ncrash a\n{}deliver b->c RequestVote
+        "nodes 3 {BASIC_ELECTION_OPTIONS}\nelect a\ndeliver all\npropose a P\npropose a Q\ndrop a->* *\ncrash a\n{}deliver b->c RequestVote
          deliver c->b Vote\nexpect status b role: Leader, term: 2\ndeliver b->c Append\nrestart a\n{}drop a->* *\n{}drop b->a *
          deliver a->c RequestVote\nexpect sent c->a Vote term: 3, granted: false",
-        timeout('b'),
-        timeout('a'),
-        timeout('a')
+        election_timeout_steps('b'),
+        election_timeout_steps('a'),
+        election_timeout_steps('a')
     ));
 }
 
@@ -64,9 +64,9 @@ fn an_older_last_term_loses_to_a_shorter_log() {
 #[test]
 fn an_older_entry_is_committed_through_a_newer_one() {
     play(&format!(
-        "nodes 3 {OFF}\nelect a\ndeliver all\npropose a X\ndeliver a->b Append\ncrash a\n{}deliver b->c RequestVote
+        "nodes 3 {BASIC_ELECTION_OPTIONS}\nelect a\ndeliver all\npropose a X\ndeliver a->b Append\ncrash a\n{}deliver b->c RequestVote
          deliver c->b Vote\nexpect not told X\nuntil told X at c\nexpect committed 3 noop at b",
-        timeout('b')
+        election_timeout_steps('b')
     ));
 }
 
@@ -84,7 +84,7 @@ fn a_restart_forgets_nothing() {
 #[test]
 fn randomised_timeouts_elect_a_leader() {
     for n in [2, 3, 4, 5, 7] {
-        play(&format!("nodes {n} {OFF}\nuntil agreed"));
+        play(&format!("nodes {n} {BASIC_ELECTION_OPTIONS}\nuntil agreed"));
         play(&format!("nodes {n}\nuntil agreed"));
     }
 }
@@ -96,7 +96,7 @@ fn a_follower_that_hears_its_leader_ignores_candidates() {
     play(&format!(
         "nodes 3 pre_vote=off\nelect a\ndeliver all\n{}deliver c->b RequestVote\nexpect no message Vote from b
          expect status b term: 1",
-        timeout('c')
+        election_timeout_steps('c')
     ));
 }
 
@@ -134,11 +134,11 @@ fn a_read_takes_a_round_of_heartbeats() {
 /// timeout.
 #[test]
 fn a_lease_ends_with_its_share_of_the_timeout() {
-    let quiet = "tick Quiet at b\ntick Quiet at c\n";
-    for (wait, word) in [("60ms", "answered"), ("80ms", "waiting")] {
+    let quiet_ticks = "tick Quiet at b\ntick Quiet at c\n";
+    for (wait, expected_state) in [("60ms", "answered"), ("80ms", "waiting")] {
         play(&format!(
-            "nodes 3 lease_percent=50\n{quiet}elect a\ndeliver all\ntick Heartbeat at a
-             deliver a->b Heartbeat\ndeliver b->a Heard\nhold a->*\nadvance {wait}\nread a\nexpect {word} at a"
+            "nodes 3 lease_percent=50\n{quiet_ticks}elect a\ndeliver all\ntick Heartbeat at a
+             deliver a->b Heartbeat\ndeliver b->a Heard\nhold a->*\nadvance {wait}\nread a\nexpect {expected_state} at a"
         ));
     }
 }
@@ -158,7 +158,7 @@ fn leadership_is_handed_over_within_a_term_change() {
 fn a_failed_pre_vote_raises_no_term() {
     play(&format!(
         "nodes 3\nelect a\ndeliver all\n{}deliver all\nexpect status c term: 1\nexpect status a role: Leader, term: 1",
-        timeout('c')
+        election_timeout_steps('c')
     ));
 }
 

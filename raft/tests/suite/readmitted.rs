@@ -27,12 +27,12 @@ fn members(voters: &[u16], learners: &[u16], disk: DiskId) -> Membership {
 }
 
 /// The first `length` memberships of a group whose node 3 was its only voter, and lost its disk.
-fn log(length: usize) -> impl Iterator<Item = Record> {
-    let unnamed = DiskId::default();
+fn membership_log(length: usize) -> impl Iterator<Item = Record> {
+    let unnamed_disk = DiskId::default();
     let history = [
-        members(&[3], &[1], unnamed),
-        members(&[1, 2, 3], &[], unnamed),
-        members(&[1, 2], &[], unnamed),
+        members(&[3], &[1], unnamed_disk),
+        members(&[1, 2, 3], &[], unnamed_disk),
+        members(&[1, 2], &[], unnamed_disk),
         members(&[1, 2], &[3], DISK),
         members(&[1, 2, 3], &[], DISK),
     ];
@@ -52,13 +52,13 @@ fn log(length: usize) -> impl Iterator<Item = Record> {
         .chain(entries.take(length))
 }
 
-fn three(disk: OwnDisk, records: impl IntoIterator<Item = Record>) -> Node {
-    let mut node = Node::with(config(3, 2), records);
+fn start_node_3(disk: OwnDisk, records: impl IntoIterator<Item = Record>) -> Node {
+    let mut node = Node::with_records(config(3, 2), records);
     node.protocol.set_own_disk(disk);
     node
 }
 
-fn time_out(node: &mut Node) {
+fn expire_election_timeout(node: &mut Node) {
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
 }
 
@@ -73,13 +73,13 @@ fn request_vote(term: u64, last: u64, pre: bool) -> Message {
 }
 
 #[test]
-fn a_new_disk_campaigns_only_as_the_voter_that_means_it() {
+fn a_new_disk_campaigns_only_when_a_voter_entry_names_that_disk() {
     let campaigns = |disk, length, is_transfer| {
-        let mut node = three(disk, log(length));
+        let mut node = start_node_3(disk, membership_log(length));
         let (term, last) = (1, Index::ZERO);
         match is_transfer {
             true => node.receive(1, Message::TimeoutNow { term, last }),
-            false => time_out(&mut node),
+            false => expire_election_timeout(&mut node),
         }
         node.protocol.status().role != Role::Follower
     };
@@ -102,7 +102,7 @@ fn a_new_disk_campaigns_only_as_the_voter_that_means_it() {
 #[test]
 fn a_new_disk_votes_once_its_log_has_its_admission() {
     let grants = |disk, length, pre| {
-        let mut node = three(disk, log(length));
+        let mut node = start_node_3(disk, membership_log(length));
         node.receive(1, request_vote(2, 9, pre));
         let is_granted = |sent: &(_, _)| matches!(sent.1, Message::Vote { granted: true, .. });
         node.take_sent().iter().any(is_granted)
@@ -121,7 +121,7 @@ fn a_new_disk_votes_once_its_log_has_its_admission() {
 #[test]
 fn every_membership_but_the_last_counts_as_committed() {
     let roster = |length| {
-        let roster = three(OwnDisk::replacement(DISK), log(length))
+        let roster = start_node_3(OwnDisk::replacement(DISK), membership_log(length))
             .protocol
             .rosters()
             .remove(0);
@@ -134,10 +134,10 @@ fn every_membership_but_the_last_counts_as_committed() {
 
 #[test]
 fn the_version_of_the_roster_changes_with_the_roster() {
-    let mut node = three(OwnDisk::replacement(DISK), log(3));
+    let mut node = start_node_3(OwnDisk::replacement(DISK), membership_log(3));
     let mut versions = vec![node.protocol.rosters_version()];
     for (length, commit) in [(4, 3), (4, 4), (5, 4), (5, 5)] {
-        let Some(Record::Append { run }) = log(length).last() else {
+        let Some(Record::Append { run }) = membership_log(length).last() else {
             unreachable!("the log ends with an entry");
         };
         let (term, commit) = (1, Index(commit));
@@ -155,7 +155,7 @@ fn the_version_of_the_roster_changes_with_the_roster() {
 /// for the membership.
 #[test]
 fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
-    let accepts_entry = |disk, kind| {
+    let takes_snapshot = |disk, kind| {
         let place = Place {
             first: Index(1),
             epoch: TERM,
@@ -163,45 +163,48 @@ fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
             kind,
         };
         let run = Run::single(place, &members(&[1, 2], &[], DISK).to_entry());
-        let (mut node, term, commit) = (three(disk, []), 1, Index(1));
+        let (mut node, term, commit) = (start_node_3(disk, []), 1, Index(1));
         node.receive(1, Message::Append { term, run, commit });
-        node.snapshot(Index(1), TERM);
+        node.report_snapshot(Index(1), TERM);
         node.protocol.snapshot().is_some()
     };
-    assert!(!accepts_entry(
+    assert!(!takes_snapshot(
         OwnDisk::replacement(DISK),
         EntryKind::Command
     ));
-    assert!(accepts_entry(
+    assert!(takes_snapshot(
         OwnDisk::replacement(DISK),
         EntryKind::Membership
     ));
-    assert!(accepts_entry(OwnDisk::initial(DISK), EntryKind::Command));
+    assert!(takes_snapshot(OwnDisk::initial(DISK), EntryKind::Command));
 }
 
 /// The candidate needs this node's vote. Regression: this node's campaigns went to members that are
 /// gone, and with a shorter timeout its term stayed above the candidate's forever.
 #[test]
 fn a_node_that_has_missed_a_change_stops_raising_its_term() {
-    let raises = |candidate, last, hears_leader| {
+    let raises_term = |candidate, last, hears_leader| {
         let config = Config {
             pre_vote: false,
             ..config(2, 3)
         };
-        let mut node = Node::with(config, log(2));
-        time_out(&mut node);
+        let mut node = Node::with_records(config, membership_log(2));
+        expire_election_timeout(&mut node);
         node.receive(candidate, request_vote(1, last, false));
         if hears_leader {
             let (term, commit) = (2, Index::ZERO);
             node.receive(1, Message::Commit { term, commit });
         }
-        time_out(&mut node);
+        expire_election_timeout(&mut node);
         node.protocol.status().term > 2
     };
-    assert!(!raises(9, 3, false));
-    assert!(raises(9, 2, false), "its log shows no later membership");
-    assert!(raises(1, 3, false), "this node's campaigns reach it");
-    assert!(raises(9, 3, true));
+    assert!(!raises_term(9, 3, false));
+    assert!(
+        raises_term(9, 2, false),
+        "its log shows no later membership"
+    );
+    assert!(raises_term(1, 3, false), "this node's campaigns reach it");
+    assert!(raises_term(9, 3, true));
 }
 
 /// Node 1 has promoted node 4 in term 1. Node 2 has overwritten that entry at node 4 in term 2,
@@ -222,17 +225,20 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
         let run = Run::single(place, &entry);
         Record::Append { run }
     };
-    let unnamed = DiskId::default();
-    let added = run(1, 1, Some(members(&[1, 2, 3], &[4], unnamed)));
-    let promoted = run(2, 1, Some(members(&[1, 2, 3, 4], &[], unnamed)));
-    let logs = [Some(promoted), None, None, Some(run(2, 2, None))];
-    let nodes = logs.into_iter().zip(1..).map(|(second, node)| {
+    let unnamed_disk = DiskId::default();
+    let add_learner_record = run(1, 1, Some(members(&[1, 2, 3], &[4], unnamed_disk)));
+    let promotion_record = run(2, 1, Some(members(&[1, 2, 3, 4], &[], unnamed_disk)));
+    let logs = [Some(promotion_record), None, None, Some(run(2, 2, None))];
+    let nodes = logs.into_iter().zip(1..).map(|(second_entry, node)| {
         let (term, vote) = (2, None);
-        let first = [Record::HardState { term, vote }, added.clone()];
-        Node::with(config(node, 3), first.into_iter().chain(second))
+        let common_records = [Record::HardState { term, vote }, add_learner_record.clone()];
+        Node::with_records(
+            config(node, 3),
+            common_records.into_iter().chain(second_entry),
+        )
     });
     let mut group = Group(nodes.collect());
-    let stand = |group: &mut Group, node| {
+    let run_election = |group: &mut Group, node| {
         group.campaign(node);
         group.settle_without(2);
     };
@@ -244,10 +250,10 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
     group.campaign(4);
     assert_eq!(group.node(4).take_sent(), [], "no candidate has asked it");
     for node in [3, 1] {
-        stand(&mut group, node);
+        run_election(&mut group, node);
         assert!(leaders(&mut group).is_empty());
     }
-    stand(&mut group, 4);
+    run_election(&mut group, 4);
     let [leader] = leaders(&mut group)[..] else {
         panic!("a voter takes over from the learner");
     };

@@ -10,23 +10,23 @@ use raft::{Config, Message, Raft, Timer};
 /// The read joins the heartbeat's round, which no other node exists to confirm.
 #[test]
 fn a_sole_voter_serves_a_read_that_comes_with_its_heartbeat() {
-    let mut node = Node::with(config(1, 1), []);
+    let mut node = Node::with_records(config(1, 1), []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     node.events.clear();
     let read = Request::Read { token: Token(1) };
     node.batch([Input::Request(read), Input::Timer(Timer::Heartbeat)]);
-    let ready = |event: &Event| matches!(event, Event::ReadReady { .. });
-    assert!(node.events.iter().any(ready));
+    let is_read_ready = |event: &Event| matches!(event, Event::ReadReady { .. });
+    assert!(node.events.iter().any(is_read_ready));
 }
 
-const REQUEST: Message = Message::ReadIndex {
+const READ_INDEX_REQUEST: Message = Message::ReadIndex {
     term: 1,
     boot: Boot(1),
     number: 1,
 };
 
 /// Delivers `message` from `sender`, and returns the nodes that are sent a read index.
-fn served_after(leader: &mut Node, sender: u16, message: Message) -> Vec<u16> {
+fn nodes_served_after(leader: &mut Node, sender: u16, message: Message) -> Vec<u16> {
     leader.receive(sender, message);
     let sent = leader.take_sent().into_iter();
     let responses = sent.filter(|(_, message)| matches!(message, Message::ReadIndexed { .. }));
@@ -34,8 +34,8 @@ fn served_after(leader: &mut Node, sender: u16, message: Message) -> Vec<u16> {
 }
 
 /// Node 1 as the leader of term 1, after `supporters` have voted and stored its first entry.
-fn elected(config: Config, supporters: &[u16]) -> Node {
-    let mut leader = Node::with(config, []);
+fn elected_leader(config: Config, supporters: &[u16]) -> Node {
+    let mut leader = Node::with_records(config, []);
     leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     let vote = |pre| Message::Vote {
         term: 1,
@@ -58,7 +58,7 @@ fn elected(config: Config, supporters: &[u16]) -> Node {
 /// The number of the leader's own reads that are served without any heartbeat response. One read
 /// precedes a follower's request, and one follows it and could use a lease.
 fn own_reads_served(prepare: fn(&mut Raft)) -> usize {
-    let mut leader = elected(
+    let mut leader = elected_leader(
         Config {
             lease_percent: Some(50),
             ..config(1, 3)
@@ -67,7 +67,7 @@ fn own_reads_served(prepare: fn(&mut Raft)) -> usize {
     );
     prepare(&mut leader.protocol);
     leader.batch([Input::Request(Request::Read { token: Token(1) })]);
-    assert_eq!(served_after(&mut leader, 2, REQUEST), [2]);
+    assert_eq!(nodes_served_after(&mut leader, 2, READ_INDEX_REQUEST), [2]);
     leader.batch([Input::Request(Request::Read { token: Token(2) })]);
     leader
         .events
@@ -87,12 +87,17 @@ fn a_request_confirms_no_other_read_and_grants_no_lease() {
 /// Node 5 is a learner.
 fn served_in_a_joint_configuration(configure: fn(&mut Config)) -> Vec<u16> {
     let mut config = config(1, 5);
-    let all = config.members.voters.clone();
-    let members = |nodes: &[usize]| nodes.iter().map(|node| all[node - 1].clone()).collect();
+    let all_members = config.members.voters.clone();
+    let members = |nodes: &[usize]| {
+        nodes
+            .iter()
+            .map(|node| all_members[node - 1].clone())
+            .collect()
+    };
     config.members.voters = members(&[1, 2, 3]);
     config.members.learners = members(&[4, 5]);
     configure(&mut config);
-    let mut leader = elected(config, &[2, 3, 4]);
+    let mut leader = elected_leader(config, &[2, 3, 4]);
     let changes = vec![
         MemberChange::Promote(NodeId(4)),
         MemberChange::Remove(NodeId(3)),
@@ -102,7 +107,7 @@ fn served_in_a_joint_configuration(configure: fn(&mut Config)) -> Vec<u16> {
         changes,
     })]);
     (2..=5)
-        .flat_map(|sender| served_after(&mut leader, sender, REQUEST))
+        .flat_map(|sender| nodes_served_after(&mut leader, sender, READ_INDEX_REQUEST))
         .collect()
 }
 
@@ -122,20 +127,20 @@ fn a_request_counts_only_in_the_configurations_in_which_its_sender_votes() {
 fn the_sender_of_a_request_counts_once_among_five_voters() {
     let mut group = Group::with_leader(5);
     let leader = group.node(1);
-    assert_eq!(served_after(leader, 2, REQUEST), [0; 0]);
-    assert_eq!(served_after(leader, 3, REQUEST), [0; 0]);
+    assert_eq!(nodes_served_after(leader, 2, READ_INDEX_REQUEST), [0; 0]);
+    assert_eq!(nodes_served_after(leader, 3, READ_INDEX_REQUEST), [0; 0]);
     // The leader caps the round at its latest.
     let response = Message::Heard {
         term: 1,
         round: 1_000,
     };
-    assert_eq!(served_after(leader, 2, response.clone()), [3]);
-    assert_eq!(served_after(leader, 4, response), [2]);
+    assert_eq!(nodes_served_after(leader, 2, response.clone()), [3]);
+    assert_eq!(nodes_served_after(leader, 4, response), [2]);
 }
 
 #[test]
 fn a_request_waits_for_the_first_commit_of_the_term() {
-    let mut leader = Node::with(config(1, 3), []);
+    let mut leader = Node::with_records(config(1, 3), []);
     leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     for pre in [true, false] {
         leader.receive(
@@ -147,10 +152,13 @@ fn a_request_waits_for_the_first_commit_of_the_term() {
             },
         );
     }
-    assert_eq!(served_after(&mut leader, 2, REQUEST), [0; 0]);
+    assert_eq!(
+        nodes_served_after(&mut leader, 2, READ_INDEX_REQUEST),
+        [0; 0]
+    );
     let appended = Message::Appended {
         term: 1,
         matched: consensus_core::Index(1),
     };
-    assert_eq!(served_after(&mut leader, 3, appended), [2]);
+    assert_eq!(nodes_served_after(&mut leader, 3, appended), [2]);
 }

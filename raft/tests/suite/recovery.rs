@@ -41,7 +41,7 @@ fn a_released_part_of_an_overwritten_suffix_leaves_no_gap() {
         }
         let (term, vote) = (3, None);
         records.extend([Record::HardState { term, vote }, append(19, 1, 3)]);
-        let node = Node::with(config(1, 3), records);
+        let node = Node::with_records(config(1, 3), records);
         let status = node.protocol.status();
         assert_eq!((status.base, status.last), (Index(18), Index(19)));
         assert_eq!(node.protocol.rosters()[0].members, members);

@@ -13,17 +13,18 @@ fn corpus() -> Corpus<Raft, LogWords> {
 fn a_command_may_have_accents_and_quotes() {
     for command in ["café", "it's", "a\\b"] {
         let prelude = format!("nodes 3\nelect a\npropose a {command}\nuntil converged");
-        let expects = format!("{prelude}\nexpect told {command}\nexpect committed 2 {command}");
-        play::<Raft, LogWords>(&expects).expect(command);
-        let misses = format!("{prelude}\nexpect not told {command}");
-        play::<Raft, LogWords>(&misses).expect_err(command);
+        let passing_script =
+            format!("{prelude}\nexpect told {command}\nexpect committed 2 {command}");
+        play::<Raft, LogWords>(&passing_script).expect(command);
+        let failing_script = format!("{prelude}\nexpect not told {command}");
+        play::<Raft, LogWords>(&failing_script).expect_err(command);
     }
-    let shown = r"nodes 3
+    let escaped_script = r"nodes 3
         elect a
         propose a café
         until converged
         expect told caf\xc3\xa9";
-    play::<Raft, LogWords>(shown).expect("as the transcript has it");
+    play::<Raft, LogWords>(escaped_script).expect("as the transcript has it");
 }
 
 consensus_core::scenario_tests! { corpus(), catching raft::PlantedBug =>

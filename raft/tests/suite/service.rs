@@ -21,8 +21,8 @@ const CLIENT: ClientId = ClientId(7);
 
 struct Node<S = KeyValue> {
     service: LogService<S>,
-    out: Outbox<Raft>,
-    calls: u64,
+    outbox: Outbox<Raft>,
+    last_call_id: u64,
 }
 
 impl Node {
@@ -33,7 +33,7 @@ impl Node {
     fn version(&self) -> u64 {
         let query = kv::encode(&get());
         let result = self.service.machine().read(self.service.applied(), &query);
-        match outcome(result) {
+        match decode_outcome(result) {
             Outcome::Value { version, .. } => version.0,
             other => panic!("{other:?}"),
         }
@@ -44,26 +44,26 @@ impl<S: StateMachine + 'static> Node<S> {
     fn with_machine(node: u16, machine: S, limits: Limits) -> Self {
         Self {
             service: LogService::new(NodeId(node), machine, limits),
-            out: Outbox::default(),
-            calls: 0,
+            outbox: Outbox::default(),
+            last_call_id: 0,
         }
     }
 
     fn call(&mut self, sequence: u64, body: Bytes) -> CallId {
-        self.calls += 1;
+        self.last_call_id += 1;
         let call = Call {
-            id: CallId(self.calls),
+            id: CallId(self.last_call_id),
             client: CLIENT,
             sequence: Sequence(sequence),
             body,
         };
-        self.service.call(Time::ZERO, call, &mut self.out);
-        CallId(self.calls)
+        self.service.call(Time::ZERO, call, &mut self.outbox);
+        CallId(self.last_call_id)
     }
 
     /// The commands it asks to be proposed.
-    fn proposed(&mut self) -> Commands {
-        let requests = std::mem::take(&mut self.out.requests);
+    fn take_proposed(&mut self) -> Commands {
+        let requests = std::mem::take(&mut self.outbox.requests);
         let mut proposed = Commands::default();
         for request in requests {
             if let Request::Propose { commands, .. } = request {
@@ -74,10 +74,10 @@ impl<S: StateMachine + 'static> Node<S> {
     }
 
     fn deliver(&mut self, event: Event) {
-        self.service.event(Time::ZERO, event, &mut self.out);
+        self.service.event(Time::ZERO, event, &mut self.outbox);
     }
 
-    fn committed(&mut self, commands: Commands) {
+    fn commit(&mut self, commands: Commands) {
         let place = Place {
             first: self.service.applied().next(),
             epoch: Epoch::of_term(1),
@@ -88,7 +88,7 @@ impl<S: StateMachine + 'static> Node<S> {
     }
 }
 
-fn outcome(bytes: Bytes) -> Outcome {
+fn decode_outcome(bytes: Bytes) -> Outcome {
     use consensus_core::Wire;
     Outcome::decode(bytes).expect("an outcome")
 }
@@ -110,34 +110,34 @@ fn put(value: &'static str) -> Bytes {
 fn rf87_sessions_are_in_the_snapshot() {
     let mut first_node = Node::new(1, Limits::default());
     first_node.call(0, Bytes::new());
-    let opening = first_node.proposed();
-    first_node.committed(opening);
+    let open_session = first_node.take_proposed();
+    first_node.commit(open_session);
     first_node.call(1, put("first"));
-    let first = first_node.proposed();
-    first_node.committed(first.clone());
+    let first_write = first_node.take_proposed();
+    first_node.commit(first_write.clone());
     assert_eq!(first_node.version(), 1);
 
     let mut second_node = Node::new(2, Limits::default());
     let restored = second_node
         .service
-        .restore(first_node.service.frozen(), &mut second_node.out);
+        .restore(first_node.service.frozen(), &mut second_node.outbox);
     assert_eq!(restored, Ok(()));
     assert_eq!(second_node.service.applied(), Index(2));
-    second_node.committed(first.clone());
+    second_node.commit(first_write.clone());
     assert_eq!(
         second_node.version(),
         1,
         "an old duplicate was executed again"
     );
     first_node.call(2, put("second"));
-    let second = first_node.proposed();
-    second_node.committed(second);
+    let second_write = first_node.take_proposed();
+    second_node.commit(second_write);
     assert_eq!(second_node.version(), 2);
 
     // Without the sessions it would be executed again, or rejected for lack of a session.
-    let mut none = Node::new(3, Limits::default());
-    none.committed(first);
-    assert_eq!(none.version(), 0);
+    let mut sessionless_node = Node::new(3, Limits::default());
+    sessionless_node.commit(first_write);
+    assert_eq!(sessionless_node.version(), 0);
 }
 
 /// RF-54: a node that may serve a read waits until it has applied the read index.
@@ -149,35 +149,38 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
     };
     let mut leader = Node::new(1, limits);
     leader.call(0, Bytes::new());
-    let opening = leader.proposed();
+    let open_session = leader.take_proposed();
     leader.call(1, put("seen"));
-    let write = leader.proposed();
+    let write = leader.take_proposed();
 
     let mut follower = Node::new(2, limits);
     follower.deliver(Event::LeaderChanged {
         epoch: Epoch::of_term(1),
         leader: Some(NodeId(1)),
     });
-    follower.committed(opening);
+    follower.commit(open_session);
     let read = follower.call(1, kv::encode(&get()));
-    let [Request::Read { token }] = follower.out.requests[..] else {
-        panic!("{:?}", follower.out.requests);
+    let [Request::Read { token }] = follower.outbox.requests[..] else {
+        panic!("{:?}", follower.outbox.requests);
     };
     assert!(
-        follower.out.answers.is_empty(),
+        follower.outbox.answers.is_empty(),
         "it asks its protocol first"
     );
     follower.deliver(Event::ReadReady {
         token,
         index: Index(2),
     });
-    assert!(follower.out.answers.is_empty(), "it has not applied so far");
-    follower.committed(write);
-    let (call_id, Answer::Done(result)) = follower.out.answers.remove(0) else {
+    assert!(
+        follower.outbox.answers.is_empty(),
+        "it has not applied so far"
+    );
+    follower.commit(write);
+    let (call_id, Answer::Done(result)) = follower.outbox.answers.remove(0) else {
         panic!("refused");
     };
     assert_eq!(call_id, read);
-    let result = outcome(result);
+    let result = decode_outcome(result);
     assert!(
         matches!(&result, Outcome::Value { value, .. } if value == "seen"),
         "{result:?}"
@@ -186,7 +189,7 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
     // Only the leader accepts writes.
     follower.call(2, put("not here"));
     assert!(matches!(
-        follower.out.answers[..],
+        follower.outbox.answers[..],
         [(_, Answer::Refused(_))]
     ));
 }
@@ -202,11 +205,11 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
             Request::Propose {
                 token: Some(token), ..
             },
-        ] = node.out.requests[..]
+        ] = node.outbox.requests[..]
         else {
-            panic!("{:?}", node.out.requests);
+            panic!("{:?}", node.outbox.requests);
         };
-        node.out.requests.clear();
+        node.outbox.requests.clear();
         let (first, epoch) = (Index(5), Epoch::of_term(term));
         node.deliver(Event::Appended {
             token,
@@ -217,7 +220,7 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
             node.call(0, Bytes::new());
         }
     }
-    assert_eq!(node.out.answers, [(call, Answer::Unknown)]);
+    assert_eq!(node.outbox.answers, [(call, Answer::Unknown)]);
 }
 
 /// The calls that a deposed leader has accepted wait until it reaches its peers. New clients must
@@ -235,14 +238,14 @@ fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
     };
     node.deliver(leader_changed(Some(NodeId(1)), 1));
     node.call(0, Bytes::new());
-    let busy = node.call(1, put("more"));
+    let busy_call = node.call(1, put("more"));
     node.deliver(leader_changed(None, 2));
     let late_call = node.call(1, put("more"));
     let rejected = |refusal| Answer::Refused(refusal);
     assert_eq!(
-        node.out.answers,
+        node.outbox.answers,
         [
-            (busy, rejected(Refusal::Busy)),
+            (busy_call, rejected(Refusal::Busy)),
             (late_call, rejected(Refusal::NotLeader(None)))
         ]
     );
@@ -258,27 +261,27 @@ fn a_long_log_gets_one_snapshot_however_often_the_node_asks() {
     };
     let mut node = Node::new(1, limits);
     node.call(0, Bytes::new());
-    let opening = node.proposed();
-    node.committed(opening);
+    let open_session = node.take_proposed();
+    node.commit(open_session);
     // For a backup. It may be too old to shorten the log.
-    node.service.keep_snapshot(Time::ZERO, &mut node.out);
-    for follow in [1, 0] {
+    node.service.keep_snapshot(Time::ZERO, &mut node.outbox);
+    for expected_orders in [1, 0] {
         for _ in 0..2 {
-            node.service.shorten_log(Time::ZERO, &mut node.out);
+            node.service.shorten_log(Time::ZERO, &mut node.outbox);
         }
-        let Some(SnapshotOrder::Keep { manifest, .. }) = node.out.snapshots.pop() else {
+        let Some(SnapshotOrder::Keep { manifest, .. }) = node.outbox.snapshots.pop() else {
             panic!("none was ordered");
         };
         let report = SnapshotReport::Kept(manifest);
-        node.service.snapshot(Time::ZERO, report, &mut node.out);
-        assert_eq!(node.out.snapshots.len(), follow);
+        node.service.snapshot(Time::ZERO, report, &mut node.outbox);
+        assert_eq!(node.outbox.snapshots.len(), expected_orders);
     }
 }
 
 /// Keeps its state on disk, where it has the first two entries, and no results.
-struct Stored;
+struct OnDiskMachine;
 
-impl StateMachine for Stored {
+impl StateMachine for OnDiskMachine {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         Bytes::new()
     }
@@ -301,37 +304,37 @@ impl StateMachine for Stored {
 /// A client retries a call with an unknown outcome, and would otherwise do so forever.
 #[test]
 fn a_repeat_whose_result_was_lost_in_a_crash_is_rejected_as_of_an_expired_session() {
-    let mut node = Node::with_machine(1, Stored, Limits::default());
+    let mut node = Node::with_machine(1, OnDiskMachine, Limits::default());
     for sequence in [0, 1] {
         node.call(sequence, Bytes::new());
-        let before = node.proposed();
-        node.committed(before);
+        let commands = node.take_proposed();
+        node.commit(commands);
     }
-    let repeat = node.call(1, Bytes::new());
+    let retry_call = node.call(1, Bytes::new());
     let [
         Request::Propose {
             token: Some(token), ..
         },
-    ] = node.out.requests[..]
+    ] = node.outbox.requests[..]
     else {
-        panic!("{:?}", node.out.requests);
+        panic!("{:?}", node.outbox.requests);
     };
     node.deliver(Event::Appended {
         token,
         first: Index(3),
         epoch: Epoch::of_term(1),
     });
-    let repeated = node.proposed();
-    node.committed(repeated);
+    let retry_commands = node.take_proposed();
+    node.commit(retry_commands);
     let rejected = Answer::Refused(Refusal::SessionExpired);
-    assert_eq!(node.out.answers, [(repeat, rejected)]);
+    assert_eq!(node.outbox.answers, [(retry_call, rejected)]);
 }
 
 /// The state claims two entries, but this node proposes the first one itself, or reads at it.
 #[test]
 fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
     let (index, epoch) = (Index(1), Epoch::of_term(1));
-    let mut writer = Node::with_machine(1, Stored, Limits::default());
+    let mut writer = Node::with_machine(1, OnDiskMachine, Limits::default());
     writer.call(0, Bytes::new());
     let (token, first) = (Token(1), index);
     writer.deliver(Event::Appended {
@@ -339,10 +342,10 @@ fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
         first,
         epoch,
     });
-    let commands = writer.proposed();
-    writer.committed(commands);
+    let commands = writer.take_proposed();
+    writer.commit(commands);
 
-    let mut reader = Node::with_machine(1, Stored, Limits::default());
+    let mut reader = Node::with_machine(1, OnDiskMachine, Limits::default());
     let caught_up = Index(2);
     for index in [caught_up, index] {
         assert_eq!(Service::<Raft>::failure(&reader.service), None);
@@ -351,31 +354,32 @@ fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
     for node in [writer, reader] {
         let failure = Service::<Raft>::failure(&node.service).expect("it stops");
         assert!(failure.contains("up to 2, but the cluster's log ends at 1"));
-        assert_eq!(node.out.answers, []);
+        assert_eq!(node.outbox.answers, []);
     }
 }
 
 /// Records the number of commands in each batch.
 #[derive(Default)]
-struct Batches {
-    open: usize,
-    ended: Vec<usize>,
+struct BatchRecorder {
+    current_batch_size: usize,
+    batch_sizes: Vec<usize>,
 }
 
-impl StateMachine for Batches {
+impl StateMachine for BatchRecorder {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
-        self.open += 1;
+        self.current_batch_size += 1;
         Bytes::new()
     }
 
     fn end_batch(&mut self) {
-        self.ended.push(std::mem::take(&mut self.open));
+        self.batch_sizes
+            .push(std::mem::take(&mut self.current_batch_size));
     }
 
     type Snapshot = std::iter::Empty<Bytes>;
 
     fn snapshot(&self) -> Self::Snapshot {
-        assert_eq!(self.open, 0, "a snapshot within a batch");
+        assert_eq!(self.current_batch_size, 0, "a snapshot within a batch");
         std::iter::empty()
     }
 
@@ -390,15 +394,15 @@ fn commands_that_are_committed_together_are_one_batch() {
         snapshot_bytes: 1,
         ..Limits::default()
     };
-    let mut node = Node::with_machine(1, Batches::default(), limits);
+    let mut node = Node::with_machine(1, BatchRecorder::default(), limits);
     // The last batch holds only a repeated command, which is not applied.
     for sequences in [0..=3, 4..=4, 4..=4] {
         for sequence in sequences {
             node.call(sequence, Bytes::new());
         }
-        let commands = node.proposed();
-        node.committed(commands);
+        let commands = node.take_proposed();
+        node.commit(commands);
     }
-    assert_eq!(node.service.machine().ended, [3, 1]);
-    assert_eq!(node.out.snapshots.len(), 1);
+    assert_eq!(node.service.machine().batch_sizes, [3, 1]);
+    assert_eq!(node.outbox.snapshots.len(), 1);
 }

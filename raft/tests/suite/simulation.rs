@@ -12,7 +12,7 @@ use consensus_core::{
 use raft::Raft;
 use std::{collections::BTreeSet, panic::catch_unwind, time::Duration};
 
-fn replay(outcome: &Outcome) -> String {
+fn replay_hint(outcome: &Outcome) -> String {
     format!(
         "{:?}\nreplay with: cargo xtask sim --algorithm raft --seed {}",
         outcome.violation, outcome.seed
@@ -22,11 +22,11 @@ fn replay(outcome: &Outcome) -> String {
 /// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
 #[test]
 fn three_hundred_seeds_keep_every_guarantee() {
-    let sum = seeds_keep_every_guarantee::<Raft>(0..300);
+    let totals = seeds_keep_every_guarantee::<Raft>(0..300);
     assert!(
-        sum.snapshots.0 > 1_000 && sum.snapshots.1 > 30,
+        totals.snapshots.0 > 1_000 && totals.snapshots.1 > 30,
         "few snapshots: {:?}",
-        sum.snapshots
+        totals.snapshots
     );
 }
 
@@ -34,11 +34,11 @@ fn three_hundred_seeds_keep_every_guarantee() {
 /// snapshots are taken and received, and reads are served.
 #[test]
 fn members_change_leaders_hand_over_and_reads_are_served() {
-    let traced = Settings {
+    let traced_settings = Settings {
         trace: true,
         ..Settings::default()
     };
-    let words = [
+    let trace_patterns = [
         "Append { run: [", // with `Membership` behind it
         "MembersChanged",
         "TimeoutNow",
@@ -48,24 +48,25 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
     ];
     let mut counts = [0_u64; 6];
     for seed in 0..40 {
-        let outcome = run::<Raft>(seed, &traced);
-        assert!(outcome.violation.is_none(), "{}", replay(&outcome));
+        let outcome = run::<Raft>(seed, &traced_settings);
+        assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
         for line in outcome.trace.iter().map(ToString::to_string) {
-            for (count, word) in counts.iter_mut().zip(words) {
-                let appends = word.starts_with("Append") && !line.contains(" Membership ");
-                *count += u64::from(line.contains(word) && !appends);
+            for (count, pattern) in counts.iter_mut().zip(trace_patterns) {
+                let is_non_membership_append =
+                    pattern.starts_with("Append") && !line.contains(" Membership ");
+                *count += u64::from(line.contains(pattern) && !is_non_membership_append);
             }
         }
     }
-    println!("40 seeds: {words:?} {counts:?}");
+    println!("40 seeds: {trace_patterns:?} {counts:?}");
     assert!(
         counts.iter().all(|count| *count > 40),
-        "{words:?} {counts:?}"
+        "{trace_patterns:?} {counts:?}"
     );
 }
 
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
-fn operated(options: &mut raft::Options, may_quiesce: bool) {
+fn shorten_heartbeat_if_quiescing(options: &mut raft::Options, may_quiesce: bool) {
     if may_quiesce {
         options.heartbeat = Duration::from_millis(5);
     }
@@ -74,12 +75,16 @@ fn operated(options: &mut raft::Options, may_quiesce: bool) {
 /// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
 #[test]
 fn nodes_may_be_replaced_under_faults() {
-    replacements_keep_every_guarantee::<Raft>(OperatorTasks::ReplaceNodes, 0..300, operated);
+    replacements_keep_every_guarantee::<Raft>(
+        OperatorTasks::ReplaceNodes,
+        0..300,
+        shorten_heartbeat_if_quiescing,
+    );
     // These seeds also evict entries from memory.
     replacements_keep_every_guarantee::<Raft>(
         OperatorTasks::ReplaceNodes,
         10_080..10_120,
-        operated,
+        shorten_heartbeat_if_quiescing,
     );
 }
 
@@ -87,7 +92,7 @@ fn nodes_may_be_replaced_under_faults() {
 #[test]
 fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
     let adjust = |options: &mut raft::Options, may_quiesce| {
-        operated(options, may_quiesce);
+        shorten_heartbeat_if_quiescing(options, may_quiesce);
         // Churn could remove the vote of a node that the group needs meanwhile.
         options.unrest.every = 0;
     };
@@ -118,7 +123,7 @@ fn a_failure_while_nodes_are_replaced_names_the_seeds_that_repeat_it() {
 /// that lacks entries which the leader no longer has.
 #[test]
 fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
-    let keeps = |options: &mut raft::Options| {
+    let retain_entries = |options: &mut raft::Options| {
         (options.snapshot_bytes, options.keep_bytes) = (60, 1 << 30);
     };
     let settings = Settings {
@@ -126,14 +131,14 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
         ..Settings::default()
     };
     for seed in 0..100 {
-        let mut sent = BTreeSet::new();
+        let mut active_transfers = BTreeSet::new();
         let watch = move |_, world: &World<Raft>, node: NodeId| {
             let view = |node| world.protocol(node).and_then(Algorithm::view);
             let Some(leader) = view(node) else { return };
             for peer in &leader.peers {
                 if !peer.snapshot {
-                    sent.remove(&(node, peer.node));
-                } else if sent.insert((node, peer.node))
+                    active_transfers.remove(&(node, peer.node));
+                } else if active_transfers.insert((node, peer.node))
                     && let Some(follower) = view(peer.node)
                 {
                     assert!(
@@ -146,9 +151,9 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
                 }
             }
         };
-        let options = RunOptions::<Raft>::new(&settings).with_adjustment(keeps);
+        let options = RunOptions::<Raft>::new(&settings).with_adjustment(retain_entries);
         let outcome = simulate(seed, options.with_watch(watch)).outcome;
-        assert!(outcome.violation.is_none(), "{}", replay(&outcome));
+        assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
     }
 }
 
@@ -156,13 +161,13 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
 /// arrive, so progress is required only where links work in both directions or in none.
 #[test]
 fn without_the_quorum_check_safety_holds() {
-    let unchecked = |options: &mut raft::Options| {
+    let disable_check_quorum = |options: &mut raft::Options| {
         (options.check_quorum, options.lease_percent) = (false, None);
     };
     for seed in 0..100 {
-        let outcome = run_with::<Raft>(seed, &Settings::default(), &unchecked, None);
+        let outcome = run_with::<Raft>(seed, &Settings::default(), &disable_check_quorum, None);
         if let Some(violation) = &outcome.violation {
-            assert_eq!(violation.property, "liveness", "{}", replay(&outcome));
+            assert_eq!(violation.property, "liveness", "{}", replay_hint(&outcome));
         }
     }
 }
@@ -177,8 +182,8 @@ fn a_leader_shows_healthy_followers_as_active_at_any_time() {
     };
     let mut world = laboratory.world::<Raft>().expect("it starts");
     let mut observations = 0;
-    let end = world.now() + Duration::from_secs(1);
-    while world.next().is_some_and(|next| next <= end) {
+    let deadline = world.now() + Duration::from_secs(1);
+    while world.next().is_some_and(|next| next <= deadline) {
         world.step().expect("no violation");
         let views = (1..=3).filter_map(|node| world.protocol(NodeId(node))?.view());
         for peer in views.flat_map(|view| view.peers) {
@@ -196,7 +201,7 @@ mod planted {
 
     /// How many seeds each planted bug is given, and how many of them have to find it. The others need an order of
     /// events that is rare at random; scenarios play it step by step.
-    const BOUNDS: [(PlantedBug, u64, usize); 8] = [
+    const SEED_BUDGETS: [(PlantedBug, u64, usize); 8] = [
         (PlantedBug::VoteBeforeDisk, 200, 1),
         (PlantedBug::TermAndVoteApart, 20, 1),
         (PlantedBug::OwnAckBeforeSync, 20, 1),
@@ -211,8 +216,8 @@ mod planted {
 
     #[test]
     fn planted_bugs_are_found_within_their_seeds() {
-        let mut survived = Vec::new();
-        for (fault, seeds, min_failures) in BOUNDS {
+        let mut undetected_bugs = Vec::new();
+        for (fault, seeds, min_failures) in SEED_BUDGETS {
             let plant = |options: &mut raft::Options| {
                 options.fault = Some(fault);
             };
@@ -224,10 +229,13 @@ mod planted {
             let violations: Vec<_> = failures.take(min_failures).collect();
             println!("{fault:?}: {violations:?}");
             if violations.len() < min_failures {
-                survived.push(fault);
+                undetected_bugs.push(fault);
             }
         }
-        assert!(survived.is_empty(), "{survived:?} survived their seeds");
+        assert!(
+            undetected_bugs.is_empty(),
+            "{undetected_bugs:?} survived their seeds"
+        );
     }
 }
 
@@ -245,7 +253,7 @@ fn the_released_entry_points_take_the_steps_of_their_replacements() {
         sim::OperatorRun::<Raft>::default,
     );
     let quiesce: fn(&mut Raft) = |node| Protocol::may_rest(node, 1);
-    for (released, options) in [
+    for (deprecated_outcome, options) in [
         (
             sim::run_watched::<Raft>(1, settings, &|_| {}, None, Some(Box::new(|_, _| {}))),
             options(),
@@ -275,7 +283,10 @@ fn the_released_entry_points_take_the_steps_of_their_replacements() {
             options().with_operator(All).with_groups(2),
         ),
     ] {
-        assert!(released.events > 0, "{options:?}");
-        assert_eq!(released.trace_hash, simulate(1, options).outcome.trace_hash);
+        assert!(deprecated_outcome.events > 0, "{options:?}");
+        assert_eq!(
+            deprecated_outcome.trace_hash,
+            simulate(1, options).outcome.trace_hash
+        );
     }
 }

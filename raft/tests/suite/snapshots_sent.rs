@@ -34,18 +34,18 @@ fn one_outage_is_one_failure() {
 #[test]
 fn a_follower_that_has_installed_a_snapshot_gets_the_log_that_follows() {
     let mut transfer = Transfer::<Raft>::start(&options(), 0);
-    let (first, second) = (transfer.first.index, transfer.commit(6, 1 << 20).index);
+    let (first_index, second_index) = (transfer.first.index, transfer.commit(6, 1 << 20).index);
     transfer.complete();
     for (from, to, message) in std::mem::take(&mut transfer.cluster.network) {
-        assert!(matches!(message, Message::Appended { matched, .. } if matched == first));
+        assert!(matches!(message, Message::Appended { matched, .. } if matched == first_index));
         transfer.cluster.receive(from, to, message);
     }
-    assert_eq!(transfer.reclaim(), first);
+    assert_eq!(transfer.reclaim(), first_index);
     // The driver reports a failure some seconds after a snapshot has arrived.
     transfer.fail();
     transfer.reclaim();
     transfer.cluster.run(Duration::from_millis(500));
     assert_eq!(transfer.take_offers(), []);
-    assert_eq!(transfer.log(transfer.follower).commit, second);
-    assert_eq!(transfer.reclaim(), second);
+    assert_eq!(transfer.log(transfer.follower).commit, second_index);
+    assert_eq!(transfer.reclaim(), second_index);
 }

@@ -8,7 +8,7 @@ use consensus_core::{
 use raft::{Options, Raft};
 use std::time::Duration;
 
-fn leader(world: &World<Raft>, node: NodeId) -> Option<NodeId> {
+fn leader_known_to(world: &World<Raft>, node: NodeId) -> Option<NodeId> {
     world.protocol(node).and_then(Raft::leader)
 }
 
@@ -21,25 +21,30 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<Raft>().expect("it starts");
-    let old = leader(&world, NodeId(1)).expect("one leads");
-    let others: Vec<NodeId> = (1..=3).map(NodeId).filter(|node| *node != old).collect();
+    let old_leader = leader_known_to(&world, NodeId(1)).expect("one leads");
+    let others: Vec<NodeId> = (1..=3)
+        .map(NodeId)
+        .filter(|node| *node != old_leader)
+        .collect();
     for other in &others {
-        world.cut(old, *other);
-        world.cut(*other, old);
+        world.cut(old_leader, *other);
+        world.cut(*other, old_leader);
     }
-    let mut end = world.now();
+    let mut step_deadline = world.now();
     for bytes in 1..=500 {
-        end = end + Duration::from_millis(20);
-        while world.next().is_some_and(|next| next <= end) {
+        step_deadline = step_deadline + Duration::from_millis(20);
+        while world.next().is_some_and(|next| next <= step_deadline) {
             world.step().expect("no violation");
         }
-        let (peer, id) = (old, SnapshotId(1));
-        let moved = Request::SnapshotProgress { peer, id, bytes };
+        let (peer, id) = (old_leader, SnapshotId(1));
+        let progress_report = Request::SnapshotProgress { peer, id, bytes };
         let node_index = usize::from(others[0].0) - 1;
-        let input = world.input(node_index, Input::Request(moved));
+        let input = world.input(node_index, Input::Request(progress_report));
         input.expect("no violation");
-        let new = leader(&world, others[0]);
-        if new.is_some_and(|new| new != old) && new == leader(&world, others[1]) {
+        let new_leader = leader_known_to(&world, others[0]);
+        if new_leader.is_some_and(|new_leader| new_leader != old_leader)
+            && new_leader == leader_known_to(&world, others[1])
+        {
             assert!(bytes > 50, "bytes that move are contact, for a while");
             return;
         }

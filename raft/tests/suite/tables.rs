@@ -10,13 +10,13 @@ use consensus_core::{
 use raft::{Message, Record, Role, Timer};
 
 /// A log whose entries have these terms.
-fn log(terms: &[u64]) -> Vec<Record> {
-    let mut previous = 0;
+fn log_with_terms(terms: &[u64]) -> Vec<Record> {
+    let mut previous_term = 0;
     let entry = |(position, term): (usize, &u64)| {
         let place = Place {
             first: Index(position as u64 + 1),
             epoch: Epoch::of_term(*term),
-            previous: Epoch::of_term(std::mem::replace(&mut previous, *term)),
+            previous: Epoch::of_term(std::mem::replace(&mut previous_term, *term)),
             kind: EntryKind::Command,
         };
         let run = Run::single(place, term.to_string().as_bytes());
@@ -33,13 +33,13 @@ fn hard_state(term: u64) -> Record {
 /// as a pre-vote, whatever the current terms are.
 #[test]
 fn rf08_the_last_term_decides_then_the_length() {
-    let mut granted = 0;
+    let mut granted_count = 0;
     for (voter_term, voter_last) in (1..=4).flat_map(|t| (1..=4).map(move |i| (t, i))) {
         for (term, last) in (1..=4).flat_map(|t| (1..=4).map(move |i| (t, i))) {
             for pre in [false, true] {
                 let mut records = vec![hard_state(7)];
-                records.extend(log(&vec![voter_term; voter_last as usize]));
-                let mut voter = Node::with(config(1, 3), records);
+                records.extend(log_with_terms(&vec![voter_term; voter_last as usize]));
+                let mut voter = Node::with_records(config(1, 3), records);
                 voter.receive(
                     2,
                     Message::RequestVote {
@@ -50,7 +50,7 @@ fn rf08_the_last_term_decides_then_the_length() {
                         transfer: false,
                     },
                 );
-                let fits = match term.cmp(&voter_term) {
+                let is_up_to_date = match term.cmp(&voter_term) {
                     std::cmp::Ordering::Less => false,
                     std::cmp::Ordering::Equal => last >= voter_last,
                     std::cmp::Ordering::Greater => true,
@@ -59,24 +59,24 @@ fn rf08_the_last_term_decides_then_the_length() {
                     *to == NodeId(2) && matches!(message, Message::Vote { granted: true, .. })
                 });
                 assert_eq!(
-                    is_granted, fits,
+                    is_granted, is_up_to_date,
                     "[{last}:{term}] asks [{voter_last}:{voter_term}]"
                 );
-                granted += u32::from(is_granted);
+                granted_count += u32::from(is_granted);
             }
         }
     }
     // In 136 of the 256 pairs, the candidate's log is at least as up to date as the voter's. Each
     // pair is tried twice.
-    assert_eq!(granted, 2 * 136);
+    assert_eq!(granted_count, 2 * 136);
 }
 
 /// Three nodes, of which the first leads term 1 and has committed its first entry.
-fn group_with_leader(tune: impl Fn(&mut raft::Config)) -> Group {
+fn group_with_leader(configure: impl Fn(&mut raft::Config)) -> Group {
     let node = |id| {
         let mut config = config(id, 3);
-        tune(&mut config);
-        let mut node = Node::with(config, []);
+        configure(&mut config);
+        let mut node = Node::with_records(config, []);
         node.batch([Input::Timer(Timer::Quiet)]);
         node
     };
@@ -104,7 +104,7 @@ fn manifest(index: u64) -> Box<Manifest> {
 }
 
 /// One message of every kind, of term 2, that a leader of term 1 may get.
-fn of_a_higher_term() -> Vec<Message> {
+fn higher_term_messages() -> Vec<Message> {
     let (term, last, index, commit) = (2, Index(1), Index(1), Index(1));
     let place = Place {
         first: Index(2),
@@ -174,7 +174,7 @@ fn of_a_higher_term() -> Vec<Message> {
 /// proposal in the same batch survives that.
 #[test]
 fn rf34_every_message_of_a_higher_term_ends_leadership() {
-    for message in of_a_higher_term() {
+    for message in higher_term_messages() {
         let mut group = group_with_leader(|config| config.lease_percent = Some(50));
         let leader = group.node(1);
         // Under its lease it serves the read immediately.
@@ -203,11 +203,11 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
         assert_ne!(role, Role::Leader, "{message:?}");
         assert!(term >= 2, "{message:?}");
         assert!(!leader.events.iter().any(is_read_ready), "{message:?}");
-        let rejected = leader.events.iter().any(|event| {
+        let is_rejected = leader.events.iter().any(|event| {
             let token = Some(Token(3));
             matches!(event, Event::Rejected { token: t, reason: Reason::NotLeader { .. } } if *t == token)
         });
-        assert!(rejected, "{message:?}: {:?}", leader.events);
+        assert!(is_rejected, "{message:?}: {:?}", leader.events);
     }
 }
 
@@ -216,7 +216,7 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
 #[test]
 fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
     let inputs = || {
-        let higher = Input::Receive {
+        let higher_term_input = Input::Receive {
             from: NodeId(2),
             message: Message::Heard { term: 2, round: 0 },
         };
@@ -225,7 +225,7 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
             commands: Commands::one(b"x"),
         });
         [
-            higher,
+            higher_term_input,
             propose,
             Input::Timer(Timer::Heartbeat),
             Input::Request(Request::Read { token: Token(9) }),
@@ -257,12 +257,12 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
 
 /// Repairs the log of node 2 under node 1, whose log node 3 shares. Returns the number of rejected
 /// appends, if node 1 is elected.
-fn repair(leader: &[u64], follower: &[u64]) -> usize {
-    let newest = leader.iter().chain(follower).max().copied().unwrap_or(0);
+fn repair_and_count_rejections(leader: &[u64], follower: &[u64]) -> usize {
+    let max_term = leader.iter().chain(follower).max().copied().unwrap_or(0);
     let node = |(id, terms)| {
-        let mut records = log(terms);
-        records.push(hard_state(newest));
-        Node::with(config(id, 3), records)
+        let mut records = log_with_terms(terms);
+        records.push(hard_state(max_term));
+        Node::with_records(config(id, 3), records)
     };
     let mut group = Group([(1, leader), (2, follower), (3, leader)].map(node).into());
     let mut rejections = 0;
@@ -283,15 +283,20 @@ fn repair(leader: &[u64], follower: &[u64]) -> usize {
         });
         entries.collect()
     };
-    let [one, two, three] = [0, 1, 2].map(|node_index| committed(&group.0[node_index]));
-    assert_eq!(one.len(), leader.len() + 1, "{leader:?} over {follower:?}");
-    assert_eq!(one, two, "{leader:?} over {follower:?}");
-    assert_eq!(one, three, "{leader:?} over {follower:?}");
+    let [committed_1, committed_2, committed_3] =
+        [0, 1, 2].map(|node_index| committed(&group.0[node_index]));
+    assert_eq!(
+        committed_1.len(),
+        leader.len() + 1,
+        "{leader:?} over {follower:?}"
+    );
+    assert_eq!(committed_1, committed_2, "{leader:?} over {follower:?}");
+    assert_eq!(committed_1, committed_3, "{leader:?} over {follower:?}");
     rejections
 }
 
 /// The number of terms in either log. Each rejection rules out one of them.
-fn distinct(logs: [&[u64]; 2]) -> usize {
+fn distinct_term_count(logs: [&[u64]; 2]) -> usize {
     let terms: std::collections::BTreeSet<_> = logs.concat().into_iter().collect();
     terms.len()
 }
@@ -309,45 +314,49 @@ fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
         (&[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3], 1),
     ];
     for (follower, rejections) in followers {
-        assert_eq!(repair(&leader, follower), rejections, "{follower:?}");
-        assert!(rejections <= distinct([&leader, follower]));
+        assert_eq!(
+            repair_and_count_rejections(&leader, follower),
+            rejections,
+            "{follower:?}"
+        );
+        assert!(rejections <= distinct_term_count([&leader, follower]));
     }
 }
 
 /// All logs of up to `length` entries of terms 1 to 3.
-fn logs(length: usize) -> Vec<Vec<u64>> {
-    let mut all = vec![vec![]];
+fn all_logs_up_to(length: usize) -> Vec<Vec<u64>> {
+    let mut logs = vec![vec![]];
     for position in 0..length {
-        let longest: Vec<_> = all
+        let longest: Vec<_> = logs
             .iter()
             .filter(|log| log.len() == position)
             .cloned()
             .collect();
         for log in longest {
             let min_term = log.last().copied().unwrap_or(1);
-            all.extend((min_term..=3).map(|term| [&log[..], &[term]].concat()));
+            logs.extend((min_term..=3).map(|term| [&log[..], &[term]].concat()));
         }
     }
-    all
+    logs
 }
 
 /// RF-43, every pair of logs that one history can leave behind: repaired, and no matching prefix lost.
 #[test]
 fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
     let (mut pairs, mut max_rejections) = (0, 0);
-    for leader in logs(5) {
-        for follower in logs(5) {
+    for leader in all_logs_up_to(5) {
+        for follower in all_logs_up_to(5) {
             // Log matching: logs with the same term at an index are identical up to that index.
             let agree = |position: usize| {
                 leader.get(position) == follower.get(position) && position < leader.len()
             };
-            let newest = (0..5).rev().find(|position| agree(*position));
-            if newest.is_some_and(|newest| leader[..newest] != follower[..newest]) {
+            let last_match = (0..5).rev().find(|position| agree(*position));
+            if last_match.is_some_and(|last_match| leader[..last_match] != follower[..last_match]) {
                 continue;
             }
-            let rejections = repair(&leader, &follower);
+            let rejections = repair_and_count_rejections(&leader, &follower);
             assert!(
-                rejections <= distinct([&leader, &follower]),
+                rejections <= distinct_term_count([&leader, &follower]),
                 "{leader:?} over {follower:?}: {rejections}"
             );
             (pairs, max_rejections) = (pairs + 1, max_rejections.max(rejections));
@@ -361,10 +370,10 @@ type Disk = Vec<(Lsn, Record)>;
 
 /// A single node that has proposed entries, taken snapshots and released the covered records. Also
 /// returns, for each step, the last LSN written and the release point.
-fn compacted() -> (Disk, Vec<(Lsn, Lsn)>) {
+fn compacted_disk() -> (Disk, Vec<(Lsn, Lsn)>) {
     let mut config = config(1, 1);
     config.keep_bytes = 0;
-    let mut node = Node::with(config, []);
+    let mut node = Node::with_records(config, []);
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     let mut steps = Vec::new();
     let mut last = 1;
@@ -373,15 +382,17 @@ fn compacted() -> (Disk, Vec<(Lsn, Lsn)>) {
             node.propose(Commands::one(&[round, number as u8]));
             last += 1;
         }
-        node.snapshot(Index(last), Epoch::of_term(1));
-        let written = |node: &Node| node.disk.last_key_value().map(|(lsn, _)| *lsn);
-        node.batch([Input::Reclaim(written(&node).expect("something").next())]);
-        steps.push((written(&node).expect("something"), node.released));
+        node.report_snapshot(Index(last), Epoch::of_term(1));
+        let last_written_lsn = |node: &Node| node.disk.last_key_value().map(|(lsn, _)| *lsn);
+        node.batch([Input::Reclaim(
+            last_written_lsn(&node).expect("something").next(),
+        )]);
+        steps.push((last_written_lsn(&node).expect("something"), node.released));
     }
     (node.disk.into_iter().collect(), steps)
 }
 
-fn recovers(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
+fn recover_log_range(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
     use consensus_core::Protocol;
     let node = Node::start(config(1, 1), disk.to_vec()).map_err(|error| error.to_string())?;
     let status = node.protocol.status();
@@ -393,8 +404,8 @@ fn recovers(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
 /// before, and loses nothing durable. A log that starts after a gap is reported as corrupt.
 #[test]
 fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
-    let (disk, steps) = compacted();
-    let mut checked = 0;
+    let (disk, steps) = compacted_disk();
+    let mut checked_count = 0;
     for (position, (lsn, record)) in disk.iter().enumerate() {
         let released = steps.iter().filter(|(written, _)| written <= lsn);
         let released = released.map(|(_, released)| *released).max();
@@ -410,7 +421,7 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
             Record::Snapshot { manifest } => Some(manifest.index),
             _ => None,
         });
-        let newest = snapshots.max().unwrap_or(Index::ZERO);
+        let newest_snapshot = snapshots.max().unwrap_or(Index::ZERO);
         // The disk may have deleted anything from none to all of the released records.
         for from in [Lsn(1), Lsn(released.0 / 2), released] {
             let retained: Vec<_> = written
@@ -418,16 +429,16 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
                 .filter(|(lsn, _)| *lsn >= from)
                 .cloned()
                 .collect();
-            let recovered = recovers(&retained);
+            let recovered = recover_log_range(&retained);
             assert_eq!(
                 recovered,
-                Ok((newest, last)),
+                Ok((newest_snapshot, last)),
                 "from {from} to {lsn}: {record:?}"
             );
-            checked += 1;
+            checked_count += 1;
         }
     }
-    assert!(checked > 600, "{checked}");
+    assert!(checked_count > 600, "{checked_count}");
     // Drop one entry more than was released.
     let (written, released) = steps[0];
     let gap: Vec<_> = disk
@@ -443,6 +454,6 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
         .filter(|(_, r)| matches!(r, Record::Append { .. }));
     let tail: Vec<_> = appends.skip(30).take(20).cloned().collect();
     assert!(gap.iter().all(|(_, r)| !matches!(r, Record::Append { .. })));
-    let error = recovers(&tail).expect_err("the beginning is missing");
+    let error = recover_log_range(&tail).expect_err("the beginning is missing");
     assert!(error.contains("the log begins in its middle"), "{error}");
 }

@@ -18,14 +18,17 @@ fn propose() -> Input<Raft> {
 #[test]
 fn an_application_is_woken_for_a_command_when_it_is_committed() {
     let mut group = Group::with_leader(3);
-    let urgent = |group: &mut Group| {
+    let urgent_events = |group: &mut Group| {
         let events = std::mem::take(&mut group.node(1).events);
-        let urgent = events.into_iter().filter(|event| !Raft::can_wait(event));
-        urgent.collect::<Vec<_>>()
+        let urgent_events = events.into_iter().filter(|event| !Raft::can_wait(event));
+        urgent_events.collect::<Vec<_>>()
     };
-    urgent(&mut group);
+    urgent_events(&mut group);
     group.node(1).batch([propose()]);
-    assert_eq!(urgent(&mut group), []);
+    assert_eq!(urgent_events(&mut group), []);
     group.settle(|_, _| {});
-    assert!(matches!(urgent(&mut group)[..], [Event::Committed(_)]));
+    assert!(matches!(
+        urgent_events(&mut group)[..],
+        [Event::Committed(_)]
+    ));
 }

@@ -5,18 +5,18 @@ use consensus_core::{
 };
 use threephase::{Mode, Options, Record, ThreePhase, Timer};
 
-fn modes() -> [Options; 2] {
+fn options_for_both_modes() -> [Options; 2] {
     [Mode::Classic, Mode::Quorum].map(|mode| Options {
         mode,
         ..Options::default()
     })
 }
 
-fn live(node: &ThreePhase) -> usize {
+fn live_count(node: &ThreePhase) -> usize {
     node.status().live
 }
 
-fn in_doubt(node: &ThreePhase) -> usize {
+fn in_doubt_count(node: &ThreePhase) -> usize {
     node.status().in_doubt.len()
 }
 
@@ -35,14 +35,14 @@ consensus_core::contract_tests! { common for ThreePhase:
 }
 
 consensus_core::contract_tests! { atomic_commit for ThreePhase:
-    all_vote_yes_and_nothing_fails_commits(&modes(), live, in_doubt);
-    one_no_aborts_everywhere(&modes(), live);
-    a_resource_that_has_only_read_gets_no_outcome(&modes(), &[1, 2, 3], live);
-    a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes(&modes());
+    all_vote_yes_and_nothing_fails_commits(&options_for_both_modes(), live_count, in_doubt_count);
+    one_no_aborts_everywhere(&options_for_both_modes(), live_count);
+    a_resource_that_has_only_read_gets_no_outcome(&options_for_both_modes(), &[1, 2, 3], live_count);
+    a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes(&options_for_both_modes());
     an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator();
     an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_applied_it(
-        &modes(), Timer::Coordinator, live
+        &options_for_both_modes(), Timer::Coordinator, live_count
     );
     a_client_that_asks_a_participant_is_sent_to_the_coordinator();
-    the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions(yes_vote, in_doubt);
+    the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions(yes_vote, in_doubt_count);
 }

@@ -10,45 +10,47 @@ use consensus_core::{
 use std::time::Duration;
 use threephase::{Mode, Options, ThreePhase};
 
-const DELAY: Duration = Duration::from_millis(1);
+const MESSAGE_DELAY: Duration = Duration::from_millis(1);
 /// Short enough not to reorder events, so that the time of an event shows its delays and syncs.
-const SYNC: Duration = Duration::from_micros(1);
+const SYNC_LATENCY: Duration = Duration::from_micros(1);
 
-/// One transaction over nodes `first` to `first + n - 1`; all vote yes, except optionally the last.
+/// One transaction over nodes `first_participant` to `first + n - 1`; all vote yes, except optionally the last.
 /// Node 1 coordinates.
-fn measure_cost(mode: Mode, first: u16, n: u16, all: bool) -> Bill {
+fn measure_cost(mode: Mode, first_participant: u16, n: u16, all_vote_yes: bool) -> Bill {
     let options = Options {
         mode,
         ..Options::default()
     };
     let laboratory = Laboratory {
-        nodes: usize::from(first + n - 1),
+        nodes: usize::from(first_participant + n - 1),
         options,
-        delay: DELAY,
-        sync: SYNC,
-        settle: DELAY * 50,
+        delay: MESSAGE_DELAY,
+        sync: SYNC_LATENCY,
+        settle: MESSAGE_DELAY * 50,
         ..Laboratory::default()
     };
-    let vote = |i: u16| match all || i + 1 < n {
+    let vote = |i: u16| match all_vote_yes || i + 1 < n {
         true => Vote::Yes { redo: Bytes::new() },
         false => Vote::No {
             reason: Bytes::new(),
         },
     };
-    let votes: Vec<_> = (0..n).map(|i| (NodeId(first + i), vote(i))).collect();
+    let votes: Vec<_> = (0..n)
+        .map(|i| (NodeId(first_participant + i), vote(i)))
+        .collect();
     let cost = laboratory.transact::<ThreePhase>(&votes);
     cost.expect("nothing stands in the way")
 }
 
 /// The number of message delays and of sequential syncs up to a point in time.
-fn parts(elapsed: Duration) -> (u128, u128) {
-    let (delay, sync) = (DELAY.as_nanos(), SYNC.as_nanos());
+fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
+    let (delay, sync) = (MESSAGE_DELAY.as_nanos(), SYNC_LATENCY.as_nanos());
     let nanos = elapsed.as_nanos();
     (nanos / delay, nanos % delay / sync)
 }
 
 /// Records, of which forced, and messages of each node.
-fn counts(cost: &Bill) -> Vec<(u64, u64, u64)> {
+fn counts_per_node(cost: &Bill) -> Vec<(u64, u64, u64)> {
     let counts = cost.counts.iter();
     counts
         .map(|node| (node.records, node.forced, node.messages))
@@ -58,13 +60,19 @@ fn counts(cost: &Bill) -> Vec<(u64, u64, u64)> {
 /// The textbook: 5N messages until all nodes know and 6N with final acknowledgements; the coordinator
 /// decides after 4 delays, participants know after 5.
 #[test]
-fn apart_it_takes_five_delays_and_six_messages_each() {
+fn a_separate_coordinator_takes_five_delays_and_six_messages_per_participant() {
     for n in [3, 5, 7] {
         let cost = measure_cost(Mode::Classic, 2, n, true);
         let n = u64::from(n);
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         // A vote, a pre-commit and the decision, one after the other.
-        assert_eq!((parts(cost.answered), parts(cost.known)), ((4, 3), (5, 4)));
+        assert_eq!(
+            (
+                delays_and_syncs(cost.answered),
+                delays_and_syncs(cost.known)
+            ),
+            ((4, 3), (5, 4))
+        );
         // N votes, N pre-commits and the decision.
         assert_eq!(cost.writes_answered, 2 * n + 1);
         assert_eq!(cost.messages_known, 5 * n);
@@ -73,7 +81,7 @@ fn apart_it_takes_five_delays_and_six_messages_each() {
         // forces its vote, pre-commit and commit.
         let mut expected = vec![(2, 1, 3 * n)];
         expected.resize(cost.counts.len(), (3, 3, 3));
-        assert_eq!(counts(&cost), expected);
+        assert_eq!(counts_per_node(&cost), expected);
     }
 }
 
@@ -81,12 +89,18 @@ fn apart_it_takes_five_delays_and_six_messages_each() {
 /// there is no additional sync on the critical path: others are asked for their pre-commits while
 /// the coordinator's own is written.
 #[test]
-fn co_located_every_round_is_one_message_less() {
+fn a_co_located_coordinator_saves_one_message_per_round() {
     for n in [3, 5, 7] {
         let cost = measure_cost(Mode::Classic, 1, n, true);
         let n = u64::from(n);
         assert_eq!(cost.outcome, Some(Outcome::Commit));
-        assert_eq!((parts(cost.answered), parts(cost.known)), ((4, 3), (5, 4)));
+        assert_eq!(
+            (
+                delays_and_syncs(cost.answered),
+                delays_and_syncs(cost.known)
+            ),
+            ((4, 3), (5, 4))
+        );
         assert_eq!(cost.writes_answered, 2 * n + 1);
         assert_eq!(cost.messages_known, 5 * (n - 1));
         assert_eq!(cost.messages(), 6 * (n - 1));
@@ -95,7 +109,7 @@ fn co_located_every_round_is_one_message_less() {
 
 /// With quorums the failure-free run sends the same messages, and decides as early.
 #[test]
-fn a_quorum_costs_no_message_more() {
+fn quorum_mode_costs_no_extra_messages() {
     for n in [3, 5, 7] {
         for first in [1, 2] {
             let (quorum, classic) = (
@@ -104,8 +118,14 @@ fn a_quorum_costs_no_message_more() {
             );
             assert_eq!(quorum.outcome, Some(Outcome::Commit));
             assert_eq!(quorum.messages(), classic.messages());
-            assert_eq!(parts(quorum.answered), parts(classic.answered));
-            assert_eq!(parts(quorum.known), parts(classic.known));
+            assert_eq!(
+                delays_and_syncs(quorum.answered),
+                delays_and_syncs(classic.answered)
+            );
+            assert_eq!(
+                delays_and_syncs(quorum.known),
+                delays_and_syncs(classic.known)
+            );
         }
     }
 }
@@ -117,7 +137,7 @@ fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
     for n in [3, 5, 7] {
         let cost = measure_cost(Mode::Classic, 2, n, false);
         assert_eq!(cost.outcome, Some(Outcome::Abort));
-        let counts = counts(&cost);
+        let counts = counts_per_node(&cost);
         assert_eq!((counts[0].0, counts[0].1), (0, 0));
         let last = counts[counts.len() - 1];
         assert_eq!((last.0, last.1), (0, 0));

@@ -14,9 +14,9 @@ const T: Transaction = first(1);
 
 /// Delivers the matching message in flight from `from` to `to`.
 fn deliver(cluster: &mut Cluster, from: u16, to: u16, predicate: fn(&Message) -> bool) {
-    let chosen =
+    let is_match =
         |(f, t, message): &(u16, u16, Message)| (*f, *t) == (from, to) && predicate(message);
-    let position = cluster.network.iter().position(chosen);
+    let position = cluster.network.iter().position(is_match);
     let envelope = cluster.network.remove(position.expect("it is in flight"));
     cluster.network.insert(0, envelope);
     cluster.deliver_to(to);
@@ -24,7 +24,7 @@ fn deliver(cluster: &mut Cluster, from: u16, to: u16, predicate: fn(&Message) ->
 
 /// Three sites, each a participant, quorums of two. All have voted yes, the coordinator's
 /// pre-commits are in flight, and node 3 has been asked by node 2, which campaigns.
-fn asked_by_a_candidate(fault: Option<PlantedBug>) -> Cluster {
+fn cluster_with_election_started(fault: Option<PlantedBug>) -> Cluster {
     let options = Options {
         mode: Mode::Quorum,
         fault,
@@ -48,8 +48,8 @@ fn asked_by_a_candidate(fault: Option<PlantedBug>) -> Cluster {
 }
 
 /// Node 3 gets the coordinator's pre-commit after it has reported.
-fn reported_before_the_pre_commit(fault: Option<PlantedBug>) -> Cluster {
-    let mut cluster = asked_by_a_candidate(fault);
+fn cluster_with_pre_commit_after_report(fault: Option<PlantedBug>) -> Cluster {
+    let mut cluster = cluster_with_election_started(fault);
     deliver(&mut cluster, 1, 3, |m| {
         matches!(m, Message::PreCommit { .. })
     });
@@ -57,7 +57,7 @@ fn reported_before_the_pre_commit(fault: Option<PlantedBug>) -> Cluster {
 }
 
 /// Node 2 handles the report, and node 3 the resulting message.
-fn elected_by_the_report(cluster: &mut Cluster) {
+fn finish_election_with_abort(cluster: &mut Cluster) {
     deliver(cluster, 3, 2, |m| matches!(m, Message::Report { .. }));
     cluster.expire(2, Timer::Election(T));
     deliver(cluster, 2, 3, |m| matches!(m, Message::PreAbort { .. }));
@@ -66,22 +66,22 @@ fn elected_by_the_report(cluster: &mut Cluster) {
 
 #[test]
 #[should_panic(expected = "ac1_agreement")]
-fn th16_a_stale_report_divides_a_quorum() {
-    let mut cluster = reported_before_the_pre_commit(Some(PlantedBug::ReportsBeforeElected));
+fn th16_a_stale_report_breaks_agreement() {
+    let mut cluster = cluster_with_pre_commit_after_report(Some(PlantedBug::ReportsBeforeElected));
     deliver(&mut cluster, 3, 1, |m| {
         matches!(m, Message::Attempted { .. })
     });
     assert_eq!(cluster.outcome(1, T), Some(Outcome::Commit));
-    elected_by_the_report(&mut cluster);
+    finish_election_with_abort(&mut cluster);
 }
 
 /// The same steps with the rule: the pre-commit is rejected, and no node can commit.
 #[test]
 fn th16_a_stored_election_rejects_a_conflicting_attempt() {
-    let mut cluster = reported_before_the_pre_commit(None);
+    let mut cluster = cluster_with_pre_commit_after_report(None);
     deliver(&mut cluster, 3, 1, |m| matches!(m, Message::Refuse { .. }));
     assert_eq!(cluster.outcome(1, T), None);
-    elected_by_the_report(&mut cluster);
+    finish_election_with_abort(&mut cluster);
     assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
     cluster.settle();
     assert_eq!(cluster.outcome(1, T), Some(Outcome::Abort));
@@ -90,9 +90,9 @@ fn th16_a_stored_election_rejects_a_conflicting_attempt() {
 
 /// TH-14: node 1 is pre-committed in the coordinator's round, and nodes 2 and 3 have pre-aborted in a newer
 /// one and aborted at node 2. Node 3 asks node 1.
-fn an_older_attempt_is_reported(fault: Option<PlantedBug>) -> Cluster {
-    let mut cluster = asked_by_a_candidate(fault);
-    elected_by_the_report(&mut cluster);
+fn cluster_with_older_attempt_reported(fault: Option<PlantedBug>) -> Cluster {
+    let mut cluster = cluster_with_election_started(fault);
+    finish_election_with_abort(&mut cluster);
     assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
     cluster.network.clear();
     cluster.expire(3, Timer::Participant(T));
@@ -104,8 +104,8 @@ fn an_older_attempt_is_reported(fault: Option<PlantedBug>) -> Cluster {
 
 #[test]
 #[should_panic(expected = "ac1_agreement")]
-fn th14_an_older_attempt_that_is_accepted_divides_a_quorum() {
-    let mut cluster = an_older_attempt_is_reported(Some(PlantedBug::IgnoresAttempts));
+fn th14_accepting_an_older_attempt_breaks_agreement() {
+    let mut cluster = cluster_with_older_attempt_reported(Some(PlantedBug::IgnoresAttempts));
     deliver(&mut cluster, 3, 1, |m| {
         matches!(m, Message::PreCommit { .. })
     });
@@ -115,8 +115,8 @@ fn th14_an_older_attempt_that_is_accepted_divides_a_quorum() {
 }
 
 #[test]
-fn th14_the_newest_attempt_continues_as_it_was() {
-    let mut cluster = an_older_attempt_is_reported(None);
+fn th14_the_newest_attempt_determines_the_outcome() {
+    let mut cluster = cluster_with_older_attempt_reported(None);
     deliver(&mut cluster, 3, 1, |m| {
         matches!(m, Message::PreAbort { .. })
     });

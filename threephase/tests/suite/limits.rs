@@ -27,8 +27,8 @@ fn a_full_participant_does_not_grow() {
     }
     let node = NodeId(2);
     let reason = "busy".into();
-    let rejected = AbortReason::VotedNo { node, reason };
-    assert_eq!(cluster.answer(20), Some((Outcome::Abort, rejected)));
+    let abort_reason = AbortReason::VotedNo { node, reason };
+    assert_eq!(cluster.answer(20), Some((Outcome::Abort, abort_reason)));
     assert_eq!(cluster.node(2).protocol.status().parts, 4);
     assert_eq!(cluster.node(1).protocol.status().live, 1);
 }
@@ -56,7 +56,7 @@ fn no_participant_works_while_another_is_unreachable() {
 
 /// Node 2 cannot reach node 3, and node 1 can: a transaction of node 1 does not change that.
 #[test]
-fn a_node_that_another_coordinator_reaches_may_be_unreachable_all_the_same() {
+fn a_node_stays_unreachable_although_another_coordinator_reaches_it() {
     let options = Options {
         coordinator: None,
         ..Options::default()
@@ -79,7 +79,7 @@ fn a_node_that_another_coordinator_reaches_may_be_unreachable_all_the_same() {
 /// A coordinator that is not a participant learns the outcome from a participant that has timed
 /// out, and has nothing to remember.
 #[test]
-fn a_coordinator_remembers_no_part_that_it_never_had() {
+fn a_non_participating_coordinator_keeps_no_participant_state() {
     let mut cluster = Cluster::<ThreePhase>::new(3, &Options::default());
     cluster.begin(1, &[2, 3]);
     cluster.deliver_to(2);
@@ -94,7 +94,7 @@ fn a_coordinator_remembers_no_part_that_it_never_had() {
 
 /// A participant retains a transaction's outcome for as long as others may ask, but not its work.
 #[test]
-fn the_work_of_a_transaction_that_is_over_is_dropped() {
+fn the_work_of_a_finished_transaction_is_dropped() {
     for (refusing, outcome) in [(vec![], Outcome::Commit), (vec![3], Outcome::Abort)] {
         for restarts in [false, true] {
             let mut cluster = Cluster::<ThreePhase>::new(3, &Options::default());
@@ -126,11 +126,11 @@ fn timeouts_may_have_their_maximum_values() {
         votes: Duration::MAX,
         ..Options::default()
     };
-    let longest = Options {
+    let huge_timeout_and_bound = Options {
         bound: Duration::MAX,
         ..huge_timeout.clone()
     };
-    for options in [huge_timeout, longest] {
+    for options in [huge_timeout, huge_timeout_and_bound] {
         assert!(ThreePhase::timeouts(&options).is_some());
         assert!(ThreePhase::harmful_after(&options) > Duration::from_secs(1));
         let mut cluster = Cluster::<ThreePhase>::new(3, &options);

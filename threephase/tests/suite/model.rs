@@ -19,13 +19,13 @@ fn options(mode: Mode) -> Options {
 
 /// Nodes 1 to `nodes` take part; node 1 coordinates.
 fn explore(options: &Options, nodes: u16, bounds: Bounds) -> Exploration {
-    world(options, nodes, bounds).explore()
+    build_world(options, nodes, bounds).explore()
 }
 
-fn world(options: &Options, nodes: u16, bounds: Bounds) -> World<ThreePhase> {
-    let all: Vec<_> = (1..=nodes).collect();
-    let mut requests = vec![begin(1, &all)];
-    requests.extend(all.iter().map(|node| yes(*node)));
+fn build_world(options: &Options, nodes: u16, bounds: Bounds) -> World<ThreePhase> {
+    let participants: Vec<_> = (1..=nodes).collect();
+    let mut requests = vec![begin(1, &participants)];
+    requests.extend(participants.iter().map(|node| yes(*node)));
     commit::world(options, nodes, bounds, &requests).expect("the options fit")
 }
 
@@ -83,7 +83,7 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
             alarms,
             ..NO_CRASHES
         };
-        let report = world(&options(Mode::Classic), nodes, bounds)
+        let report = build_world(&options(Mode::Classic), nodes, bounds)
             .synchronous()
             .explore();
         report.assert_complete(&format!("classic, synchronous, {nodes} sites"), 1_000, &[]);
@@ -93,7 +93,7 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
 /// TH-04, outside classic mode's assumptions: two timeouts of live nodes are enough for divergent
 /// outcomes.
 #[test]
-fn classic_mode_divides_when_live_nodes_are_suspected() {
+fn classic_mode_diverges_when_live_nodes_are_suspected() {
     // The coordinator times out on node 2; node 2 on the coordinator, twice.
     let bounds = Bounds {
         alarms: 3,
@@ -127,12 +127,12 @@ mod planted {
     }
 
     #[test]
-    fn a_yes_before_the_disk_is_found() {
+    fn a_yes_vote_sent_before_the_sync_is_found() {
         assert_bug_found(PlantedBug::VoteBeforeDisk, Mode::Classic, 2, NO_CRASHES);
     }
 
     #[test]
-    fn a_pre_commit_acknowledged_before_the_disk_is_found() {
+    fn a_pre_commit_acknowledged_before_the_sync_is_found() {
         assert_bug_found(PlantedBug::UnloggedPreCommit, Mode::Classic, 2, NO_CRASHES);
     }
 
@@ -153,7 +153,7 @@ mod planted {
             alarms: 4,
             ..NO_CRASHES
         };
-        let report = world(&options, 2, bounds).synchronous().explore();
+        let report = build_world(&options, 2, bounds).synchronous().explore();
         eprintln!("RecoveredDecides: {report}");
         assert!(report.counterexample.is_some(), "{report}");
     }

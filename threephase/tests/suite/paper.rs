@@ -28,10 +28,10 @@ const MODES: [Mode; 2] = [Mode::Classic, Mode::Quorum];
 const T: Transaction = first(1);
 
 /// A transaction over all nodes, after `deliveries` messages have arrived.
-fn after(nodes: u16, mode: Mode, deliveries: usize) -> Cluster {
+fn cluster_after_deliveries(nodes: u16, mode: Mode, deliveries: usize) -> Cluster {
     let mut cluster = cluster(nodes, mode);
-    let all: Vec<u16> = (1..=nodes).collect();
-    cluster.begin(1, &all);
+    let participants: Vec<u16> = (1..=nodes).collect();
+    cluster.begin(1, &participants);
     for _ in 0..deliveries {
         let (_, to, _) = cluster.network[0];
         cluster.deliver_to(to);
@@ -40,21 +40,25 @@ fn after(nodes: u16, mode: Mode, deliveries: usize) -> Cluster {
 }
 
 /// All have voted yes, and the coordinator's pre-commits are in flight.
-fn until_pre_commit(cluster: &mut Cluster) {
-    let sent = |cluster: &Cluster| {
+fn run_until_pre_commit(cluster: &mut Cluster) {
+    let is_pre_commit_sent = |cluster: &Cluster| {
         let mut messages = cluster.network.iter().map(|(.., message)| message);
         messages.any(|message| matches!(message, Message::PreCommit { .. }))
     };
-    while !sent(cluster) {
+    while !is_pre_commit_sent(cluster) {
         let (_, to, _) = cluster.network[0];
         cluster.deliver_to(to);
     }
 }
 
 /// The number of messages from the start of a transaction until none is in flight.
-fn length(nodes: u16, mode: Mode) -> usize {
+fn total_deliveries(nodes: u16, mode: Mode) -> usize {
     (0..)
-        .find(|count| after(nodes, mode, *count).network.is_empty())
+        .find(|count| {
+            cluster_after_deliveries(nodes, mode, *count)
+                .network
+                .is_empty()
+        })
         .expect("it ends")
 }
 
@@ -74,8 +78,8 @@ fn outcomes(cluster: &mut Cluster, nodes: &[u16]) -> BTreeSet<Option<Outcome>> {
     nodes.iter().map(|node| cluster.outcome(*node, T)).collect()
 }
 
-fn has_record(cluster: &mut Cluster, node: u16, record: impl Fn(&Record) -> bool) -> bool {
-    cluster.node(node).disk.values().any(record)
+fn has_record(cluster: &mut Cluster, node: u16, predicate: impl Fn(&Record) -> bool) -> bool {
+    cluster.node(node).disk.values().any(predicate)
 }
 
 /// A coordinator that still waits for votes may abort \[Skeen81\]: a missing vote counts as no.
@@ -103,16 +107,20 @@ fn a_missing_vote_aborts_in_time() {
 #[test]
 fn no_site_commits_while_another_is_uncertain() {
     for nodes in [2, 3, 5] {
-        for deliveries in 0..=length(nodes, Mode::Classic) {
-            let mut cluster = after(nodes, Mode::Classic, deliveries);
-            let committed = |r: &Record| {
+        for deliveries in 0..=total_deliveries(nodes, Mode::Classic) {
+            let mut cluster = cluster_after_deliveries(nodes, Mode::Classic, deliveries);
+            let is_commit = |r: &Record| {
                 matches!(r, Record::Committed { .. })
                     || matches!(r, Record::Decided { outcome, .. } if *outcome == Outcome::Commit)
             };
-            let ready = |r: &Record| matches!(r, Record::Attempted { .. });
-            let any_committed = (1..=nodes).any(|node| has_record(&mut cluster, node, committed));
-            let all = (1..=nodes).all(|node| has_record(&mut cluster, node, ready));
-            assert!(!any_committed || all, "after {deliveries} messages");
+            let is_pre_commit = |r: &Record| matches!(r, Record::Attempted { .. });
+            let any_committed = (1..=nodes).any(|node| has_record(&mut cluster, node, is_commit));
+            let all_pre_committed =
+                (1..=nodes).all(|node| has_record(&mut cluster, node, is_pre_commit));
+            assert!(
+                !any_committed || all_pre_committed,
+                "after {deliveries} messages"
+            );
         }
     }
 }
@@ -120,11 +128,11 @@ fn no_site_commits_while_another_is_uncertain() {
 /// Nonblocking \[Skeen81\]: at whatever step the coordinator dies, the survivors terminate the
 /// transaction and agree, without waiting for its return.
 #[test]
-fn survivors_end_it_whenever_the_coordinator_dies() {
+fn survivors_terminate_whenever_the_coordinator_dies() {
     for mode in MODES {
         let mut final_outcomes = BTreeSet::new();
-        for deliveries in 0..=length(3, mode) {
-            let mut cluster = after(3, mode, deliveries);
+        for deliveries in 0..=total_deliveries(3, mode) {
+            let mut cluster = cluster_after_deliveries(3, mode, deliveries);
             cluster.settle_without(&[1]);
             for node in [2, 3, 2] {
                 campaign(&mut cluster, node, &[1]);
@@ -140,17 +148,17 @@ fn survivors_end_it_whenever_the_coordinator_dies() {
                     "{mode:?} after {deliveries}"
                 );
             }
-            let reported = outcomes(&mut cluster, &[2, 3]).into_iter().flatten();
-            final_outcomes.extend(reported);
+            let survivor_outcomes = outcomes(&mut cluster, &[2, 3]).into_iter().flatten();
+            final_outcomes.extend(survivor_outcomes);
             // Node 1 restarts, inquires, and reaches the same outcome.
             cluster.crash(1);
             cluster.settle();
             campaign(&mut cluster, 1, &[]);
-            let all = outcomes(&mut cluster, &[1, 2, 3]);
-            let different: BTreeSet<_> = all.into_iter().flatten().collect();
+            let all_outcomes = outcomes(&mut cluster, &[1, 2, 3]);
+            let distinct_outcomes: BTreeSet<_> = all_outcomes.into_iter().flatten().collect();
             assert!(
-                different.len() <= 1,
-                "{mode:?} after {deliveries}: {different:?}"
+                distinct_outcomes.len() <= 1,
+                "{mode:?} after {deliveries}: {distinct_outcomes:?}"
             );
         }
         assert_eq!(
@@ -164,12 +172,12 @@ fn survivors_end_it_whenever_the_coordinator_dies() {
 /// The termination rule \[SkeenStonebraker83\] over operational sites: all of them waiting, abort; one of
 /// them pre-committed, commit.
 #[test]
-fn survivors_commit_if_one_of_them_was_ready() {
-    for (ready, outcome) in [(&[][..], Outcome::Abort), (&[3], Outcome::Commit)] {
+fn survivors_commit_if_any_is_pre_committed() {
+    for (pre_committed_nodes, outcome) in [(&[][..], Outcome::Abort), (&[3], Outcome::Commit)] {
         let mut cluster = cluster(4, Mode::Classic);
         cluster.begin(1, &[2, 3, 4]);
-        until_pre_commit(&mut cluster);
-        for node in ready {
+        run_until_pre_commit(&mut cluster);
+        for node in pre_committed_nodes {
             cluster.deliver_to(*node);
         }
         campaign(&mut cluster, 2, &[1]);
@@ -181,12 +189,12 @@ fn survivors_commit_if_one_of_them_was_ready() {
 /// participant has failed, and must inquire on recovery: a recovered site never decides from its
 /// own state.
 #[test]
-fn a_participant_that_failed_ready_or_not_asks_when_it_is_back() {
-    for delivered in [false, true] {
+fn a_recovered_participant_inquires_whether_or_not_pre_committed() {
+    for is_pre_commit_delivered in [false, true] {
         let mut cluster = cluster(3, Mode::Classic);
         cluster.begin(1, &[1, 2, 3]);
-        until_pre_commit(&mut cluster);
-        if delivered {
+        run_until_pre_commit(&mut cluster);
+        if is_pre_commit_delivered {
             cluster.deliver_to(3);
         }
         cluster.settle_without(&[3]);
@@ -209,7 +217,7 @@ fn a_participant_that_failed_ready_or_not_asks_when_it_is_back() {
 fn after_a_total_failure_no_site_decides_before_all_are_back() {
     let mut cluster = cluster(4, Mode::Classic);
     cluster.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut cluster);
+    run_until_pre_commit(&mut cluster);
     // Node 4 alone learns that all have voted yes. Then all nodes fail.
     cluster.deliver_to(4);
     cluster.network.clear();
@@ -233,10 +241,10 @@ fn after_a_total_failure_no_site_decides_before_all_are_back() {
 }
 
 /// A partition in the second phase: node 2 is ready and alone with the coordinator, 3 and 4 are not.
-fn divided(mode: Mode) -> Cluster {
+fn partitioned_cluster(mode: Mode) -> Cluster {
     let mut cluster = cluster(4, mode);
     cluster.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut cluster);
+    run_until_pre_commit(&mut cluster);
     cluster.deliver_to(2);
     cluster.network.clear();
     campaign(&mut cluster, 3, &[1, 2]);
@@ -248,15 +256,15 @@ fn divided(mode: Mode) -> Cluster {
 /// considers the other failed.
 #[test]
 #[should_panic(expected = "ac1_agreement")]
-fn a_partition_divides_classic_mode() {
-    divided(Mode::Classic);
+fn a_partition_breaks_agreement_in_classic_mode() {
+    partitioned_cluster(Mode::Classic);
 }
 
 /// E3PC \[KeidarDolev98\] blocks the minority instead. The minority reports the nodes that it waits
 /// for, and terminates the transaction when they are reachable again.
 #[test]
 fn a_partition_blocks_the_minority_of_quorum_mode() {
-    let mut cluster = divided(Mode::Quorum);
+    let mut cluster = partitioned_cluster(Mode::Quorum);
     assert_eq!(
         outcomes(&mut cluster, &[3, 4]),
         [Some(Outcome::Abort)].into()
@@ -278,8 +286,8 @@ fn a_partition_blocks_the_minority_of_quorum_mode() {
 fn a_node_that_has_reported_rejects_older_attempts() {
     let mut cluster = cluster(4, Mode::Quorum);
     cluster.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut cluster);
-    let old: Vec<_> = cluster.network.drain(..).collect();
+    run_until_pre_commit(&mut cluster);
+    let old_pre_commits: Vec<_> = cluster.network.drain(..).collect();
     cluster.expire(3, Timer::Participant(T));
     while cluster.deliver_to(4) {}
     let epoch = Epoch {
@@ -294,13 +302,13 @@ fn a_node_that_has_reported_rejects_older_attempts() {
             _ => None,
         });
     assert_eq!(reports.collect::<Vec<_>>(), [(4, epoch, Stage::Wait)]);
-    let stored = Record::Elected {
+    let election_record = Record::Elected {
         transaction: T,
         epoch,
     };
-    assert!(has_record(&mut cluster, 4, |record| *record == stored));
+    assert!(has_record(&mut cluster, 4, |record| *record == election_record));
     cluster.network.retain(|(from, ..)| *from == 4);
-    for (from, to, message) in old.into_iter().filter(|(_, to, _)| *to >= 3) {
+    for (from, to, message) in old_pre_commits.into_iter().filter(|(_, to, _)| *to >= 3) {
         cluster.input(
             to,
             Input::Receive {
@@ -309,10 +317,10 @@ fn a_node_that_has_reported_rejects_older_attempts() {
             },
         );
     }
-    let rejected = cluster.network.iter().filter(|(_, to, message)| {
+    let rejections = cluster.network.iter().filter(|(_, to, message)| {
         *to == 1 && matches!(message, Message::Refuse { elected, .. } if *elected == epoch)
     });
-    assert_eq!(rejected.count(), 2);
+    assert_eq!(rejections.count(), 2);
     cluster.settle_without(&[2]);
     campaign(&mut cluster, 3, &[2]);
     assert_eq!(
@@ -329,20 +337,20 @@ fn a_node_that_has_reported_rejects_older_attempts() {
 /// at whichever step, a quorum that is connected in the end decides: TH-14.
 #[test]
 fn a_connected_quorum_decides_after_any_cascade_of_failures() {
-    let mut decided = BTreeSet::new();
-    for steps in 0..128_u32 {
+    let mut seen_outcomes = BTreeSet::new();
+    for schedule_bits in 0..128_u32 {
         let mut cluster = cluster(5, Mode::Quorum);
         cluster.begin(1, &[1, 2, 3, 4, 5]);
-        until_pre_commit(&mut cluster);
-        if steps & 64 > 0 {
+        run_until_pre_commit(&mut cluster);
+        if schedule_bits & 64 > 0 {
             // Only two sites are pre-committed, which is not a quorum.
             cluster.deliver_to(5);
         }
         cluster.network.clear();
         // Two bits per candidate select the step at which it is cut off.
-        for (candidate, bits) in [(2, 0), (3, 2), (4, 4)] {
+        for (candidate, bit_offset) in [(2, 0), (3, 2), (4, 4)] {
             cluster.expire(candidate, Timer::Participant(T));
-            for _ in 0..(steps >> bits & 3) * 3 {
+            for _ in 0..(schedule_bits >> bit_offset & 3) * 3 {
                 let Some((_, to, _)) = cluster.network.first().cloned() else {
                     break;
                 };
@@ -356,12 +364,19 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
             campaign(&mut cluster, candidate, &partition);
         }
         let final_outcomes = outcomes(&mut cluster, &[2, 3, 5]);
-        assert_eq!(final_outcomes.len(), 1, "{steps:b}: {final_outcomes:?}");
-        assert!(!final_outcomes.contains(&None), "{steps:b}: blocked");
-        decided.extend(final_outcomes);
+        assert_eq!(
+            final_outcomes.len(),
+            1,
+            "{schedule_bits:b}: {final_outcomes:?}"
+        );
+        assert!(
+            !final_outcomes.contains(&None),
+            "{schedule_bits:b}: blocked"
+        );
+        seen_outcomes.extend(final_outcomes);
     }
     let both_outcomes = [Some(Outcome::Commit), Some(Outcome::Abort)];
-    assert_eq!(decided, both_outcomes.into(), "the same every time");
+    assert_eq!(seen_outcomes, both_outcomes.into(), "the same every time");
 }
 
 /// The second half: among a quorum's reports, the newest attempt counts, as the newest acceptance
@@ -371,7 +386,7 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
 fn the_newest_attempt_in_a_quorum_counts() {
     let mut cluster = cluster(4, Mode::Quorum);
     cluster.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut cluster);
+    run_until_pre_commit(&mut cluster);
     // Node 2 is ready to commit; 3 is elected by 4 and itself, and is ready to abort alone.
     cluster.deliver_to(2);
     cluster.network.clear();
@@ -381,8 +396,10 @@ fn the_newest_attempt_in_a_quorum_counts() {
     cluster.network.clear();
     cluster.expire(3, Timer::Election(T));
     cluster.network.clear();
-    let newest = |record: &Record| matches!(record, Record::Attempted { outcome, .. } if *outcome == Outcome::Abort);
-    assert!(has_record(&mut cluster, 3, newest) && !has_record(&mut cluster, 4, newest));
+    let is_pre_abort = |record: &Record| matches!(record, Record::Attempted { outcome, .. } if *outcome == Outcome::Abort);
+    assert!(
+        has_record(&mut cluster, 3, is_pre_abort) && !has_record(&mut cluster, 4, is_pre_abort)
+    );
     campaign(&mut cluster, 2, &[1, 4]);
     campaign(&mut cluster, 2, &[1, 4]);
     assert_eq!(
@@ -454,7 +471,7 @@ fn done_may_be_sent_twice() {
 
 /// Every kind of message and record round-trips through its encoding.
 #[test]
-fn everything_written_is_read_back() {
+fn messages_and_records_round_trip() {
     let (transaction, epoch) = (
         T,
         Epoch {

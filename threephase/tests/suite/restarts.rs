@@ -17,7 +17,7 @@ const T: Transaction = first(1);
 /// The resource of node 2 receives the abort, and the coordinator remembers the transaction until
 /// that resource has responded.
 #[track_caller]
-fn is_acknowledged_when_the_resource_has_responded(cluster: &mut Cluster) {
+fn assert_acknowledged_after_resource_responds(cluster: &mut Cluster) {
     cluster.expire(1, Timer::Coordinator(T));
     cluster.settle();
     assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
@@ -38,7 +38,7 @@ fn an_abort_of_an_unlogged_transaction_is_not_acknowledged_before_the_resource_r
     cluster.crash(2);
     cluster.ask(1, Request::Abort { transaction: T });
     cluster.settle();
-    is_acknowledged_when_the_resource_has_responded(&mut cluster);
+    assert_acknowledged_after_resource_responds(&mut cluster);
 }
 
 /// A transaction that has finished everywhere is neither retained nor delivered again.
@@ -124,29 +124,29 @@ fn a_restarted_coordinator_responds_when_the_participants_have_decided() {
 
 /// Two participants need each other, and one was cut off or down. Each election that fails doubles the time until the next one.
 #[test]
-fn a_participant_that_is_back_is_asked_as_soon_as_at_first() {
+fn the_election_backoff_resets_when_a_peer_returns() {
     let options = Options {
         mode: Mode::Quorum,
         ..Options::default()
     };
-    let next = Message::CanCommit {
+    let next_can_commit = Message::CanCommit {
         transaction: Transaction { sequence: 2, ..T },
         work: "next".into(),
         participants: vec![(NodeId(2), Boot(1)), (NodeId(3), Boot(2))],
         oldest_live: T,
     };
-    let restarted = Message::Hello { boot: Boot(2) };
-    for (lost, from, message) in [
+    let restart_hello = Message::Hello { boot: Boot(2) };
+    for (unreachable_node, from, message) in [
         (Some(3), 3, Message::Greet {}),
-        (Some(3), 1, next),
-        (None, 1, restarted),
+        (Some(3), 1, next_can_commit),
+        (None, 1, restart_hello),
     ] {
         let mut cluster = Cluster::new(3, &options);
         cluster.begin(1, &[2, 3]);
         cluster.deliver_to(2);
         cluster.network.clear();
-        if let Some(lost) = lost {
-            cluster.input(2, Input::Unreachable(NodeId(lost)));
+        if let Some(unreachable_node) = unreachable_node {
+            cluster.input(2, Input::Unreachable(NodeId(unreachable_node)));
         }
         for _ in 0..8 {
             cluster.expire(2, Timer::Participant(T));
@@ -160,16 +160,19 @@ fn a_participant_that_is_back_is_asked_as_soon_as_at_first() {
         protocol.handle(Time::ZERO, input, &mut effects);
         let mut timers = effects.take_timers();
         let timer = timers.find(|(timer, _)| *timer == Timer::Participant(T));
-        let wait = timer.and_then(|(_, after)| after).expect("it is set");
-        let long_wait = (options.votes + options.bound * 4) * 2;
-        assert!(*wait.end() < long_wait, "{wait:?}");
+        let timeout_range = timer.and_then(|(_, after)| after).expect("it is set");
+        let backed_off_timeout = (options.votes + options.bound * 4) * 2;
+        assert!(
+            *timeout_range.end() < backed_off_timeout,
+            "{timeout_range:?}"
+        );
     }
 }
 
 /// TH-04: a partition has led two sites to different outcomes in classic mode. After it heals, they
 /// compare outcomes before they forget the transaction.
 #[test]
-fn sites_that_were_divided_notice_it_when_they_settle() {
+fn diverged_sites_detect_the_conflict_when_comparing_outcomes() {
     let mut cluster = Cluster::new(3, &Options::default());
     cluster.overlooked = vec!["ac1_agreement"];
     cluster.begin(1, &[2, 3]);
@@ -188,6 +191,6 @@ fn sites_that_were_divided_notice_it_when_they_settle() {
     cluster.settle();
     cluster.expire(2, Timer::Participant(T));
     cluster.settle();
-    let rejected = cluster.node(3).protocol.status().refused;
-    assert_eq!(rejected.reversed_outcomes, 1);
+    let rejection_counts = cluster.node(3).protocol.status().refused;
+    assert_eq!(rejection_counts.reversed_outcomes, 1);
 }

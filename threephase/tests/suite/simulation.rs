@@ -7,17 +7,17 @@ use consensus_core::{
 };
 use threephase::{Mode, Options, ThreePhase};
 
-fn run(seed: u64, mode: Mode, settings: &Settings) -> Outcome {
+fn run_seed(seed: u64, mode: Mode, settings: &Settings) -> Outcome {
     run_with::<ThreePhase>(
         seed,
         settings,
-        &|options: &mut Options| force(options, mode),
+        &|options: &mut Options| force_mode(options, mode),
         None,
     )
 }
 
 /// Sets the bound that matches a drawn `mode`.
-fn force(options: &mut Options, mode: Mode) {
+fn force_mode(options: &mut Options, mode: Mode) {
     if options.mode != mode {
         options.mode = mode;
         options.bound = match mode {
@@ -28,8 +28,10 @@ fn force(options: &mut Options, mode: Mode) {
 }
 
 fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, kinds: usize) {
-    let sum = hold::<ThreePhase>(seeds, &Settings::default(), &|options| force(options, mode));
-    sum.assert_busy(kinds, 5_000);
+    let totals = hold::<ThreePhase>(seeds, &Settings::default(), &|options| {
+        force_mode(options, mode)
+    });
+    totals.assert_busy(kinds, 5_000);
 }
 
 /// AC1 to AC5 in a synchronous network whose nodes crash and restart.
@@ -51,29 +53,29 @@ fn quorum_mode_holds_under_partitions_and_any_delay() {
 
 /// TH-04: the partition that breaks three-phase commit is found, and reported as expected.
 #[test]
-fn partitions_divide_classic_mode_as_expected() {
+fn classic_mode_diverges_under_partitions_as_expected() {
     let settings = Settings {
         faults: vec![FaultKind::Cut, FaultKind::Isolate],
         ..Settings::default()
     };
-    let mut divided = 0;
+    let mut diverged_seeds = 0;
     for seed in 0..100 {
-        let outcome = run(seed, Mode::Classic, &settings);
+        let outcome = run_seed(seed, Mode::Classic, &settings);
         assert!(
             outcome.violation.is_none(),
             "{seed}: {:?}",
             outcome.violation
         );
-        divided += u64::from(outcome.expected.is_some());
+        diverged_seeds += u64::from(outcome.expected.is_some());
     }
-    println!("{divided} of 100 seeds diverge");
-    assert!(divided > 0);
+    println!("{diverged_seeds} of 100 seeds diverge");
+    assert!(diverged_seeds > 0);
 }
 
 /// In quorum mode a bound shorter than any message delay is only a hint: each elected node waits
 /// longer, and finishes its predecessors' attempts.
 #[test]
-fn quorum_mode_ends_although_its_bound_is_too_short() {
+fn quorum_mode_terminates_although_its_bound_is_too_short() {
     let settings = Settings {
         faults: vec![FaultKind::Cut, FaultKind::Drop, FaultKind::Delay],
         ..Settings::default()
@@ -81,7 +83,7 @@ fn quorum_mode_ends_although_its_bound_is_too_short() {
     // Regression: seed 653 did not terminate when every election had the same timeout.
     for seed in (0..20).chain([653]) {
         let short_timeouts = |options: &mut Options| {
-            force(options, Mode::Quorum);
+            force_mode(options, Mode::Quorum);
             options.bound = std::time::Duration::from_millis(5);
             options.votes = std::time::Duration::from_millis(40);
             options.eager = true;
@@ -93,13 +95,13 @@ fn quorum_mode_ends_although_its_bound_is_too_short() {
 }
 
 #[test]
-fn the_same_partitions_do_not_divide_quorum_mode() {
+fn quorum_mode_does_not_diverge_under_the_same_partitions() {
     let settings = Settings {
         faults: vec![FaultKind::Cut, FaultKind::Isolate],
         ..Settings::default()
     };
     for seed in 0..100 {
-        let outcome = run(seed, Mode::Quorum, &settings);
+        let outcome = run_seed(seed, Mode::Quorum, &settings);
         assert!(
             outcome.violation.is_none(),
             "{seed}: {:?}",
@@ -118,7 +120,7 @@ mod planted {
     use threephase::PlantedBug;
 
     /// The number of seeds within which each bug must be found, and the mode whose rule it breaks.
-    fn bound(fault: PlantedBug) -> (u64, Mode) {
+    fn seed_budget_and_mode(fault: PlantedBug) -> (u64, Mode) {
         match fault {
             PlantedBug::VoteBeforeDisk
             | PlantedBug::UnloggedPreCommit
@@ -136,9 +138,9 @@ mod planted {
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let (seeds, mode) = bound(fault);
+            let (seeds, mode) = seed_budget_and_mode(fault);
             let plant = |options: &mut Options| {
-                force(options, mode);
+                force_mode(options, mode);
                 options.fault = Some(fault);
             };
             let violation = first_violation::<ThreePhase>(0..seeds, &Settings::default(), &plant);

@@ -3,9 +3,9 @@
 use super::{Coordinator, LiveTransaction, Phase};
 use crate::{
     Ballot, Config, Message, Presumption, Record, Timer, TwoPhase,
-    config::{LARGE_WORK, backoff},
+    config::{LARGE_WORK_BYTES, backoff},
     garbage::OldestRecord,
-    message::{BUSY, RESTARTED},
+    message::{BUSY_REASON, RESTARTED_REASON},
 };
 use alloc::{collections::BTreeSet, vec, vec::Vec};
 use bytes::Bytes;
@@ -18,19 +18,23 @@ use consensus_core::{
 /// Whether a participant that runs the first release forgets this vote, and may vote yes on another
 /// `Prepare` in flight. If a resource happens to give the same reason, the only cost is an extra
 /// acknowledgement.
-fn is_forgotten(vote: &Ballot) -> bool {
-    matches!(vote, Ballot::No(reason) if reason == RESTARTED || reason == BUSY)
+fn may_be_forgotten(vote: &Ballot) -> bool {
+    matches!(vote, Ballot::No(reason) if reason == RESTARTED_REASON || reason == BUSY_REASON)
 }
 
 /// Why a new transaction must be rejected, or `None` if it may begin.
-fn refusal(config: &Config, coordinator: &Coordinator, work: &[(NodeId, Bytes)]) -> Option<Reason> {
+fn rejection_reason(
+    config: &Config,
+    coordinator: &Coordinator,
+    work: &[(NodeId, Bytes)],
+) -> Option<Reason> {
     let options = config.options();
     let nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
     let is_member = |node| config.members().contains(node);
     let oldest = coordinator.oldest_live();
-    let span = match oldest.boot == coordinator.newest.boot {
-        true => coordinator.newest.sequence + 1 - oldest.sequence,
-        false => coordinator.newest.sequence,
+    let span = match oldest.boot == coordinator.newest_transaction.boot {
+        true => coordinator.newest_transaction.sequence + 1 - oldest.sequence,
+        false => coordinator.newest_transaction.sequence,
     };
     if !config.coordinates() {
         Some(Reason::NotCoordinator {
@@ -52,14 +56,14 @@ impl TwoPhase {
         work: Vec<(NodeId, Bytes)>,
         effects: &mut Effects<Self>,
     ) {
-        if let Some(reason) = refusal(&self.config, &self.coordinator, &work) {
+        if let Some(reason) = rejection_reason(&self.config, &self.coordinator, &work) {
             return effects.emit_early(
                 Event::Rejected { token, reason },
                 Early::Authority(Lsn::ZERO),
             );
         }
-        let transaction = self.coordinator.next();
-        self.coordinator.newest = transaction;
+        let transaction = self.coordinator.next_transaction();
+        self.coordinator.newest_transaction = transaction;
         // The transaction ID is unique without a record: it contains the boot number, which was
         // durable before startup.
         let justification = Early::Authority(Lsn::ZERO);
@@ -72,7 +76,7 @@ impl TwoPhase {
             token: Some(token),
             inquiries: Vec::new(),
             rounds: 0,
-            record: OldestRecord::NONE,
+            oldest_record: OldestRecord::NONE,
             since: self.now,
         };
         self.coordinator.live.insert(transaction, live);
@@ -83,11 +87,11 @@ impl TwoPhase {
     fn arm_vote_timer(&self, transaction: Transaction, effects: &mut Effects<Self>) {
         let bytes = self.bytes_in_transit(transaction);
         let live = self.coordinator.live.get(&transaction);
-        let after = match live.map(|live| &live.phase) {
+        let timeout = match live.map(|live| &live.phase) {
             Some(Phase::Delegated { .. }) => self.config.one_phase_timeout(bytes, 0),
             _ => self.config.prepare_timeout(bytes),
         };
-        effects.set_timer(Timer::Votes(transaction), after);
+        effects.set_timer(Timer::Votes(transaction), timeout);
     }
 
     /// The size of the largest work that may be in transit. Zero if large work was lost with a
@@ -96,9 +100,9 @@ impl TwoPhase {
         let Some(live) = self.coordinator.live.get(&transaction) else {
             return 0;
         };
-        let work = || live.phase.large_work(self.config.node());
-        match work().all(|(node, _)| self.boots.contains_key(&node)) {
-            true => work().map(|(_, bytes)| bytes).max().unwrap_or(0),
+        let large_work = || live.phase.large_work(self.config.node());
+        match large_work().all(|(node, _)| self.known_boots.contains_key(&node)) {
+            true => large_work().map(|(_, bytes)| bytes).max().unwrap_or(0),
             false => 0,
         }
     }
@@ -117,9 +121,9 @@ impl TwoPhase {
     /// Handles a lost connection. It does not count as a vote; timers retransmit in any case.
     pub(crate) fn on_unreachable(&mut self, node: NodeId, effects: &mut Effects<Self>) {
         // The peer may restart, so the next transaction first asks for its incarnation.
-        self.boots.remove(&node);
+        self.known_boots.remove(&node);
         // The peer may also have restarted already, and its `Hello` may have been lost.
-        self.inquire_again(node, effects);
+        self.reset_inquiry_backoff(node, effects);
         // Shorten the long retransmission timeouts of large work.
         for transaction in self.awaiting_large_work(node) {
             self.arm_vote_timer(transaction, effects);
@@ -129,7 +133,11 @@ impl TwoPhase {
     /// Sends `Greet` to the participants whose large work was lost with a connection, and returns
     /// whether there are any. The work is resent when they respond, so that a restored link is not
     /// flooded with copies.
-    fn greet_lost(&mut self, transaction: Transaction, effects: &mut Effects<Self>) -> bool {
+    fn greet_disconnected_participants(
+        &mut self,
+        transaction: Transaction,
+        effects: &mut Effects<Self>,
+    ) -> bool {
         let options = self.config.options();
         let (resend, vote_rounds) = (options.resend, options.vote_rounds);
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
@@ -137,19 +145,21 @@ impl TwoPhase {
         };
         let work = live.phase.large_work(self.config.node());
         let work = work.map(|(node, _)| node);
-        let lost: Vec<_> = work.filter(|node| !self.boots.contains_key(node)).collect();
-        let Some(node) = lost.first().copied() else {
+        let disconnected_nodes: Vec<_> = work
+            .filter(|node| !self.known_boots.contains_key(node))
+            .collect();
+        let Some(node) = disconnected_nodes.first().copied() else {
             return false;
         };
         live.rounds = live.rounds.saturating_add(1);
-        let is_alone = matches!(live.phase, Phase::Delegated { .. });
-        let round = if is_alone { live.rounds } else { 0 };
-        if live.rounds >= vote_rounds && !is_alone {
+        let is_one_phase = matches!(live.phase, Phase::Delegated { .. });
+        let round = if is_one_phase { live.rounds } else { 0 };
+        if live.rounds >= vote_rounds && !is_one_phase {
             let reason = AbortReason::Timeout { node };
             self.decide(transaction, Outcome::Abort, reason, effects);
             return true;
         }
-        for node in lost {
+        for node in disconnected_nodes {
             effects.send_early(node, Message::Greet {}, Early::Authority(Lsn::ZERO));
         }
         effects.set_timer(Timer::Votes(transaction), backoff(resend, round));
@@ -164,7 +174,7 @@ impl TwoPhase {
         let Phase::Greeting { work } = &mut live.phase else {
             return;
         };
-        let boot = |node: &NodeId| self.boots.get(node).copied();
+        let boot = |node: &NodeId| self.known_boots.get(node).copied();
         if work.keys().any(|node| boot(node).is_none()) {
             for node in work.keys().filter(|node| boot(node).is_none()) {
                 effects.send_early(*node, Message::Greet {}, Early::Authority(Lsn::ZERO));
@@ -179,7 +189,7 @@ impl TwoPhase {
         let me = self.config.node();
         let is_large = work
             .iter()
-            .any(|(node, work)| *node != me && work.len() > LARGE_WORK);
+            .any(|(node, work)| *node != me && work.len() > LARGE_WORK_BYTES);
         if is_large {
             // The timer and the round count so far belong to the handshake, which has a shorter
             // timeout.
@@ -198,7 +208,7 @@ impl TwoPhase {
         live.phase = Phase::Collecting {
             participants,
             missing: work,
-            yes: NodeSet::default(),
+            yes_voters: NodeSet::default(),
             working: NodeSet::default(),
         };
         if live.presumption == Presumption::Commit {
@@ -206,7 +216,7 @@ impl TwoPhase {
                 Phase::Collecting { missing, .. } => missing.keys().copied().collect(),
                 _ => vec![],
             };
-            live.record = OldestRecord::new(effects.persist(Record::Collecting {
+            live.oldest_record = OldestRecord::new(effects.persist(Record::Collecting {
                 transaction,
                 participants: nodes,
             }));
@@ -247,7 +257,7 @@ impl TwoPhase {
                 oldest_live,
             };
             if *node == me {
-                self.local.push_back(message);
+                self.local_messages.push_back(message);
             } else if presumption == Presumption::Commit {
                 // Wait until the `Collecting` record, which lists every participant, is durable.
                 effects.send(*node, message);
@@ -259,50 +269,62 @@ impl TwoPhase {
         }
     }
 
-    pub(crate) fn on_votes_late(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
-        if self.greet_lost(transaction, effects) {
+    pub(crate) fn on_vote_timeout(
+        &mut self,
+        transaction: Transaction,
+        effects: &mut Effects<Self>,
+    ) {
+        if self.greet_disconnected_participants(transaction, effects) {
             return;
         }
-        let rounds = self.config.options().vote_rounds;
+        let max_rounds = self.config.options().vote_rounds;
         let bytes = self.bytes_in_transit(transaction);
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let passed = match live.phase {
+        let elapsed_rounds = match live.phase {
             Phase::Delegated { .. } => 1,
-            _ => self.config.rounds_of(bytes),
+            _ => self.config.vote_rounds_for_size(bytes),
         };
         // Count only rounds in which a participant was silent. The participants decide how long
         // their work may take.
-        let (silent, all_work) = match &mut live.phase {
+        let (silent_node, all_working) = match &mut live.phase {
             Phase::Collecting {
                 missing, working, ..
             } => {
                 let working = core::mem::take(working);
-                let silent = missing.keys().find(|node| !working.contains(node));
-                (silent.copied(), silent.is_none())
+                let silent_node = missing.keys().find(|node| !working.contains(node));
+                (silent_node.copied(), silent_node.is_none())
             }
             _ => (None, false),
         };
-        live.rounds = match all_work {
+        live.rounds = match all_working {
             true => 0,
-            false => live.rounds.saturating_add(passed),
+            false => live.rounds.saturating_add(elapsed_rounds),
         };
-        let has_timed_out = live.rounds >= rounds;
+        let has_timed_out = live.rounds >= max_rounds;
         match &mut live.phase {
             Phase::Greeting { work } if has_timed_out => {
-                let boot = |node: &&NodeId| !self.boots.contains_key(node);
-                let node = work.keys().find(boot).copied().unwrap_or_default();
-                self.decide_early(transaction, AbortReason::Timeout { node }, effects);
+                let is_boot_unknown = |node: &&NodeId| !self.known_boots.contains_key(node);
+                let node = work
+                    .keys()
+                    .find(is_boot_unknown)
+                    .copied()
+                    .unwrap_or_default();
+                self.abort_before_prepare(transaction, AbortReason::Timeout { node }, effects);
             }
             Phase::Greeting { .. } => {
                 self.start_prepare(transaction, effects);
                 self.arm_vote_timer(transaction, effects);
             }
-            Phase::Collecting { missing, yes, .. } if has_timed_out => {
-                let node = silent.unwrap_or_default();
+            Phase::Collecting {
+                missing,
+                yes_voters,
+                ..
+            } if has_timed_out => {
+                let node = silent_node.unwrap_or_default();
                 if planted!(self.config, SilenceIsConsent) {
-                    yes.extend(core::mem::take(missing).keys().copied());
+                    yes_voters.extend(core::mem::take(missing).keys().copied());
                     self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
                 } else {
                     self.decide(
@@ -319,8 +341,8 @@ impl TwoPhase {
             }
             // The coordinator cannot time out: the participant may already have committed.
             Phase::Delegated { .. } => {
-                let after = self.config.one_phase_timeout(bytes, live.rounds);
-                effects.set_timer(Timer::Votes(transaction), after);
+                let timeout = self.config.one_phase_timeout(bytes, live.rounds);
+                effects.set_timer(Timer::Votes(transaction), timeout);
                 self.delegate(transaction, effects);
             }
             Phase::Decided { .. } => {}
@@ -358,7 +380,7 @@ impl TwoPhase {
             Phase::Collecting {
                 participants,
                 missing,
-                yes,
+                yes_voters,
                 working,
             } => {
                 // Ignore the vote of an older incarnation once a newer one has been asked. If that
@@ -370,13 +392,13 @@ impl TwoPhase {
                 }
                 // A participant that forgets its no vote may later vote yes and be told the
                 // presumption, commit. Keep it in `missing`, so that it must acknowledge the abort.
-                if live.presumption != Presumption::Commit || !is_forgotten(&vote) {
+                if live.presumption != Presumption::Commit || !may_be_forgotten(&vote) {
                     missing.remove(&from);
                 }
                 working.remove(&from);
                 match vote {
                     Ballot::Yes => {
-                        yes.insert(from);
+                        yes_voters.insert(from);
                     }
                     Ballot::ReadOnly => {}
                     Ballot::No(reason) => {
@@ -408,47 +430,47 @@ impl TwoPhase {
 
     /// Records a peer's incarnation. If it is new, resumes the transactions that depend on it.
     pub(crate) fn on_hello(&mut self, from: NodeId, boot: Boot, effects: &mut Effects<Self>) {
-        let lost = match self.boots.get(&from) {
+        let lost_transactions = match self.known_boots.get(&from) {
             Some(known) if boot <= *known => return,
             Some(_) => BTreeSet::new(),
             None => self.awaiting_large_work(from),
         };
-        let known_boot = self.boots.entry(from).or_insert(Boot(0));
+        let known_boot = self.known_boots.entry(from).or_insert(Boot(0));
         if boot <= *known_boot {
             return;
         }
         *known_boot = boot;
-        let greeting = |live: &LiveTransaction| matches!(&live.phase, Phase::Greeting { work } if work.contains_key(&from));
-        let waiting: Vec<_> = self
+        let awaits_hello = |live: &LiveTransaction| matches!(&live.phase, Phase::Greeting { work } if work.contains_key(&from));
+        let waiting_transactions: Vec<_> = self
             .coordinator
             .live
             .iter()
-            .filter(|(_, live)| greeting(live))
+            .filter(|(_, live)| awaits_hello(live))
             .map(|(transaction, _)| *transaction)
             .collect();
-        for transaction in waiting {
+        for transaction in waiting_transactions {
             self.start_prepare(transaction, effects);
         }
-        self.reprepare(from, boot, &lost, effects);
-        for transaction in lost {
+        self.reprepare(from, boot, &lost_transactions, effects);
+        for transaction in lost_transactions {
             self.delegate(transaction, effects);
             self.arm_vote_timer(transaction, effects);
         }
-        self.inquire_of(from, boot, effects);
+        self.inquire_after_coordinator_restart(from, boot, effects);
         self.abort_abandoned(from, boot, effects);
     }
 
     /// Resends `Prepare` to a participant that restarted before its vote arrived, because the new
-    /// incarnation knows the request only if it is in its log. Also resends the `lost`
+    /// incarnation knows the request only if it is in its log. Also resends the `lost_transactions`
     /// transactions, whose work was lost with the connection.
     fn reprepare(
         &mut self,
         node: NodeId,
         boot: Boot,
-        lost: &BTreeSet<Transaction>,
+        lost_transactions: &BTreeSet<Transaction>,
         effects: &mut Effects<Self>,
     ) {
-        let mut unsent = Vec::new();
+        let mut pending_prepares = Vec::new();
         for (transaction, live) in self.coordinator.live.iter_mut() {
             // One-phase commits are excluded: the older incarnation's response may still be in
             // flight, and would be mistaken for that of the new one.
@@ -461,19 +483,23 @@ impl TwoPhase {
                 && let Some((_, prepared_boot)) = participants
                     .iter_mut()
                     .find(|(participant, _)| *participant == node)
-                && (*prepared_boot < boot || lost.contains(transaction))
+                && (*prepared_boot < boot || lost_transactions.contains(transaction))
             {
                 let to = (*prepared_boot >= boot).then_some(node);
                 *prepared_boot = boot.max(*prepared_boot);
-                unsent.push((*transaction, to));
+                pending_prepares.push((*transaction, to));
             }
         }
-        for (transaction, to) in unsent {
+        for (transaction, to) in pending_prepares {
             self.send_prepares(transaction, to, effects);
         }
     }
 
-    pub(crate) fn on_give_up(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+    pub(crate) fn on_abort_request(
+        &mut self,
+        transaction: Transaction,
+        effects: &mut Effects<Self>,
+    ) {
         match self
             .coordinator
             .live
@@ -481,7 +507,7 @@ impl TwoPhase {
             .map(|live| &live.phase)
         {
             Some(Phase::Greeting { .. }) => {
-                self.decide_early(transaction, AbortReason::Asked, effects);
+                self.abort_before_prepare(transaction, AbortReason::Asked, effects);
             }
             Some(Phase::Collecting { .. }) => {
                 self.decide(transaction, Outcome::Abort, AbortReason::Asked, effects);

@@ -14,7 +14,7 @@ const INQUIRIES_MAX: usize = 64;
 
 impl TwoPhase {
     /// Handles an inquiry from an in-doubt participant.
-    pub(crate) fn on_participant_inquires(
+    pub(crate) fn on_participant_inquiry(
         &mut self,
         from: NodeId,
         transaction: Transaction,
@@ -38,7 +38,7 @@ impl TwoPhase {
             }
             Some(Phase::Decided { .. }) => self.send_decision(transaction, Some(from), effects),
             Some(Phase::Greeting { .. } | Phase::Delegated { .. }) => {}
-            None if transaction > self.coordinator.newest => {
+            None if transaction > self.coordinator.newest_transaction => {
                 self.counters.refused.foreign_transactions += 1;
             }
             // There is no record, so respond with the presumption.
@@ -49,7 +49,7 @@ impl TwoPhase {
                     presumption,
                     oldest_live: Some(self.coordinator.oldest_live()),
                 };
-                self.post(from, message, effects);
+                self.send_or_queue_local(from, message, effects);
             }
         }
     }
@@ -64,11 +64,11 @@ impl TwoPhase {
     ) {
         let live = self.coordinator.live.get(&transaction);
         if let Some(Phase::Collecting { .. }) = live.map(|live| &live.phase) {
-            self.post(from, Message::Undecided { transaction }, effects);
+            self.send_or_queue_local(from, Message::Undecided { transaction }, effects);
         }
     }
 
-    pub(crate) fn on_client_inquires(
+    pub(crate) fn on_client_inquiry(
         &mut self,
         token: Token,
         transaction: Transaction,
@@ -95,22 +95,28 @@ impl TwoPhase {
                 return effects.emit(Event::Rejected { token, reason });
             }
             Some(live) => return live.inquiries.push(token),
-            None => self.coordinator.remembered.get(&transaction).cloned(),
+            None => self
+                .coordinator
+                .retained_outcomes
+                .get(&transaction)
+                .cloned(),
         };
-        let presumes = planted!(self.config, PresumesForClients);
-        let presumed = (
+        let presumes_for_clients = planted!(self.config, PresumesForClients);
+        let presumed_outcome = (
             self.config.options().presumption.presumed(),
             AbortReason::Recovery,
         );
-        effects.emit(match known_outcome.or(presumes.then_some(presumed)) {
-            Some((outcome, reason)) => Event::Ended {
-                token,
-                transaction,
-                outcome,
-                reason,
+        effects.emit(
+            match known_outcome.or(presumes_for_clients.then_some(presumed_outcome)) {
+                Some((outcome, reason)) => Event::Ended {
+                    token,
+                    transaction,
+                    outcome,
+                    reason,
+                },
+                // The presumption is valid only for in-doubt participants, never for clients.
+                None => Event::Forgotten { token, transaction },
             },
-            // The presumption is valid only for in-doubt participants, never for clients.
-            None => Event::Forgotten { token, transaction },
-        });
+        );
     }
 }

@@ -5,7 +5,7 @@ mod inquiry;
 mod one_phase;
 mod second_phase;
 
-use crate::{Presumption, config::LARGE_WORK, garbage::OldestRecord};
+use crate::{Presumption, config::LARGE_WORK_BYTES, garbage::OldestRecord};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use consensus_core::{
@@ -18,11 +18,11 @@ use consensus_core::{
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Coordinator {
     /// The newest transaction of this incarnation.
-    pub(crate) newest: Transaction,
+    pub(crate) newest_transaction: Transaction,
     /// Transactions that the coordinator has not forgotten yet.
     pub(crate) live: SequenceMap<Transaction, LiveTransaction>,
     /// Outcomes of finished transactions, retained only for client inquiries.
-    pub(crate) remembered: SequenceMap<Transaction, (Outcome, AbortReason)>,
+    pub(crate) retained_outcomes: SequenceMap<Transaction, (Outcome, AbortReason)>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
@@ -38,7 +38,7 @@ pub(crate) struct LiveTransaction {
     /// Number of retransmission rounds of `Prepare` or of the decision.
     pub(crate) rounds: u32,
     /// The oldest record that this transaction depends on.
-    pub(crate) record: OldestRecord,
+    pub(crate) oldest_record: OldestRecord,
     /// When the transaction was decided or, until then, when it began. For status reports.
     pub(crate) since: IgnoredInEq<Time>,
 }
@@ -52,7 +52,7 @@ pub(crate) enum Phase {
         participants: Vec<(NodeId, Boot)>,
         /// The participants that have not voted, with their work.
         missing: SortedMap<NodeId, Bytes>,
-        yes: NodeSet,
+        yes_voters: NodeSet,
         /// The members of `missing` that have reported in this round that they are still working.
         working: NodeSet,
     },
@@ -70,38 +70,38 @@ impl Phase {
     /// The nodes other than `me` that were sent large work and have not responded, each with the
     /// size of its work.
     fn large_work(&self, me: NodeId) -> impl Iterator<Item = (NodeId, usize)> {
-        let (several, single) = match self {
+        let (two_phase_work, one_phase_work) = match self {
             Self::Collecting { missing, .. } => (Some(missing), None),
             Self::Delegated { to, work, .. } => (None, Some((*to, work.len()))),
             Self::Greeting { .. } | Self::Decided { .. } => (None, None),
         };
-        let several = several.into_iter().flatten();
-        let work = several.map(|(node, work)| (*node, work.len()));
-        let work = work.chain(single);
-        work.filter(move |(node, bytes)| *node != me && *bytes > LARGE_WORK)
+        let two_phase_work = two_phase_work.into_iter().flatten();
+        let work = two_phase_work.map(|(node, work)| (*node, work.len()));
+        let work = work.chain(one_phase_work);
+        work.filter(move |(node, bytes)| *node != me && *bytes > LARGE_WORK_BYTES)
     }
 }
 
 impl Coordinator {
     pub(crate) const fn new(node: NodeId, boot: Boot) -> Self {
         Self {
-            newest: start_of(node, boot),
+            newest_transaction: transaction_lower_bound(node, boot),
             live: SequenceMap::new(),
-            remembered: SequenceMap::new(),
+            retained_outcomes: SequenceMap::new(),
         }
     }
 
-    fn next(&self) -> Transaction {
+    fn next_transaction(&self) -> Transaction {
         Transaction {
-            sequence: self.newest.sequence + 1,
-            ..self.newest
+            sequence: self.newest_transaction.sequence + 1,
+            ..self.newest_transaction
         }
     }
 
     /// The oldest live transaction, or the next ID if there is none.
     pub(crate) fn oldest_live(&self) -> Transaction {
         let oldest = self.live.first_key_value();
-        oldest.map_or_else(|| self.next(), |(oldest, _)| *oldest)
+        oldest.map_or_else(|| self.next_transaction(), |(oldest, _)| *oldest)
     }
 
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
@@ -114,7 +114,7 @@ impl Coordinator {
     /// When the oldest decision that a participant has not acknowledged was made. A one-phase
     /// transaction counts from its start, because it waits for its database in the same way. The
     /// search stops at the oldest, since thousands more may be waiting.
-    pub(crate) fn unconfirmed(&self) -> Option<Time> {
+    pub(crate) fn unconfirmed_since(&self) -> Option<Time> {
         let is_waiting = |live: &&LiveTransaction| match live.phase {
             Phase::Decided { .. } | Phase::Delegated { .. } => true,
             Phase::Greeting { .. } | Phase::Collecting { .. } => false,
@@ -122,22 +122,23 @@ impl Coordinator {
         self.live.values().find(is_waiting).map(|live| *live.since)
     }
 
-    fn remember(
+    fn retain_outcome(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
         reason: AbortReason,
-        max: usize,
+        retained_max: usize,
     ) {
-        self.remembered.insert(transaction, (outcome, reason));
-        while self.remembered.len() > max {
-            self.remembered.pop_first();
+        self.retained_outcomes
+            .insert(transaction, (outcome, reason));
+        while self.retained_outcomes.len() > retained_max {
+            self.retained_outcomes.pop_first();
         }
     }
 }
 
 /// A lower bound for the IDs of all transactions that `coordinator` begins in incarnation `boot`.
-pub(crate) const fn start_of(coordinator: NodeId, boot: Boot) -> Transaction {
+pub(crate) const fn transaction_lower_bound(coordinator: NodeId, boot: Boot) -> Transaction {
     Transaction {
         coordinator,
         boot,

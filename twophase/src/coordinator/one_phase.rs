@@ -21,7 +21,7 @@ impl TwoPhase {
                 oldest_live,
             };
             if to == self.config.node() {
-                self.local.push_back(message);
+                self.local_messages.push_back(message);
             } else {
                 // As for `Prepare`, the boot number in the transaction ID is already durable.
                 effects.send_early(to, message, Early::Authority(Lsn::ZERO));
@@ -29,7 +29,7 @@ impl TwoPhase {
         }
     }
 
-    pub(crate) fn on_ended(
+    pub(crate) fn on_one_phase_outcome(
         &mut self,
         from: NodeId,
         transaction: Transaction,

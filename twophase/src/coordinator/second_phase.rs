@@ -12,7 +12,7 @@ use consensus_core::{
 
 impl TwoPhase {
     /// Aborts before any `Prepare` was sent, so only the client must be notified.
-    pub(super) fn decide_early(
+    pub(super) fn abort_before_prepare(
         &mut self,
         transaction: Transaction,
         reason: AbortReason,
@@ -33,16 +33,21 @@ impl TwoPhase {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let Phase::Collecting { missing, yes, .. } = &mut live.phase else {
+        let Phase::Collecting {
+            missing,
+            yes_voters,
+            ..
+        } = &mut live.phase
+        else {
             return;
         };
         // Notify the yes voters and, on abort, also the participants that have not voted: they may
         // have prepared.
-        let mut recipients = core::mem::take(yes);
+        let mut recipients = core::mem::take(yes_voters);
         if outcome == Outcome::Abort {
             recipients.extend(missing.keys().copied());
         }
-        let acknowledges = live.presumption.acknowledges(outcome);
+        let needs_acks = live.presumption.acknowledges(outcome);
         live.phase = Phase::Decided {
             outcome,
             reason: reason.clone(),
@@ -54,8 +59,8 @@ impl TwoPhase {
         self.write_decision(transaction, outcome, &recipients, effects);
         self.notify_client(transaction, outcome, &reason, effects);
         self.send_decision(transaction, None, effects);
-        if recipients.is_empty() || !acknowledges {
-            return self.end(transaction);
+        if recipients.is_empty() || !needs_acks {
+            return self.forget_decided(transaction);
         }
         let resend = self.config.options().resend;
         effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend, 0));
@@ -73,12 +78,12 @@ impl TwoPhase {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let acknowledges = live.presumption.acknowledges(outcome);
+        let needs_acks = live.presumption.acknowledges(outcome);
         let record = Record::Decided {
             transaction,
             outcome,
             presumption: live.presumption,
-            participants: match acknowledges {
+            participants: match needs_acks {
                 true => recipients.iter().collect(),
                 false => vec![],
             },
@@ -89,13 +94,13 @@ impl TwoPhase {
             (Presumption::Abort, Outcome::Commit) if recipients.is_empty() => {}
             // No need to force: recovery treats `Collecting` without a commit as an abort.
             (Presumption::Commit, Outcome::Abort) => {
-                live.record.depend_on(effects.persist_lazily(record))
+                live.oldest_record.depend_on(effects.persist_lazily(record))
             }
             (Presumption::Commit, Outcome::Commit) if recipients.is_empty() => {
                 effects.persist_lazily(record);
             }
             (Presumption::Abort | Presumption::Commit, Outcome::Commit)
-            | (Presumption::Nothing, _) => live.record.depend_on(effects.persist(record)),
+            | (Presumption::Nothing, _) => live.oldest_record.depend_on(effects.persist(record)),
         }
     }
 
@@ -109,7 +114,7 @@ impl TwoPhase {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let early = planted!(self.config, WrongEarly);
+        let skips_sync = planted!(self.config, WrongEarly);
         for token in live
             .token
             .take()
@@ -122,7 +127,7 @@ impl TwoPhase {
                 outcome,
                 reason: reason.clone(),
             };
-            if early {
+            if skips_sync {
                 effects.emit_early(event, Early::QuorumHolds);
             } else {
                 effects.emit(event);
@@ -160,12 +165,12 @@ impl TwoPhase {
             Some(node) => NodeSet::from_iter([node]),
             None => unacknowledged.clone(),
         };
-        let early = planted!(self.config, CommitBeforeDisk);
+        let skips_sync = planted!(self.config, CommitBeforeDisk);
         for node in nodes.iter() {
-            if early && node != self.config.node() {
+            if skips_sync && node != self.config.node() {
                 effects.send_early(node, message.clone(), Early::QuorumHolds);
             } else {
-                self.post(node, message.clone(), effects);
+                self.send_or_queue_local(node, message.clone(), effects);
             }
         }
     }
@@ -185,7 +190,7 @@ impl TwoPhase {
             effects.cancel_timer(Timer::Acknowledgements(transaction));
             effects.persist_lazily(Record::End { transaction });
             let was_oldest = self.coordinator.oldest_live() == transaction;
-            self.end(transaction);
+            self.forget_decided(transaction);
             if was_oldest {
                 self.resend_oldest_decision(effects);
             }
@@ -207,23 +212,19 @@ impl TwoPhase {
         }
     }
 
-    pub(crate) fn on_acknowledgements_late(
-        &mut self,
-        transaction: Transaction,
-        effects: &mut Effects<Self>,
-    ) {
+    pub(crate) fn on_ack_timeout(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
         live.rounds = live.rounds.saturating_add(1);
-        let after = backoff(self.config.options().resend, live.rounds);
-        effects.set_timer(Timer::Acknowledgements(transaction), after);
+        let timeout = backoff(self.config.options().resend, live.rounds);
+        effects.set_timer(Timer::Acknowledgements(transaction), timeout);
         self.send_decision(transaction, None, effects);
     }
 
     /// Forgets a decided transaction. The presumption is the correct response to any participant
     /// that may still inquire.
-    pub(crate) fn end(&mut self, transaction: Transaction) {
+    pub(crate) fn forget_decided(&mut self, transaction: Transaction) {
         let live = self.coordinator.live.get(&transaction);
         if let Some(Phase::Decided {
             outcome, reason, ..
@@ -241,7 +242,8 @@ impl TwoPhase {
         reason: AbortReason,
     ) {
         self.coordinator.live.remove(&transaction);
-        let max = self.config.options().remembered_max;
-        self.coordinator.remember(transaction, outcome, reason, max);
+        let remembered_max = self.config.options().remembered_max;
+        self.coordinator
+            .retain_outcome(transaction, outcome, reason, remembered_max);
     }
 }

@@ -17,7 +17,7 @@ pub(super) struct CommitsSnapshot {
     /// Oldest first, excluding commits that are known to be missing.
     commits: Vec<Transaction>,
     on_other_servers: BTreeMap<Transaction, String>,
-    misses_any: bool,
+    has_lost_commits: bool,
     has_forgotten: bool,
 }
 
@@ -27,23 +27,23 @@ pub(super) struct AuditFindings {
     /// Confirmed by this server before it had a marker table. Their rows must be written.
     pub(super) without_row: Vec<Transaction>,
     /// Confirmed under a different history. They must be verified.
-    pub(super) in_question: Vec<Transaction>,
+    pub(super) to_verify: Vec<Transaction>,
 }
 
 /// Whether the two histories differ only in that the server now has a marker table. If so, no
 /// commit is in question, and only the rows are missing.
-fn has_new_table(before: &str, now: &str) -> bool {
-    before.ends_with(' ') && now.starts_with(before)
+fn has_new_table(old_history: &str, new_history: &str) -> bool {
+    old_history.ends_with(' ') && new_history.starts_with(old_history)
 }
 
 impl CommitsSnapshot {
-    pub(super) const fn misses_any(&self) -> bool {
-        self.misses_any
+    pub(super) const fn has_lost_commits(&self) -> bool {
+        self.has_lost_commits
     }
 
     /// Classifies the commits against a server with this history.
     pub(super) fn compare(&self, history: &str) -> AuditFindings {
-        let mut compared = AuditFindings::default();
+        let mut findings = AuditFindings::default();
         for transaction in &self.commits {
             let server = self
                 .on_other_servers
@@ -53,16 +53,16 @@ impl CommitsSnapshot {
                 continue;
             }
             match has_new_table(server, history) {
-                true => compared.without_row.push(*transaction),
-                false => compared.in_question.push(*transaction),
+                true => findings.without_row.push(*transaction),
+                false => findings.to_verify.push(*transaction),
             }
         }
-        compared
+        findings
     }
 }
 
 impl Commits {
-    pub(super) fn remembered(&self) -> CommitsSnapshot {
+    pub(super) fn snapshot(&self) -> CommitsSnapshot {
         let commits = self.iter().filter(|t| !self.lost.contains_key(t));
         // A commit that is about to be added is left to the next survey.
         let on_other_servers = self
@@ -75,59 +75,59 @@ impl Commits {
             on_other_servers: on_other_servers
                 .map(|(t, server)| (*t, server.clone()))
                 .collect(),
-            misses_any: !self.lost.is_empty(),
+            has_lost_commits: !self.lost.is_empty(),
             has_forgotten: self.has_forgotten(),
         }
     }
 
-    /// Records that the server with `history` has all `remembered` commits except the `missing`
+    /// Records that the server with `history` has all `snapshot` commits except the `missing`
     /// ones. `present` holds the commits that it provably has, which may include previously missing
     /// ones.
-    pub(super) fn audited(
+    pub(super) fn record_audit(
         &mut self,
-        remembered: &CommitsSnapshot,
+        snapshot: &CommitsSnapshot,
         history: String,
         missing: &[Transaction],
         present: &BTreeSet<Transaction>,
     ) {
         // A checkpoint was restored during the survey, and its commits have not been audited.
-        if self.history() != remembered.history {
+        if self.history() != snapshot.history {
             return;
         }
-        for transaction in remembered.on_other_servers.keys() {
+        for transaction in snapshot.on_other_servers.keys() {
             self.on_other_servers.remove(transaction);
         }
-        if history != remembered.history {
-            self.defer_to_next_survey(remembered);
+        if history != snapshot.history {
+            self.defer_to_next_survey(snapshot);
             // Save the newest server for a restart. The first audit is exempt, because it precedes
             // the restore.
-            self.needs_checkpoint |= !remembered.history.is_empty();
+            self.needs_checkpoint |= !snapshot.history.is_empty();
         }
         self.set_history(history);
         let lost_before = self.lost.len();
         self.lost
             .retain(|transaction, _| !present.contains(transaction));
         self.needs_checkpoint |= self.lost.len() < lost_before || !missing.is_empty();
-        let oldest = remembered.commits.first();
+        let oldest = snapshot.commits.first();
         for transaction in missing {
-            let is_oldest = remembered.has_forgotten && Some(transaction) == oldest;
+            let is_oldest = snapshot.has_forgotten && Some(transaction) == oldest;
             self.lost.insert(*transaction, is_oldest);
         }
     }
 
     /// Leaves the commits made since the snapshot to the next survey. The previous server may have
     /// confirmed them, or this one on a connection that predates its marker table.
-    fn defer_to_next_survey(&mut self, remembered: &CommitsSnapshot) {
-        if remembered.history.is_empty() {
+    fn defer_to_next_survey(&mut self, snapshot: &CommitsSnapshot) {
+        if snapshot.history.is_empty() {
             return;
         }
-        let compared: BTreeSet<_> = remembered.commits.iter().collect();
-        let newer = self
+        let audited_commits: BTreeSet<_> = snapshot.commits.iter().collect();
+        let newer_commits = self
             .iter()
-            .filter(|t| !compared.contains(t) && !self.lost.contains_key(t));
-        for transaction in newer.collect::<Vec<_>>() {
+            .filter(|t| !audited_commits.contains(t) && !self.lost.contains_key(t));
+        for transaction in newer_commits.collect::<Vec<_>>() {
             let server = self.on_other_servers.entry(transaction);
-            server.or_insert_with(|| remembered.history.clone());
+            server.or_insert_with(|| snapshot.history.clone());
         }
     }
 }
@@ -148,60 +148,57 @@ mod tests {
 
     /// Without a marker table, only the server that confirmed a commit is known to have it.
     #[test]
-    fn a_commit_without_a_row_is_in_question_at_any_other_server() {
+    fn a_commit_without_a_row_must_be_verified_on_any_other_server() {
         let mut commits = Commits::default();
         commits.set_history("server 1 ".into());
         for (sequence, server) in [(1, "server 1 "), (2, "server 2 ")] {
-            commits.confirmed_by(t(sequence), server.into());
+            commits.record_confirming_server(t(sequence), server.into());
             commits.add(t(sequence));
         }
-        for (history, without_row, in_question) in [
+        for (history, without_row, to_verify) in [
             ("server 1 ", vec![], vec![t(2)]),
             ("server 2 ", vec![], vec![t(1)]),
             ("server 3 ", vec![], vec![t(1), t(2)]),
             ("server 1 table", vec![t(1)], vec![t(2)]),
             ("server 2 table", vec![t(2)], vec![t(1)]),
         ] {
-            let compared = commits.remembered().compare(history);
+            let findings = commits.snapshot().compare(history);
             let expected = AuditFindings {
                 without_row,
-                in_question,
+                to_verify,
             };
-            assert_eq!(compared, expected, "{history}");
+            assert_eq!(findings, expected, "{history}");
         }
-        let remembered = commits.remembered();
+        let snapshot = commits.snapshot();
         let present = BTreeSet::new();
-        commits.audited(&remembered, "server 2 ".into(), &[t(1)], &present);
+        commits.record_audit(&snapshot, "server 2 ".into(), &[t(1)], &present);
         assert_eq!(
-            commits.remembered().compare("server 2 "),
+            commits.snapshot().compare("server 2 "),
             AuditFindings::default()
         );
-        assert_eq!(
-            commits.remembered().compare("server 3 ").in_question,
-            [t(2)]
-        );
+        assert_eq!(commits.snapshot().compare("server 3 ").to_verify, [t(2)]);
     }
 
     /// Otherwise a restart could go back to a server that was replaced.
     #[test]
-    fn another_server_is_news() {
+    fn a_server_change_requests_a_checkpoint() {
         let mut commits = Commits::default();
-        for (history, is_news) in [
+        for (history, needs_checkpoint) in [
             ("1 1", false),
             ("1 1", false),
             ("1 2", true),
             ("1 2", false),
         ] {
-            let remembered = commits.remembered();
-            commits.audited(&remembered, history.into(), &[], &BTreeSet::new());
-            assert_eq!(commits.needs_checkpoint, is_news, "{history}");
+            let snapshot = commits.snapshot();
+            commits.record_audit(&snapshot, history.into(), &[], &BTreeSet::new());
+            assert_eq!(commits.needs_checkpoint, needs_checkpoint, "{history}");
             commits.save();
         }
     }
 
     #[test]
     fn commit_during_a_survey_is_compared_by_the_next() {
-        for (before, now, without_row, in_question) in [
+        for (old_history, new_history, without_row, to_verify) in [
             // Confirmed on a connection that predates the table.
             ("server 1 ", "server 1 table", vec![t(2)], vec![]),
             ("server 1 table", "server 2 table", vec![], vec![t(2)]),
@@ -210,23 +207,27 @@ mod tests {
             ("", "server 1 table", vec![], vec![]),
         ] {
             let mut commits = Commits::default();
-            commits.set_history(before.into());
+            commits.set_history(old_history.into());
             commits.add(t(1));
-            let remembered = commits.remembered();
-            if before.ends_with(' ') {
-                commits.confirmed_by(t(2), before.into());
+            let snapshot = commits.snapshot();
+            if old_history.ends_with(' ') {
+                commits.record_confirming_server(t(2), old_history.into());
             }
             commits.add(t(2));
-            commits.audited(&remembered, now.into(), &[], &BTreeSet::new());
+            commits.record_audit(&snapshot, new_history.into(), &[], &BTreeSet::new());
             let expected = AuditFindings {
                 without_row,
-                in_question,
+                to_verify,
             };
-            assert_eq!(commits.remembered().compare(now), expected, "{before}");
-            let remembered = commits.remembered();
-            commits.audited(&remembered, now.into(), &[], &BTreeSet::new());
-            let compared = commits.remembered().compare(now);
-            assert_eq!(compared, AuditFindings::default(), "{before}");
+            assert_eq!(
+                commits.snapshot().compare(new_history),
+                expected,
+                "{old_history}"
+            );
+            let snapshot = commits.snapshot();
+            commits.record_audit(&snapshot, new_history.into(), &[], &BTreeSet::new());
+            let findings = commits.snapshot().compare(new_history);
+            assert_eq!(findings, AuditFindings::default(), "{old_history}");
         }
     }
 }

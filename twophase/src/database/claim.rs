@@ -15,21 +15,26 @@ use tokio::sync::{Mutex, MutexGuard};
 
 /// The time within which a server detects that a participant's machine has failed, unless the
 /// configured limits are longer.
-const FAILURE_DETECTION: Duration = Duration::from_secs(20);
+const FAILURE_DETECTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Margin added to the work limit, which is how long a server may tolerate an idle connection.
-const MARGIN: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 
 /// The maximum idle time of the connection that holds the name, which every survey uses. A longer
 /// idle time means that the participant is gone.
-pub(crate) fn idle_max(limits: &Limits) -> Duration {
-    limits.sweep.saturating_mul(2).max(limits.work)
+pub(crate) fn claim_idle_timeout(limits: &Limits) -> Duration {
+    limits
+        .sweep_interval
+        .saturating_mul(2)
+        .max(limits.work_timeout)
 }
 
 /// The time after which another participant that still holds the name must be alive.
 fn presumed_alive_after(limits: &Limits) -> Duration {
-    let idle = limits.work.saturating_add(MARGIN);
-    let sweeps = limits.sweep.saturating_mul(4);
-    FAILURE_DETECTION.max(sweeps).max(idle)
+    let idle_timeout = limits.work_timeout.saturating_add(IDLE_TIMEOUT_MARGIN);
+    let four_sweep_intervals = limits.sweep_interval.saturating_mul(4);
+    FAILURE_DETECTION_TIMEOUT
+        .max(four_sweep_intervals)
+        .max(idle_timeout)
 }
 
 /// A participant's claim to its name on the current server.
@@ -37,9 +42,9 @@ fn presumed_alive_after(limits: &Limits) -> Duration {
 pub(super) struct Claim<D: Dialect> {
     state: Mutex<ClaimState<D>>,
     /// The participant has stopped, so its connection must not be kept.
-    is_over: AtomicBool,
+    is_released: AtomicBool,
     /// Number of claims that failed because another participant held the name.
-    refusals: AtomicU64,
+    failed_claims: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -68,7 +73,7 @@ impl<D: Dialect> ClaimGuard<'_, D> {
     pub(super) fn put_back(mut self) {
         self.state.session = Some(self.session);
         drop(self.state);
-        if self.claim.is_over.load(SeqCst) {
+        if self.claim.is_released.load(SeqCst) {
             self.claim.release();
         }
     }
@@ -83,8 +88,8 @@ impl<D: Dialect> Default for Claim<D> {
                 taken_since: None,
                 is_taken: false,
             }),
-            is_over: AtomicBool::new(false),
-            refusals: AtomicU64::new(0),
+            is_released: AtomicBool::new(false),
+            failed_claims: AtomicU64::new(0),
         }
     }
 }
@@ -92,10 +97,10 @@ impl<D: Dialect> Default for Claim<D> {
 impl<D: Dialect> Claim<D> {
     /// Releases the name, even if a `Watch` outlives the participant.
     pub(super) fn release(&self) {
-        self.is_over.store(true, SeqCst);
+        self.is_released.store(true, SeqCst);
         // If a job is using the connection, it releases the name when it finishes.
-        if let Ok(mut lock) = self.state.try_lock() {
-            lock.session = None;
+        if let Ok(mut state) = self.state.try_lock() {
+            state.session = None;
         }
     }
 }
@@ -103,43 +108,47 @@ impl<D: Dialect> Claim<D> {
 impl<D: Dialect> Database<D> {
     /// Borrows the connection that holds this participant's name. Fails if the name cannot be
     /// claimed.
-    pub(super) async fn claimed(&self) -> Result<ClaimGuard<'_, D>, D::Error> {
-        let rejections = self.claim.refusals.load(SeqCst);
-        let mut lock = self.claim.state.lock().await;
+    pub(super) async fn claim_connection(&self) -> Result<ClaimGuard<'_, D>, D::Error> {
+        let failed_claims_before = self.claim.failed_claims.load(SeqCst);
+        let mut state = self.claim.state.lock().await;
         // Share the result of a claim that failed while this call waited for the lock, because each
         // attempt takes a second.
-        if lock.taken_since.is_some() && rejections != self.claim.refusals.load(SeqCst) {
-            return Err(self.dialect.name_is_taken());
+        if state.taken_since.is_some()
+            && failed_claims_before != self.claim.failed_claims.load(SeqCst)
+        {
+            return Err(self.dialect.name_taken_error());
         }
-        let session = match lock.session.take() {
+        let session = match state.session.take() {
             Some(session) if !self.dialect.is_closed(&session) => session,
-            _ => self.take_name(&mut lock).await?,
+            _ => self.claim_name(&mut state).await?,
         };
         let claim = &self.claim;
         Ok(ClaimGuard {
             session,
-            state: lock,
+            state,
             claim,
         })
     }
 
-    async fn take_name(&self, lock: &mut ClaimState<D>) -> Result<D::Session, D::Error> {
-        if lock.is_taken {
-            return Err(self.dialect.name_is_taken());
+    async fn claim_name(&self, state: &mut ClaimState<D>) -> Result<D::Session, D::Error> {
+        if state.is_taken {
+            return Err(self.dialect.name_taken_error());
         }
         let mut session = self.dialect.connect().await?;
-        if let Some(backend) = &lock.backend {
-            self.dialect.is_gone(&mut session, backend).await?;
+        if let Some(backend) = &state.backend {
+            self.dialect
+                .terminate_backend(&mut session, backend)
+                .await?;
         }
         let name = self.names.prefix();
         if !self.dialect.claim(&mut session, &name).await? {
-            self.claim.refusals.fetch_add(1, SeqCst);
-            let since = *lock.taken_since.get_or_insert_with(Instant::now);
-            lock.is_taken = since.elapsed() > presumed_alive_after(&self.limits);
-            return Err(self.dialect.name_is_taken());
+            self.claim.failed_claims.fetch_add(1, SeqCst);
+            let since = *state.taken_since.get_or_insert_with(Instant::now);
+            state.is_taken = since.elapsed() > presumed_alive_after(&self.limits);
+            return Err(self.dialect.name_taken_error());
         }
-        lock.taken_since = None;
-        lock.backend = Some(self.dialect.backend(&session));
+        state.taken_since = None;
+        state.backend = Some(self.dialect.backend(&session));
         Ok(session)
     }
 }
@@ -151,15 +160,18 @@ mod tests {
     /// A server may add a second. A participant waits up to three seconds between attempts to claim
     /// its name.
     #[test]
-    fn a_lost_participant_is_not_taken_for_one_that_lives() {
+    fn a_failed_participant_loses_its_name_before_being_presumed_alive() {
         for (work, sweep) in [(20, 5), (2, 1), (60, 5), (20, 60), (1200, 600)] {
             let limits = Limits {
                 connections: 8,
-                work: Duration::from_secs(work),
-                sweep: Duration::from_secs(sweep),
+                work_timeout: Duration::from_secs(work),
+                sweep_interval: Duration::from_secs(sweep),
             };
-            let ends_within = idle_max(&limits) + Duration::from_secs(1 + 3);
-            assert!(ends_within < presumed_alive_after(&limits), "{limits:?}");
+            let released_within = claim_idle_timeout(&limits) + Duration::from_secs(1 + 3);
+            assert!(
+                released_within < presumed_alive_after(&limits),
+                "{limits:?}"
+            );
         }
     }
 }

@@ -23,32 +23,32 @@ use tokio::time::{Duration, Instant};
 /// Minimum number of commits that are remembered.
 const REMEMBERED_MIN: usize = 4_096;
 /// Number of commits that are forgotten at a time.
-const BATCH: usize = 1_024;
+const FORGET_BATCH_SIZE: usize = 1_024;
 /// Maximum time that commits wait for a checkpoint, however few they are. A restart asks the
 /// database for the outcome of every commit that no checkpoint covers, and a server without marker
 /// rows does not keep that information forever.
-const SAVED_WITHIN: Duration = Duration::from_secs(10 * 60);
+const CHECKPOINT_DELAY_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The newest commits that the database has confirmed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Commits {
     order: VecDeque<Transaction>,
-    known: BTreeSet<Transaction>,
+    remembered_set: BTreeSet<Transaction>,
     /// Number of oldest commits that a durable checkpoint covers. The protocol never replays them.
-    covered: usize,
-    requested: Option<PendingCheckpoint>,
+    checkpointed_count: usize,
+    pending_checkpoint: Option<PendingCheckpoint>,
     /// Forgotten commits that are still in the newest checkpoint known to be durable. A restart
     /// brings them back, and then only their marker rows prove them.
-    still_saved: BTreeSet<Transaction>,
+    forgotten_but_saved: BTreeSet<Transaction>,
     /// Transactions that are voted for or decided but not yet confirmed by the database. A marker
     /// row may be their only proof, however old they are.
-    open: BTreeSet<Transaction>,
+    unconfirmed: BTreeSet<Transaction>,
     /// The newest forgotten commit of each coordinator.
-    forgotten: BTreeMap<NodeId, Transaction>,
+    newest_forgotten: BTreeMap<NodeId, Transaction>,
     /// The history of the server that has all these commits. Empty before the first audit.
     history: String,
     /// Whether an earlier run had a marker table.
-    had_rows: bool,
+    had_marker_table: bool,
     /// Commits that the server lacks. An entry stays until the server has the commit again or an
     /// operator settles it, even after it has left `order`. The flag is true if older, forgotten
     /// commits may be missing too.
@@ -76,11 +76,11 @@ pub(super) struct Commits {
 #[derive(Clone, Debug)]
 struct PendingCheckpoint {
     /// Number of oldest commits that it covers.
-    covers: usize,
+    covered_count: usize,
     /// The yes votes cast since it was requested.
-    votes: BTreeSet<Transaction>,
+    later_votes: BTreeSet<Transaction>,
     /// Commits forgotten before it was requested, which the previous checkpoint still contains.
-    dropped: BTreeSet<Transaction>,
+    forgotten_commits: BTreeSet<Transaction>,
 }
 
 /// The checkpoint format in the participant's log.
@@ -90,7 +90,7 @@ enum Saved {
     Commits {
         history: String,
         order: Vec<Transaction>,
-        forgotten: Vec<Transaction>,
+        newest_forgotten: Vec<Transaction>,
     },
     All {
         history: String,
@@ -106,7 +106,7 @@ enum Saved {
 
 codec! {
     Saved version 3 {
-        1 since 1 Log => Commits { history, order, forgotten },
+        1 since 1 Log => Commits { history, order, newest_forgotten },
         2 since 2 Log => All { history, order, forgotten, lost, elsewhere, reversed },
         3 since 3 Log => OfNode { node, saved },
     }
@@ -125,28 +125,28 @@ impl Commits {
     }
 
     pub(super) fn contains(&self, transaction: Transaction) -> bool {
-        self.known.contains(&transaction) || self.lost.contains_key(&transaction)
+        self.remembered_set.contains(&transaction) || self.lost.contains_key(&transaction)
     }
 
     /// Whether `transaction` is among the remembered newest commits.
     pub(super) fn is_newest(&self, transaction: Transaction) -> bool {
-        self.known.contains(&transaction)
+        self.remembered_set.contains(&transaction)
     }
 
     /// Whether any commits have been forgotten.
     pub(super) fn has_forgotten(&self) -> bool {
-        !self.forgotten.is_empty()
+        !self.newest_forgotten.is_empty()
     }
 
     /// Whether `transaction` may have been committed and then forgotten.
     pub(super) fn may_have_forgotten(&self, transaction: Transaction) -> bool {
-        let newest = self.forgotten.get(&transaction.coordinator);
+        let newest = self.newest_forgotten.get(&transaction.coordinator);
         newest.is_some_and(|newest| transaction <= *newest) && !self.contains(transaction)
     }
 
     /// Records the history of a server that confirmed a commit without a marker row. Call it before
     /// [`add`](Self::add).
-    pub(super) fn confirmed_by(&mut self, transaction: Transaction, server: String) {
+    pub(super) fn record_confirming_server(&mut self, transaction: Transaction, server: String) {
         self.on_other_servers.insert(transaction, server);
     }
 
@@ -154,76 +154,81 @@ impl Commits {
         if self.on_other_servers.get(&transaction) == Some(&self.history) {
             self.on_other_servers.remove(&transaction);
         }
-        if self.known.insert(transaction) {
+        if self.remembered_set.insert(transaction) {
             self.order.push_back(transaction);
         }
     }
 
     /// Records that a commit was reported to the protocol. A checkpoint requested earlier does not
     /// cover it.
-    pub(super) const fn reported(&mut self) {
+    pub(super) const fn mark_unsaved(&mut self) {
         self.is_unsaved = true;
     }
 
     /// Requests a checkpoint if commits have waited too long for one. Called periodically.
-    pub(super) fn save_in_time(&mut self, now: Instant) {
+    pub(super) fn request_checkpoint_if_overdue(&mut self, now: Instant) {
         if self.is_unsaved {
             let since = *self.unsaved_since.get_or_insert(now);
-            self.needs_checkpoint |= now.duration_since(since) >= SAVED_WITHIN;
+            self.needs_checkpoint |= now.duration_since(since) >= CHECKPOINT_DELAY_MAX;
         }
     }
 
     /// Forgets a commit whose work has been undone everywhere, so no server needs to have it.
-    pub(super) fn undone(&mut self, transaction: Transaction) {
-        self.known.remove(&transaction);
+    pub(super) fn remove_undone(&mut self, transaction: Transaction) {
+        self.remembered_set.remove(&transaction);
         self.on_other_servers.remove(&transaction);
         let Some(position) = self.order.iter().position(|other| *other == transaction) else {
             return;
         };
         self.order.remove(position);
         // Both counters refer to a prefix of `order`.
-        let requested = self
-            .requested
+        let pending_checkpoint = self
+            .pending_checkpoint
             .as_mut()
-            .map(|requested| &mut requested.covers);
-        for covers in requested.into_iter().chain([&mut self.covered]) {
-            *covers -= usize::from(position < *covers);
+            .map(|pending_checkpoint| &mut pending_checkpoint.covered_count);
+        for covered_count in pending_checkpoint
+            .into_iter()
+            .chain([&mut self.checkpointed_count])
+        {
+            *covered_count -= usize::from(position < *covered_count);
         }
     }
 
     /// Whether a restart may bring back a forgotten commit.
-    fn may_return(&self, transaction: Transaction) -> bool {
-        let requested = self.requested.as_ref();
-        self.still_saved.contains(&transaction)
-            || requested.is_some_and(|requested| requested.dropped.contains(&transaction))
+    fn may_be_restored(&self, transaction: Transaction) -> bool {
+        let pending_checkpoint = self.pending_checkpoint.as_ref();
+        self.forgotten_but_saved.contains(&transaction)
+            || pending_checkpoint.is_some_and(|pending_checkpoint| {
+                pending_checkpoint.forgotten_commits.contains(&transaction)
+            })
     }
 
     /// Whether the marker row `name` may be deleted: it belongs to this participant, and its proof
     /// is not needed now or after a restart.
-    pub(super) fn may_unmark(&self, names: &Names, name: &str) -> bool {
-        let transaction = names.transaction(name).filter(|_| names.is_own(name));
+    pub(super) fn may_delete_marker(&self, names: &Names, name: &str) -> bool {
+        let transaction = names.parse_transaction(name).filter(|_| names.is_own(name));
         transaction.is_some_and(|transaction| {
             self.may_have_forgotten(transaction)
-                && !self.may_return(transaction)
-                && !self.open.contains(&transaction)
+                && !self.may_be_restored(transaction)
+                && !self.unconfirmed.contains(&transaction)
         })
     }
 
     /// Records that the database has yet to confirm the transaction's outcome.
-    pub(super) fn open(&mut self, transaction: Transaction) {
-        self.open.insert(transaction);
+    pub(super) fn mark_unconfirmed(&mut self, transaction: Transaction) {
+        self.unconfirmed.insert(transaction);
     }
 
     /// Records that the database or an operator has confirmed the transaction's outcome.
-    pub(super) fn close(&mut self, transaction: Transaction) {
-        self.open.remove(&transaction);
+    pub(super) fn mark_confirmed(&mut self, transaction: Transaction) {
+        self.unconfirmed.remove(&transaction);
         let was_lost = self.lost.remove(&transaction).is_some();
         self.needs_checkpoint |= self.reversed.remove(&transaction).is_some() || was_lost;
     }
 
     /// Records that the database has committed a transaction that must abort.
-    pub(super) fn reversed(&mut self, transaction: Transaction, is_unknown: bool) {
-        self.open(transaction);
+    pub(super) fn record_reversed(&mut self, transaction: Transaction, is_unknown: bool) {
+        self.mark_unconfirmed(transaction);
         self.needs_checkpoint |= self.reversed.insert(transaction, is_unknown).is_none();
     }
 
@@ -233,7 +238,7 @@ impl Commits {
     }
 
     /// The commits that the server lacks.
-    pub(super) fn lost(&self) -> Vec<(Transaction, Discrepancy)> {
+    pub(super) fn lost_commits(&self) -> Vec<(Transaction, Discrepancy)> {
         let lost = self.lost.iter().map(|(transaction, is_oldest)| {
             let discrepancy = match is_oldest {
                 true => Discrepancy::LostAndOlder,
@@ -245,10 +250,10 @@ impl Commits {
     }
 
     /// Records a yes vote. Its log record follows any checkpoint requested earlier.
-    pub(super) fn voted(&mut self, transaction: Transaction) {
-        self.open(transaction);
-        if let Some(requested) = &mut self.requested {
-            requested.votes.insert(transaction);
+    pub(super) fn record_yes_vote(&mut self, transaction: Transaction) {
+        self.mark_unconfirmed(transaction);
+        if let Some(pending_checkpoint) = &mut self.pending_checkpoint {
+            pending_checkpoint.later_votes.insert(transaction);
         }
     }
 
@@ -257,61 +262,67 @@ impl Commits {
     /// durable, and that record comes later in the same log.
     pub(super) fn record_outcome(&mut self, transaction: Transaction, outcome: Outcome) {
         if outcome == Outcome::Commit
-            && let Some(requested) = &self.requested
-            && requested.votes.contains(&transaction)
+            && let Some(pending_checkpoint) = &self.pending_checkpoint
+            && pending_checkpoint.later_votes.contains(&transaction)
         {
-            self.covered = self.covered.max(requested.covers);
-            self.requested = None;
+            self.checkpointed_count = self
+                .checkpointed_count
+                .max(pending_checkpoint.covered_count);
+            self.pending_checkpoint = None;
         }
     }
 
     /// Forgets the oldest batch if there are enough commits. Returns whether it did, in which case
     /// the marker rows of earlier batches may be deleted.
-    pub(super) fn forget(&mut self) -> bool {
-        if self.order.len() < REMEMBERED_MIN + BATCH || self.covered < BATCH {
+    pub(super) fn forget_oldest_batch(&mut self) -> bool {
+        if self.order.len() < REMEMBERED_MIN + FORGET_BATCH_SIZE
+            || self.checkpointed_count < FORGET_BATCH_SIZE
+        {
             return false;
         }
-        for transaction in self.order.drain(..BATCH) {
-            self.known.remove(&transaction);
+        for transaction in self.order.drain(..FORGET_BATCH_SIZE) {
+            self.remembered_set.remove(&transaction);
             self.on_other_servers.remove(&transaction);
-            self.still_saved.insert(transaction);
-            let newest = self.forgotten.entry(transaction.coordinator);
+            self.forgotten_but_saved.insert(transaction);
+            let newest = self.newest_forgotten.entry(transaction.coordinator);
             let newest = newest.or_insert(transaction);
             *newest = transaction.max(*newest);
         }
-        self.covered -= BATCH;
-        if let Some(requested) = &mut self.requested {
-            requested.covers = requested.covers.saturating_sub(BATCH);
+        self.checkpointed_count -= FORGET_BATCH_SIZE;
+        if let Some(pending_checkpoint) = &mut self.pending_checkpoint {
+            pending_checkpoint.covered_count = pending_checkpoint
+                .covered_count
+                .saturating_sub(FORGET_BATCH_SIZE);
         }
         true
     }
 
     /// Encodes the state for a checkpoint that is being requested now.
     pub(super) fn save(&mut self) -> Vec<u8> {
-        if self.requested.is_none() {
-            self.requested = Some(PendingCheckpoint {
-                covers: self.order.len(),
-                votes: BTreeSet::new(),
-                dropped: core::mem::take(&mut self.still_saved),
+        if self.pending_checkpoint.is_none() {
+            self.pending_checkpoint = Some(PendingCheckpoint {
+                covered_count: self.order.len(),
+                later_votes: BTreeSet::new(),
+                forgotten_commits: core::mem::take(&mut self.forgotten_but_saved),
             });
         }
         self.needs_checkpoint = false;
         (self.is_unsaved, self.unsaved_since) = (false, None);
         let history = self.history.clone();
         let order = self.order.iter().copied().collect();
-        let forgotten = self.forgotten.values().copied().collect();
-        let is_plain =
+        let newest_forgotten = self.newest_forgotten.values().copied().collect();
+        let fits_version_1 =
             self.lost.is_empty() && self.on_other_servers.is_empty() && self.reversed.is_empty();
-        let saved = match is_plain {
+        let saved = match fits_version_1 {
             true => Saved::Commits {
                 history,
                 order,
-                forgotten,
+                newest_forgotten,
             },
             false => Saved::All {
                 history,
                 order,
-                forgotten,
+                forgotten: newest_forgotten,
                 lost: self.lost.iter().map(|(t, oldest)| (*t, *oldest)).collect(),
                 elsewhere: self.on_other_servers.clone().into_iter().collect(),
                 reversed: self
@@ -341,12 +352,12 @@ impl Commits {
             self.node = Some(node);
             saved = Saved::decode(inner);
         }
-        let (history, order, forgotten, reversed) = match saved {
+        let (history, order, newest_forgotten, reversed) = match saved {
             Ok(Saved::Commits {
                 history,
                 order,
-                forgotten,
-            }) => (history, order, forgotten, Vec::new()),
+                newest_forgotten,
+            }) => (history, order, newest_forgotten, Vec::new()),
             Ok(Saved::All {
                 history,
                 order,
@@ -362,26 +373,28 @@ impl Commits {
             }
             Ok(Saved::OfNode { .. }) | Err(_) => return Vec::new(),
         };
-        let newer = core::mem::take(&mut self.order);
-        self.covered = order.len();
-        self.known.extend(&order);
+        let newer_commits = core::mem::take(&mut self.order);
+        self.checkpointed_count = order.len();
+        self.remembered_set.extend(&order);
         self.order = order.into();
-        for transaction in newer {
+        for transaction in newer_commits {
             if !self.order.contains(&transaction) {
                 self.order.push_back(transaction);
             }
         }
-        let sort_key = |transaction: Transaction| (transaction.coordinator, transaction);
-        self.forgotten.extend(forgotten.into_iter().map(sort_key));
-        self.had_rows = !history.is_empty() && !history.ends_with(' ');
+        let keyed_by_coordinator =
+            |transaction: Transaction| (transaction.coordinator, transaction);
+        self.newest_forgotten
+            .extend(newest_forgotten.into_iter().map(keyed_by_coordinator));
+        self.had_marker_table = !history.is_empty() && !history.ends_with(' ');
         self.history = history;
         reversed
     }
 
     /// Whether an earlier run had a marker table. If so, a commit without a row is missing, and
     /// cannot be a commit of the first release.
-    pub(super) const fn had_rows(&self) -> bool {
-        self.had_rows
+    pub(super) const fn had_marker_table(&self) -> bool {
+        self.had_marker_table
     }
 
     /// The history of the server that has all these commits. Empty before the first audit.
@@ -420,25 +433,25 @@ mod tests {
     /// Requests a checkpoint that is durable once the vote for `next` is.
     fn save(commits: &mut Commits, next: u64) {
         commits.save();
-        commits.voted(t(next));
+        commits.record_yes_vote(t(next));
         commits.record_outcome(t(next), Outcome::Commit);
     }
 
     #[test]
-    fn nothing_is_forgotten_before_a_checkpoint_of_it_is_on_disk() {
-        let count = (REMEMBERED_MIN + BATCH) as u64;
+    fn a_commit_is_not_forgotten_before_its_checkpoint_is_durable() {
+        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         let mut commits = commits_up_to(count);
-        assert!(!commits.forget());
+        assert!(!commits.forget_oldest_batch());
         commits.save();
-        assert!(!commits.forget());
+        assert!(!commits.forget_oldest_batch());
         // This vote preceded the checkpoint, so it proves nothing about it.
         commits.record_outcome(t(1), Outcome::Commit);
-        assert!(!commits.forget());
-        commits.voted(t(count + 1));
+        assert!(!commits.forget_oldest_batch());
+        commits.record_yes_vote(t(count + 1));
         commits.record_outcome(t(count + 1), Outcome::Commit);
-        assert!(commits.forget());
-        assert!(commits.may_have_forgotten(t(BATCH as u64)));
-        assert!(!commits.may_have_forgotten(t(BATCH as u64 + 1)));
+        assert!(commits.forget_oldest_batch());
+        assert!(commits.may_have_forgotten(t(FORGET_BATCH_SIZE as u64)));
+        assert!(!commits.may_have_forgotten(t(FORGET_BATCH_SIZE as u64 + 1)));
         assert!(commits.contains(t(count)) && !commits.contains(t(1)));
     }
 
@@ -448,31 +461,31 @@ mod tests {
     #[test]
     fn a_few_commits_do_not_wait_long_for_a_checkpoint() {
         let (mut commits, start) = (commits_up_to(1), Instant::now());
-        commits.reported();
-        commits.save_in_time(start);
+        commits.mark_unsaved();
+        commits.request_checkpoint_if_overdue(start);
         assert!(!commits.needs_checkpoint);
-        commits.save_in_time(start + SAVED_WITHIN);
+        commits.request_checkpoint_if_overdue(start + CHECKPOINT_DELAY_MAX);
         assert!(commits.needs_checkpoint);
         commits.save();
-        commits.save_in_time(start + 2 * SAVED_WITHIN);
-        commits.save_in_time(start + 4 * SAVED_WITHIN);
+        commits.request_checkpoint_if_overdue(start + 2 * CHECKPOINT_DELAY_MAX);
+        commits.request_checkpoint_if_overdue(start + 4 * CHECKPOINT_DELAY_MAX);
         assert!(!commits.needs_checkpoint, "there were none since");
     }
 
     #[test]
-    fn an_undone_commit_is_not_looked_for() {
+    fn an_undone_commit_is_not_audited() {
         let mut commits = commits_up_to(3);
         commits.set_history("old".into());
         save(&mut commits, 4);
         commits.save();
-        commits.undone(t(2));
-        commits.undone(t(9));
-        assert_eq!(commits.covered, 2);
-        assert_eq!(commits.requested.as_ref().map(|r| r.covers), Some(2));
+        commits.remove_undone(t(2));
+        commits.remove_undone(t(9));
+        assert_eq!(commits.checkpointed_count, 2);
         assert_eq!(
-            commits.remembered().compare("new").in_question,
-            [t(1), t(3)]
+            commits.pending_checkpoint.as_ref().map(|r| r.covered_count),
+            Some(2)
         );
+        assert_eq!(commits.snapshot().compare("new").to_verify, [t(1), t(3)]);
         assert!(!commits.contains(t(2)));
     }
 
@@ -483,16 +496,16 @@ mod tests {
         first.add(t(1));
         let mut state = first.save();
         for _ in 0..2 {
-            let mut next = Commits::default();
-            next.restore(state.into());
-            assert_eq!(next.node(), Some(NodeId(2)));
-            assert!(next.contains(t(1)));
-            state = next.save();
+            let mut restored = Commits::default();
+            restored.restore(state.into());
+            assert_eq!(restored.node(), Some(NodeId(2)));
+            assert!(restored.contains(t(1)));
+            state = restored.save();
         }
-        let mut single = commits_up_to(1);
-        let mut next = Commits::for_node(Some(NodeId(2)));
-        next.restore(single.save().into());
-        assert_eq!(next.node(), Some(NodeId(2)));
+        let mut commits_without_node = commits_up_to(1);
+        let mut restored = Commits::for_node(Some(NodeId(2)));
+        restored.restore(commits_without_node.save().into());
+        assert_eq!(restored.node(), Some(NodeId(2)));
     }
 
     /// The transaction stays listed for an operator while thousands commit, and across a restart.
@@ -500,60 +513,61 @@ mod tests {
     fn a_lost_commit_is_not_forgotten() {
         let mut commits = commits_up_to(2);
         commits.set_history("old".into());
-        let remembered = commits.remembered();
-        assert_eq!(remembered.compare("new").in_question, [t(1), t(2)]);
-        commits.audited(&remembered, "new".into(), &[t(1)], &BTreeSet::new());
-        let count = (REMEMBERED_MIN + BATCH) as u64;
+        let remembered = commits.snapshot();
+        assert_eq!(remembered.compare("new").to_verify, [t(1), t(2)]);
+        commits.record_audit(&remembered, "new".into(), &[t(1)], &BTreeSet::new());
+        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         (3..=count).for_each(|sequence| commits.add(t(sequence)));
         save(&mut commits, count + 1);
-        assert!(commits.forget());
+        assert!(commits.forget_oldest_batch());
         assert!(!commits.is_newest(t(1)) && commits.contains(t(1)));
         let mut restored = Commits::default();
         restored.restore(commits.save().into());
         for mut commits in [commits, restored] {
-            assert_eq!(commits.lost(), [(t(1), Discrepancy::Lost)]);
-            assert_eq!(commits.remembered().compare("new").in_question, []);
-            commits.close(t(1));
-            assert_eq!(commits.lost(), []);
+            assert_eq!(commits.lost_commits(), [(t(1), Discrepancy::Lost)]);
+            assert_eq!(commits.snapshot().compare("new").to_verify, []);
+            commits.mark_confirmed(t(1));
+            assert_eq!(commits.lost_commits(), []);
         }
     }
 
     /// Otherwise a restart of the node and its database would find them missing.
     #[test]
     fn a_row_stays_as_long_as_a_checkpoint_on_disk_has_its_commit() {
-        let count = (REMEMBERED_MIN + BATCH) as u64;
+        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         let mut commits = commits_up_to(count);
         let names = Names::new(ClusterId(7), "node2".into());
-        let may_unmark = |commits: &Commits| commits.may_unmark(&names, &names.name(t(1)));
+        let may_delete_marker =
+            |commits: &Commits| commits.may_delete_marker(&names, &names.name(t(1)));
         save(&mut commits, count + 1);
-        assert!(commits.forget());
-        assert!(!may_unmark(&commits), "it is in the only checkpoint");
+        assert!(commits.forget_oldest_batch());
+        assert!(!may_delete_marker(&commits), "it is in the only checkpoint");
         commits.save();
-        assert!(!may_unmark(&commits), "the next may not be on disk");
+        assert!(!may_delete_marker(&commits), "the next may not be on disk");
         save(&mut commits, count + 2);
-        assert!(may_unmark(&commits));
+        assert!(may_delete_marker(&commits));
     }
 
     /// The transaction waited for a slow participant while thousands committed.
     #[test]
     fn a_row_stays_as_long_as_its_commit_is_not_confirmed() {
-        let count = (REMEMBERED_MIN + BATCH) as u64;
+        let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         let mut commits = Commits::default();
-        commits.voted(t(1));
+        commits.record_yes_vote(t(1));
         (2..=count + 1).for_each(|sequence| commits.add(t(sequence)));
         save(&mut commits, count + 2);
-        assert!(commits.forget());
+        assert!(commits.forget_oldest_batch());
         save(&mut commits, count + 3);
         let names = |participant: &str| Names::new(ClusterId(7), participant.into());
         let (own_names, other) = (names("node2"), names("node3"));
-        let may_unmark = |commits: &Commits, sequence| {
-            commits.may_unmark(&own_names, &own_names.name(t(sequence)))
+        let may_delete_marker = |commits: &Commits, sequence| {
+            commits.may_delete_marker(&own_names, &own_names.name(t(sequence)))
         };
-        assert!(may_unmark(&commits, 2) && !may_unmark(&commits, 1));
-        assert!(!commits.may_unmark(&own_names, &other.name(t(2))));
-        assert!(!commits.may_unmark(&own_names, &own_names.prefix()));
-        commits.close(t(1));
-        assert!(may_unmark(&commits, 1));
+        assert!(may_delete_marker(&commits, 2) && !may_delete_marker(&commits, 1));
+        assert!(!commits.may_delete_marker(&own_names, &other.name(t(2))));
+        assert!(!commits.may_delete_marker(&own_names, &own_names.prefix()));
+        commits.mark_confirmed(t(1));
+        assert!(may_delete_marker(&commits, 1));
     }
 
     #[test]
@@ -564,11 +578,11 @@ mod tests {
         let mut second = Commits::default();
         second.add(t(3));
         second.add(t(4));
-        let remembered = second.remembered();
+        let remembered = second.snapshot();
         second.restore(state.into());
         assert_eq!(second.iter().collect::<Vec<_>>(), [t(1), t(2), t(3), t(4)]);
         // A survey that was running in the meantime did not check the restored commits.
-        second.audited(&remembered, "there".into(), &[], &BTreeSet::new());
+        second.record_audit(&remembered, "there".into(), &[], &BTreeSet::new());
         assert_eq!(second.history(), "here");
         // The first release saved nothing.
         second.restore(Bytes::new());

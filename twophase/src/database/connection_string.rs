@@ -35,41 +35,48 @@ pub enum ConnectionStringError {
     },
 }
 
-pub(crate) fn invalid(reason: impl Into<String>) -> ConnectionStringError {
+pub(crate) fn invalid_string_error(reason: impl Into<String>) -> ConnectionStringError {
     ConnectionStringError::Invalid(reason.into())
 }
 
-/// Offers each parameter of the URL's query to `take`, decoded. Returns the URL without those for
-/// which `take` returns true.
-pub(crate) fn take_from_url(
+/// Offers each parameter of the URL's query to `consume_parameter`, decoded. Returns the URL without those for
+/// which `consume_parameter` returns true.
+pub(crate) fn extract_url_parameters(
     url: &str,
-    mut take: impl FnMut(&str, String) -> bool,
+    mut consume_parameter: impl FnMut(&str, String) -> bool,
 ) -> Result<String, ConnectionStringError> {
     // A `?` in a password does not start the query, and an `@` in the query ends no password.
-    let authority = url.find("://").map_or(0, |scheme| scheme + 3);
-    let path = url[authority..]
+    let authority_start = url.find("://").map_or(0, |scheme| scheme + 3);
+    let path_start = url[authority_start..]
         .find('/')
-        .map_or(url.len(), |offset| authority + offset);
-    let host = url[..path].find('@').unwrap_or(0);
-    let Some(start) = url[host..].find('?').map(|offset| host + offset) else {
+        .map_or(url.len(), |offset| authority_start + offset);
+    let credentials_end = url[..path_start].find('@').unwrap_or(0);
+    let Some(query_start) = url[credentials_end..]
+        .find('?')
+        .map(|offset| credentials_end + offset)
+    else {
         return Ok(url.into());
     };
     let decode = |text| {
         let decoded = percent_decode_str(text).decode_utf8();
-        decoded.map_err(|_| invalid("a parameter is not UTF-8"))
+        decoded.map_err(|_| invalid_string_error("a parameter is not UTF-8"))
     };
     let mut retained = Vec::new();
-    for parameter in url[start + 1..].split('&').filter(|text| !text.is_empty()) {
+    for parameter in url[query_start + 1..]
+        .split('&')
+        .filter(|text| !text.is_empty())
+    {
         let pair = parameter.split_once('=');
-        let (key, value) = pair.ok_or_else(|| invalid("expected NAME=VALUE after `?` and `&`"))?;
-        if !take(&decode(key)?, decode(value)?.into()) {
+        let (key, value) =
+            pair.ok_or_else(|| invalid_string_error("expected NAME=VALUE after `?` and `&`"))?;
+        if !consume_parameter(&decode(key)?, decode(value)?.into()) {
             // `tokio_postgres` would take an `@` here for the end of the credentials.
             retained.push(parameter.replace('@', "%40"));
         }
     }
     Ok(match retained.is_empty() {
-        true => url[..start].into(),
-        false => format!("{}?{}", &url[..start], retained.join("&")),
+        true => url[..query_start].into(),
+        false => format!("{}?{}", &url[..query_start], retained.join("&")),
     })
 }
 
@@ -81,11 +88,11 @@ pub(crate) struct ClientFiles {
 }
 
 impl ClientFiles {
-    /// Fails if only one of the files is given. `names` are the two parameters.
+    /// Fails if only one of the files is given. `parameter_names` are the two parameters.
     pub(crate) fn new(
         certificate: Option<String>,
         key: Option<String>,
-        names: &str,
+        parameter_names: &str,
     ) -> Result<Option<Self>, ConnectionStringError> {
         match (certificate, key) {
             (Some(certificate), Some(key)) => Ok(Some(Self {
@@ -93,7 +100,9 @@ impl ClientFiles {
                 key: key.into(),
             })),
             (None, None) => Ok(None),
-            _ => Err(invalid(format!("a client certificate needs both {names}"))),
+            _ => Err(invalid_string_error(format!(
+                "a client certificate needs both {parameter_names}"
+            ))),
         }
     }
 
@@ -103,8 +112,8 @@ impl ClientFiles {
         let chain = read_certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key);
         let key = key.map_err(|error| match error {
-            pem::Error::Io(_) => unusable(&self.key, error),
-            _ => unusable(
+            pem::Error::Io(_) => unusable_file_error(&self.key, error),
+            _ => unusable_file_error(
                 &self.key,
                 "no unencrypted key found (`openssl pkey` converts an encrypted or DER key)",
             ),
@@ -119,7 +128,7 @@ pub(crate) fn read_roots(path: &Path) -> Result<RootCertStore, ConnectionStringE
     for certificate in read_certificates(path)? {
         roots
             .add(certificate)
-            .map_err(|error| unusable(path, error))?;
+            .map_err(|error| unusable_file_error(path, error))?;
     }
     Ok(roots)
 }
@@ -128,14 +137,14 @@ pub(crate) fn read_certificates(
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, ConnectionStringError> {
     let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let certificates: Vec<_> = certificates.map_err(|error| unusable(path, error))?;
+    let certificates: Vec<_> = certificates.map_err(|error| unusable_file_error(path, error))?;
     match certificates.is_empty() {
-        true => Err(unusable(path, "no certificate found")),
+        true => Err(unusable_file_error(path, "no certificate found")),
         false => Ok(certificates),
     }
 }
 
-pub(crate) fn unusable(path: &Path, reason: impl Display) -> ConnectionStringError {
+pub(crate) fn unusable_file_error(path: &Path, reason: impl Display) -> ConnectionStringError {
     ConnectionStringError::File {
         path: path.into(),
         reason: reason.to_string(),

@@ -22,9 +22,9 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The initial delay between retries. Doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The initial delay between retries. Doubles up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The state of a database participant, shared by jobs and by `Watch`.
 #[derive(Debug)]
@@ -34,8 +34,8 @@ pub(crate) struct Database<D: Dialect> {
     pub(super) limits: Limits,
     pub(super) first_run: OnceLock<bool>,
     pub(super) claim: Claim<D>,
-    work: Pool<D>,
-    pub(super) decisions: Pool<D>,
+    work_pool: Pool<D>,
+    pub(super) decision_pool: Pool<D>,
     failure: Mutex<Option<String>>,
     /// Whether the scheduler task has panicked.
     pub(super) has_panicked: AtomicBool,
@@ -43,15 +43,15 @@ pub(crate) struct Database<D: Dialect> {
     pub(super) has_incomplete_wrapper: AtomicBool,
     commits: Mutex<Commits>,
     unsettled: Mutex<BTreeMap<Transaction, Discrepancy>>,
-    taken_over: Mutex<Vec<Transaction>>,
+    assumed_commits: Mutex<Vec<Transaction>>,
     /// Outcomes that operators have chosen, queued for the scheduler.
-    pub(super) settled: Mutex<Vec<(Transaction, Outcome)>>,
-    pub(super) operator: Notify,
+    pub(super) operator_outcomes: Mutex<Vec<(Transaction, Outcome)>>,
+    pub(super) operator_notify: Notify,
 }
 
 /// The advice for an incomplete wrapper. Programs written for release 0.1.0 compile without these
 /// methods.
-const INCOMPLETE_WRAPPER: &str = "\
+const INCOMPLETE_WRAPPER_ADVICE: &str = "\
      transactions are executed, but this program wraps the database in its own `Resource`, which \
      does not forward every method. It needs `checkpoint`, `restore`, `unsettled`, `settle` and \
      `forbids_downgrade`: without them a failover can undo payments in this database alone, and \
@@ -68,8 +68,8 @@ impl<D: Dialect> Database<D> {
         let commits = Commits::for_node(dialect.node());
         Self {
             claim: Claim::default(),
-            work: pool(),
-            decisions: pool(),
+            work_pool: pool(),
+            decision_pool: pool(),
             names,
             limits,
             dialect,
@@ -79,9 +79,9 @@ impl<D: Dialect> Database<D> {
             has_incomplete_wrapper: AtomicBool::new(false),
             commits: Mutex::new(commits),
             unsettled: Mutex::default(),
-            taken_over: Mutex::default(),
-            settled: Mutex::default(),
-            operator: Notify::new(),
+            assumed_commits: Mutex::default(),
+            operator_outcomes: Mutex::default(),
+            operator_notify: Notify::new(),
         }
     }
 
@@ -96,28 +96,28 @@ impl<D: Dialect> Database<D> {
     pub(crate) fn advice(&self) -> Option<&'static str> {
         self.has_incomplete_wrapper
             .load(SeqCst)
-            .then_some(INCOMPLETE_WRAPPER)
+            .then_some(INCOMPLETE_WRAPPER_ADVICE)
     }
 
-    pub(super) fn note(&self, reason: &str) {
-        *lock(&self.failure) = Some(format!("{}: {reason}", self.dialect.server()));
+    pub(super) fn record_failure(&self, reason: &str) {
+        *lock(&self.failure) = Some(format!("{}: {reason}", self.dialect.describe_server()));
     }
 
     /// Records why an attempt failed. If the server did not respond, also closes idle connections.
-    pub(super) fn note_error(&self, error: &D::Error, tries: &Retry) {
-        self.note(&error.to_string());
+    pub(super) fn record_error(&self, error: &D::Error, retry: &Retry) {
+        self.record_failure(&error.to_string());
         if !self.dialect.is_server_response(error) {
-            self.close_idle(tries.started_at);
+            self.close_idle(retry.started_at);
         }
     }
 
     pub(super) fn close_idle(&self, requested_at: Instant) {
-        self.work.close_idle(requested_at);
-        self.decisions.close_idle(requested_at);
+        self.work_pool.close_idle(requested_at);
+        self.decision_pool.close_idle(requested_at);
         self.dialect.close_idle(requested_at);
     }
 
-    pub(super) fn note_success(&self) {
+    pub(super) fn clear_failure(&self) {
         *lock(&self.failure) = None;
     }
 
@@ -130,8 +130,8 @@ impl<D: Dialect> Database<D> {
     }
 
     /// Replaces the lost commits in the unsettled list with the current ones.
-    pub(super) fn list_lost(&self) {
-        let lost = self.commits().lost();
+    pub(super) fn refresh_lost_commits(&self) {
+        let lost = self.commits().lost_commits();
         let mut unsettled = self.unsettled();
         unsettled.retain(|_, discrepancy| !discrepancy.is_lost());
         for (transaction, discrepancy) in lost {
@@ -141,12 +141,12 @@ impl<D: Dialect> Database<D> {
 
     /// Commits of the first release that were assumed to be applied, without proof.
     #[cfg(feature = "postgres")]
-    pub(crate) fn taken_over(&self) -> Vec<Transaction> {
-        lock(&self.taken_over).clone()
+    pub(crate) fn assumed_commits(&self) -> Vec<Transaction> {
+        lock(&self.assumed_commits).clone()
     }
 
-    pub(super) fn take_over(&self, transaction: Transaction) {
-        lock(&self.taken_over).push(transaction);
+    pub(super) fn record_assumed_commit(&self, transaction: Transaction) {
+        lock(&self.assumed_commits).push(transaction);
     }
 
     /// Queues an operator's outcome for an unsettled transaction. Returns whether the transaction
@@ -154,14 +154,14 @@ impl<D: Dialect> Database<D> {
     pub(crate) fn settle_by_operator(&self, transaction: Transaction, outcome: Outcome) -> bool {
         let is_unsettled = self.unsettled().contains_key(&transaction);
         if is_unsettled {
-            lock(&self.settled).push((transaction, outcome));
-            self.operator.notify_one();
+            lock(&self.operator_outcomes).push((transaction, outcome));
+            self.operator_notify.notify_one();
         }
         is_unsettled
     }
 
-    pub(super) fn take_settled(&self) -> Vec<(Transaction, Outcome)> {
-        core::mem::take(&mut lock(&self.settled))
+    pub(super) fn take_operator_outcomes(&self) -> Vec<(Transaction, Outcome)> {
+        core::mem::take(&mut lock(&self.operator_outcomes))
     }
 }
 
@@ -180,15 +180,15 @@ impl<B> Leftovers<B> {
         name: None,
     };
 
-    pub(super) const fn is_nothing(&self) -> bool {
+    pub(super) const fn is_empty(&self) -> bool {
         self.backend.is_none() && self.name.is_none()
     }
 }
 
 // Executing and preparing.
 impl<D: Dialect> Database<D> {
-    /// Executes the work of a transaction and prepares it. `given_up` is signaled if the outcome
-    /// arrives first. `stale` names a transaction with the same ID that an earlier run prepared but
+    /// Executes the work of a transaction and prepares it. `cancel_signal` is signaled if the outcome
+    /// arrives first. `stale_name` names a transaction with the same ID that an earlier run prepared but
     /// never voted for.
     ///
     /// The time limit includes waiting for the database, because other databases hold their locks
@@ -197,31 +197,31 @@ impl<D: Dialect> Database<D> {
         &self,
         transaction: Transaction,
         bytes: Bytes,
-        work: &dyn Work<D>,
-        given_up: &Notify,
-        stale: Option<String>,
+        work_pool: &dyn Work<D>,
+        cancel_signal: &Notify,
+        stale_name: Option<String>,
     ) -> (Vote, Leftovers<D::Backend>) {
         let mut leftovers = Leftovers {
             backend: None,
-            name: stale,
+            name: stale_name,
         };
-        let limit = self.limits.work;
+        let work_timeout = self.limits.work_timeout;
         let vote = tokio::select! {
-            vote = self.attempt(transaction, bytes, work, &mut leftovers) => vote,
-            () = tokio::time::sleep(limit) => {
-                no_vote(format!("the work did not end within {limit:?}, {}", Limits::WORK).as_str())
+            vote = self.try_prepare(transaction, bytes, work_pool, &mut leftovers) => vote,
+            () = tokio::time::sleep(work_timeout) => {
+                no_vote(format!("the work did not end within {work_timeout:?}, {}", Limits::WORK_TIMEOUT_HINT).as_str())
             }
-            () = given_up.notified() => no_vote("given up"),
+            () = cancel_signal.notified() => no_vote("given up"),
         };
         (vote, leftovers)
     }
 
     /// Cancel-safe: if the future is dropped, `leftovers` describes the cleanup that is needed.
-    async fn attempt(
+    async fn try_prepare(
         &self,
         transaction: Transaction,
         bytes: Bytes,
-        work: &dyn Work<D>,
+        work_pool: &dyn Work<D>,
         leftovers: &mut Leftovers<D::Backend>,
     ) -> Vote {
         if let Some(name) = leftovers.name.clone() {
@@ -232,35 +232,34 @@ impl<D: Dialect> Database<D> {
         let name = self.names.name(transaction);
         // Leave at least half of the limit for the work itself. Under overload some transactions
         // then complete, instead of all starting and timing out.
-        let wait = self.limits.work / 2;
+        let begin_timeout = self.limits.work_timeout / 2;
         let requested_at = Instant::now();
-        let mut pooled =
-            match tokio::time::timeout(wait, self.begin(&name)).await {
-                Ok(Ok(pooled)) => pooled,
-                Ok(Err(reason)) => return no_vote(reason),
-                Err(_) => {
-                    self.close_idle(requested_at);
-                    return no_vote(format!(
-                    "no connection within {wait:?}: all are in use, or the database does not \
+        let mut pooled = match tokio::time::timeout(begin_timeout, self.begin(&name)).await {
+            Ok(Ok(pooled)) => pooled,
+            Ok(Err(reason)) => return no_vote(reason),
+            Err(_) => {
+                self.close_idle(requested_at);
+                return no_vote(format!(
+                    "no connection within {begin_timeout:?}: all are in use, or the database does not \
                      respond"
                 )
                 .as_str());
-                }
-            };
+            }
+        };
         leftovers.backend = Some(self.dialect.backend(&pooled.session));
-        if let Err(Refusal(reason)) = work.perform(&mut pooled.session, bytes).await {
+        if let Err(Refusal(reason)) = work_pool.perform(&mut pooled.session, bytes).await {
             // If the rollback fails, the connection is closed, which also rolls back.
-            let rolled_back = self.dialect.roll_back(&mut pooled.session, &name);
-            if rolled_back.await.is_ok() {
+            let rollback = self.dialect.roll_back(&mut pooled.session, &name);
+            if rollback.await.is_ok() {
                 pooled.release_with_reset().await;
             }
             *leftovers = Leftovers::EMPTY;
             return Vote::No { reason };
         }
         leftovers.name = Some(name.clone());
-        let (vote, is_over) = self.vote(&name, pooled).await;
+        let (vote, needs_no_rollback) = self.prepare_and_vote(&name, pooled).await;
         leftovers.backend = None;
-        if is_over {
+        if needs_no_rollback {
             leftovers.name = None;
         }
         vote
@@ -268,14 +267,14 @@ impl<D: Dialect> Database<D> {
 
     /// Begins a transaction that is tagged with its unique name.
     async fn begin(&self, name: &str) -> Result<PooledSession<'_, D>, D::Error> {
-        self.claimed().await?.put_back();
-        let mut pooled = self.work.checkout().await?;
+        self.claim_connection().await?.put_back();
+        let mut pooled = self.work_pool.checkout().await?;
         match self.dialect.begin(&mut pooled.session, name).await {
             Ok(()) => {}
             // The server restarted while the connection was idle.
             Err(_) if self.dialect.is_closed(&pooled.session) => {
                 drop(pooled);
-                pooled = self.work.checkout().await?;
+                pooled = self.work_pool.checkout().await?;
                 self.dialect.begin(&mut pooled.session, name).await?;
             }
             Err(error) => return Err(error),
@@ -285,10 +284,10 @@ impl<D: Dialect> Database<D> {
 
     /// Prepares the transaction if possible. Returns the vote, and false if the transaction may be
     /// prepared although the vote is no.
-    async fn vote(&self, name: &str, mut pooled: PooledSession<'_, D>) -> (Vote, bool) {
+    async fn prepare_and_vote(&self, name: &str, mut pooled: PooledSession<'_, D>) -> (Vote, bool) {
         let backend = self.dialect.backend(&pooled.session);
-        let prepared = match self.dialect.prepare(&mut pooled.session, name).await {
-            Ok(prepared) => prepared,
+        let preparation = match self.dialect.prepare(&mut pooled.session, name).await {
+            Ok(preparation) => preparation,
             Err(error) if self.dialect.is_server_response(&error) => return (no_vote(error), true),
             Err(error) => {
                 drop(pooled);
@@ -303,7 +302,7 @@ impl<D: Dialect> Database<D> {
             }
         };
         pooled.release_with_reset().await;
-        match prepared {
+        match preparation {
             Preparation::Prepared { redo } => (Vote::Yes { redo }, true),
             Preparation::ReadOnly => (Vote::ReadOnly, true),
             Preparation::Refused(reason) => (no_vote(reason.as_str()), true),
@@ -313,7 +312,7 @@ impl<D: Dialect> Database<D> {
 
     /// Cleans up after an attempt. Rolls back a transaction that may be prepared, retrying
     /// indefinitely.
-    pub(super) async fn clear(
+    pub(super) async fn clean_up_attempt(
         &self,
         transaction: Transaction,
         leftovers: Leftovers<D::Backend>,
@@ -323,30 +322,33 @@ impl<D: Dialect> Database<D> {
             // Terminate the backend to release its locks. If the server is unreachable, it detects
             // the lost connection by itself later.
             if let Some(backend) = backend {
-                let _ = self.stop(&backend).await;
+                let _ = self.terminate_backend(&backend).await;
             }
             return None;
         };
-        let mut tries = Retry::default();
+        let mut retry = Retry::default();
         // The backend may still prepare the transaction until it is gone.
         while let Some(backend) = &backend {
-            match self.stop(backend).await {
+            match self.terminate_backend(backend).await {
                 Ok(true) => break,
                 Ok(false) => {}
-                Err(error) => self.note_error(&error, &tries),
+                Err(error) => self.record_error(&error, &retry),
             }
-            tries.pause().await;
+            retry.back_off().await;
         }
-        let contradicted = self.roll_back(transaction, name).await;
+        let discrepancy = self.roll_back(transaction, name).await;
         // Also clear any failure that the attempt itself recorded.
-        self.note_success();
-        contradicted
+        self.clear_failure();
+        discrepancy
     }
 
     /// Terminates the backend, and returns whether it is gone.
-    async fn stop(&self, backend: &D::Backend) -> Result<bool, D::Error> {
-        let mut pooled = self.decisions.checkout().await?;
-        let is_gone = self.dialect.is_gone(&mut pooled.session, backend).await?;
+    async fn terminate_backend(&self, backend: &D::Backend) -> Result<bool, D::Error> {
+        let mut pooled = self.decision_pool.checkout().await?;
+        let is_gone = self
+            .dialect
+            .terminate_backend(&mut pooled.session, backend)
+            .await?;
         pooled.release_with_reset().await;
         Ok(is_gone)
     }
@@ -357,27 +359,27 @@ impl<D: Dialect> Database<D> {
             name,
             outcome: Outcome::Abort,
             redo: Bytes::new(),
-            seen: true,
-            unproven: false,
-            is_chosen: false,
+            was_prepared: true,
+            is_legacy_vote: false,
+            is_from_operator: false,
         };
-        self.decide(&decision).await
+        self.apply_decision(&decision).await
     }
 
     /// Determines whether a prepare whose response was lost succeeded, retrying indefinitely. An
     /// error gives the reason why the transaction, although prepared, is not safe to vote yes for.
     async fn was_prepared(&self, name: &str, backend: &D::Backend) -> Result<bool, String> {
-        let mut tries = Retry::default();
+        let mut retry = Retry::default();
         loop {
             match self.check_prepared(name, backend).await {
-                Ok(Some(prepared)) => {
-                    self.note_success();
-                    return prepared;
+                Ok(Some(result)) => {
+                    self.clear_failure();
+                    return result;
                 }
                 Ok(None) => {}
-                Err(error) => self.note_error(&error, &tries),
+                Err(error) => self.record_error(&error, &retry),
             }
-            tries.pause().await;
+            retry.back_off().await;
         }
     }
 
@@ -389,22 +391,26 @@ impl<D: Dialect> Database<D> {
         backend: &D::Backend,
     ) -> Result<Option<Result<bool, String>>, D::Error> {
         // Use one session throughout, because another one may lead to a different server.
-        let mut pooled = self.decisions.checkout().await?;
+        let mut pooled = self.decision_pool.checkout().await?;
         let session = &mut pooled.session;
-        if !self.dialect.is_gone(session, backend).await? {
+        if !self.dialect.terminate_backend(session, backend).await? {
             pooled.release_with_reset().await;
             return Ok(None);
         }
-        let prepared = self.dialect.list(session).await?;
-        let result = match prepared
+        let prepared_names = self.dialect.list_prepared(session).await?;
+        let result = match prepared_names
             .iter()
             .any(|(prepared_name, _)| prepared_name == name)
         {
             false => Ok(false),
-            true if self.dialect.markers(session).await?.is_none() => {
+            true if self.dialect.list_markers(session).await?.is_none() => {
                 Err("its response was lost, and with it the only proof of its outcome".into())
             }
-            true => self.dialect.settle(session).await?.map_or(Ok(true), Err),
+            true => self
+                .dialect
+                .wait_until_durable(session)
+                .await?
+                .map_or(Ok(true), Err),
         };
         pooled.release_with_reset().await;
         Ok(Some(result))
@@ -420,28 +426,28 @@ fn no_vote(reason: impl Into<Refusal>) -> Vote {
 #[derive(Debug)]
 pub(super) struct Retry {
     /// Number of failed attempts.
-    pub(super) count: u32,
+    pub(super) failures: u32,
     /// When the current attempt began.
     started_at: Instant,
 }
 
 impl Default for Retry {
     fn default() -> Self {
-        Self::after(0)
+        Self::after_failures(0)
     }
 }
 
 impl Retry {
-    pub(super) fn after(count: u32) -> Self {
+    pub(super) fn after_failures(failures: u32) -> Self {
         Self {
-            count,
+            failures,
             started_at: Instant::now(),
         }
     }
 
-    pub(super) async fn pause(&mut self) {
-        let pause = PAUSE * (1 << self.count.min(10));
-        tokio::time::sleep(pause.min(PAUSE_MAX)).await;
-        *self = Self::after(self.count + 1);
+    pub(super) async fn back_off(&mut self) {
+        let delay = RETRY_DELAY_MIN * (1 << self.failures.min(10));
+        tokio::time::sleep(delay.min(RETRY_DELAY_MAX)).await;
+        *self = Self::after_failures(self.failures + 1);
     }
 }

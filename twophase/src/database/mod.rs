@@ -37,7 +37,7 @@ mod scheduler;
 mod survey;
 mod unsettled;
 
-pub(crate) use claim::idle_max;
+pub(crate) use claim::claim_idle_timeout;
 pub use connection_string::ConnectionStringError;
 pub(crate) use jobs::Database;
 pub(crate) use name::Names;
@@ -90,17 +90,17 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
     fn is_transient(&self, error: &Self::Error) -> bool;
 
     /// Describes the server for operators.
-    fn server(&self) -> String;
+    fn describe_server(&self) -> String;
 
     /// Whether the connection is known to be lost.
     fn is_closed(&self, session: &Self::Session) -> bool;
 
     /// Reports that a request sent at this time got no response. The dialect must stop using its
     /// own connections that were idle at that time. Default: does nothing, because it keeps none.
-    fn close_idle(&self, _asked: Instant) {}
+    fn close_idle(&self, _requested_at: Instant) {}
 
     /// Identifies the session's server and the failovers that it has been through.
-    fn identity(&self, session: &Self::Session) -> String;
+    fn server_identity(&self, session: &Self::Session) -> String;
 
     /// The backend that serves the session.
     fn backend(&self, session: &Self::Session) -> Self::Backend;
@@ -115,7 +115,7 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
     /// The error for a name that another participant holds. Its message gives the remedy.
-    fn name_is_taken(&self) -> Self::Error;
+    fn name_taken_error(&self) -> Self::Error;
 
     /// Resets a session after its transaction has ended. Returns whether the session can be reused;
     /// if not, the caller closes it.
@@ -148,7 +148,7 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
 
     /// Terminates `backend`. Returns whether it is gone, in which case its work is either complete
     /// or rolled back.
-    fn is_gone(
+    fn terminate_backend(
         &self,
         session: &mut Self::Session,
         backend: &Self::Backend,
@@ -156,15 +156,15 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
 
     /// The names and ages of all prepared transactions that this session can finish, including
     /// those of other participants.
-    fn list(
+    fn list_prepared(
         &self,
         session: &mut Self::Session,
     ) -> impl Future<Output = Result<Vec<(String, Duration)>, Self::Error>> + Send;
 
-    /// Obtains evidence from which [`outcome`](Self::outcome) can later determine the outcome of
+    /// Obtains evidence from which [`proven_outcome`](Self::proven_outcome) can later determine the outcome of
     /// the transaction prepared as `name`, for a vote that carried none. Empty if nothing is
     /// prepared. Default: empty, for products that always write a marker row.
-    fn proof(
+    fn fetch_proof(
         &self,
         _session: &mut Self::Session,
         _name: &str,
@@ -182,7 +182,7 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
 
     /// The outcome that the database can prove for a transaction that is not prepared, from its
     /// marker row or from the `redo` of its vote. `None` if there is no proof.
-    fn outcome(
+    fn proven_outcome(
         &self,
         session: &mut Self::Session,
         name: &str,
@@ -191,7 +191,7 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
 
     /// Whether the database once had the proof that `redo` refers to and has deleted it because of
     /// its age. Default: false, for products that keep all proofs.
-    fn has_forgotten(
+    fn has_proof_expired(
         &self,
         _session: &mut Self::Session,
         _redo: &Bytes,
@@ -201,27 +201,27 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
 
     /// Waits until all earlier writes are as durable as the server is configured to make them.
     /// Returns the reason if that cannot be confirmed now.
-    fn settle(
+    fn wait_until_durable(
         &self,
         session: &mut Self::Session,
     ) -> impl Future<Output = Result<Option<String>, Self::Error>> + Send;
 
     /// The names of all marker rows, including those of other participants. `None` if there is no
     /// marker table, which is allowed.
-    fn markers(
+    fn list_markers(
         &self,
         session: &mut Self::Session,
     ) -> impl Future<Output = Result<Option<Vec<String>>, Self::Error>> + Send;
 
     /// Inserts marker rows and keeps existing ones. Does nothing if there is no marker table.
-    fn mark(
+    fn insert_markers(
         &self,
         session: &mut Self::Session,
         names: &[String],
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Deletes marker rows.
-    fn unmark(
+    fn delete_markers(
         &self,
         session: &mut Self::Session,
         names: &[String],
@@ -229,7 +229,7 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
 
     /// If the session has no marker table, returns its server's identity in the format of
     /// [`history`](Self::history). Default: `None`, for products that always write marker rows.
-    fn without_rows(&self, _session: &Self::Session) -> Option<String> {
+    fn identity_if_no_marker_table(&self, _session: &Self::Session) -> Option<String> {
         None
     }
 
@@ -278,7 +278,7 @@ pub(crate) enum FinishResponse {
         not(feature = "mysql"),
         expect(dead_code, reason = "PostgreSQL reports an error instead")
     )]
-    NotYet(String),
+    RetryLater(String),
 }
 
 /// A type-erased future. Without boxing, code that is generic over an application's types, or
@@ -301,19 +301,25 @@ pub(crate) struct Limits {
     /// The size of each of the two pools: one for work, and one for commits and rollbacks.
     pub(crate) connections: usize,
     /// The time limit for the entire work of one transaction.
-    pub(crate) work: Duration,
+    pub(crate) work_timeout: Duration,
     /// The interval between surveys of the database's prepared transactions.
-    pub(crate) sweep: Duration,
+    pub(crate) sweep_interval: Duration,
 }
 
 impl Limits {
     /// How the work limit is configured, for the timeout message.
-    const WORK: &str = "twice the statement timeout";
+    const WORK_TIMEOUT_HINT: &str = "twice the statement timeout";
 
     /// The name of the first setting below one millisecond, if any. Without a statement timeout the
     /// database may never respond, and without surveys no discrepancy is reported.
-    pub(crate) fn too_short(statement_timeout: Duration, sweep: Duration) -> Option<&'static str> {
-        let settings = [("statement_timeout", statement_timeout), ("sweep", sweep)];
+    pub(crate) fn find_too_short_setting(
+        statement_timeout: Duration,
+        sweep_interval: Duration,
+    ) -> Option<&'static str> {
+        let settings = [
+            ("statement_timeout", statement_timeout),
+            ("sweep", sweep_interval),
+        ];
         let mut too_short = settings
             .into_iter()
             .filter(|(_, value)| *value < Duration::from_millis(1));
@@ -326,8 +332,8 @@ impl Limits {
 pub struct Refusal(pub Bytes);
 
 impl From<&str> for Refusal {
-    fn from(words: &str) -> Self {
-        Self(Bytes::copy_from_slice(words.as_bytes()))
+    fn from(reason: &str) -> Self {
+        Self(Bytes::copy_from_slice(reason.as_bytes()))
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) struct Names {
     cluster: ClusterId,
     /// Contains no colon and is not purely numeric.
     participant: String,
-    inherits: bool,
+    is_sole_participant: bool,
 }
 
 impl Names {
@@ -21,7 +21,7 @@ impl Names {
         Self {
             cluster,
             participant,
-            inherits: false,
+            is_sole_participant: false,
         }
     }
 
@@ -29,11 +29,11 @@ impl Names {
     /// OID. It also owns names with a different OID, because a database restored from a dump gets a
     /// new one, and the first release's names, which have no participant part.
     #[cfg(any(test, feature = "postgres"))]
-    pub(crate) fn only(cluster: ClusterId, database: &str) -> Self {
+    pub(crate) fn for_sole_participant(cluster: ClusterId, database_oid: &str) -> Self {
         Self {
             cluster,
-            participant: format!("{SOLE_PARTICIPANT}{database}"),
-            inherits: true,
+            participant: format!("{SOLE_PARTICIPANT}{database_oid}"),
+            is_sole_participant: true,
         }
     }
 
@@ -43,21 +43,22 @@ impl Names {
     }
 
     /// The name prefix of a database's only participant, without the OID.
-    pub(crate) fn only_prefix(&self) -> String {
-        format!("{}{SOLE_PARTICIPANT}", self.first_prefix())
+    pub(crate) fn sole_participant_prefix(&self) -> String {
+        format!("{}{SOLE_PARTICIPANT}", self.legacy_prefix())
     }
 
     /// The prefix of `name`, including the OID, if a database's only participant assigned it.
-    fn prefix_of_only(&self, name: &str) -> Option<String> {
-        let begin = self.only_prefix();
-        let (number, _) = name.strip_prefix(&begin)?.split_once(':')?;
-        let is_number = !number.is_empty() && number.chars().all(|c| c.is_ascii_digit());
-        is_number.then(|| format!("{begin}{number}:"))
+    fn parse_sole_participant_prefix(&self, name: &str) -> Option<String> {
+        let prefix = self.sole_participant_prefix();
+        let (oid, _) = name.strip_prefix(&prefix)?.split_once(':')?;
+        let is_number = !oid.is_empty() && oid.chars().all(|c| c.is_ascii_digit());
+        is_number.then(|| format!("{prefix}{oid}:"))
     }
 
     /// The prefix of `name` if this participant assigned it, possibly under another database OID.
     fn former_prefix(&self, name: &str) -> Option<String> {
-        self.prefix_of_only(name).filter(|_| self.inherits)
+        self.parse_sole_participant_prefix(name)
+            .filter(|_| self.is_sole_participant)
     }
 
     /// Whether `name` is the marker row by which this participant registered in its database.
@@ -68,42 +69,42 @@ impl Names {
                 .is_some_and(|prefix| prefix == name)
     }
 
-    fn first_prefix(&self) -> String {
+    fn legacy_prefix(&self) -> String {
         format!("{:032x}:", self.cluster.0)
     }
 
     pub(crate) fn name(&self, transaction: Transaction) -> String {
-        numbered(&self.prefix(), transaction)
+        format_name(&self.prefix(), transaction)
     }
 
     /// The name that the first release gave the transaction.
-    pub(crate) fn first_name(&self, transaction: Transaction) -> String {
-        numbered(&self.first_prefix(), transaction)
+    pub(crate) fn legacy_name(&self, transaction: Transaction) -> String {
+        format_name(&self.legacy_prefix(), transaction)
     }
 
     /// Parses `name` if it belongs to this cluster and may belong to this participant.
-    pub(crate) fn transaction(&self, name: &str) -> Option<Transaction> {
-        let own_prefixes = [self.prefix(), self.first_prefix()];
-        let former = self.former_prefix(name);
-        let mut prefixes = own_prefixes.iter().chain(&former);
-        prefixes.find_map(|prefix| read(prefix, name))
+    pub(crate) fn parse_transaction(&self, name: &str) -> Option<Transaction> {
+        let own_prefixes = [self.prefix(), self.legacy_prefix()];
+        let former_prefix = self.former_prefix(name);
+        let mut prefixes = own_prefixes.iter().chain(&former_prefix);
+        prefixes.find_map(|prefix| parse_name(prefix, name))
     }
 
     /// The transaction whose commit a marker row with this name proves. Also accepts the names of a
     /// database's only participant, which this one may have been before it ran under its node ID.
-    pub(crate) fn proven(&self, name: &str) -> Option<Transaction> {
-        let proven = self.transaction(name);
-        proven.or_else(|| read(&self.prefix_of_only(name)?, name))
+    pub(crate) fn transaction_proven_by(&self, name: &str) -> Option<Transaction> {
+        let proven = self.parse_transaction(name);
+        proven.or_else(|| parse_name(&self.parse_sole_participant_prefix(name)?, name))
     }
 
     /// Whether only this participant can have assigned `name`, given that
-    /// [`transaction`](Self::transaction) accepts it.
+    /// [`parse_transaction`](Self::parse_transaction) accepts it.
     pub(crate) fn is_own(&self, name: &str) -> bool {
-        self.inherits || name.starts_with(&self.prefix())
+        self.is_sole_participant || name.starts_with(&self.prefix())
     }
 }
 
-fn read(prefix: &str, name: &str) -> Option<Transaction> {
+fn parse_name(prefix: &str, name: &str) -> Option<Transaction> {
     let mut parts = name.strip_prefix(prefix)?.split(':');
     let transaction = Transaction {
         coordinator: NodeId(parts.next()?.parse().ok()?),
@@ -111,10 +112,10 @@ fn read(prefix: &str, name: &str) -> Option<Transaction> {
         sequence: parts.next()?.parse().ok()?,
     };
     // The name must round-trip, or a commit would not find the prepared transaction.
-    (numbered(prefix, transaction) == name).then_some(transaction)
+    (format_name(prefix, transaction) == name).then_some(transaction)
 }
 
-fn numbered(prefix: &str, transaction: Transaction) -> String {
+fn format_name(prefix: &str, transaction: Transaction) -> String {
     let Transaction {
         coordinator,
         boot,
@@ -138,11 +139,18 @@ mod tests {
         };
         let name = own_names.name(transaction);
         assert!(name.len() < 128, "{name}");
-        assert_eq!(own_names.transaction(&name), Some(transaction));
+        assert_eq!(own_names.parse_transaction(&name), Some(transaction));
         assert!(own_names.is_own(&name));
-        let first = own_names.first_name(transaction);
-        assert_eq!(own_names.transaction(&first), Some(transaction), "{first}");
-        assert!(!own_names.is_own(&first) && Names::only(own_names.cluster, "5").is_own(&first));
+        let legacy_name = own_names.legacy_name(transaction);
+        assert_eq!(
+            own_names.parse_transaction(&legacy_name),
+            Some(transaction),
+            "{legacy_name}"
+        );
+        assert!(
+            !own_names.is_own(&legacy_name)
+                && Names::for_sole_participant(own_names.cluster, "5").is_own(&legacy_name)
+        );
         let prefix = own_names.prefix();
         for foreign in [
             names(8, "node65535").name(transaction),
@@ -150,40 +158,52 @@ mod tests {
             format!("{prefix}1:1"),
             format!("{prefix}01:1:1"),
             format!("{prefix}1:1:1:1"),
-            format!("{}01:1:1", own_names.first_prefix()),
+            format!("{}01:1:1", own_names.legacy_prefix()),
             prefix,
             "somebody else's".into(),
         ] {
-            assert_eq!(own_names.transaction(&foreign), None, "{foreign}");
+            assert_eq!(own_names.parse_transaction(&foreign), None, "{foreign}");
         }
     }
 
     #[test]
-    fn a_database_keeps_its_names_when_its_number_changes() {
+    fn a_database_keeps_its_names_when_its_oid_changes() {
         let names = |participant: &str| Names::new(ClusterId(7), participant.into());
         let transaction = Transaction {
             coordinator: NodeId(1),
             boot: Boot(2),
             sequence: 3,
         };
-        let former = names("database5");
-        let name = former.name(transaction);
-        let own_names = Names::only(ClusterId(7), "16384");
-        assert_eq!(own_names.transaction(&name), Some(transaction));
+        let former_names = names("database5");
+        let name = former_names.name(transaction);
+        let own_names = Names::for_sole_participant(ClusterId(7), "16384");
+        assert_eq!(own_names.parse_transaction(&name), Some(transaction));
         assert!(
-            own_names.is_registration(&former.prefix())
+            own_names.is_registration(&former_names.prefix())
                 && own_names.is_registration(&own_names.prefix())
         );
         assert!(!own_names.is_registration(&name));
-        let node = names("node5");
-        assert_eq!(own_names.transaction(&node.name(transaction)), None);
-        assert!(!own_names.is_registration(&node.prefix()));
+        let node_names = names("node5");
+        assert_eq!(
+            own_names.parse_transaction(&node_names.name(transaction)),
+            None
+        );
+        assert!(!own_names.is_registration(&node_names.prefix()));
         // A node may previously have run as the only participant in its database.
-        assert_eq!(names("node6").proven(&name), Some(transaction));
-        assert_eq!(names("node6").transaction(&name), None);
-        assert_eq!(names("node6").proven(&node.name(transaction)), None);
+        assert_eq!(
+            names("node6").transaction_proven_by(&name),
+            Some(transaction)
+        );
+        assert_eq!(names("node6").parse_transaction(&name), None);
+        assert_eq!(
+            names("node6").transaction_proven_by(&node_names.name(transaction)),
+            None
+        );
         // Participants with their own node ID may share a database.
-        assert_eq!(names("node6").transaction(&node.name(transaction)), None);
-        assert!(!names("node6").is_registration(&node.prefix()));
+        assert_eq!(
+            names("node6").parse_transaction(&node_names.name(transaction)),
+            None
+        );
+        assert!(!names("node6").is_registration(&node_names.prefix()));
     }
 }

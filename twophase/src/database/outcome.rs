@@ -15,123 +15,129 @@ pub(super) struct Decision {
     pub(super) outcome: Outcome,
     pub(super) redo: Bytes,
     /// Whether this run has seen the transaction prepared, or knows that it was.
-    pub(super) seen: bool,
+    pub(super) was_prepared: bool,
     /// Whether the first release cast the vote and left no proof. If the transaction is no longer
     /// prepared, it was then either committed or read-only.
-    pub(super) unproven: bool,
+    pub(super) is_legacy_vote: bool,
     /// Whether an operator chose the outcome. If so, the protocol may not know the transaction.
-    pub(super) is_chosen: bool,
+    pub(super) is_from_operator: bool,
 }
 
 /// The result of one attempt.
 enum AttemptResult {
     /// The outcome is applied, or the database definitely contradicts it.
-    Settled(Option<Discrepancy>),
-    NotYet(String),
+    Finished(Option<Discrepancy>),
+    RetryLater(String),
 }
 
 impl<D: Dialect> Database<D> {
     /// Commits or rolls back a prepared transaction. Retries until that succeeds or the database
     /// contradicts the outcome.
-    pub(super) async fn decide(&self, decision: &Decision) -> Option<Discrepancy> {
-        let mut tries = Retry::default();
-        let (mut done_at, mut proof) = (None, Bytes::new());
-        let settled = loop {
-            let tried = self.try_to_decide(decision, &mut done_at, &mut proof);
-            match tried.await {
-                Ok(AttemptResult::Settled(settled)) => break settled,
-                Ok(AttemptResult::NotYet(reason)) => self.note(&reason),
-                Err(error) => self.note_error(&error, &tries),
+    pub(super) async fn apply_decision(&self, decision: &Decision) -> Option<Discrepancy> {
+        let mut retry = Retry::default();
+        let (mut applied_on_server, mut proof) = (None, Bytes::new());
+        let discrepancy = loop {
+            let attempt = self.try_apply_decision(decision, &mut applied_on_server, &mut proof);
+            match attempt.await {
+                Ok(AttemptResult::Finished(discrepancy)) => break discrepancy,
+                Ok(AttemptResult::RetryLater(reason)) => self.record_failure(&reason),
+                Err(error) => self.record_error(&error, &retry),
             }
-            tries.pause().await;
+            retry.back_off().await;
         };
-        if tries.count > 0 {
-            self.note_success();
+        if retry.failures > 0 {
+            self.clear_failure();
         }
-        settled
+        discrepancy
     }
 
     /// Makes one attempt to apply the outcome.
     ///
-    /// `done_at` is the server that confirmed applying it in an earlier attempt. That server no
+    /// `applied_on_server` is the server that confirmed applying it in an earlier attempt. That server no
     /// longer finds the transaction prepared, and there may be no other proof: the first release
     /// wrote none, and later proofs do not survive every failover. `proof` is the evidence obtained
     /// from the server while the transaction was still prepared.
-    async fn try_to_decide(
+    async fn try_apply_decision(
         &self,
         decision: &Decision,
-        done_at: &mut Option<String>,
+        applied_on_server: &mut Option<String>,
         proof: &mut Bytes,
     ) -> Result<AttemptResult, D::Error> {
-        let mut pooled = self.decisions.checkout().await?;
+        let mut pooled = self.decision_pool.checkout().await?;
         let (name, outcome) = (&decision.name, decision.outcome);
         if outcome == Outcome::Commit && decision.redo.is_empty() {
             // Obtain a proof first: the response may be lost, and there may be no marker row.
-            let prepared = self.dialect.proof(&mut pooled.session, name).await?;
-            if !prepared.is_empty() {
-                *proof = prepared;
+            let new_proof = self.dialect.fetch_proof(&mut pooled.session, name).await?;
+            if !new_proof.is_empty() {
+                *proof = new_proof;
             }
         }
-        let finish = self.dialect.finish(&mut pooled.session, name, outcome);
-        let finish = finish.await?;
-        let is_unconfirmed = matches!(finish, FinishResponse::Unconfirmed(_));
-        let server = Some(self.dialect.identity(&pooled.session));
-        let tried = match finish {
-            FinishResponse::NotFound if *done_at == server => {
-                self.confirm(&mut pooled.session).await?
+        let response = self.dialect.finish(&mut pooled.session, name, outcome);
+        let response = response.await?;
+        let is_unconfirmed = matches!(response, FinishResponse::Unconfirmed(_));
+        let server = Some(self.dialect.server_identity(&pooled.session));
+        let result = match response {
+            FinishResponse::NotFound if *applied_on_server == server => {
+                self.confirm_durable(&mut pooled.session).await?
             }
-            FinishResponse::NotFound => self.prove(&mut pooled.session, decision, proof).await?,
-            FinishResponse::NotYet(reason) => AttemptResult::NotYet(reason),
+            FinishResponse::NotFound => {
+                self.verify_outcome(&mut pooled.session, decision, proof)
+                    .await?
+            }
+            FinishResponse::RetryLater(reason) => AttemptResult::RetryLater(reason),
             FinishResponse::Unconfirmed(reason) => {
-                *done_at = server;
-                AttemptResult::NotYet(reason)
+                *applied_on_server = server;
+                AttemptResult::RetryLater(reason)
             }
             FinishResponse::Confirmed => {
-                *done_at = server;
-                AttemptResult::Settled(None)
+                *applied_on_server = server;
+                AttemptResult::Finished(None)
             }
         };
-        let is_done = matches!(tried, AttemptResult::Settled(None)) && outcome == Outcome::Commit;
+        let is_committed =
+            matches!(result, AttemptResult::Finished(None)) && outcome == Outcome::Commit;
         let has_row = match decision.redo.is_empty() {
             // Only the first release prepared transactions without a marker row, and it used its
             // own names.
-            true => *name != self.names.first_name(decision.transaction),
+            true => *name != self.names.legacy_name(decision.transaction),
             false => decision.redo.starts_with(HAS_ROW),
         };
-        if is_done {
+        if is_committed {
             // Remember the commit before the next query. While that query waits for a failed
             // server, a survey may reach another server, and it audits only remembered commits.
-            self.note_server(&pooled.session, decision.transaction);
+            self.record_confirming_server(&pooled.session, decision.transaction);
             self.commits().add(decision.transaction);
         }
-        if (is_done || is_unconfirmed) && !has_row {
+        if (is_committed || is_unconfirmed) && !has_row {
             // If a marker table exists by now, a restart or a later survey would find the row
             // missing.
             let names = core::slice::from_ref(name);
-            self.dialect.mark(&mut pooled.session, names).await?;
+            self.dialect
+                .insert_markers(&mut pooled.session, names)
+                .await?;
         }
         // Skip the reset, which is another query: the result must be reported now (see above).
         pooled.release_clean();
-        Ok(tried)
+        Ok(result)
     }
 
     /// Remembers which server has a commit, if no marker row proves it there.
-    fn note_server(&self, session: &D::Session, transaction: Transaction) {
-        if let Some(server) = self.dialect.without_rows(session) {
-            self.commits().confirmed_by(transaction, server);
+    fn record_confirming_server(&self, session: &D::Session, transaction: Transaction) {
+        if let Some(server) = self.dialect.identity_if_no_marker_table(session) {
+            self.commits().record_confirming_server(transaction, server);
         }
     }
 
     /// Waits for the durability of a commit that is visible but may not have reached a standby yet.
-    async fn confirm(&self, session: &mut D::Session) -> Result<AttemptResult, D::Error> {
-        let reason = self.dialect.settle(session).await?;
-        Ok(reason.map_or(AttemptResult::Settled(None), AttemptResult::NotYet))
+    async fn confirm_durable(&self, session: &mut D::Session) -> Result<AttemptResult, D::Error> {
+        let reason = self.dialect.wait_until_durable(session).await?;
+        Ok(reason.map_or(AttemptResult::Finished(None), AttemptResult::RetryLater))
     }
 
     /// Determines the outcome of a transaction that is not prepared. Its absence alone proves
     /// nothing: an earlier attempt or an operator may have finished it, or this server may never
     /// have had it.
-    async fn prove(
+    async fn verify_outcome(
         &self,
         session: &mut D::Session,
         decision: &Decision,
@@ -142,52 +148,58 @@ impl<D: Dialect> Database<D> {
             name,
             outcome,
             redo,
-            seen,
-            unproven,
-            is_chosen,
+            was_prepared,
+            is_legacy_vote,
+            is_from_operator,
         } = decision;
-        let first_name = self.names.first_name(*transaction);
-        let mut proven = self.dialect.outcome(session, name, redo).await?;
-        if proven.is_none() && *name != first_name {
-            proven = self.dialect.outcome(session, &first_name, redo).await?;
+        let legacy_name = self.names.legacy_name(*transaction);
+        let mut proven_outcome = self.dialect.proven_outcome(session, name, redo).await?;
+        if proven_outcome.is_none() && *name != legacy_name {
+            proven_outcome = self
+                .dialect
+                .proven_outcome(session, &legacy_name, redo)
+                .await?;
         }
-        if proven.is_none() && !proof.is_empty() {
-            proven = self.dialect.outcome(session, name, proof).await?;
+        if proven_outcome.is_none() && !proof.is_empty() {
+            proven_outcome = self.dialect.proven_outcome(session, name, proof).await?;
         }
-        let mut has_rows = true;
-        if proven.is_none() {
+        let mut has_marker_table = true;
+        if proven_outcome.is_none() {
             // The row may have an older name, from before the database was moved or this
             // participant began to run under its node ID.
-            let markers = self.dialect.markers(session).await?;
-            has_rows = markers.is_some();
+            let markers = self.dialect.list_markers(session).await?;
+            has_marker_table = markers.is_some();
             let markers = markers.unwrap_or_default();
-            let mut marked = markers.iter().map(|name| self.names.proven(name));
+            let mut marked = markers
+                .iter()
+                .map(|name| self.names.transaction_proven_by(name));
             let is_marked = marked.any(|marked| marked == Some(*transaction));
-            proven = is_marked.then_some(Outcome::Commit);
+            proven_outcome = is_marked.then_some(Outcome::Commit);
         }
-        let has_proof = !redo.is_empty() || self.commits().had_rows();
-        Ok(match (outcome, proven) {
-            (Outcome::Commit, Some(Outcome::Commit)) => self.confirm(session).await?,
+        let has_proof = !redo.is_empty() || self.commits().had_marker_table();
+        Ok(match (outcome, proven_outcome) {
+            (Outcome::Commit, Some(Outcome::Commit)) => self.confirm_durable(session).await?,
             (Outcome::Commit, None)
-                if *unproven || (!seen && !has_proof && self.is_first_run(session).await?) =>
+                if *is_legacy_vote
+                    || (!was_prepared && !has_proof && self.is_first_run(session).await?) =>
             {
-                self.dialect.mark(session, &[first_name]).await?;
-                self.take_over(*transaction);
-                AttemptResult::Settled(None)
+                self.dialect.insert_markers(session, &[legacy_name]).await?;
+                self.record_assumed_commit(*transaction);
+                AttemptResult::Finished(None)
             }
             // An administrator finished it in the database, and there is no record of how.
-            (Outcome::Commit, None) if *is_chosen && !has_rows => {
-                AttemptResult::Settled(Some(Discrepancy::Forgotten))
+            (Outcome::Commit, None) if *is_from_operator && !has_marker_table => {
+                AttemptResult::Finished(Some(Discrepancy::Forgotten))
             }
-            (Outcome::Commit, None) if self.dialect.has_forgotten(session, redo).await? => {
-                AttemptResult::Settled(Some(Discrepancy::Unproven))
+            (Outcome::Commit, None) if self.dialect.has_proof_expired(session, redo).await? => {
+                AttemptResult::Finished(Some(Discrepancy::Unproven))
             }
-            (Outcome::Commit, _) => AttemptResult::Settled(Some(Discrepancy::Missing)),
+            (Outcome::Commit, _) => AttemptResult::Finished(Some(Discrepancy::Missing)),
             (Outcome::Abort, Some(Outcome::Commit)) => {
-                AttemptResult::Settled(Some(Discrepancy::Committed))
+                AttemptResult::Finished(Some(Discrepancy::Committed))
             }
             // It is not committed. If it is found prepared later, it is rolled back then.
-            (Outcome::Abort, _) => AttemptResult::Settled(None),
+            (Outcome::Abort, _) => AttemptResult::Finished(None),
         })
     }
 
@@ -198,47 +210,49 @@ impl<D: Dialect> Database<D> {
         if let Some(cached) = self.first_run.get() {
             return Ok(*cached);
         }
-        let registered = self.names.prefix();
-        let first = match self.dialect.markers(session).await? {
+        let registration_marker = self.names.prefix();
+        let is_first_run = match self.dialect.list_markers(session).await? {
             Some(markers) if markers.iter().any(|name| self.names.is_registration(name)) => false,
             Some(_) => {
-                self.dialect.mark(session, &[registered]).await?;
+                self.dialect
+                    .insert_markers(session, &[registration_marker])
+                    .await?;
                 true
             }
             // Without a marker table, votes carry their own proof, so a vote without one is from
             // the first release.
             None => true,
         };
-        Ok(*self.first_run.get_or_init(|| first))
+        Ok(*self.first_run.get_or_init(|| is_first_run))
     }
 
     /// Applies the outcome that an operator chose, or finds that the database contradicts it: an
     /// administrator may have finished a transaction that was listed as prepared.
-    pub(super) async fn settle(
+    pub(super) async fn apply_operator_decision(
         &self,
         decision: &Decision,
         is_prepared: bool,
     ) -> Option<Discrepancy> {
         if is_prepared {
-            return self.decide(decision).await;
+            return self.apply_decision(decision).await;
         }
-        let mut tries = Retry::default();
-        while let Err(discrepancy) = self.try_to_settle(decision).await {
-            self.note_error(&discrepancy, &tries);
-            tries.pause().await;
+        let mut retry = Retry::default();
+        while let Err(error) = self.try_update_markers(decision).await {
+            self.record_error(&error, &retry);
+            retry.back_off().await;
         }
-        if tries.count > 0 {
-            self.note_success();
+        if retry.failures > 0 {
+            self.clear_failure();
         }
         None
     }
 
     /// For a transaction that is not prepared, updates the marker rows to match the operator's
     /// outcome.
-    async fn try_to_settle(&self, decision: &Decision) -> Result<(), D::Error> {
+    async fn try_update_markers(&self, decision: &Decision) -> Result<(), D::Error> {
         let transaction = decision.transaction;
         let discrepancy = self.unsettled().get(&transaction).copied();
-        let mut pooled = self.decisions.checkout().await?;
+        let mut pooled = self.decision_pool.checkout().await?;
         let (session, name) = (&mut pooled.session, &decision.name);
         let is_committed = matches!(
             discrepancy,
@@ -248,15 +262,19 @@ impl<D: Dialect> Database<D> {
             Outcome::Commit => {
                 // Write the marker row, so that the commit is not reported missing again.
                 let names = core::slice::from_ref(name);
-                self.dialect.mark(session, names).await?;
-                self.note_server(&pooled.session, transaction);
+                self.dialect.insert_markers(session, names).await?;
+                self.record_confirming_server(&pooled.session, transaction);
             }
             Outcome::Abort if is_committed => {
                 // Delete the marker row, which proves a commit whose work has since been undone.
-                let mut rows = self.dialect.markers(session).await?.unwrap_or_default();
-                rows.retain(|name| self.names.proven(name) == Some(transaction));
+                let mut rows = self
+                    .dialect
+                    .list_markers(session)
+                    .await?
+                    .unwrap_or_default();
+                rows.retain(|name| self.names.transaction_proven_by(name) == Some(transaction));
                 if !rows.is_empty() {
-                    self.dialect.unmark(session, &rows).await?;
+                    self.dialect.delete_markers(session, &rows).await?;
                 }
             }
             // The work is absent, and a marker row would claim the opposite.

@@ -3,7 +3,7 @@
 
 use super::{
     Database, Dialect, Limits, Names, Work,
-    scheduler::{Scheduler, Step},
+    scheduler::{Scheduler, SchedulerInput},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -31,11 +31,11 @@ use tokio::{
 /// flight bounds the queue.
 #[derive(Debug)]
 pub(crate) struct Participation<D: Dialect> {
-    inputs: UnboundedSender<Step>,
+    input_tx: UnboundedSender<SchedulerInput>,
     outbox: Arc<Outbox>,
     database: Arc<Database<D>>,
-    task: JoinHandle<()>,
-    forwarded: ForwardedCalls,
+    scheduler_task: JoinHandle<()>,
+    forwarded_calls: ForwardedCalls,
 }
 
 /// Tracks the methods that [`ExternalService`](consensus_core::service::external::ExternalService)
@@ -66,21 +66,21 @@ impl<D: Dialect> Participation<D> {
         let survey = match database.survey(true).await {
             Ok(survey) => Some(survey),
             Err(error) if database.dialect.is_transient(&error) => {
-                database.note(&error.to_string());
+                database.record_failure(&error.to_string());
                 None
             }
             Err(error) => return Err(error),
         };
-        let (inputs, steps) = unbounded_channel();
+        let (input_tx, input_rx) = unbounded_channel();
         let outbox = Arc::<Outbox>::default();
         let scheduler = Scheduler::open(Arc::clone(&database), work, Arc::clone(&outbox), survey);
-        let task = tokio::spawn(scheduler.run(steps));
+        let scheduler_task = tokio::spawn(scheduler.run(input_rx));
         Ok(Self {
-            inputs,
+            input_tx,
             outbox,
             database,
-            task,
-            forwarded: ForwardedCalls::default(),
+            scheduler_task,
+            forwarded_calls: ForwardedCalls::default(),
         })
     }
 
@@ -91,7 +91,7 @@ impl<D: Dialect> Participation<D> {
 
 impl<D: Dialect> Drop for Participation<D> {
     fn drop(&mut self) {
-        self.task.abort();
+        self.scheduler_task.abort();
         self.database.claim.release();
     }
 }
@@ -102,7 +102,7 @@ impl<D: Dialect> Resource for Participation<D> {
     }
 
     fn tell(&mut self, event: Event) {
-        let has_incomplete_wrapper = !self.forwarded.is_complete();
+        let has_incomplete_wrapper = !self.forwarded_calls.is_complete();
         let had_incomplete_wrapper = self
             .database
             .has_incomplete_wrapper
@@ -112,29 +112,31 @@ impl<D: Dialect> Resource for Participation<D> {
         {
             tracing::warn!("{advice}");
         }
-        let step = match event {
-            Event::Prepare { transaction, work } => Step::Prepare(transaction, work),
+        let input = match event {
+            Event::Prepare { transaction, work } => SchedulerInput::Prepare(transaction, work),
             Event::Commit { transaction, redo } => {
                 self.database
                     .commits()
                     .record_outcome(transaction, Outcome::Commit);
-                Step::Decide(transaction, Outcome::Commit, redo)
+                SchedulerInput::Decide(transaction, Outcome::Commit, redo)
             }
-            Event::Abort { transaction } => Step::Decide(transaction, Outcome::Abort, Bytes::new()),
+            Event::Abort { transaction } => {
+                SchedulerInput::Decide(transaction, Outcome::Abort, Bytes::new())
+            }
             // In doubt. The database has kept the transaction's locks.
-            Event::Recovered { transaction, redo } => Step::Recovered(transaction, redo),
+            Event::Recovered { transaction, redo } => SchedulerInput::Recovered(transaction, redo),
             _ => return,
         };
         // Sending fails only if the task has ended, as during runtime shutdown.
-        let _ = self.inputs.send(step);
+        let _ = self.input_tx.send(input);
     }
 
     fn is_waiting(&self) -> bool {
-        self.outbox.is_waiting.load(SeqCst)
+        self.outbox.has_pending.load(SeqCst)
     }
 
     fn take(&mut self, requests: &mut Vec<Request>) {
-        self.outbox.is_waiting.store(false, SeqCst);
+        self.outbox.has_pending.store(false, SeqCst);
         requests.append(&mut self.outbox.lock(&self.outbox.requests));
         // The checkpoint goes last, because it covers every outcome that these requests report.
         let mut commits = self.database.commits();
@@ -157,22 +159,24 @@ impl<D: Dialect> Resource for Participation<D> {
             reversed
         };
         // List the lost commits now, because the database may not respond for a long time.
-        self.database.list_lost();
+        self.database.refresh_lost_commits();
         for (transaction, is_unknown) in reversed {
-            let _ = self.inputs.send(Step::Reversed(transaction, is_unknown));
+            let _ = self
+                .input_tx
+                .send(SchedulerInput::Reversed(transaction, is_unknown));
         }
-        let _ = self.inputs.send(Step::Survey);
+        let _ = self.input_tx.send(SchedulerInput::Survey);
     }
 
     /// An older release would not find transactions prepared under the current names, and would
     /// report them as committed.
     fn forbids_downgrade(&self) -> bool {
-        self.forwarded.forbids_downgrade.store(true, SeqCst);
+        self.forwarded_calls.forbids_downgrade.store(true, SeqCst);
         true
     }
 
     fn unsettled(&self) -> Vec<Transaction> {
-        self.forwarded.unsettled.store(true, SeqCst);
+        self.forwarded_calls.unsettled.store(true, SeqCst);
         self.database.unsettled().keys().copied().collect()
     }
 
@@ -185,7 +189,7 @@ impl<D: Dialect> Resource for Participation<D> {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     requests: Mutex<Vec<Request>>,
-    is_waiting: AtomicBool,
+    has_pending: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
@@ -201,7 +205,7 @@ impl Outbox {
 
     /// Signals that there are requests or that a checkpoint is due.
     pub(super) fn wake(&self) {
-        self.is_waiting.store(true, SeqCst);
+        self.has_pending.store(true, SeqCst);
         if let Some(waker) = &*self.lock(&self.waker) {
             waker.wake_by_ref();
         }

@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 #[derive(Debug)]
 pub(super) struct Pool<D: Dialect> {
     dialect: Arc<D>,
-    free: Semaphore,
+    permits: Semaphore,
     /// The idle connections, each with the time at which it became idle.
     idle: Mutex<Vec<(Instant, D::Session)>>,
 }
@@ -30,12 +30,12 @@ impl<D: Dialect> Pool<D> {
     pub(super) fn new(dialect: Arc<D>, size: usize) -> Self {
         Self {
             dialect,
-            free: Semaphore::new(size.clamp(1, Semaphore::MAX_PERMITS)),
+            permits: Semaphore::new(size.clamp(1, Semaphore::MAX_PERMITS)),
             idle: Mutex::default(),
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<(Instant, D::Session)>> {
+    fn lock_idle(&self) -> MutexGuard<'_, Vec<(Instant, D::Session)>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -43,21 +43,21 @@ impl<D: Dialect> Pool<D> {
     /// got no response. Their server may have lost power, and each would take a full timeout to
     /// fail.
     pub(super) fn close_idle(&self, requested_at: Instant) {
-        self.idle().retain(|(since, _)| *since > requested_at);
+        self.lock_idle().retain(|(since, _)| *since > requested_at);
     }
 
     /// Waits for a free slot in the pool, but not for the server to become available.
     pub(super) async fn checkout(&self) -> Result<PooledSession<'_, D>, D::Error> {
-        let permit = self.free.acquire().await;
+        let permit = self.permits.acquire().await;
         let permit = permit.expect("the semaphore of a pool is never closed");
-        let idle = loop {
-            let idle = self.idle().pop();
-            match idle {
+        let idle_session = loop {
+            let idle_session = self.lock_idle().pop();
+            match idle_session {
                 Some((_, session)) if self.dialect.is_closed(&session) => {}
-                idle => break idle.map(|(_, session)| session),
+                idle_session => break idle_session.map(|(_, session)| session),
             }
         };
-        let session = match idle {
+        let session = match idle_session {
             Some(session) => session,
             None => self.dialect.connect().await?,
         };
@@ -72,13 +72,13 @@ impl<D: Dialect> Pool<D> {
 impl<D: Dialect> PooledSession<'_, D> {
     /// Returns a connection whose session state is unchanged, without a round trip to the server.
     pub(super) fn release_clean(self) {
-        self.pool.idle().push((Instant::now(), self.session));
+        self.pool.lock_idle().push((Instant::now(), self.session));
     }
 
     /// Returns the connection after its transaction has ended, and resets it for the next job.
     pub(super) async fn release_with_reset(mut self) {
         if self.pool.dialect.reset(&mut self.session).await {
-            self.pool.idle().push((Instant::now(), self.session));
+            self.pool.lock_idle().push((Instant::now(), self.session));
         }
     }
 }

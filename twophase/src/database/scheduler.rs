@@ -24,13 +24,14 @@ use tokio::{
 };
 
 /// Upper bound on the survey interval. A larger configured value could overflow the clock.
-const SWEEP_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-const STILL_ENDS: &[u8] = b"an earlier attempt of this transaction is still being ended";
+const EARLIER_ATTEMPT_REASON: &[u8] =
+    b"an earlier attempt of this transaction is still being ended";
 
 /// An input of the [`Scheduler`].
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum SchedulerInput {
     Prepare(Transaction, Bytes),
     Decide(Transaction, Outcome, Bytes),
     Recovered(Transaction, Bytes),
@@ -44,12 +45,12 @@ pub(super) enum Step {
 #[derive(Debug)]
 enum JobResult<B> {
     Voted(Transaction, Vote, Leftovers<B>),
-    Cleared(Transaction, Option<Discrepancy>),
+    AttemptCleanedUp(Transaction, Option<Discrepancy>),
     Decided(Transaction, Outcome, Option<Discrepancy>),
     /// The result of applying an outcome that an operator chose.
     Settled(Transaction, Outcome, Option<Discrepancy>),
     Surveyed(Survey),
-    Cleaned,
+    MarkersDeleted,
 }
 
 /// The job in progress for a transaction.
@@ -58,7 +59,7 @@ enum ActiveJob {
     /// Preparing. Holds the cancellation signal and any decision that arrived in the meantime.
     Preparing(Arc<Notify>, Option<(Outcome, Bytes)>),
     /// Cleaning up after an attempt that voted no. Holds any decision that arrived in the meantime.
-    Clearing(Option<(Outcome, Bytes)>),
+    CleaningUp(Option<(Outcome, Bytes)>),
     Deciding,
 }
 
@@ -68,33 +69,33 @@ pub(super) struct Scheduler<D: Dialect> {
     work: Arc<dyn Work<D>>,
     outbox: Arc<Outbox>,
     jobs: JoinSet<JobResult<D::Backend>>,
-    busy: BTreeMap<Transaction, ActiveJob>,
+    active_jobs: BTreeMap<Transaction, ActiveJob>,
     /// The transactions that are prepared in the database, with their names.
     prepared: BTreeMap<Transaction, String>,
     /// Unfinished transactions for which this participant has voted yes.
     voted: BTreeSet<Transaction>,
     /// The subset of `voted` that was recovered from the log without a proof in `redo`. The first
     /// release logged these, and may have committed them since; they may also be read-only.
-    unproven: BTreeSet<Transaction>,
+    legacy_votes: BTreeSet<Transaction>,
     /// Transactions that were committed in the database at the first survey. Among the transactions
     /// that an earlier run finished, only these can contradict an abort.
-    committed: BTreeSet<Transaction>,
-    /// The subset of `committed` that only this participant can have prepared, until it has been
+    committed_at_startup: BTreeSet<Transaction>,
+    /// The subset of `committed_at_startup` that only this participant can have prepared, until it has been
     /// compared with the remembered commits.
     own_commits: Vec<Transaction>,
     /// The members of `own_commits` that this participant does not remember. Their abort is only
     /// presumed, because the log may be an older copy.
-    unknown: BTreeSet<Transaction>,
+    unlogged_commits: BTreeSet<Transaction>,
     /// Whether the protocol has sent any input. It restores the remembered commits first.
     is_restored: bool,
     /// Decisions that the database has not confirmed yet or has contradicted. Retried after each
     /// survey.
-    undone: BTreeMap<Transaction, (Outcome, Bytes)>,
+    unconfirmed_decisions: BTreeMap<Transaction, (Outcome, Bytes)>,
     /// Operators' outcomes for transactions that had a job in progress when the outcome arrived.
-    chosen: BTreeMap<Transaction, Outcome>,
+    deferred_operator_outcomes: BTreeMap<Transaction, Outcome>,
     /// While a survey runs: the transactions that have finished since it began, which it may still
     /// list.
-    surveying: Option<BTreeSet<Transaction>>,
+    finished_during_survey: Option<BTreeSet<Transaction>>,
     /// Whether a survey has succeeded, so that all transactions prepared before startup are known.
     is_surveyed: bool,
 }
@@ -112,197 +113,210 @@ impl<D: Dialect> Scheduler<D> {
             work,
             outbox,
             jobs: JoinSet::new(),
-            busy: BTreeMap::new(),
+            active_jobs: BTreeMap::new(),
             prepared: BTreeMap::new(),
             voted: BTreeSet::new(),
-            unproven: BTreeSet::new(),
-            committed: BTreeSet::new(),
+            legacy_votes: BTreeSet::new(),
+            committed_at_startup: BTreeSet::new(),
             own_commits: Vec::new(),
-            unknown: BTreeSet::new(),
+            unlogged_commits: BTreeSet::new(),
             is_restored: false,
-            undone: BTreeMap::new(),
-            chosen: BTreeMap::new(),
-            surveying: None,
+            unconfirmed_decisions: BTreeMap::new(),
+            deferred_operator_outcomes: BTreeMap::new(),
+            finished_during_survey: None,
             is_surveyed: false,
         };
         match survey {
-            Some(survey) => scheduler.surveyed(survey, true),
+            Some(survey) => scheduler.on_survey_complete(survey, true),
             None => {
-                scheduler.report(Vec::new());
-                scheduler.survey(Retry::after(1));
+                scheduler.report_prepared(Vec::new());
+                scheduler.start_survey(Retry::after_failures(1));
             }
         }
         scheduler
     }
 
-    pub(super) async fn run(mut self, mut steps: UnboundedReceiver<Step>) {
+    pub(super) async fn run(mut self, mut input_rx: UnboundedReceiver<SchedulerInput>) {
         let database = Arc::clone(&self.database);
-        let sweep = database.limits.sweep.min(SWEEP_MAX);
-        let mut sweeps = interval_at(Instant::now() + sweep, sweep);
-        sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let sweep_interval = database.limits.sweep_interval.min(SWEEP_INTERVAL_MAX);
+        let mut sweep_ticker = interval_at(Instant::now() + sweep_interval, sweep_interval);
+        sweep_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                step = steps.recv() => match step {
-                    Some(step) => self.take(step),
+                step = input_rx.recv() => match step {
+                    Some(step) => self.on_input(step),
                     None => return,
                 },
                 Some(ended) = self.jobs.join_next() => match ended {
                     Ok(JobResult::Voted(transaction, vote, remains)) => {
-                        self.voted(transaction, vote, remains);
+                        self.on_voted(transaction, vote, remains);
                     }
-                    Ok(JobResult::Cleared(transaction, why)) => self.cleared(transaction, why),
+                    Ok(JobResult::AttemptCleanedUp(transaction, why)) => self.on_attempt_cleaned_up(transaction, why),
                     Ok(JobResult::Decided(transaction, outcome, None)) => {
-                        self.done(transaction, outcome);
+                        self.on_outcome_applied(transaction, outcome);
                     }
                     Ok(JobResult::Settled(transaction, outcome, None)) => {
-                        self.settled(transaction, outcome);
+                        self.on_settled(transaction, outcome);
                     }
                     Ok(JobResult::Settled(transaction, _, Some(why))) => {
-                        self.not_settled(transaction, why);
+                        self.on_settle_failed(transaction, why);
                     }
                     Ok(JobResult::Decided(transaction, _, Some(why))) => {
-                        self.contradicted(transaction, why);
+                        self.on_discrepancy(transaction, why);
                     }
-                    Ok(JobResult::Surveyed(survey)) => self.surveyed(survey, false),
-                    Ok(JobResult::Cleaned) => {}
+                    Ok(JobResult::Surveyed(survey)) => self.on_survey_complete(survey, false),
+                    Ok(JobResult::MarkersDeleted) => {}
                     // These jobs do not panic, and are aborted only when the scheduler is dropped.
                     Err(_) => {}
                 },
-                () = database.operator.notified() => self.settle(),
-                _ = sweeps.tick() => {
-                    database.commits().save_in_time(Instant::now());
+                () = database.operator_notify.notified() => self.apply_operator_outcomes(),
+                _ = sweep_ticker.tick() => {
+                    database.commits().request_checkpoint_if_overdue(Instant::now());
                     self.wake_for_checkpoint();
-                    self.survey(Retry::default());
+                    self.start_survey(Retry::default());
                 }
             }
         }
     }
 
-    fn take(&mut self, step: Step) {
+    fn on_input(&mut self, input: SchedulerInput) {
         self.is_restored = true;
-        match step {
-            Step::Prepare(transaction, work) => self.prepare(transaction, work),
-            Step::Decide(transaction, outcome, redo) => self.decide(transaction, outcome, redo),
-            Step::Recovered(transaction, redo) => {
+        match input {
+            SchedulerInput::Prepare(transaction, work) => self.start_prepare(transaction, work),
+            SchedulerInput::Decide(transaction, outcome, redo) => {
+                self.on_decision(transaction, outcome, redo)
+            }
+            SchedulerInput::Recovered(transaction, redo) => {
                 self.voted.insert(transaction);
                 if redo.is_empty() {
-                    self.unproven.insert(transaction);
+                    self.legacy_votes.insert(transaction);
                 }
-                self.database.commits().open(transaction);
+                self.database.commits().mark_unconfirmed(transaction);
             }
-            Step::Reversed(transaction, is_unknown) => {
+            SchedulerInput::Reversed(transaction, is_unknown) => {
                 if is_unknown {
-                    self.unknown.insert(transaction);
+                    self.unlogged_commits.insert(transaction);
                 }
-                self.undone
+                self.unconfirmed_decisions
                     .insert(transaction, (Outcome::Abort, Bytes::new()));
-                self.contradicted(transaction, Discrepancy::Committed);
+                self.on_discrepancy(transaction, Discrepancy::Committed);
             }
-            Step::Survey => self.survey(Retry::default()),
+            SchedulerInput::Survey => self.start_survey(Retry::default()),
         }
     }
 
-    fn prepare(&mut self, transaction: Transaction, bytes: Bytes) {
+    fn start_prepare(&mut self, transaction: Transaction, bytes: Bytes) {
         // The job that finishes the earlier attempt would also finish the new one, because both
         // have the same name.
-        if let Some(ActiveJob::Deciding | ActiveJob::Clearing(_)) = self.busy.get(&transaction) {
-            let reason = Bytes::from_static(STILL_ENDS);
+        if let Some(ActiveJob::Deciding | ActiveJob::CleaningUp(_)) =
+            self.active_jobs.get(&transaction)
+        {
+            let reason = Bytes::from_static(EARLIER_ATTEMPT_REASON);
             let vote = Vote::No { reason };
             return self
                 .outbox
                 .push_request(Request::Vote { transaction, vote });
         }
         let (database, work) = (Arc::clone(&self.database), Arc::clone(&self.work));
-        let given_up = Arc::<Notify>::default();
-        let busy = ActiveJob::Preparing(Arc::clone(&given_up), None);
-        self.busy.insert(transaction, busy);
-        let stale = self.prepared.remove(&transaction);
+        let cancel_signal = Arc::<Notify>::default();
+        let job = ActiveJob::Preparing(Arc::clone(&cancel_signal), None);
+        self.active_jobs.insert(transaction, job);
+        let stale_name = self.prepared.remove(&transaction);
         self.jobs.spawn(async move {
             // Run in a separate task, so that a panic in the work becomes a no vote. The panic
             // closes the connection, which rolls back.
             let mut task = JoinSet::new();
             task.spawn(async move {
-                let prepared = database.prepare(transaction, bytes, &*work, &given_up, stale);
+                let prepared =
+                    database.prepare(transaction, bytes, &*work, &cancel_signal, stale_name);
                 prepared.await
             });
             let reason = Bytes::from_static(b"the work panicked");
             let result = task.join_next().await.and_then(Result::ok);
-            let (vote, remains) = result.unwrap_or((Vote::No { reason }, Leftovers::EMPTY));
-            JobResult::Voted(transaction, vote, remains)
+            let (vote, leftovers) = result.unwrap_or((Vote::No { reason }, Leftovers::EMPTY));
+            JobResult::Voted(transaction, vote, leftovers)
         });
     }
 
-    fn voted(&mut self, transaction: Transaction, vote: Vote, remains: Leftovers<D::Backend>) {
+    fn on_voted(&mut self, transaction: Transaction, vote: Vote, leftovers: Leftovers<D::Backend>) {
         if let Vote::Yes { .. } = vote {
             let name = self.database.names.name(transaction);
             self.prepared.insert(transaction, name);
             self.voted.insert(transaction);
-            self.unproven.remove(&transaction);
-            self.database.commits().voted(transaction);
+            self.legacy_votes.remove(&transaction);
+            self.database.commits().record_yes_vote(transaction);
         }
         self.outbox
             .push_request(Request::Vote { transaction, vote });
-        let decided = match self.busy.remove(&transaction) {
-            Some(ActiveJob::Preparing(_, decided)) => decided,
+        let deferred_decision = match self.active_jobs.remove(&transaction) {
+            Some(ActiveJob::Preparing(_, deferred_decision)) => deferred_decision,
             _ => None,
         };
-        if !remains.is_nothing() {
+        if !leftovers.is_empty() {
             // Clean up after voting: the server may be down for a long time, and other databases
             // hold their locks until the vote.
-            self.busy.insert(transaction, ActiveJob::Clearing(decided));
+            self.active_jobs
+                .insert(transaction, ActiveJob::CleaningUp(deferred_decision));
             let database = Arc::clone(&self.database);
             self.jobs.spawn(async move {
-                JobResult::Cleared(transaction, database.clear(transaction, remains).await)
+                JobResult::AttemptCleanedUp(
+                    transaction,
+                    database.clean_up_attempt(transaction, leftovers).await,
+                )
             });
-        } else if let Some((outcome, redo)) = decided {
-            self.decide(transaction, outcome, redo);
+        } else if let Some((outcome, redo)) = deferred_decision {
+            self.on_decision(transaction, outcome, redo);
         }
     }
 
-    fn cleared(&mut self, transaction: Transaction, discrepancy: Option<Discrepancy>) {
-        let decided = match self.busy.remove(&transaction) {
-            Some(ActiveJob::Clearing(decided)) => decided,
+    fn on_attempt_cleaned_up(
+        &mut self,
+        transaction: Transaction,
+        discrepancy: Option<Discrepancy>,
+    ) {
+        let deferred_decision = match self.active_jobs.remove(&transaction) {
+            Some(ActiveJob::CleaningUp(deferred_decision)) => deferred_decision,
             _ => None,
         };
-        if let Some(finished) = &mut self.surveying {
+        if let Some(finished) = &mut self.finished_during_survey {
             finished.insert(transaction);
         }
         if let Some(discrepancy) = discrepancy {
-            self.contradicted(transaction, discrepancy);
+            self.on_discrepancy(transaction, discrepancy);
         }
-        if let Some((outcome, redo)) = decided {
-            self.decide(transaction, outcome, redo);
+        if let Some((outcome, redo)) = deferred_decision {
+            self.on_decision(transaction, outcome, redo);
         }
     }
 
-    fn decide(&mut self, transaction: Transaction, outcome: Outcome, redo: Bytes) {
-        match self.busy.get_mut(&transaction) {
+    fn on_decision(&mut self, transaction: Transaction, outcome: Outcome, redo: Bytes) {
+        match self.active_jobs.get_mut(&transaction) {
             // Defer the outcome until the prepare job ends. Only then is it known whether there is
             // anything to roll back.
-            Some(ActiveJob::Preparing(given_up, decided)) => {
-                given_up.notify_one();
-                *decided = Some((outcome, redo));
+            Some(ActiveJob::Preparing(cancel_signal, deferred_decision)) => {
+                cancel_signal.notify_one();
+                *deferred_decision = Some((outcome, redo));
                 return;
             }
-            Some(ActiveJob::Clearing(decided)) => {
-                *decided = Some((outcome, redo));
+            Some(ActiveJob::CleaningUp(deferred_decision)) => {
+                *deferred_decision = Some((outcome, redo));
                 return;
             }
             // An outcome is already being applied.
             Some(ActiveJob::Deciding) => return,
             None => {}
         }
-        let voted = self.voted.contains(&transaction);
-        let prepared = self.prepared.get(&transaction);
-        let outcome = match (outcome, prepared) {
+        let has_voted = self.voted.contains(&transaction);
+        let prepared_name = self.prepared.get(&transaction);
+        let outcome = match (outcome, prepared_name) {
             (Outcome::Commit, _) => outcome,
-            (Outcome::Abort, _) if voted => outcome,
+            (Outcome::Abort, _) if has_voted => outcome,
             // Nothing is prepared, and no operator has committed a transaction that an earlier run
             // prepared under this ID.
             (Outcome::Abort, None)
-                if self.is_surveyed && !self.committed.contains(&transaction) =>
+                if self.is_surveyed && !self.committed_at_startup.contains(&transaction) =>
             {
-                return self.done(transaction, outcome);
+                return self.on_outcome_applied(transaction, outcome);
             }
             (Outcome::Abort, None) => outcome,
             // Prepared in the database but unknown to the protocol: either this participant never
@@ -316,7 +330,7 @@ impl<D: Dialect> Scheduler<D> {
                 {
                     // An administrator may commit it directly in the database. Keep its marker row
                     // as proof for the operator who settles it.
-                    commits.open(transaction);
+                    commits.mark_unconfirmed(transaction);
                     drop(commits);
                     let discrepancy = Discrepancy::Forgotten;
                     self.database.unsettled().insert(transaction, discrepancy);
@@ -332,74 +346,77 @@ impl<D: Dialect> Scheduler<D> {
     }
 
     fn apply_outcome(&mut self, transaction: Transaction, outcome: Outcome, redo: Bytes) {
-        let decision = self.decision(transaction, outcome, redo.clone());
-        self.busy.insert(transaction, ActiveJob::Deciding);
-        self.undone.insert(transaction, (outcome, redo));
-        self.database.commits().open(transaction);
+        let decision = self.build_decision(transaction, outcome, redo.clone());
+        self.active_jobs.insert(transaction, ActiveJob::Deciding);
+        self.unconfirmed_decisions
+            .insert(transaction, (outcome, redo));
+        self.database.commits().mark_unconfirmed(transaction);
         let database = Arc::clone(&self.database);
         self.jobs.spawn(async move {
-            let contradicted = database.decide(&decision).await;
-            JobResult::Decided(transaction, outcome, contradicted)
+            let discrepancy = database.apply_decision(&decision).await;
+            JobResult::Decided(transaction, outcome, discrepancy)
         });
     }
 
-    fn decision(&self, transaction: Transaction, outcome: Outcome, redo: Bytes) -> Decision {
-        let prepared = self.prepared.get(&transaction).cloned();
+    fn build_decision(&self, transaction: Transaction, outcome: Outcome, redo: Bytes) -> Decision {
+        let prepared_name = self.prepared.get(&transaction).cloned();
         Decision {
             transaction,
-            seen: prepared.is_some() || self.voted.contains(&transaction),
-            unproven: prepared.is_none() && self.unproven.contains(&transaction),
-            name: prepared.unwrap_or_else(|| self.database.names.name(transaction)),
+            was_prepared: prepared_name.is_some() || self.voted.contains(&transaction),
+            is_legacy_vote: prepared_name.is_none() && self.legacy_votes.contains(&transaction),
+            name: prepared_name.unwrap_or_else(|| self.database.names.name(transaction)),
             outcome,
             redo,
-            is_chosen: false,
+            is_from_operator: false,
         }
     }
 
-    fn contradicted(&mut self, transaction: Transaction, discrepancy: Discrepancy) {
-        self.busy.remove(&transaction);
+    fn on_discrepancy(&mut self, transaction: Transaction, discrepancy: Discrepancy) {
+        self.active_jobs.remove(&transaction);
         self.prepared.remove(&transaction);
         // Keep a retry from mistaking it for a commit of the first release.
         self.voted.insert(transaction);
-        self.unproven.remove(&transaction);
-        let is_unknown = self.unknown.contains(&transaction);
-        let reported = match discrepancy {
+        self.legacy_votes.remove(&transaction);
+        let is_unknown = self.unlogged_commits.contains(&transaction);
+        let reported_discrepancy = match discrepancy {
             Discrepancy::Committed if is_unknown => Discrepancy::Unknown,
             discrepancy => discrepancy,
         };
-        self.database.unsettled().insert(transaction, reported);
+        self.database
+            .unsettled()
+            .insert(transaction, reported_discrepancy);
         // Wake the node, which counts the unsettled transactions.
         self.outbox.wake();
         if discrepancy == Discrepancy::Committed {
             // Save it in a checkpoint, because the protocol does not repeat an abort after a
             // restart.
             let mut commits = self.database.commits();
-            commits.reversed(transaction, is_unknown);
+            commits.record_reversed(transaction, is_unknown);
             drop(commits);
             self.wake_for_checkpoint();
         }
-        if let Some(outcome) = self.chosen.remove(&transaction) {
+        if let Some(outcome) = self.deferred_operator_outcomes.remove(&transaction) {
             self.settle_as(transaction, outcome);
         }
     }
 
-    fn done(&mut self, transaction: Transaction, outcome: Outcome) {
-        self.busy.remove(&transaction);
+    fn on_outcome_applied(&mut self, transaction: Transaction, outcome: Outcome) {
+        self.active_jobs.remove(&transaction);
         self.prepared.remove(&transaction);
         self.voted.remove(&transaction);
-        self.unproven.remove(&transaction);
-        self.undone.remove(&transaction);
-        self.committed.remove(&transaction);
-        self.unknown.remove(&transaction);
-        self.chosen.remove(&transaction);
+        self.legacy_votes.remove(&transaction);
+        self.unconfirmed_decisions.remove(&transaction);
+        self.committed_at_startup.remove(&transaction);
+        self.unlogged_commits.remove(&transaction);
+        self.deferred_operator_outcomes.remove(&transaction);
         self.database.unsettled().remove(&transaction);
-        if let Some(finished) = &mut self.surveying {
+        if let Some(finished) = &mut self.finished_during_survey {
             finished.insert(transaction);
         }
         if outcome == Outcome::Commit {
-            self.committed(transaction);
+            self.record_commit(transaction);
         }
-        self.database.commits().close(transaction);
+        self.database.commits().mark_confirmed(transaction);
         // Keep commits in the log until a checkpoint covers them: a copy of the database that takes
         // over may still have them prepared.
         let kept = match outcome {
@@ -409,33 +426,33 @@ impl<D: Dialect> Scheduler<D> {
         self.outbox
             .push_request(Request::Done { transaction, kept });
         if outcome == Outcome::Commit {
-            self.database.commits().reported();
+            self.database.commits().mark_unsaved();
         }
     }
 
-    fn committed(&mut self, transaction: Transaction) {
+    fn record_commit(&mut self, transaction: Transaction) {
         let has_forgotten = {
             let mut commits = self.database.commits();
             commits.add(transaction);
-            commits.forget()
+            commits.forget_oldest_batch()
         };
         if has_forgotten {
             let database = Arc::clone(&self.database);
             self.jobs.spawn(async move {
                 // On failure, the next batch of forgotten commits retries the cleanup.
-                let _ = database.clean().await;
-                JobResult::Cleaned
+                let _ = database.delete_obsolete_markers().await;
+                JobResult::MarkersDeleted
             });
         }
     }
 
     /// Applies the outcomes that operators have chosen.
-    fn settle(&mut self) {
-        for (transaction, outcome) in self.database.take_settled() {
-            match self.busy.contains_key(&transaction) {
+    fn apply_operator_outcomes(&mut self) {
+        for (transaction, outcome) in self.database.take_operator_outcomes() {
+            match self.active_jobs.contains_key(&transaction) {
                 // Defer until the job in progress ends, and apply the outcome if that job fails
                 // too.
-                true => drop(self.chosen.insert(transaction, outcome)),
+                true => drop(self.deferred_operator_outcomes.insert(transaction, outcome)),
                 false => self.settle_as(transaction, outcome),
             }
         }
@@ -443,24 +460,26 @@ impl<D: Dialect> Scheduler<D> {
 
     fn settle_as(&mut self, transaction: Transaction, outcome: Outcome) {
         let decision = Decision {
-            is_chosen: true,
-            ..self.decision(transaction, outcome, Bytes::new())
+            is_from_operator: true,
+            ..self.build_decision(transaction, outcome, Bytes::new())
         };
         let is_prepared = self.prepared.contains_key(&transaction);
-        self.busy.insert(transaction, ActiveJob::Deciding);
-        self.database.commits().open(transaction);
+        self.active_jobs.insert(transaction, ActiveJob::Deciding);
+        self.database.commits().mark_unconfirmed(transaction);
         let database = Arc::clone(&self.database);
         self.jobs.spawn(async move {
-            let contradicted = database.settle(&decision, is_prepared).await;
-            JobResult::Settled(transaction, outcome, contradicted)
+            let discrepancy = database
+                .apply_operator_decision(&decision, is_prepared)
+                .await;
+            JobResult::Settled(transaction, outcome, discrepancy)
         });
     }
 
-    fn settled(&mut self, transaction: Transaction, outcome: Outcome) {
-        self.done(transaction, outcome);
+    fn on_settled(&mut self, transaction: Transaction, outcome: Outcome) {
+        self.on_outcome_applied(transaction, outcome);
         let mut commits = self.database.commits();
         if outcome == Outcome::Abort {
-            commits.undone(transaction);
+            commits.remove_undone(transaction);
         }
         // Request a checkpoint. Until one covers the commit, the log may replay it after a restart,
         // and there may be no marker row to prove it.
@@ -470,10 +489,10 @@ impl<D: Dialect> Scheduler<D> {
     }
 
     /// Handles a database state that contradicts the outcome that an operator chose.
-    fn not_settled(&mut self, transaction: Transaction, discrepancy: Discrepancy) {
+    fn on_settle_failed(&mut self, transaction: Transaction, discrepancy: Discrepancy) {
         // Drop an outcome chosen in the meantime, which referred to the previous discrepancy.
-        self.chosen.remove(&transaction);
-        self.contradicted(transaction, discrepancy);
+        self.deferred_operator_outcomes.remove(&transaction);
+        self.on_discrepancy(transaction, discrepancy);
         if discrepancy == Discrepancy::Missing {
             // The protocol may have forgotten the transaction, and would not replay its commit
             // after a restart.
@@ -482,26 +501,26 @@ impl<D: Dialect> Scheduler<D> {
         }
     }
 
-    /// Starts a survey unless one is running. `tries` counts the failed attempts so far, whose
+    /// Starts a survey unless one is running. `retry` counts the failed attempts so far, whose
     /// error message a success must clear.
-    fn survey(&mut self, mut tries: Retry) {
-        if self.surveying.is_some() {
+    fn start_survey(&mut self, mut retry: Retry) {
+        if self.finished_during_survey.is_some() {
             return;
         }
-        self.surveying = Some(BTreeSet::new());
+        self.finished_during_survey = Some(BTreeSet::new());
         let (database, is_first) = (Arc::clone(&self.database), !self.is_surveyed);
         self.jobs.spawn(async move {
             loop {
                 match database.survey(is_first).await {
                     Ok(survey) => {
-                        if tries.count > 0 {
-                            database.note_success();
+                        if retry.failures > 0 {
+                            database.clear_failure();
                         }
                         break JobResult::Surveyed(survey);
                     }
-                    Err(error) => database.note_error(&error, &tries),
+                    Err(error) => database.record_error(&error, &retry),
                 }
-                tries.pause().await;
+                retry.back_off().await;
             }
         });
     }
@@ -509,15 +528,15 @@ impl<D: Dialect> Scheduler<D> {
     /// Handles the prepared transactions that a survey found. Commits again those that were already
     /// committed, and reports the rest to the protocol, which knows which to abort and which are in
     /// doubt.
-    fn surveyed(&mut self, survey: Survey, is_first: bool) {
-        let finished = mem::take(&mut self.surveying).unwrap_or_default();
+    fn on_survey_complete(&mut self, survey: Survey, is_first: bool) {
+        let finished = mem::take(&mut self.finished_during_survey).unwrap_or_default();
         if !self.is_surveyed {
             self.is_surveyed = true;
-            (self.committed, self.own_commits) = (survey.committed, survey.own_commits);
+            (self.committed_at_startup, self.own_commits) = (survey.committed, survey.own_commits);
         }
         let mut discovered = Vec::new();
         for (transaction, name) in survey.prepared {
-            if finished.contains(&transaction) || self.busy.contains_key(&transaction) {
+            if finished.contains(&transaction) || self.active_jobs.contains_key(&transaction) {
                 continue;
             }
             self.prepared.insert(transaction, name);
@@ -529,19 +548,22 @@ impl<D: Dialect> Scheduler<D> {
                 discovered.push(transaction);
             }
         }
-        let unknown = self.unlogged_commits();
-        self.unknown.extend(&unknown);
-        discovered.extend(unknown);
-        self.database.list_lost();
+        let unlogged_commits = self.take_unlogged_commits();
+        self.unlogged_commits.extend(&unlogged_commits);
+        discovered.extend(unlogged_commits);
+        self.database.refresh_lost_commits();
         self.wake_for_checkpoint();
-        let undone = self.undone.iter();
-        let undone = undone.filter(|(transaction, _)| !self.busy.contains_key(transaction));
-        let undone: Vec<_> = undone.map(|(t, order)| (*t, order.clone())).collect();
-        for (transaction, (outcome, redo)) in undone {
+        let unconfirmed_decisions = self.unconfirmed_decisions.iter();
+        let unconfirmed_decisions = unconfirmed_decisions
+            .filter(|(transaction, _)| !self.active_jobs.contains_key(transaction));
+        let unconfirmed_decisions: Vec<_> = unconfirmed_decisions
+            .map(|(t, decision)| (*t, decision.clone()))
+            .collect();
+        for (transaction, (outcome, redo)) in unconfirmed_decisions {
             self.apply_outcome(transaction, outcome, redo);
         }
         if is_first || !discovered.is_empty() {
-            self.report(discovered);
+            self.report_prepared(discovered);
         }
     }
 
@@ -552,16 +574,16 @@ impl<D: Dialect> Scheduler<D> {
     ///   committed the transaction in the database. The coordinator aborted it and may not repeat
     ///   that decision, but this node's protocol does once the transaction is reported to it.
     /// - The log is an older copy, and the commit was correct.
-    fn unlogged_commits(&mut self) -> Vec<Transaction> {
+    fn take_unlogged_commits(&mut self) -> Vec<Transaction> {
         if !self.is_restored {
             return Vec::new();
         }
         let commits = self.database.commits();
         self.own_commits.retain(|transaction| {
-            self.committed.contains(transaction)
+            self.committed_at_startup.contains(transaction)
                 && !self.voted.contains(transaction)
-                && !self.undone.contains_key(transaction)
-                && !self.busy.contains_key(transaction)
+                && !self.unconfirmed_decisions.contains_key(transaction)
+                && !self.active_jobs.contains_key(transaction)
                 && !commits.contains(*transaction)
                 && !commits.may_have_forgotten(*transaction)
         });
@@ -583,7 +605,7 @@ impl<D: Dialect> Scheduler<D> {
         }
     }
 
-    fn report(&self, transactions: Vec<Transaction>) {
+    fn report_prepared(&self, transactions: Vec<Transaction>) {
         self.outbox
             .push_request(Request::FoundPrepared { transactions });
     }

@@ -19,98 +19,112 @@ pub(super) struct Survey {
 impl<D: Dialect> Database<D> {
     /// This participant's prepared transactions.
     pub(crate) async fn list(&self) -> Result<Vec<Prepared>, D::Error> {
-        let mut pooled = self.decisions.checkout().await?;
-        let prepared_names = self.dialect.list(&mut pooled.session).await?;
+        let mut pooled = self.decision_pool.checkout().await?;
+        let prepared_names = self.dialect.list_prepared(&mut pooled.session).await?;
         pooled.release_with_reset().await;
         let own_prepared = prepared_names.into_iter().filter_map(|(name, age)| {
-            let transaction = self.names.transaction(&name)?;
+            let transaction = self.names.parse_transaction(&name)?;
             Some(Prepared { transaction, age })
         });
         Ok(own_prepared.collect())
     }
 
     /// Returns the connection that holds the name, and the history of its server.
-    async fn reach(&self) -> Result<(ClaimGuard<'_, D>, String), D::Error> {
-        let mut claimed = self.claimed().await?;
-        self.is_first_run(&mut claimed.session).await?;
+    async fn claim_and_read_history(&self) -> Result<(ClaimGuard<'_, D>, String), D::Error> {
+        let mut claim_guard = self.claim_connection().await?;
+        self.is_first_run(&mut claim_guard.session).await?;
         let requested_at = Instant::now();
         // All new work waits for this connection, for up to half of the work limit. If the server
         // has lost power and another has taken over, time out early enough for waiting work to
         // reach the new server.
-        let limit = self.limits.work / 4;
-        let history = self.dialect.history(&mut claimed.session);
-        if let Ok(history) = tokio::time::timeout(limit, history).await {
-            return Ok((claimed, history?));
+        let timeout = self.limits.work_timeout / 4;
+        let history = self.dialect.history(&mut claim_guard.session);
+        if let Ok(history) = tokio::time::timeout(timeout, history).await {
+            return Ok((claim_guard, history?));
         }
         self.close_idle(requested_at);
-        drop(claimed);
-        let mut claimed = self.claimed().await?;
-        let history = self.dialect.history(&mut claimed.session).await?;
-        Ok((claimed, history))
+        drop(claim_guard);
+        let mut claim_guard = self.claim_connection().await?;
+        let history = self.dialect.history(&mut claim_guard.session).await?;
+        Ok((claim_guard, history))
     }
 
     /// Lists the prepared transactions. After a failover, also determines which remembered commits
     /// are missing.
     pub(super) async fn survey(&self, is_first: bool) -> Result<Survey, D::Error> {
-        let (mut claimed, history) = self.reach().await?;
-        let session = &mut claimed.session;
+        let (mut claim_guard, history) = self.claim_and_read_history().await?;
+        let session = &mut claim_guard.session;
         // Take this snapshot before reading the rows. Later commits are either on this server or
         // left to the next survey.
-        let remembered = self.commits().remembered();
+        let snapshot = self.commits().snapshot();
         let AuditFindings {
             without_row,
-            in_question,
-        } = remembered.compare(&history);
+            to_verify,
+        } = snapshot.compare(&history);
         if !without_row.is_empty() {
             let names = without_row.iter().map(|t| self.names.name(*t));
             let names: Vec<_> = names.collect();
-            self.dialect.mark(session, &names).await?;
+            self.dialect.insert_markers(session, &names).await?;
         }
-        let prepared_names = self.dialect.list(session).await?;
+        let prepared_names = self.dialect.list_prepared(session).await?;
         let transactions = prepared_names.into_iter().filter_map(|(name, _)| {
-            let transaction = self.names.transaction(&name)?;
+            let transaction = self.names.parse_transaction(&name)?;
             Some((transaction, name))
         });
         let prepared: Vec<_> = transactions.collect();
-        let (mut present, mut own_names) = (BTreeSet::new(), Vec::new());
-        if is_first || !in_question.is_empty() || remembered.misses_any() {
+        let (mut proven_commits, mut own_commits) = (BTreeSet::new(), Vec::new());
+        if is_first || !to_verify.is_empty() || snapshot.has_lost_commits() {
             // Read the rows after the prepared list, so that a transaction that an operator commits
             // in between appears in at least one of them.
-            let markers = self.dialect.markers(session).await?.unwrap_or_default();
-            present.extend(markers.iter().filter_map(|name| self.names.proven(name)));
+            let markers = self
+                .dialect
+                .list_markers(session)
+                .await?
+                .unwrap_or_default();
+            proven_commits.extend(
+                markers
+                    .iter()
+                    .filter_map(|name| self.names.transaction_proven_by(name)),
+            );
             if is_first {
                 let markers = markers.iter().filter(|name| self.names.is_own(name));
-                own_names.extend(markers.filter_map(|name| self.names.transaction(name)));
+                own_commits.extend(markers.filter_map(|name| self.names.parse_transaction(name)));
             }
         }
-        claimed.put_back();
+        claim_guard.put_back();
         // Transactions that are still prepared are not missing: they will be committed again.
         let prepared_set: BTreeSet<_> = prepared
             .iter()
             .map(|(transaction, _)| *transaction)
             .collect();
-        let mut missing = in_question;
+        let mut missing = to_verify;
         missing.retain(|transaction| {
-            !present.contains(transaction) && !prepared_set.contains(transaction)
+            !proven_commits.contains(transaction) && !prepared_set.contains(transaction)
         });
         let mut commits = self.commits();
-        commits.audited(&remembered, history, &missing, &present);
-        let committed = if is_first { present } else { BTreeSet::new() };
+        commits.record_audit(&snapshot, history, &missing, &proven_commits);
+        let committed = if is_first {
+            proven_commits
+        } else {
+            BTreeSet::new()
+        };
         Ok(Survey {
             prepared,
             committed,
-            own_commits: own_names,
+            own_commits,
         })
     }
 
     /// Deletes the marker rows of forgotten commits. After a failure, the next call deletes them.
-    pub(super) async fn clean(&self) -> Result<(), D::Error> {
-        let mut pooled = self.decisions.checkout().await?;
-        let markers = self.dialect.markers(&mut pooled.session).await?;
+    pub(super) async fn delete_obsolete_markers(&self) -> Result<(), D::Error> {
+        let mut pooled = self.decision_pool.checkout().await?;
+        let markers = self.dialect.list_markers(&mut pooled.session).await?;
         let mut markers = markers.unwrap_or_default();
-        markers.retain(|name| self.commits().may_unmark(&self.names, name));
+        markers.retain(|name| self.commits().may_delete_marker(&self.names, name));
         if !markers.is_empty() {
-            self.dialect.unmark(&mut pooled.session, &markers).await?;
+            self.dialect
+                .delete_markers(&mut pooled.session, &markers)
+                .await?;
         }
         pooled.release_with_reset().await;
         Ok(())

@@ -3,12 +3,12 @@
 
 use super::{
     MysqlError,
-    session::{ALL, Session},
+    session::{NO_ROW_LIMIT, Session},
 };
 use std::{collections::BTreeMap, format, string::String, vec::Vec};
 
 /// The statement that creates the marker table, whose rows prove commits.
-const MAKE_MARKERS: &str = "CREATE TABLE atomic_commit_outcome \
+const CREATE_MARKER_TABLE_SQL: &str = "CREATE TABLE atomic_commit_outcome \
      (name varchar(128) CHARACTER SET ascii COLLATE ascii_bin PRIMARY KEY, \
      decided timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP) ENGINE = InnoDB";
 
@@ -18,14 +18,14 @@ const TABLE_EXISTS: u16 = 1050;
 
 /// Checks the server's settings. Called for every connection, because each may lead to a different
 /// server. Also records which optional settings the server has.
-pub(super) async fn check(session: &mut Session) -> Result<(), MysqlError> {
+pub(super) async fn check_server(session: &mut Session) -> Result<(), MysqlError> {
     // MySQL 5.7 has the table too, so it gets as far as the version check. MariaDB returns the
     // names in upper case.
     let sql = format!(
         "SELECT LOWER(variable_name), variable_value FROM /*M! information_schema.session_variables */ \
          /*!50700 performance_schema.session_variables */ WHERE variable_name IN ('version', 'log_bin', \
          'sync_binlog', 'innodb_flush_log_at_trx_commit', 'legacy_xa_rollback_at_disconnect', 'wsrep_on', \
-         'read_only', 'innodb_snapshot_isolation') {ALL}"
+         'read_only', 'innodb_snapshot_isolation') {NO_ROW_LIMIT}"
     );
     let rows: Vec<(String, String)> = session.query(&sql).await?;
     let settings: BTreeMap<_, _> = rows.into_iter().collect();
@@ -44,7 +44,7 @@ fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError>
     if setting("wsrep_on") == "ON" {
         return Err(MysqlError::Galera);
     }
-    let refuse = |setting, value: &str, consequence, required| {
+    let unsafe_setting_error = |setting, value: &str, consequence, required| {
         let value = value.into();
         Err(MysqlError::Unsafe {
             setting,
@@ -53,19 +53,19 @@ fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError>
             wanted: required,
         })
     };
-    let flush = "innodb_flush_log_at_trx_commit";
-    if !["1", "3"].contains(&setting(flush)) {
+    let flush_setting = "innodb_flush_log_at_trx_commit";
+    if !["1", "3"].contains(&setting(flush_setting)) {
         let consequence = "so a crash can lose prepared and committed transactions";
-        return refuse(flush, setting(flush), consequence, "1");
+        return unsafe_setting_error(flush_setting, setting(flush_setting), consequence, "1");
     }
     if setting("log_bin") == "ON" && setting("sync_binlog") != "1" {
         let consequence = "so a crash can leave its binary log inconsistent with its tables";
-        return refuse("sync_binlog", setting("sync_binlog"), consequence, "1");
+        return unsafe_setting_error("sync_binlog", setting("sync_binlog"), consequence, "1");
     }
-    let legacy = "legacy_xa_rollback_at_disconnect";
-    if setting(legacy) == "ON" {
+    let legacy_xa_setting = "legacy_xa_rollback_at_disconnect";
+    if setting(legacy_xa_setting) == "ON" {
         let consequence = "so a lost connection rolls back its prepared transaction";
-        return refuse(legacy, "ON", consequence, "OFF");
+        return unsafe_setting_error(legacy_xa_setting, "ON", consequence, "OFF");
     }
     // MySQL has further values, and its replicas also report ON.
     if !["", "OFF", "0"].contains(&setting("read_only")) {
@@ -75,18 +75,18 @@ fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError>
 }
 
 fn is_new_enough(version: &str) -> bool {
-    let is_number = |c: char| c.is_ascii_digit();
-    let numbers = version.split(|c| !is_number(c)).map(str::parse);
+    let is_digit = |c: char| c.is_ascii_digit();
+    let numbers = version.split(|c| !is_digit(c)).map(str::parse);
     let numbers: Vec<u32> = numbers.map_while(Result::ok).take(3).collect();
-    let oldest: &[u32] = match version.contains("MariaDB") {
+    let min_version: &[u32] = match version.contains("MariaDB") {
         true => &[10, 5],
         false => &[8, 0, 30],
     };
-    numbers.as_slice() >= oldest
+    numbers.as_slice() >= min_version
 }
 
 /// Checks at startup that the role has the required privileges, and creates the marker table.
-pub(super) async fn prepare_database(session: &mut Session) -> Result<(), MysqlError> {
+pub(super) async fn initialize_database(session: &mut Session) -> Result<(), MysqlError> {
     let database_name: Vec<Option<String>> = session.query("SELECT DATABASE()").await?;
     if database_name.first().is_none_or(Option::is_none) {
         return Err(MysqlError::NoDatabase);
@@ -99,11 +99,13 @@ pub(super) async fn prepare_database(session: &mut Session) -> Result<(), MysqlE
             other => other,
         });
     }
-    make_markers(session).await
+    create_marker_table(session).await
 }
 
 /// The names of up to five tables whose changes cannot be rolled back, if there are any.
-pub(super) async fn not_transactional(session: &mut Session) -> Result<Option<String>, MysqlError> {
+pub(super) async fn find_non_transactional_tables(
+    session: &mut Session,
+) -> Result<Option<String>, MysqlError> {
     // Do not wait for locks. MariaDB would wait for each locked table, as during a long CREATE
     // TABLE … SELECT, and new work would wait for this query.
     let sql = "/*M! SET STATEMENT lock_wait_timeout = 0 FOR */ \
@@ -117,22 +119,22 @@ pub(super) async fn not_transactional(session: &mut Session) -> Result<Option<St
 
 /// Creates the marker table only after checking that it is missing, because `CREATE TABLE` waits
 /// for every in-doubt transaction that uses the table.
-async fn make_markers(session: &mut Session) -> Result<(), MysqlError> {
+async fn create_marker_table(session: &mut Session) -> Result<(), MysqlError> {
     let probe_sql = "SELECT name, decided FROM atomic_commit_outcome LIMIT 0";
-    let created = match session.run(probe_sql).await {
-        Err(error) if has_code(&error, UNKNOWN_TABLE) => session.run(MAKE_MARKERS).await,
+    let create_result = match session.run(probe_sql).await {
+        Err(error) if has_code(&error, UNKNOWN_TABLE) => session.run(CREATE_MARKER_TABLE_SQL).await,
         result => result,
     };
-    match created {
+    match create_result {
         // Another participant in this database has just created it.
         Err(error) if has_code(&error, TABLE_EXISTS) => Ok(()),
         Err(MysqlError::Database(error @ mysql_async::Error::Server(_))) => {
             Err(MysqlError::NoMarkers {
                 why: super::describe_error(&error),
-                make: MAKE_MARKERS,
+                make: CREATE_MARKER_TABLE_SQL,
             })
         }
-        created => created,
+        create_result => create_result,
     }
 }
 
@@ -146,16 +148,16 @@ mod tests {
     use super::*;
     use std::string::ToString as _;
 
-    /// Checks typical server settings, with `changed` overriding some.
-    fn verdict(changed: &[(&str, &str)]) -> String {
-        let safe = [
+    /// Checks typical server settings, with `overrides` overriding some.
+    fn check_with_overrides(overrides: &[(&str, &str)]) -> String {
+        let safe_settings = [
             ("version", "10.11.19-MariaDB-0+deb12u1"),
             ("innodb_flush_log_at_trx_commit", "1"),
             ("log_bin", "ON"),
             ("sync_binlog", "1"),
             ("read_only", "OFF"),
         ];
-        let settings = safe.iter().chain(changed);
+        let settings = safe_settings.iter().chain(overrides);
         let settings = settings.map(|(name, value)| (name.to_string(), value.to_string()));
         check_settings(&settings.collect())
             .map_or_else(|error| error.to_string(), |()| "fit".into())
@@ -163,13 +165,16 @@ mod tests {
 
     #[test]
     fn rejection_names_the_setting_and_the_remedy() {
-        assert_eq!(verdict(&[]), "fit");
+        assert_eq!(check_with_overrides(&[]), "fit");
         assert_eq!(
-            verdict(&[("version", "8.0.30"), ("wsrep_on", "OFF")]),
+            check_with_overrides(&[("version", "8.0.30"), ("wsrep_on", "OFF")]),
             "fit"
         );
-        assert_eq!(verdict(&[("log_bin", "OFF"), ("sync_binlog", "0")]), "fit");
-        for (name, value, way_out) in [
+        assert_eq!(
+            check_with_overrides(&[("log_bin", "OFF"), ("sync_binlog", "0")]),
+            "fit"
+        );
+        for (name, value, remedy) in [
             ("version", "10.4.32-MariaDB", "MariaDB 10.5 or newer"),
             ("version", "8.0.29", "MySQL 8.0.30 or newer"),
             ("version", "5.7.44-log", "MySQL 8.0.30 or newer"),
@@ -180,25 +185,25 @@ mod tests {
             ("wsrep_on", "ON", "use a server of its own"),
             ("read_only", "ON", "connect to the primary"),
         ] {
-            let rejected = verdict(&[(name, value)]);
-            let names_it = name == "version" || rejected.contains(name);
-            assert!(names_it && rejected.contains(way_out), "{rejected}");
+            let message = check_with_overrides(&[(name, value)]);
+            let names_setting = name == "version" || message.contains(name);
+            assert!(names_setting && message.contains(remedy), "{message}");
         }
     }
 
     #[test]
     fn versions_are_compared_by_their_numbers() {
-        for new in [
+        for supported_version in [
             "10.5.0-MariaDB",
             "11.4.2-MariaDB-log",
             "8.4.0",
             "9.1.0",
             "8.0.36-28",
         ] {
-            assert!(is_new_enough(new), "{new}");
+            assert!(is_new_enough(supported_version), "{supported_version}");
         }
-        for old in ["10.4.99-MariaDB", "8.0.4", "5.7.44", "MariaDB", ""] {
-            assert!(!is_new_enough(old), "{old}");
+        for unsupported_version in ["10.4.99-MariaDB", "8.0.4", "5.7.44", "MariaDB", ""] {
+            assert!(!is_new_enough(unsupported_version), "{unsupported_version}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! URLs with the TLS parameters of MySQL's own clients.
 
 use crate::database::connection_string::{
-    ClientFiles, ConnectionStringError, certificate_remedy, invalid, is_utf8, read_roots,
-    take_from_url,
+    ClientFiles, ConnectionStringError, certificate_remedy, extract_url_parameters,
+    invalid_string_error, is_utf8, read_roots,
 };
 use core::{error::Error, iter};
 use mysql_async::{ClientIdentity, Opts, OptsBuilder, SslOpts, UrlError};
@@ -34,7 +34,7 @@ use std::{
 pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
     let (mut mode, mut ca, mut certificate, mut key) = (None, None, None, None);
     let (mut library_option, mut charset) = (None, None);
-    let rest = take_from_url(url, |name, value| {
+    let remaining_url = extract_url_parameters(url, |name, value| {
         if [
             "require_ssl",
             "verify_ca",
@@ -56,41 +56,49 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
         true
     })?;
     if let Some(charset) = charset.filter(|charset| !is_utf8(charset)) {
-        return Err(invalid(format!(
+        return Err(invalid_string_error(format!(
             "charset={charset} is not supported, because Rust's strings are UTF-8: use utf8mb4, \
              which the server converts for each column"
         )));
     }
-    let mut opts = Opts::from_url(&rest).map_err(|error| match error {
-        UrlError::UnknownParameter { .. } => invalid(format!(
+    let mut opts = Opts::from_url(&remaining_url).map_err(|error| match error {
+        UrlError::UnknownParameter { .. } => invalid_string_error(format!(
             "{error}: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, with only the parameters in \
              docs/reference/mysql.md"
         )),
-        _ => invalid(error.to_string()),
+        _ => invalid_string_error(error.to_string()),
     })?;
-    let client = ClientFiles::new(certificate, key, "ssl-cert and ssl-key")?;
-    let implied = match (&ca, &client) {
+    let client_files = ClientFiles::new(certificate, key, "ssl-cert and ssl-key")?;
+    let implied_mode = match (&ca, &client_files) {
         (Some(_), _) => Some("VERIFY_CA"),
         (None, Some(_)) => Some("REQUIRED"),
         (None, None) => None,
     };
-    match (mode.as_deref().or(implied), library_option) {
+    match (mode.as_deref().or(implied_mode), library_option) {
         (Some(_), Some(name)) => {
-            return Err(invalid(format!("use either {name} or ssl-mode, not both")));
+            return Err(invalid_string_error(format!(
+                "use either {name} or ssl-mode, not both"
+            )));
         }
         // The client library would ignore the option, and connect in plain text.
-        (None, Some(name)) if opts.ssl_opts().is_none() && !rest.contains("require_ssl=") => {
-            return Err(invalid(format!("{name} needs require_ssl=true")));
+        (None, Some(name))
+            if opts.ssl_opts().is_none() && !remaining_url.contains("require_ssl=") =>
+        {
+            return Err(invalid_string_error(format!(
+                "{name} needs require_ssl=true"
+            )));
         }
         (None | Some("DISABLED"), _) => {}
         (Some(mode), None) => {
-            let tls = tls_options(mode, ca, client)?;
+            let tls = tls_options(mode, ca, client_files)?;
             opts = OptsBuilder::from_opts(opts).ssl_opts(tls).into();
         }
     }
     if opts.ssl_opts().is_some() {
         if opts.socket().is_some() {
-            return Err(invalid("TLS needs TCP: remove `socket` or the TLS options"));
+            return Err(invalid_string_error(
+                "TLS needs TCP: remove `socket` or the TLS options",
+            ));
         }
         // The caller may connect with these options before it starts a participant.
         install_crypto_provider();
@@ -101,10 +109,10 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
 fn tls_options(
     mode: &str,
     ca: Option<String>,
-    client: Option<ClientFiles>,
+    client_files: Option<ClientFiles>,
 ) -> Result<SslOpts, ConnectionStringError> {
     if !["REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY"].contains(&mode) {
-        return Err(invalid(format!(
+        return Err(invalid_string_error(format!(
             "ssl-mode={mode} is not supported: use DISABLED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY"
         )));
     }
@@ -117,10 +125,12 @@ fn tls_options(
             tls = tls.with_disable_built_in_roots(true);
         }
         // Anyone can get a certificate from a public CA, so that check alone would prove nothing.
-        None if mode == "VERIFY_CA" => return Err(invalid("ssl-mode=VERIFY_CA needs ssl-ca=FILE")),
+        None if mode == "VERIFY_CA" => {
+            return Err(invalid_string_error("ssl-mode=VERIFY_CA needs ssl-ca=FILE"));
+        }
         None => tls = tls.with_danger_accept_invalid_certs(mode == "REQUIRED"),
     }
-    if let Some(files) = client {
+    if let Some(files) = client_files {
         files.read()?;
         let identity = ClientIdentity::new(files.certificate.into(), files.key.into());
         tls = tls.with_client_identity(Some(identity));
@@ -154,7 +164,7 @@ pub(super) fn install_crypto_provider() {
 mod tests {
     use super::*;
 
-    fn with_query(query: &str) -> Result<Opts, ConnectionStringError> {
+    fn parse_with_query(query: &str) -> Result<Opts, ConnectionStringError> {
         parse(&format!("mysql://bank:secret@db:1/bank?{query}"))
     }
 
@@ -171,7 +181,7 @@ mod tests {
             ("ssl_mode=verify-identity", Some(true)),
             ("require_ssl=true", Some(true)),
         ] {
-            let opts = with_query(&format!("{query}&stmt_cache_size=7")).expect(query);
+            let opts = parse_with_query(&format!("{query}&stmt_cache_size=7")).expect(query);
             let is_strict =
                 |tls: &SslOpts| !tls.accept_invalid_certs() && !tls.skip_domain_validation();
             assert_eq!(opts.ssl_opts().map(is_strict), verifies, "{query}");
@@ -193,7 +203,7 @@ mod tests {
             ("verify_identity=true", "needs require_ssl=true"),
             ("ssl-mode=REQUIRED&socket=/run/a", "TLS needs TCP"),
         ] {
-            let error = with_query(query).expect_err(query).to_string();
+            let error = parse_with_query(query).expect_err(query).to_string();
             assert!(error.contains(expected), "{query}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }

@@ -2,11 +2,11 @@
 
 use super::{
     Isolation, MysqlError, Settings,
-    checks::{check, has_code, not_transactional, prepare_database},
+    checks::{check_server, find_non_transactional_tables, has_code, initialize_database},
     describe_error,
-    session::{ALL, Backend, Session, State, convert, idle},
+    session::{Backend, NO_ROW_LIMIT, Session, State, convert_rows, wait_timeout_seconds},
 };
-use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, idle_max};
+use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, claim_idle_timeout};
 use bytes::Bytes;
 use consensus_core::contract::atomic_commit::Outcome;
 use mysql_async::DriverError;
@@ -25,7 +25,7 @@ use std::{
 /// Error codes of the server.
 mod code {
     /// XAER_NOTA: the transaction does not exist, or another connection holds it.
-    pub(super) const UNKNOWN_NAME: u16 = 1397;
+    pub(super) const UNKNOWN_XID: u16 = 1397;
     /// XAER_RMFAIL: invalid in the transaction's state, such as after a deadlock.
     pub(super) const WRONG_STATE: u16 = 1399;
     /// XA_RBROLLBACK, XA_RBTIMEOUT, XA_RBDEADLOCK: the transaction was rolled back.
@@ -37,21 +37,22 @@ mod code {
 }
 
 /// Maximum size in bytes of each of the two parts of an XID.
-const PART_MAX: usize = 64;
+const XID_PART_BYTES_MAX: usize = 64;
 
 /// How long to wait for the connection that prepared a transaction to close, so that another can
 /// finish it.
-const ENDS_WITHIN: Duration = Duration::from_secs(1);
+const HOLDER_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// MariaDB releases a connection's XID and unlists the connection before InnoDB has detached the
 /// transaction. An `XA COMMIT` in between succeeds without committing, and the transaction stays
 /// locked until the server restarts. A role without `PROCESS` cannot see the end of that window, so
-/// this wait only makes it unlikely. [`MySql::verify`] detects the remaining cases.
-const DETACHES_WITHIN: Duration = Duration::from_millis(250);
+/// this wait only makes it unlikely. [`MySql::verify_commit`] detects the remaining cases.
+const DETACH_DELAY: Duration = Duration::from_millis(250);
 
-const STILL_ENDS: &str = "the connection that has prepared the transaction has not ended";
+const HOLDER_STILL_OPEN_REASON: &str =
+    "the connection that has prepared the transaction has not ended";
 
-const VANISHED: &str = "\
+const MARKER_MISSING_REASON: &str = "\
      the server reported the transaction as committed, but its row in atomic_commit_outcome is \
      missing: a proxy has reset the connection that prepared it, and a restart of the server \
      brings it back";
@@ -65,19 +66,19 @@ const VANISHED: &str = "\
 #[derive(Debug)]
 pub(crate) struct MySql {
     settings: Settings,
-    holding: Mutex<BTreeMap<String, Session>>,
+    holders: Mutex<BTreeMap<String, Session>>,
     /// Holders that could not finish their transactions, and may still be open on the server.
-    closing: Mutex<BTreeMap<String, Backend>>,
-    free: Mutex<Vec<Session>>,
+    closing_holders: Mutex<BTreeMap<String, Backend>>,
+    idle_sessions: Mutex<Vec<Session>>,
     /// Connections that were idle at this time are presumed dead.
-    lost: Mutex<Instant>,
+    idle_cutoff: Mutex<Instant>,
     primary: Mutex<Primary>,
     /// Tables whose changes cannot be rolled back. New work is rejected while there are any.
-    not_transactional: Mutex<Option<String>>,
+    non_transactional_tables: Mutex<Option<String>>,
     /// Transactions that the server reported as committed, but whose marker row is missing.
-    vanished: Mutex<BTreeSet<String>>,
+    unmarked_commits: Mutex<BTreeSet<String>>,
     /// Whether the database has been checked and has its marker table.
-    is_prepared: AtomicBool,
+    is_initialized: AtomicBool,
 }
 
 /// The server that connections currently lead to.
@@ -97,14 +98,14 @@ impl MySql {
         let names = Names::new(settings.cluster, participant);
         let server = match Session::connect(&settings).await {
             Ok(mut session) => {
-                prepare_database(&mut session).await?;
-                if let Some(tables) = not_transactional(&mut session).await? {
+                initialize_database(&mut session).await?;
+                if let Some(tables) = find_non_transactional_tables(&mut session).await? {
                     let prepared = list_prepared(&mut session).await?;
                     // Start anyway if transactions are prepared, so that their outcomes can be
                     // applied. New work is rejected.
                     if !prepared
                         .iter()
-                        .any(|name| names.transaction(name).is_some())
+                        .any(|name| names.parse_transaction(name).is_some())
                     {
                         return Err(MysqlError::NotTransactional(tables));
                     }
@@ -117,51 +118,51 @@ impl MySql {
         };
         let dialect = Self {
             settings,
-            holding: Mutex::default(),
-            closing: Mutex::default(),
-            free: Mutex::default(),
-            lost: Mutex::new(Instant::now()),
-            is_prepared: AtomicBool::new(server.is_some()),
+            holders: Mutex::default(),
+            closing_holders: Mutex::default(),
+            idle_sessions: Mutex::default(),
+            idle_cutoff: Mutex::new(Instant::now()),
+            is_initialized: AtomicBool::new(server.is_some()),
             primary: Mutex::new(Primary {
                 server: server.unwrap_or_default(),
                 since: Instant::now(),
             }),
-            not_transactional: Mutex::default(),
-            vanished: Mutex::default(),
+            non_transactional_tables: Mutex::default(),
+            unmarked_commits: Mutex::default(),
         };
         Ok((dialect, names))
     }
 
     /// Keeps a connection that holds a prepared transaction if there is room, and closes it
     /// otherwise.
-    fn hold(&self, name: String, session: Session) {
-        let mut holding = lock(&self.holding);
-        if holding.len() < self.settings.connections {
-            holding.insert(name, session);
+    fn keep_holder(&self, name: String, session: Session) {
+        let mut holders = lock(&self.holders);
+        if holders.len() < self.settings.connections {
+            holders.insert(name, session);
         }
     }
 
     /// Kills the failed holder of `name`, if there is one, because the server may not notice that
     /// the connection was closed. Returns whether the holder has ended.
     async fn close_holder(&self, session: &mut Session, name: &str) -> Result<bool, MysqlError> {
-        let Some(holder) = lock(&self.closing).get(name).cloned() else {
+        let Some(holder) = lock(&self.closing_holders).get(name).cloned() else {
             return Ok(true);
         };
-        let mut pause = Duration::from_millis(1);
-        while !self.is_gone(session, &holder).await? {
-            if pause > ENDS_WITHIN {
+        let mut retry_delay = Duration::from_millis(1);
+        while !self.terminate_backend(session, &holder).await? {
+            if retry_delay > HOLDER_CLOSE_TIMEOUT {
                 return Ok(false);
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(retry_delay).await;
+            retry_delay *= 2;
         }
-        tokio::time::sleep(DETACHES_WITHIN).await;
-        lock(&self.closing).remove(name);
+        tokio::time::sleep(DETACH_DELAY).await;
+        lock(&self.closing_holders).remove(name);
         Ok(true)
     }
 
     /// Verifies the server's response to a commit (success or unknown XID) against the marker row.
-    async fn verify(
+    async fn verify_commit(
         &self,
         session: &mut Session,
         name: &str,
@@ -171,22 +172,22 @@ impl MySql {
         if outcome == Outcome::Abort {
             return Ok(response);
         }
-        let has_marker = is_marked(session, name).await?;
+        let has_marker = has_marker_row(session, name).await?;
         if self.is_closed(session) {
             // A switchover was detected in the meantime, and a survey may already have queried the
             // new primary.
             return Err(MysqlError::ReadOnly);
         }
-        let mut vanished = lock(&self.vanished);
+        let mut unmarked_commits = lock(&self.unmarked_commits);
         if has_marker {
-            vanished.remove(name);
+            unmarked_commits.remove(name);
             return Ok(FinishResponse::Confirmed);
         }
         if response == FinishResponse::Confirmed {
-            vanished.insert(name.into());
+            unmarked_commits.insert(name.into());
         }
-        Ok(match vanished.contains(name) {
-            true => FinishResponse::NotYet(VANISHED.into()),
+        Ok(match unmarked_commits.contains(name) {
+            true => FinishResponse::RetryLater(MARKER_MISSING_REASON.into()),
             false => FinishResponse::NotFound,
         })
     }
@@ -204,10 +205,10 @@ impl MySql {
             return false;
         }
         let requested_at = Instant::now();
-        let lost = *lock(&self.lost);
-        match session.is_alive(lost).await {
+        let idle_cutoff = *lock(&self.idle_cutoff);
+        match session.is_alive(idle_cutoff).await {
             Ok(is_alive) => return is_alive,
-            Err(MysqlError::ReadOnly) => self.leave_server(),
+            Err(MysqlError::ReadOnly) => self.retire_connections(),
             Err(_) => self.close_idle(requested_at),
         }
         false
@@ -215,11 +216,11 @@ impl MySql {
 
     /// Replaces a connection that was lost while idle. Fails instead if it held the participant's
     /// name.
-    async fn refresh(&self, session: &mut Session) -> Result<(), MysqlError> {
+    async fn reconnect_if_lost(&self, session: &mut Session) -> Result<(), MysqlError> {
         if self.is_alive(session).await {
             return Ok(());
         }
-        if session.has_name {
+        if session.holds_claim {
             return Err(mysql_async::Error::from(DriverError::ConnectionClosed).into());
         }
         *session = self.connect().await?;
@@ -227,35 +228,35 @@ impl MySql {
     }
 
     /// Retires all existing connections, even busy ones, because their server has become read-only.
-    fn leave_server(&self) {
+    fn retire_connections(&self) {
         lock(&self.primary).since = Instant::now();
     }
 
     /// Opens a new connection. If it leads to a different server, all earlier connections are
     /// retired.
-    async fn open(&self) -> Result<Session, MysqlError> {
+    async fn open_session(&self) -> Result<Session, MysqlError> {
         let session = Session::connect(&self.settings).await?;
         let mut primary = lock(&self.primary);
-        if session.opened > primary.since && session.backend.server != primary.server {
+        if session.opened_at > primary.since && session.backend.server != primary.server {
             *primary = Primary {
                 server: session.backend.server.clone(),
-                since: session.opened,
+                since: session.opened_at,
             };
         }
         Ok(session)
     }
 
     async fn check_tables(&self, session: &mut Session) -> Result<(), MysqlError> {
-        let tables = not_transactional(session).await?;
-        *lock(&self.not_transactional) = tables;
+        let tables = find_non_transactional_tables(session).await?;
+        *lock(&self.non_transactional_tables) = tables;
         Ok(())
     }
 }
 
 /// Formats a name as a two-part XID, because XA statements take no parameters. [`Names`] has built
 /// or parsed the name, so it needs no escaping.
-fn xid(name: &str) -> String {
-    let (global, branch) = name.split_at(name.len().min(PART_MAX));
+fn format_xid(name: &str) -> String {
+    let (global, branch) = name.split_at(name.len().min(XID_PART_BYTES_MAX));
     format!("'{global}','{branch}'")
 }
 
@@ -268,7 +269,7 @@ impl Dialect for MySql {
         matches!(error, MysqlError::ReadOnly | MysqlError::NameTaken(_))
     }
 
-    fn server(&self) -> String {
+    fn describe_server(&self) -> String {
         let database = &self.settings.database;
         let name = database.db_name().unwrap_or_default();
         match database.socket() {
@@ -284,12 +285,12 @@ impl Dialect for MySql {
     async fn connect(&self) -> Result<Session, MysqlError> {
         loop {
             // Take one connection at a time, leaving the rest for concurrent callers.
-            let free = lock(&self.free).pop();
-            let Some(mut session) = free else {
-                let mut session = self.open().await?;
-                if !self.is_prepared.load(SeqCst) {
-                    prepare_database(&mut session).await?;
-                    self.is_prepared.store(true, SeqCst);
+            let idle_sessions = lock(&self.idle_sessions).pop();
+            let Some(mut session) = idle_sessions else {
+                let mut session = self.open_session().await?;
+                if !self.is_initialized.load(SeqCst) {
+                    initialize_database(&mut session).await?;
+                    self.is_initialized.store(true, SeqCst);
                 }
                 return Ok(session);
             };
@@ -300,15 +301,15 @@ impl Dialect for MySql {
     }
 
     fn close_idle(&self, requested_at: Instant) {
-        let mut lost = lock(&self.lost);
-        *lost = requested_at.max(*lost);
+        let mut idle_cutoff = lock(&self.idle_cutoff);
+        *idle_cutoff = requested_at.max(*idle_cutoff);
     }
 
     fn is_closed(&self, session: &Session) -> bool {
-        session.is_closed() || session.opened < lock(&self.primary).since
+        session.is_closed() || session.opened_at < lock(&self.primary).since
     }
 
-    fn identity(&self, session: &Session) -> String {
+    fn server_identity(&self, session: &Session) -> String {
         session.backend.server.clone()
     }
 
@@ -317,20 +318,20 @@ impl Dialect for MySql {
     }
 
     async fn claim(&self, session: &mut Session, name: &str) -> Result<bool, MysqlError> {
-        let idle = idle(idle_max(&self.settings.limits()));
+        let wait_timeout = wait_timeout_seconds(claim_idle_timeout(&self.settings.limits()));
         session
-            .run(&format!("SET SESSION wait_timeout = {idle}"))
+            .run(&format!("SET SESSION wait_timeout = {wait_timeout}"))
             .await?;
         let acquired: Vec<Option<u8>> =
-            convert(session.execute("SELECT GET_LOCK(?, 1)", name).await?)?;
-        session.has_name = acquired == [Some(1)];
+            convert_rows(session.execute("SELECT GET_LOCK(?, 1)", name).await?)?;
+        session.holds_claim = acquired == [Some(1)];
         // Another server may have taken over. Check its tables now, while new work waits for the
         // claim.
         self.check_tables(session).await?;
-        Ok(session.has_name)
+        Ok(session.holds_claim)
     }
 
-    fn name_is_taken(&self) -> MysqlError {
+    fn name_taken_error(&self) -> MysqlError {
         MysqlError::NameTaken(self.settings.participant)
     }
 
@@ -341,37 +342,41 @@ impl Dialect for MySql {
             // Do not reset a connection that holds a prepared transaction. MariaDB 10.11 would lose
             // track of it: a later XA COMMIT succeeds but commits nothing until the server
             // restarts.
-            State::Holds(name) => {
+            State::HoldsPrepared(name) => {
                 let name = name.clone();
-                self.hold(name, session.take());
+                self.keep_holder(name, session.take());
                 false
             }
         }
     }
 
     async fn begin(&self, session: &mut Session, name: &str) -> Result<(), MysqlError> {
-        if let Some(tables) = &*lock(&self.not_transactional) {
+        if let Some(tables) = &*lock(&self.non_transactional_tables) {
             return Err(MysqlError::NotTransactional(tables.clone()));
         }
-        self.refresh(session).await?;
+        self.reconnect_if_lost(session).await?;
         session.state = State::Used;
-        session.run(&format!("XA START {}", xid(name))).await?;
+        session
+            .run(&format!("XA START {}", format_xid(name)))
+            .await?;
         // Insert the marker row first. After a deadlock, some versions autocommit the following
         // statements, and this one must not be among them (MySQL 99045, MDEV-37141).
-        let mark = "INSERT INTO atomic_commit_outcome (name) VALUES (?)";
-        session.execute(mark, name).await?;
-        session.rows_before = session.rows_written().await?;
+        let insert_marker_sql = "INSERT INTO atomic_commit_outcome (name) VALUES (?)";
+        session.execute(insert_marker_sql, name).await?;
+        session.rows_written_at_begin = session.rows_written().await?;
         Ok(())
     }
 
     async fn roll_back(&self, session: &mut Session, name: &str) -> Result<(), MysqlError> {
         // This fails after a deadlock, which has already ended the transaction.
-        let _ = session.run(&format!("XA END {}", xid(name))).await;
-        session.run(&format!("XA ROLLBACK {}", xid(name))).await
+        let _ = session.run(&format!("XA END {}", format_xid(name))).await;
+        session
+            .run(&format!("XA ROLLBACK {}", format_xid(name)))
+            .await
     }
 
     async fn prepare(&self, session: &mut Session, name: &str) -> Result<Preparation, MysqlError> {
-        let rejected = |error: &MysqlError| {
+        let reject = |error: &MysqlError| {
             let reason = format!("the work has ended its transaction, or an error has: {error}");
             Ok(Preparation::Refused(reason))
         };
@@ -380,35 +385,40 @@ impl Dialect for MySql {
             self.roll_back(session, name).await?;
             return Ok(Preparation::Refused(MysqlError::ReadOnly.to_string()));
         }
-        let written = match session.rows_written().await {
+        let rows_written = match session.rows_written().await {
             Err(error) if has_code(&error, code::WRONG_STATE) => {
                 self.roll_back(session, name).await?;
-                return rejected(&error);
+                return reject(&error);
             }
-            written => written?,
+            rows_written => rows_written?,
         };
         // Restore the idle timeout, which the work may have changed. If this participant's machine
         // fails, nothing else closes the connection, which keeps all others from finishing its
         // prepared transaction.
-        let idle = idle(self.settings.response_timeout());
+        let wait_timeout = wait_timeout_seconds(self.settings.response_timeout());
         session
-            .run(&format!("SET SESSION wait_timeout = {idle}"))
+            .run(&format!("SET SESSION wait_timeout = {wait_timeout}"))
             .await?;
-        if let Err(error) = session.run(&format!("XA END {}", xid(name))).await {
+        if let Err(error) = session.run(&format!("XA END {}", format_xid(name))).await {
             self.roll_back(session, name).await?;
-            return rejected(&error);
+            return reject(&error);
         }
         // Only a prepared transaction keeps its read locks. If they were released now, reads in
         // other databases could see newer data, and a total across databases could be wrong.
         let keeps_locks = self.settings.isolation == Isolation::Serializable;
-        if written == session.rows_before && !keeps_locks {
+        if rows_written == session.rows_written_at_begin && !keeps_locks {
             // Read-only, so the marker row is not needed either.
-            session.run(&format!("XA ROLLBACK {}", xid(name))).await?;
+            session
+                .run(&format!("XA ROLLBACK {}", format_xid(name)))
+                .await?;
             return Ok(Preparation::ReadOnly);
         }
-        match session.run(&format!("XA PREPARE {}", xid(name))).await {
+        match session
+            .run(&format!("XA PREPARE {}", format_xid(name)))
+            .await
+        {
             Ok(()) => {
-                session.state = State::Holds(name.into());
+                session.state = State::HoldsPrepared(name.into());
                 Ok(Preparation::Prepared {
                     redo: Bytes::from_static(HAS_ROW),
                 })
@@ -427,15 +437,19 @@ impl Dialect for MySql {
         matches!(error, MysqlError::Database(mysql_async::Error::Server(_)))
     }
 
-    async fn is_gone(&self, session: &mut Session, backend: &Backend) -> Result<bool, MysqlError> {
-        self.refresh(session).await?;
+    async fn terminate_backend(
+        &self,
+        session: &mut Session,
+        backend: &Backend,
+    ) -> Result<bool, MysqlError> {
+        self.reconnect_if_lost(session).await?;
         if backend.server != session.backend.server {
             return Ok(true);
         }
         // The server removes a connection from its list only once its work is complete or rolled
         // back.
         match session
-            .run(&format!("KILL CONNECTION {}", backend.number))
+            .run(&format!("KILL CONNECTION {}", backend.connection_id))
             .await
         {
             Ok(()) => Ok(false),
@@ -451,8 +465,11 @@ impl Dialect for MySql {
 
     /// Lists the prepared transactions of the whole server. The age is known for those with a
     /// marker row in this database, and zero otherwise.
-    async fn list(&self, session: &mut Session) -> Result<Vec<(String, Duration)>, MysqlError> {
-        self.refresh(session).await?;
+    async fn list_prepared(
+        &self,
+        session: &mut Session,
+    ) -> Result<Vec<(String, Duration)>, MysqlError> {
+        self.reconnect_if_lost(session).await?;
         let names = list_prepared(session).await?;
         // Only participants' names have a marker row, and they need no escaping.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == ':';
@@ -470,12 +487,12 @@ impl Dialect for MySql {
             .await?;
         let sql = format!(
             "SELECT name, TIMESTAMPDIFF(SECOND, decided, NOW()) FROM atomic_commit_outcome \
-             WHERE name IN ({}) {ALL}",
+             WHERE name IN ({}) {NO_ROW_LIMIT}",
             own_names.join(", ")
         );
         let ages: Vec<(String, Option<i64>)> = session.query(&sql).await?;
         let prepared = names.into_iter().map(|name| {
-            let age = ages.iter().find(|(marked, _)| *marked == name);
+            let age = ages.iter().find(|(marker_name, _)| *marker_name == name);
             let seconds = age.and_then(|(_, seconds)| *seconds);
             let seconds = seconds.map_or(0, |seconds| seconds.max(0).unsigned_abs());
             (name, Duration::from_secs(seconds))
@@ -489,81 +506,89 @@ impl Dialect for MySql {
         name: &str,
         outcome: Outcome,
     ) -> Result<FinishResponse, MysqlError> {
-        self.refresh(session).await?;
+        self.reconnect_if_lost(session).await?;
         let verb = match outcome {
             Outcome::Commit => "COMMIT",
             Outcome::Abort => "ROLLBACK",
         };
-        let sql = format!("XA {verb} {}", xid(name));
-        let holder = lock(&self.holding).remove(name);
+        let sql = format!("XA {verb} {}", format_xid(name));
+        let holder = lock(&self.holders).remove(name);
         if let Some(mut holder) = holder {
             // After a switchover, the holder still leads to the old primary.
             if self.is_alive(&mut holder).await && holder.run(&sql).await.is_ok() {
-                let done = FinishResponse::Confirmed;
-                let finish = self.verify(session, name, outcome, done).await?;
-                if finish == FinishResponse::Confirmed && holder.reset().await {
-                    lock(&self.free).push(holder);
+                let confirmed = FinishResponse::Confirmed;
+                let verified_response = self
+                    .verify_commit(session, name, outcome, confirmed)
+                    .await?;
+                if verified_response == FinishResponse::Confirmed && holder.reset().await {
+                    lock(&self.idle_sessions).push(holder);
                 }
                 if self.is_closed(session) {
                     // As in `verify`: the reset may have waited a long time for a failed server.
                     return Err(MysqlError::ReadOnly);
                 }
-                return Ok(finish);
+                return Ok(verified_response);
             }
-            lock(&self.closing).insert(name.into(), holder.backend.clone());
+            lock(&self.closing_holders).insert(name.into(), holder.backend.clone());
         }
         if !self.close_holder(session, name).await? {
-            return Ok(FinishResponse::NotYet(STILL_ENDS.into()));
+            return Ok(FinishResponse::RetryLater(HOLDER_STILL_OPEN_REASON.into()));
         }
-        let mut pause = Duration::from_millis(1);
+        let mut retry_delay = Duration::from_millis(1);
         loop {
             let response = match session.run(&sql).await {
                 Ok(()) => FinishResponse::Confirmed,
-                Err(error) if has_code(&error, code::UNKNOWN_NAME) => {
+                Err(error) if has_code(&error, code::UNKNOWN_XID) => {
                     match list_prepared(session)
                         .await?
                         .iter()
                         .any(|prepared_name| prepared_name == name)
                     {
-                        true => FinishResponse::NotYet(STILL_ENDS.into()),
+                        true => FinishResponse::RetryLater(HOLDER_STILL_OPEN_REASON.into()),
                         false => FinishResponse::NotFound,
                     }
                 }
                 Err(error) if is_rolled_back(&error) => FinishResponse::NotFound,
                 Err(error) => return Err(error),
             };
-            if !matches!(response, FinishResponse::NotYet(_)) {
-                return self.verify(session, name, outcome, response).await;
+            if !matches!(response, FinishResponse::RetryLater(_)) {
+                return self.verify_commit(session, name, outcome, response).await;
             }
-            if pause > ENDS_WITHIN {
+            if retry_delay > HOLDER_CLOSE_TIMEOUT {
                 return Ok(response);
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(retry_delay).await;
+            retry_delay *= 2;
         }
     }
 
-    async fn outcome(
+    async fn proven_outcome(
         &self,
         session: &mut Session,
         name: &str,
         _: &Bytes,
     ) -> Result<Option<Outcome>, MysqlError> {
-        Ok(is_marked(session, name).await?.then_some(Outcome::Commit))
+        Ok(has_marker_row(session, name)
+            .await?
+            .then_some(Outcome::Commit))
     }
 
     /// Nothing to wait for: the settings checked on every connection make each commit durable
     /// before the server responds.
-    async fn settle(&self, _: &mut Session) -> Result<Option<String>, MysqlError> {
+    async fn wait_until_durable(&self, _: &mut Session) -> Result<Option<String>, MysqlError> {
         Ok(None)
     }
 
-    async fn markers(&self, session: &mut Session) -> Result<Option<Vec<String>>, MysqlError> {
-        let sql = format!("SELECT name FROM atomic_commit_outcome {ALL}");
+    async fn list_markers(&self, session: &mut Session) -> Result<Option<Vec<String>>, MysqlError> {
+        let sql = format!("SELECT name FROM atomic_commit_outcome {NO_ROW_LIMIT}");
         Ok(Some(session.query(&sql).await?))
     }
 
-    async fn mark(&self, session: &mut Session, names: &[String]) -> Result<(), MysqlError> {
+    async fn insert_markers(
+        &self,
+        session: &mut Session,
+        names: &[String],
+    ) -> Result<(), MysqlError> {
         for name in names {
             let sql = "INSERT INTO atomic_commit_outcome (name) VALUES (?) \
                        ON DUPLICATE KEY UPDATE name = name";
@@ -572,7 +597,11 @@ impl Dialect for MySql {
         Ok(())
     }
 
-    async fn unmark(&self, session: &mut Session, names: &[String]) -> Result<(), MysqlError> {
+    async fn delete_markers(
+        &self,
+        session: &mut Session,
+        names: &[String],
+    ) -> Result<(), MysqlError> {
         // With `sql_mode = ORACLE`, BEGIN would open a block instead.
         session.run("START TRANSACTION").await?;
         for name in names {
@@ -587,11 +616,11 @@ impl Dialect for MySql {
     async fn history(&self, session: &mut Session) -> Result<String, MysqlError> {
         // After a switchover the connection still leads to the old primary, which has become
         // read-only.
-        let checked = check(session).await;
-        if matches!(checked, Err(MysqlError::ReadOnly)) {
-            self.leave_server();
+        let check_result = check_server(session).await;
+        if matches!(check_result, Err(MysqlError::ReadOnly)) {
+            self.retire_connections();
         }
-        checked?;
+        check_result?;
         self.check_tables(session).await?;
         // Restoring a dump recreates the table without a restart, so include its creation time.
         let created_sql = "SELECT CAST(UNIX_TIMESTAMP(create_time) AS SIGNED) FROM information_schema.tables \
@@ -603,7 +632,7 @@ impl Dialect for MySql {
 }
 
 /// Whether the transaction's marker row exists, which proves that it committed.
-async fn is_marked(session: &mut Session, name: &str) -> Result<bool, MysqlError> {
+async fn has_marker_row(session: &mut Session, name: &str) -> Result<bool, MysqlError> {
     let sql = "SELECT 1 FROM atomic_commit_outcome WHERE name = ?";
     Ok(!session.execute(sql, name).await?.is_empty())
 }
@@ -627,9 +656,9 @@ mod tests {
 
     #[test]
     fn a_long_name_has_two_parts() {
-        let name = "a".repeat(PART_MAX);
-        assert_eq!(xid(&name), format!("'{name}',''"));
-        assert_eq!(xid(&format!("{name}b")), format!("'{name}','b'"));
-        assert_eq!(xid("short"), "'short',''");
+        let name = "a".repeat(XID_PART_BYTES_MAX);
+        assert_eq!(format_xid(&name), format!("'{name}',''"));
+        assert_eq!(format_xid(&format!("{name}b")), format!("'{name}','b'"));
+        assert_eq!(format_xid("short"), "'short',''");
     }
 }

@@ -119,7 +119,7 @@ impl Settings {
     }
 
     fn validate(&self) -> Result<(), MysqlError> {
-        match Limits::too_short(self.statement_timeout, self.sweep) {
+        match Limits::find_too_short_setting(self.statement_timeout, self.sweep) {
             Some(name) => Err(MysqlError::TooShort(name)),
             None => Ok(()),
         }
@@ -128,8 +128,8 @@ impl Settings {
     const fn limits(&self) -> Limits {
         Limits {
             connections: self.connections,
-            work: self.response_timeout(),
-            sweep: self.sweep,
+            work_timeout: self.response_timeout(),
+            sweep_interval: self.sweep,
         }
     }
 
@@ -299,16 +299,17 @@ mod tests {
         let opts = Opts::from_url("mysql://bank@127.0.0.1/bank").expect("it is a URL");
         let settings = Settings::new(opts, ClusterId(7), NodeId(2));
         assert!(settings.validate().is_ok());
-        let rejected = |change: fn(&mut Settings)| {
+        let validate_with = |change: fn(&mut Settings)| {
             let mut settings = settings.clone();
             change(&mut settings);
             settings.validate().map_err(|error| error.to_string())
         };
         let too_short =
             |name: &str| Err(format!("the setting {name} must be at least a millisecond"));
-        let sweep = rejected(|settings| settings.sweep = Duration::ZERO);
-        assert_eq!(sweep, too_short("sweep"));
-        let statement = rejected(|settings| settings.statement_timeout = Duration::ZERO);
-        assert_eq!(statement, too_short("statement_timeout"));
+        let sweep_result = validate_with(|settings| settings.sweep = Duration::ZERO);
+        assert_eq!(sweep_result, too_short("sweep"));
+        let statement_timeout_result =
+            validate_with(|settings| settings.statement_timeout = Duration::ZERO);
+        assert_eq!(statement_timeout_result, too_short("statement_timeout"));
     }
 }

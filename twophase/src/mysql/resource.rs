@@ -29,10 +29,10 @@ impl Mysql {
     /// # Panics
     /// Panics if called outside a tokio runtime.
     pub async fn start<W: Perform>(settings: Settings, work: W) -> Result<Self, MysqlError> {
-        Self::begin(settings, Arc::new(work)).await
+        Self::start_boxed(settings, Arc::new(work)).await
     }
 
-    fn begin(
+    fn start_boxed(
         settings: Settings,
         work: Arc<dyn Work<MySql>>,
     ) -> BoxFuture<'static, Result<Self, MysqlError>> {

@@ -9,17 +9,17 @@ use mysql_async::{
 use std::{format, string::String, time::Instant, vec::Vec};
 
 /// A connection that has been idle for this long is tested before use.
-const IDLE: Duration = Duration::from_millis(100);
+const IDLE_CHECK_THRESHOLD: Duration = Duration::from_millis(100);
 /// A suffix for queries that may return several rows. It overrides `sql_select_limit`, which
 /// applies to queries without their own limit and to SHOW.
-pub(super) const ALL: &str = "LIMIT 18446744073709551615";
+pub(super) const NO_ROW_LIMIT: &str = "LIMIT 18446744073709551615";
 /// The longest idle timeout that a server supports.
-const IDLE_MAX: Duration = Duration::from_secs(31_536_000 - 1);
+const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(31_536_000 - 1);
 
 /// The server thread behind a connection. Connection IDs are reused after a server restart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Backend {
-    pub(super) number: u32,
+    pub(super) connection_id: u32,
     /// Identifies the server and its last start.
     pub(super) server: String,
 }
@@ -30,9 +30,9 @@ pub(crate) struct Session {
     /// `None` after [`Session::take`].
     connection: Option<Conn>,
     pub(super) backend: Backend,
-    pub(super) opened: Instant,
+    pub(super) opened_at: Instant,
     /// Whether this connection holds the exclusive claim to the participant's name.
-    pub(super) has_name: bool,
+    pub(super) holds_claim: bool,
     /// Whether the server has the setting `innodb_snapshot_isolation`.
     pub(super) has_snapshot_isolation: bool,
     isolation: Isolation,
@@ -40,7 +40,7 @@ pub(crate) struct Session {
     /// When the server last responded.
     last_response: Instant,
     /// The connection's count of written rows when the work began.
-    pub(super) rows_before: u64,
+    pub(super) rows_written_at_begin: u64,
     pub(super) state: State,
 }
 
@@ -53,13 +53,13 @@ pub(super) enum State {
     Used,
     /// It prepared the named transaction, and holds it until the transaction or the connection
     /// ends.
-    Holds(String),
+    HoldsPrepared(String),
 }
 
 impl Session {
     /// Connects to a server and checks that it can participate.
     pub(super) async fn connect(settings: &Settings) -> Result<Self, MysqlError> {
-        let (timeout, opened) = (settings.response_timeout(), Instant::now());
+        let (timeout, opened_at) = (settings.response_timeout(), Instant::now());
         let tls = settings.database.ssl_opts().cloned();
         if tls.is_some() {
             install_crypto_provider();
@@ -71,27 +71,27 @@ impl Session {
             // machine.
             .prefer_socket(false)
             .init(Vec::<String>::new())
-            .setup(setup(settings));
+            .setup(setup_statements(settings));
         let connecting = tokio::time::timeout(timeout, Conn::new(opts));
         let connection = connecting.await.map_err(|_| MysqlError::Silent)??;
         let mut session = Self {
             backend: Backend {
-                number: connection.id(),
+                connection_id: connection.id(),
                 server: String::new(),
             },
-            opened,
-            has_name: false,
+            opened_at,
+            holds_claim: false,
             has_snapshot_isolation: false,
             isolation: settings.isolation,
             connection: Some(connection),
             timeout,
             last_response: Instant::now(),
-            rows_before: 0,
+            rows_written_at_begin: 0,
             state: State::Clean,
         };
-        checks::check(&mut session).await?;
+        checks::check_server(&mut session).await?;
         session.disable_snapshot_isolation().await?;
-        session.backend.server = session.server().await?;
+        session.backend.server = session.query_server_identity().await?;
         Ok(session)
     }
 
@@ -100,7 +100,7 @@ impl Session {
     /// reads, so that check adds no safety. At `REPEATABLE READ` it prevents lost updates, on which
     /// the work may rely, so the server's setting stays.
     ///
-    /// This is not part of [`limits`], because the setting was added in patch releases of several
+    /// This is not part of [`session_settings_sql`], because the setting was added in patch releases of several
     /// series, which a version comment cannot express.
     async fn disable_snapshot_isolation(&mut self) -> Result<(), MysqlError> {
         if !self.has_snapshot_isolation || self.isolation == Isolation::RepeatableRead {
@@ -112,8 +112,8 @@ impl Session {
 
     /// The underlying connection.
     pub(super) fn connection(&mut self) -> Result<&mut Conn, MysqlError> {
-        let closed = || mysql_async::Error::from(DriverError::ConnectionClosed);
-        Ok(self.connection.as_mut().ok_or_else(closed)?)
+        let closed_error = || mysql_async::Error::from(DriverError::ConnectionClosed);
+        Ok(self.connection.as_mut().ok_or_else(closed_error)?)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -132,16 +132,16 @@ impl Session {
 
     /// Whether the server is still reachable and still the primary. Queries the server only if the
     /// connection has been idle for a while, because an idle connection notices neither its loss
-    /// nor a switchover. A connection that was idle at time `lost` is presumed dead.
+    /// nor a switchover. A connection that was idle at time `idle_cutoff` is presumed dead.
     ///
     /// # Errors
     /// [`MysqlError::Silent`] on a timeout, and [`MysqlError::ReadOnly`] if the server is no longer
     /// the primary.
-    pub(super) async fn is_alive(&mut self, lost: Instant) -> Result<bool, MysqlError> {
-        if self.is_closed() || self.last_response.elapsed() < IDLE {
+    pub(super) async fn is_alive(&mut self, idle_cutoff: Instant) -> Result<bool, MysqlError> {
+        if self.is_closed() || self.last_response.elapsed() < IDLE_CHECK_THRESHOLD {
             return Ok(!self.is_closed());
         }
-        if self.last_response < lost {
+        if self.last_response < idle_cutoff {
             return Ok(false);
         }
         match self.query::<String>("SELECT @@global.read_only").await {
@@ -162,7 +162,7 @@ impl Session {
         let response = tokio::time::timeout(timeout, self.connection()?.query(sql));
         let response = response.await.map_err(|_| MysqlError::Silent)??;
         self.last_response = Instant::now();
-        convert(response)
+        convert_rows(response)
     }
 
     /// Executes a statement whose only parameter is `name`, and returns its rows.
@@ -194,7 +194,7 @@ impl Session {
 
     /// Identifies the server and its last start. Includes `server_id`, because a primary and its
     /// replicas may have started in the same second.
-    async fn server(&mut self) -> Result<String, MysqlError> {
+    async fn query_server_identity(&mut self) -> Result<String, MysqlError> {
         // The products keep this table in different schemas, and each skips the other's comment.
         let sql = "SELECT CONCAT_WS(' ', @@global.hostname, @@global.server_id, \
                    /*!80000 @@global.server_uuid, */ \
@@ -210,7 +210,7 @@ impl Session {
         let sql = format!(
             "SELECT CAST(variable_value AS UNSIGNED) FROM /*M! information_schema.session_status */ \
              /*!80000 performance_schema.session_status */ \
-             WHERE variable_name IN ('Handler_write', 'Handler_update', 'Handler_delete') {ALL}"
+             WHERE variable_name IN ('Handler_write', 'Handler_update', 'Handler_delete') {NO_ROW_LIMIT}"
         );
         let rows: Vec<u64> = self.query(&sql).await?;
         match rows.len() {
@@ -240,45 +240,45 @@ impl Session {
 }
 
 /// Fails on an unexpected NULL or type, where the client library's own conversion would panic.
-pub(super) fn convert<T: FromRow>(rows: Vec<Row>) -> Result<Vec<T>, MysqlError> {
+pub(super) fn convert_rows<T: FromRow>(rows: Vec<Row>) -> Result<Vec<T>, MysqlError> {
     let converted: Result<_, _> = rows.into_iter().map(T::from_row_opt).collect();
     converted.map_err(|error| MysqlError::Database(DriverError::FromRow { row: error.0 }.into()))
 }
 
 /// The `wait_timeout` in seconds that makes the server close a connection that is idle for longer
 /// than `limit`.
-pub(super) fn idle(limit: Duration) -> u64 {
-    limit.min(IDLE_MAX).as_secs() + 1
+pub(super) fn wait_timeout_seconds(limit: Duration) -> u64 {
+    limit.min(IDLE_TIMEOUT_MAX).as_secs() + 1
 }
 
 /// The statements to run on each new connection and after each reset. They run in reverse order.
-fn setup(settings: &Settings) -> Vec<String> {
+fn setup_statements(settings: &Settings) -> Vec<String> {
     let database = &settings.database;
     // These run last, so that nothing overrides the limits.
-    let mut setup = [limits(settings)].to_vec();
-    setup.extend_from_slice(database.setup());
+    let mut statements = [session_settings_sql(settings)].to_vec();
+    statements.extend_from_slice(database.setup());
     // A reset reverts to the server's character set instead of this client's.
-    setup.push("SET NAMES utf8mb4 COLLATE utf8mb4_general_ci".into());
+    statements.push("SET NAMES utf8mb4 COLLATE utf8mb4_general_ci".into());
     // The client library would run these only on a new connection, so later transactions would miss
     // them.
-    setup.extend_from_slice(database.init());
+    statements.extend_from_slice(database.init());
     // A reset does not restore the URL's database either.
     if let Some(name) = database.db_name() {
-        setup.push(format!("USE `{}`", name.replace('`', "``")));
+        statements.push(format!("USE `{}`", name.replace('`', "``")));
     }
-    setup
+    statements
 }
 
 /// The session settings for every connection, as one statement. Each product skips the other's
 /// comments.
-fn limits(settings: &Settings) -> String {
-    let seconds = |limit: Duration| limit.as_secs() + u64::from(limit.subsec_nanos() > 0);
-    let lock = seconds(settings.lock_timeout).max(1);
-    let statement = settings.statement_timeout;
+fn session_settings_sql(settings: &Settings) -> String {
+    let ceil_seconds = |limit: Duration| limit.as_secs() + u64::from(limit.subsec_nanos() > 0);
+    let lock_seconds = ceil_seconds(settings.lock_timeout).max(1);
+    let statement_timeout = settings.statement_timeout;
     // A connection that has prepared a transaction keeps all others from finishing it until the
     // server sees it close. If the client's machine fails, only this timeout closes it promptly. No
     // work is idle for longer.
-    let idle = idle(settings.response_timeout());
+    let idle_seconds = wait_timeout_seconds(settings.response_timeout());
     let isolation = match settings.isolation {
         Isolation::Serializable => "SERIALIZABLE",
         Isolation::RepeatableRead => "REPEATABLE-READ",
@@ -289,13 +289,13 @@ fn limits(settings: &Settings) -> String {
     // timeouts for idle transactions would take precedence over `wait_timeout`.
     format!(
         "SET SESSION autocommit = 1, SESSION completion_type = 'NO_CHAIN', \
-         SESSION innodb_lock_wait_timeout = {lock}, \
-         SESSION lock_wait_timeout = {lock}, SESSION wait_timeout = {idle} \
+         SESSION innodb_lock_wait_timeout = {lock_seconds}, \
+         SESSION lock_wait_timeout = {lock_seconds}, SESSION wait_timeout = {idle_seconds} \
          /*M! , SESSION tx_isolation = '{isolation}', SESSION max_statement_time = {}, \
          SESSION idle_transaction_timeout = 0, SESSION idle_write_transaction_timeout = 0, \
          SESSION idle_readonly_transaction_timeout = 0 */ \
          /*!80000 , SESSION transaction_isolation = '{isolation}', SESSION max_execution_time = {} */",
-        statement.as_secs_f64(),
-        statement.as_millis()
+        statement_timeout.as_secs_f64(),
+        statement_timeout.as_millis()
     )
 }

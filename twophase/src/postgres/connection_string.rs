@@ -5,7 +5,7 @@ use super::{
     tls::{Roots, Tls},
 };
 use crate::database::connection_string::{
-    ClientFiles, ConnectionStringError, invalid, take_from_url,
+    ClientFiles, ConnectionStringError, extract_url_parameters, invalid_string_error,
 };
 use std::{
     format,
@@ -48,58 +48,66 @@ use tokio_postgres::{Config, config::SslMode};
 /// # Errors
 /// Fails for an unknown parameter or value, and for a file that cannot be used.
 pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringError> {
-    let (mut mode, mut root, mut certificate, mut key) = (None, None, None, None);
+    let (mut mode, mut root_cert, mut certificate, mut key) = (None, None, None, None);
     let mut parameters = Vec::new();
-    let take = |name: &str, value: String| {
+    let consume_parameter = |name: &str, value: String| {
         match name {
             "sslmode" => mode = Some(value),
             // The JDBC spelling, which libpq also accepts.
             "ssl" if value == "true" => mode = Some("require".into()),
-            "sslrootcert" => root = Some(value),
+            "sslrootcert" => root_cert = Some(value),
             "sslcert" => certificate = Some(value),
             "sslkey" => key = Some(value),
-            _ if libpq::NAMES.contains(&name) => parameters.push((name.into(), value)),
+            _ if libpq::PARAMETER_NAMES.contains(&name) => parameters.push((name.into(), value)),
             _ => return false,
         }
         true
     };
     let schemes = ["postgres://", "postgresql://"];
     let rest = match schemes.iter().any(|s| connection_string.starts_with(s)) {
-        true => take_from_url(connection_string, take)?,
-        false => take_from_pairs(connection_string, take)?,
+        true => extract_url_parameters(connection_string, consume_parameter)?,
+        false => extract_pair_parameters(connection_string, consume_parameter)?,
     };
     let parsed: Config = rest.parse().map_err(|error| {
         let reason = describe_error(&error);
-        invalid(format!(
+        invalid_string_error(format!(
             "{reason}: use only the parameters and values in docs/reference/postgresql.md"
         ))
     })?;
     let mut config = libpq::apply(&parsed, &parameters)?;
 
-    let is_system = root.as_deref() == Some("system");
-    let default = if is_system { "verify-full" } else { "prefer" };
-    let mode = mode.as_deref().unwrap_or(default);
+    let uses_system_roots = root_cert.as_deref() == Some("system");
+    let default_mode = if uses_system_roots {
+        "verify-full"
+    } else {
+        "prefer"
+    };
+    let mode = mode.as_deref().unwrap_or(default_mode);
     config.ssl_mode(match mode {
         "disable" => SslMode::Disable,
         "allow" | "prefer" => SslMode::Prefer,
         "require" | "verify-ca" | "verify-full" => SslMode::Require,
         _ => {
-            return Err(invalid(format!(
+            return Err(invalid_string_error(format!(
                 "sslmode={mode}: use disable, allow, prefer, require, verify-ca or verify-full"
             )));
         }
     });
     let verifies_name = mode == "verify-full";
-    let roots = match root {
+    let roots = match root_cert {
         // Anyone can get a certificate from a public CA, so only the name identifies the server.
-        Some(_) if is_system && !verifies_name => {
-            return Err(invalid("sslrootcert=system needs sslmode=verify-full"));
+        Some(_) if uses_system_roots && !verifies_name => {
+            return Err(invalid_string_error(
+                "sslrootcert=system needs sslmode=verify-full",
+            ));
         }
         None if mode == "verify-ca" => {
-            return Err(invalid("sslmode=verify-ca needs sslrootcert=FILE"));
+            return Err(invalid_string_error(
+                "sslmode=verify-ca needs sslrootcert=FILE",
+            ));
         }
         _ if mode == "disable" => return Ok((config, Tls::new(None, false, None)?)),
-        Some(path) if !is_system => Some(Roots::File(path.into())),
+        Some(path) if !uses_system_roots => Some(Roots::File(path.into())),
         _ if verifies_name => Some(Roots::system()?),
         _ => None,
     };
@@ -109,18 +117,20 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
             config.host(address.to_string());
         }
     }
-    let client = ClientFiles::new(certificate, key, "sslcert and sslkey")?;
-    Ok((config, Tls::new(roots, verifies_name, client)?))
+    let client_files = ClientFiles::new(certificate, key, "sslcert and sslkey")?;
+    Ok((config, Tls::new(roots, verifies_name, client_files)?))
 }
 
-/// Like [`take_from_url`], for `key=value` pairs. A value may be in single quotes, and a backslash
+/// Like [`extract_url_parameters`], for `key=value` pairs. A value may be in single quotes, and a backslash
 /// escapes the next character.
-fn take_from_pairs(
+fn extract_pair_parameters(
     text: &str,
-    mut take: impl FnMut(&str, String) -> bool,
+    mut consume_parameter: impl FnMut(&str, String) -> bool,
 ) -> Result<String, ConnectionStringError> {
     // The message quotes nothing, because the malformed part may be a password.
-    let malformed = || invalid("expected a postgresql:// URL, or pairs such as host=db user='a b'");
+    let malformed = || {
+        invalid_string_error("expected a postgresql:// URL, or pairs such as host=db user='a b'")
+    };
     let (mut retained, mut rest) = (String::new(), text.trim_start());
     while !rest.is_empty() {
         let (key, after_key) = rest.split_once('=').ok_or_else(malformed)?;
@@ -129,7 +139,7 @@ fn take_from_pairs(
             return Err(malformed());
         }
         let (value, after_value) = read_value(after_key.trim_start()).ok_or_else(malformed)?;
-        if !take(key, value) {
+        if !consume_parameter(key, value) {
             retained.push_str(&rest[..rest.len() - after_value.len()]);
             retained.push(' ');
         }

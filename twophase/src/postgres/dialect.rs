@@ -3,16 +3,18 @@
 use super::{
     PostgresError, Settings, describe_error,
     marker::{
-        COMMIT_LOCALLY, Markers, NAME, NUMBER, READ_COMMITTED, by_number, is_forgotten, number_of,
+        COMMIT_LOCALLY, MARKER_TABLE_NAME, MarkerTable, READ_COMMITTED, XID_PROOF_SQL,
+        is_xid_status_deleted, outcome_by_xid, xid_proof_of,
     },
     orphan::Orphans,
-    primary::{Instance, Primary, REPLACED_FOR},
+    primary::{FORMER_PRIMARY_FALLBACK_DELAY, Instance, Primary},
     session::{
-        AS_LOGIN, BACKEND_STARTED, Backend, Connect, DURABLE, SERVER, STARTED, Session, limits,
-        literal, milliseconds, required, text,
+        BACKEND_START_TIME_SQL, Backend, Connector, FORCE_SYNCHRONOUS_COMMIT_SQL,
+        SERVER_IDENTITY_SQL, SERVER_START_TIME_SQL, Session, USE_LOGIN_ROLE_SQL, quote_literal,
+        required_column, session_settings_sql, text_parameter, timeout_millis,
     },
 };
-use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, idle_max};
+use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, claim_idle_timeout};
 use bytes::Bytes;
 use consensus_core::{NodeId, contract::atomic_commit::Outcome};
 use std::{
@@ -30,33 +32,33 @@ use tokio_postgres::{
 };
 
 /// A custom, transaction-local setting that tags a transaction with its name.
-const MARK: &str = "atomic_commit.transaction";
+const TRANSACTION_TAG_SETTING: &str = "atomic_commit.transaction";
 
 /// An SQL expression: whether the work has changed or locked anything. Writes to foreign tables
 /// assign no transaction ID, and a local commit would also commit them remotely. They count as
 /// changes, so that the server rejects the prepare with its own message. Locks are inspected only
 /// if foreign tables exist.
-const HAS_CHANGED: &str = "CASE WHEN pg_current_xact_id_if_assigned() IS NOT NULL THEN true \
+const HAS_CHANGES_SQL: &str = "CASE WHEN pg_current_xact_id_if_assigned() IS NOT NULL THEN true \
      WHEN NOT EXISTS (SELECT FROM pg_foreign_table) THEN false \
      ELSE EXISTS (SELECT FROM pg_locks JOIN pg_foreign_table ON ftrelid = relation \
      WHERE pid = pg_backend_pid() AND mode <> 'AccessShareLock') END";
 
 /// How long to wait for another connection with the same name to close.
-pub(super) const TAKEN_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The oldest server version that has all the features used here.
-const VERSION: u32 = 130_000;
+const SERVER_VERSION_MIN: u32 = 130_000;
 
 /// A PostgreSQL server.
 #[derive(Debug)]
 pub(crate) struct PostgreSql {
     settings: Settings,
-    connect: Connect,
+    connector: Connector,
     primary: Mutex<Primary>,
     /// The OID of this participant's marker table. Empty while none is known.
-    pub(super) table: Mutex<String>,
+    pub(super) marker_table_oid: Mutex<String>,
     /// Whether this participant has ever had a marker table, possibly a different one.
-    pub(super) had_table: AtomicBool,
+    pub(super) had_marker_table: AtomicBool,
     /// `None` if the participant runs without a node ID, and thus recognizes such transactions
     /// itself.
     orphans: Option<Orphans>,
@@ -68,7 +70,7 @@ pub(crate) struct PostgreSql {
     /// Proofs whose transaction ID the server had not assigned yet when they were checked. The
     /// server is running from an older copy of its files, and will assign the ID to another
     /// transaction.
-    void: Mutex<BTreeSet<Bytes>>,
+    void_proofs: Mutex<BTreeSet<Bytes>>,
 }
 
 impl PostgreSql {
@@ -77,10 +79,10 @@ impl PostgreSql {
     pub(super) async fn start(
         node: Option<NodeId>,
         settings: Settings,
-        connect: Connect,
+        connector: Connector,
     ) -> Result<(Self, Names), PostgresError> {
         settings.validate()?;
-        let session = connect.connect(Instance::default()).await?;
+        let session = connector.connect(Instance::default()).await?;
         let result = session
             .query(
                 "SELECT current_setting('server_version_num'), current_setting('server_version'), \
@@ -91,7 +93,7 @@ impl PostgreSql {
             .await?;
         let column = |index| result.first().and_then(|row| row.get(index));
         let version = column(0).and_then(|number| number.parse::<u32>().ok());
-        if version.is_none_or(|version| version < VERSION) {
+        if version.is_none_or(|version| version < SERVER_VERSION_MIN) {
             let version = column(1).unwrap_or("unknown").into();
             return Err(PostgresError::Version(version));
         }
@@ -104,31 +106,33 @@ impl PostgreSql {
         let names = match node {
             Some(node) => Names::new(settings.cluster, format!("node{}", node.0)),
             None => {
-                let database: String = required(result.first(), 3, "pg_database.oid")?;
-                Names::only(settings.cluster, &database)
+                let database_oid: String = required_column(result.first(), 3, "pg_database.oid")?;
+                Names::for_sole_participant(settings.cluster, &database_oid)
             }
         };
-        let orphans = node.map(|_| Orphans::new(names.only_prefix()));
+        let orphans = node.map(|_| Orphans::new(names.sole_participant_prefix()));
         if let Some(orphans) = &orphans {
-            orphans.refuse_start(&session).await?;
+            orphans.check_at_startup(&session).await?;
         }
         let primary = Primary::new(session.instance.clone());
         let dialect = Self {
             settings,
-            connect,
+            connector,
             primary: Mutex::new(primary),
-            table: Mutex::default(),
-            had_table: AtomicBool::new(false),
+            marker_table_oid: Mutex::default(),
+            had_marker_table: AtomicBool::new(false),
             orphans,
             node,
             former_node: OnceLock::new(),
-            void: Mutex::default(),
+            void_proofs: Mutex::default(),
         };
         Ok((dialect, names))
     }
 
-    fn void(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
-        self.void.lock().unwrap_or_else(PoisonError::into_inner)
+    fn void_proofs(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
+        self.void_proofs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn primary(&self) -> MutexGuard<'_, Primary> {
@@ -136,25 +140,25 @@ impl PostgreSql {
     }
 
     /// Fails if another server has become the primary since this connection was opened.
-    pub(super) fn is_primary(&self, session: &Session) -> Result<(), PostgresError> {
+    pub(super) fn ensure_primary(&self, session: &Session) -> Result<(), PostgresError> {
         match session.instance == self.primary().instance {
             true => Ok(()),
-            false => Err(PostgresError::Replaced(REPLACED_FOR)),
+            false => Err(PostgresError::Replaced(FORMER_PRIMARY_FALLBACK_DELAY)),
         }
     }
 
-    /// Like [`is_primary`](Self::is_primary), and also records that the server has just responded.
-    fn primary_answers(&self, session: &Session) -> Result<(), PostgresError> {
+    /// Like [`ensure_primary`](Self::ensure_primary), and also records that the server has just responded.
+    fn record_primary_response(&self, session: &Session) -> Result<(), PostgresError> {
         match self.primary().on_response(&session.instance) {
             true => Ok(()),
-            false => Err(PostgresError::Replaced(REPLACED_FOR)),
+            false => Err(PostgresError::Replaced(FORMER_PRIMARY_FALLBACK_DELAY)),
         }
     }
 
     /// Fails if this participant may have prepared or committed transactions under names that it no
     /// longer recognizes. In that case, not finding a transaction proves nothing.
-    pub(super) fn knows_names(&self, session: &Session) -> Result<(), PostgresError> {
-        session.no_orphans()?;
+    pub(super) fn ensure_names_known(&self, session: &Session) -> Result<(), PostgresError> {
+        session.ensure_no_orphans()?;
         let former = self.former_node.get();
         former.map_or(Ok(()), |node| Err(PostgresError::StartedAs(*node)))
     }
@@ -162,7 +166,7 @@ impl PostgreSql {
 
 /// Explains why the marker row cannot be written, for the two server errors that need an
 /// explanation.
-fn without_row(error: &PostgresError) -> Option<String> {
+fn explain_marker_error(error: &PostgresError) -> Option<String> {
     let PostgresError::Database(error) = error else {
         return None;
     };
@@ -173,7 +177,7 @@ fn without_row(error: &PostgresError) -> Option<String> {
                 .into(),
         ),
         Some(&SqlState::LOCK_NOT_AVAILABLE) => Some(format!(
-            "{}: the table {NAME} is locked, perhaps by a statement such as REINDEX that waits for a transaction in \
+            "{}: the table {MARKER_TABLE_NAME} is locked, perhaps by a statement such as REINDEX that waits for a transaction in \
              doubt: see `Watch::prepared`",
             describe_error(error)
         )),
@@ -196,7 +200,7 @@ impl Dialect for PostgreSql {
         )
     }
 
-    fn server(&self) -> String {
+    fn describe_server(&self) -> String {
         let database = &self.settings.database;
         let hosts: Vec<_> = database
             .get_hosts()
@@ -212,26 +216,26 @@ impl Dialect for PostgreSql {
 
     async fn connect(&self) -> Result<Session, PostgresError> {
         let primary = self.primary().instance.clone();
-        let mut session = self.connect.connect(primary).await?;
+        let mut session = self.connector.connect(primary).await?;
         // A server in recovery lists no prepared transactions, even if it will have some after
         // promotion.
         if session.is_in_recovery {
             return Err(PostgresError::InRecovery);
         }
-        let is_used = self.primary().follow(&session.instance, Instant::now());
-        if !is_used {
-            return Err(PostgresError::Replaced(REPLACED_FOR));
+        let is_usable = self.primary().try_adopt(&session.instance, Instant::now());
+        if !is_usable {
+            return Err(PostgresError::Replaced(FORMER_PRIMARY_FALLBACK_DELAY));
         }
-        session.markers = Markers::open(&session).await?;
+        session.markers = MarkerTable::open(&session).await?;
         if let Some(orphans) = &self.orphans {
-            match orphans.refuse(&session).await {
+            match orphans.ensure_none(&session).await {
                 // Transactions prepared under this participant's current names can still be
                 // finished.
-                Err(PostgresError::PreparedByStart(count)) => session.orphans = count,
+                Err(PostgresError::PreparedByStart(count)) => session.orphan_count = count,
                 result => result?,
             }
         }
-        self.reach_rows(&mut session).await?;
+        self.check_marker_table_access(&mut session).await?;
         Ok(session)
     }
 
@@ -244,9 +248,9 @@ impl Dialect for PostgreSql {
             let _ = self.former_node.set(node);
         }
         self.primary().resume(history);
-        let number = history.rsplit(' ').next().unwrap_or_default();
-        if number.parse::<u32>().is_ok() {
-            self.know_table(number);
+        let table_oid = history.rsplit(' ').next().unwrap_or_default();
+        if table_oid.parse::<u32>().is_ok() {
+            self.set_marker_table_oid(table_oid);
         }
     }
 
@@ -254,11 +258,11 @@ impl Dialect for PostgreSql {
     /// marker table, or cannot use that table. A new connection may succeed.
     fn is_closed(&self, session: &Session) -> bool {
         session.client.is_closed()
-            || *self.table() != session.markers.number()
-            || self.rows(session).is_err()
+            || *self.marker_table_oid() != session.markers.oid()
+            || self.marker_table(session).is_err()
     }
 
-    fn identity(&self, session: &Session) -> String {
+    fn server_identity(&self, session: &Session) -> String {
         session.instance.server.clone()
     }
 
@@ -269,48 +273,52 @@ impl Dialect for PostgreSql {
     /// Sets the name as the `application_name`, which the server lists with the connection, so
     /// operators can see who holds it.
     async fn claim(&self, session: &mut Session, name: &str) -> Result<bool, PostgresError> {
-        let begin = "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; \
+        let begin_sql = "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; \
                      SET tcp_keepalives_count = 3; BEGIN";
-        let lock = "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))::text";
-        let holders = "SELECT pid::text FROM pg_stat_activity \
+        let lock_sql = "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))::text";
+        let holders_sql = "SELECT pid::text FROM pg_stat_activity \
                        WHERE application_name = $1 AND datname = current_database()";
-        let until = Instant::now() + TAKEN_WITHIN;
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
         loop {
-            session.query(begin).await?;
+            session.query(begin_sql).await?;
             // The advisory lock serializes concurrent claims.
-            session.execute(lock, &[text(&name)]).await?;
-            if session.execute(holders, &[text(&name)]).await?.is_empty() {
-                let name = literal(name);
+            session.execute(lock_sql, &[text_parameter(&name)]).await?;
+            if session
+                .execute(holders_sql, &[text_parameter(&name)])
+                .await?
+                .is_empty()
+            {
+                let name = quote_literal(name);
                 // Set an idle timeout, because a pooler keeps the connection open when this
                 // participant's machine fails. The setting exists only from version 14.
-                let idle = milliseconds(idle_max(&self.settings.limits()));
-                let take = format!(
+                let idle_ms = timeout_millis(claim_idle_timeout(&self.settings.limits()));
+                let claim_sql = format!(
                     "SET application_name = {name}; \
-                     SELECT set_config(name, '{idle}', false) FROM pg_settings \
+                     SELECT set_config(name, '{idle_ms}', false) FROM pg_settings \
                      WHERE name = 'idle_session_timeout'; COMMIT"
                 );
-                session.query(&take).await?;
+                session.query(&claim_sql).await?;
                 return Ok(true);
             }
             session.query("ROLLBACK").await?;
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 return Ok(false);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    fn name_is_taken(&self) -> PostgresError {
+    fn name_taken_error(&self) -> PostgresError {
         PostgresError::NameTaken
     }
 
     /// Equivalent to `DISCARD ALL`, except that it keeps the client library's own prepared
     /// statements.
     async fn reset(&self, session: &mut Session) -> bool {
-        let limits = limits(&self.settings);
+        let settings_sql = session_settings_sql(&self.settings);
         let sql = format!(
             "CLOSE ALL; RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; UNLISTEN *; \
-             SELECT pg_advisory_unlock_all(), {DURABLE}; DISCARD TEMP; DISCARD SEQUENCES; {limits}; \
+             SELECT pg_advisory_unlock_all(), {FORCE_SYNCHRONOUS_COMMIT_SQL}; DISCARD TEMP; DISCARD SEQUENCES; {settings_sql}; \
              SELECT name FROM pg_prepared_statements WHERE from_sql"
         );
         // The first row comes from the unlock. Any other row is a statement that the work prepared.
@@ -319,9 +327,12 @@ impl Dialect for PostgreSql {
 
     async fn begin(&self, session: &mut Session, name: &str) -> Result<(), PostgresError> {
         // Fail early if the marker row could not be written.
-        self.rows(session)?;
-        let begin = format!("BEGIN; SET LOCAL {MARK} = {}", literal(name));
-        session.query(&begin).await.map(drop)
+        self.marker_table(session)?;
+        let begin_sql = format!(
+            "BEGIN; SET LOCAL {TRANSACTION_TAG_SETTING} = {}",
+            quote_literal(name)
+        );
+        session.query(&begin_sql).await.map(drop)
     }
 
     async fn roll_back(&self, session: &mut Session, _: &str) -> Result<(), PostgresError> {
@@ -342,9 +353,9 @@ impl Dialect for PostgreSql {
         // the standby lacks the transaction.
         let check_sql = format!(
             "RESET SESSION AUTHORIZATION; RESET ROLE; RESET synchronous_commit; {}; \
-             SET CONSTRAINTS ALL IMMEDIATE; SELECT current_setting('{MARK}', true), {HAS_CHANGED}, \
-             current_setting('fsync')::boolean, {DURABLE}",
-            limits(&self.settings)
+             SET CONSTRAINTS ALL IMMEDIATE; SELECT current_setting('{TRANSACTION_TAG_SETTING}', true), {HAS_CHANGES_SQL}, \
+             current_setting('fsync')::boolean, {FORCE_SYNCHRONOUS_COMMIT_SQL}",
+            session_settings_sql(&self.settings)
         );
         let rows = session.query(&check_sql).await?;
         let is_true = |index| rows.first().and_then(|row| row.get(index)) == Some("t");
@@ -353,7 +364,7 @@ impl Dialect for PostgreSql {
             let reason = "the work has ended its transaction".into();
             return Ok(Preparation::Refused(reason));
         }
-        if required::<char>(rows.first(), 1, "pg_current_xact_id_if_assigned()")? == 'f' {
+        if required_column::<char>(rows.first(), 1, "pg_current_xact_id_if_assigned()")? == 'f' {
             session.query("COMMIT").await?;
             return Ok(Preparation::ReadOnly);
         }
@@ -362,12 +373,12 @@ impl Dialect for PostgreSql {
             session.query("ROLLBACK").await?;
             return Ok(Preparation::Refused(PostgresError::FsyncOff.to_string()));
         }
-        let proof = match self.rows(session) {
-            Ok(Some(table)) => {
-                let insert = format!("INSERT INTO {table} VALUES ($1)");
-                session.execute(&insert, &[text(&name)]).await
+        let proof = match self.marker_table(session) {
+            Ok(Some(marker_table_oid)) => {
+                let insert_sql = format!("INSERT INTO {marker_table_oid} VALUES ($1)");
+                session.execute(&insert_sql, &[text_parameter(&name)]).await
             }
-            Ok(None) => session.execute(NUMBER, &[]).await,
+            Ok(None) => session.execute(XID_PROOF_SQL, &[]).await,
             Err(error) => {
                 session.query("ROLLBACK").await?;
                 return Ok(Preparation::Refused(error.to_string()));
@@ -376,7 +387,7 @@ impl Dialect for PostgreSql {
         let proof = match proof {
             Ok(proof) => proof,
             Err(error) => {
-                let Some(refused) = without_row(&error) else {
+                let Some(refused) = explain_marker_error(&error) else {
                     return Err(error);
                 };
                 session.query("ROLLBACK").await?;
@@ -384,16 +395,16 @@ impl Dialect for PostgreSql {
             }
         };
         let redo = match proof.first() {
-            Some(number) => Bytes::copy_from_slice(number.as_bytes()),
-            None => [HAS_ROW, b" ", session.markers.number().as_bytes()]
+            Some(xid_proof) => Bytes::copy_from_slice(xid_proof.as_bytes()),
+            None => [HAS_ROW, b" ", session.markers.oid().as_bytes()]
                 .concat()
                 .into(),
         };
-        let prepare = format!("PREPARE TRANSACTION {}", literal(name));
-        session.query(&prepare).await?;
-        let warning = session.warning();
+        let prepare_sql = format!("PREPARE TRANSACTION {}", quote_literal(name));
+        session.query(&prepare_sql).await?;
+        let warning = session.take_warnings();
         // Fail if the primary has changed, because the outcome would be sent to the new one.
-        self.primary_answers(session)?;
+        self.record_primary_response(session)?;
         Ok(match warning {
             Some(reason) => Preparation::Unconfirmed(reason),
             None => Preparation::Prepared { redo },
@@ -409,43 +420,46 @@ impl Dialect for PostgreSql {
         severity == Some(Severity::Error)
     }
 
-    async fn is_gone(
+    async fn terminate_backend(
         &self,
         session: &mut Session,
         backend: &Backend,
     ) -> Result<bool, PostgresError> {
-        let Backend { pid, started } = backend;
+        let Backend { pid, start_time } = backend;
         // A backend whose start time is hidden belongs to another login, which has reused the PID.
-        let terminate = format!(
+        let terminate_sql = format!(
             "SELECT pg_terminate_backend(pid)::text FROM pg_stat_activity \
-             WHERE pid = $1 AND {BACKEND_STARTED} = $2"
+             WHERE pid = $1 AND {BACKEND_START_TIME_SQL} = $2"
         );
-        let running = session
-            .transact(
-                &[AS_LOGIN],
-                &terminate,
-                &[(pid, Type::INT4), (started, Type::INT8)],
+        let running_backends = session
+            .execute_in_transaction(
+                &[USE_LOGIN_ROLE_SQL],
+                &terminate_sql,
+                &[(pid, Type::INT4), (start_time, Type::INT8)],
             )
             .await?;
-        Ok(running.is_empty())
+        Ok(running_backends.is_empty())
     }
 
     /// Lists the prepared transactions of this database. Those of other databases cannot be
     /// finished from here.
-    async fn list(&self, session: &mut Session) -> Result<Vec<(String, Duration)>, PostgresError> {
+    async fn list_prepared(
+        &self,
+        session: &mut Session,
+    ) -> Result<Vec<(String, Duration)>, PostgresError> {
         let sql = "SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float8 \
                    FROM pg_prepared_xacts WHERE database = current_database()";
         let rows = session.query(sql).await?;
         let prepared = rows.iter().map(|row| {
-            let seconds = required(Some(row), 1, "pg_prepared_xacts.prepared")?;
+            let seconds = required_column(Some(row), 1, "pg_prepared_xacts.prepared")?;
             let age = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-            Ok((required(Some(row), 0, "pg_prepared_xacts.gid")?, age))
+            Ok((required_column(Some(row), 0, "pg_prepared_xacts.gid")?, age))
         });
         prepared.collect()
     }
 
-    async fn proof(&self, session: &mut Session, name: &str) -> Result<Bytes, PostgresError> {
-        number_of(session, name).await
+    async fn fetch_proof(&self, session: &mut Session, name: &str) -> Result<Bytes, PostgresError> {
+        xid_proof_of(session, name).await
     }
 
     async fn finish(
@@ -458,14 +472,14 @@ impl Dialect for PostgreSql {
             Outcome::Commit => "COMMIT",
             Outcome::Abort => "ROLLBACK",
         };
-        let finish = format!("{verb} PREPARED {}", literal(name));
-        match session.query(&finish).await {
+        let finish_sql = format!("{verb} PREPARED {}", quote_literal(name));
+        match session.query(&finish_sql).await {
             // A warning means that the wait for a synchronous standby was interrupted. That matters
             // only for a commit: a rollback that the standby missed is repeated when the
             // transaction is found prepared there.
             Ok(_) => {
-                let warning = session.warning();
-                self.primary_answers(session)?;
+                let warning = session.take_warnings();
+                self.record_primary_response(session)?;
                 Ok(match (warning, outcome) {
                     (Some(reason), Outcome::Commit) => FinishResponse::Unconfirmed(reason),
                     _ => FinishResponse::Confirmed,
@@ -474,88 +488,99 @@ impl Dialect for PostgreSql {
             Err(PostgresError::Database(error))
                 if error.code() == Some(&SqlState::UNDEFINED_OBJECT) =>
             {
-                self.is_primary(session)?;
+                self.ensure_primary(session)?;
                 // The transaction may be prepared under an earlier name.
-                self.knows_names(session)?;
+                self.ensure_names_known(session)?;
                 Ok(FinishResponse::NotFound)
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn outcome(
+    async fn proven_outcome(
         &self,
         session: &mut Session,
         name: &str,
         redo: &Bytes,
     ) -> Result<Option<Outcome>, PostgresError> {
-        self.reach_row(session, redo).await?;
-        let is_void = self.void().contains(redo);
+        self.learn_marker_table_from_proof(session, redo).await?;
+        let is_void = self.void_proofs().contains(redo);
         if !is_void {
-            match by_number(session, redo).await {
+            match outcome_by_xid(session, redo).await {
                 Ok(None) => {}
                 Err(PostgresError::Database(error))
                     if error.code() == Some(&SqlState::INVALID_PARAMETER_VALUE) =>
                 {
-                    self.void().insert(redo.clone());
+                    self.void_proofs().insert(redo.clone());
                 }
                 proven => return proven,
             }
         }
-        let Some(table) = self.rows(session)? else {
+        let Some(marker_table_oid) = self.marker_table(session)? else {
             return Ok(None);
         };
-        let find = format!("SELECT name::text FROM {table} WHERE name = $1");
+        let find_sql = format!("SELECT name::text FROM {marker_table_oid} WHERE name = $1");
         let rows = session
-            .transact(&[READ_COMMITTED], &find, &[text(&name)])
+            .execute_in_transaction(&[READ_COMMITTED], &find_sql, &[text_parameter(&name)])
             .await?;
         Ok((!rows.is_empty()).then_some(Outcome::Commit))
     }
 
-    async fn has_forgotten(
+    async fn has_proof_expired(
         &self,
         session: &mut Session,
         redo: &Bytes,
     ) -> Result<bool, PostgresError> {
         // A void ID was not assigned yet when it was first checked. By now it belongs to another
         // transaction, or the query fails.
-        let is_void = self.void().contains(redo);
-        Ok(!is_void && is_forgotten(session, redo).await?)
+        let is_void = self.void_proofs().contains(redo);
+        Ok(!is_void && is_xid_status_deleted(session, redo).await?)
     }
 
-    async fn settle(&self, session: &mut Session) -> Result<Option<String>, PostgresError> {
+    async fn wait_until_durable(
+        &self,
+        session: &mut Session,
+    ) -> Result<Option<String>, PostgresError> {
         // A commit waits until all earlier writes are replicated. Committing inside a statement
         // puts that wait under the statement timeout.
         //
         // Only the commit's own warning counts: the server may emit others for every writing
         // transaction, such as for ID wraparound. The write is skipped without synchronous
         // standbys, so a server that has run out of IDs can still confirm.
-        let write = "DO $$ BEGIN IF current_setting('synchronous_standby_names') <> '' THEN \
+        let write_sql = "DO $$ BEGIN IF current_setting('synchronous_standby_names') <> '' THEN \
                      PERFORM set_config('client_min_messages', 'error', true); \
                      PERFORM pg_logical_emit_message(true, 'atomic_commit', ''); \
                      PERFORM set_config('client_min_messages', 'warning', true); \
                      COMMIT; END IF; END $$";
-        session.query(write).await?;
-        Ok(session.warning())
+        session.query(write_sql).await?;
+        Ok(session.take_warnings())
     }
 
-    async fn markers(&self, session: &mut Session) -> Result<Option<Vec<String>>, PostgresError> {
-        let Some(table) = self.rows(session)? else {
+    async fn list_markers(
+        &self,
+        session: &mut Session,
+    ) -> Result<Option<Vec<String>>, PostgresError> {
+        let Some(marker_table_oid) = self.marker_table(session)? else {
             return Ok(None);
         };
-        let list = format!("{READ_COMMITTED}; SELECT name FROM {table}");
-        let rows = session.query(&list).await?;
+        let list_sql = format!("{READ_COMMITTED}; SELECT name FROM {marker_table_oid}");
+        let rows = session.query(&list_sql).await?;
         let names = rows.iter().filter_map(|row| row.get(0).map(String::from));
         Ok(Some(names.collect()))
     }
 
-    async fn mark(&self, session: &mut Session, names: &[String]) -> Result<(), PostgresError> {
-        if let Some(table) = self.rows(session)? {
-            let insert = format!("INSERT INTO {table} SELECT unnest($1) ON CONFLICT DO NOTHING");
+    async fn insert_markers(
+        &self,
+        session: &mut Session,
+        names: &[String],
+    ) -> Result<(), PostgresError> {
+        if let Some(marker_table_oid) = self.marker_table(session)? {
+            let insert_sql =
+                format!("INSERT INTO {marker_table_oid} SELECT unnest($1) ON CONFLICT DO NOTHING");
             session
-                .transact(
+                .execute_in_transaction(
                     &[READ_COMMITTED, COMMIT_LOCALLY],
-                    &insert,
+                    &insert_sql,
                     &[(&names, Type::TEXT_ARRAY)],
                 )
                 .await?;
@@ -563,13 +588,18 @@ impl Dialect for PostgreSql {
         Ok(())
     }
 
-    async fn unmark(&self, session: &mut Session, names: &[String]) -> Result<(), PostgresError> {
-        if let Some(table) = self.rows(session)? {
-            let delete = format!("DELETE FROM {table} WHERE name IN (SELECT unnest($1))");
+    async fn delete_markers(
+        &self,
+        session: &mut Session,
+        names: &[String],
+    ) -> Result<(), PostgresError> {
+        if let Some(marker_table_oid) = self.marker_table(session)? {
+            let delete_sql =
+                format!("DELETE FROM {marker_table_oid} WHERE name IN (SELECT unnest($1))");
             session
-                .transact(
+                .execute_in_transaction(
                     &[READ_COMMITTED, COMMIT_LOCALLY],
-                    &delete,
+                    &delete_sql,
                     &[(&names, Type::TEXT_ARRAY)],
                 )
                 .await?;
@@ -577,11 +607,11 @@ impl Dialect for PostgreSql {
         Ok(())
     }
 
-    fn without_rows(&self, session: &Session) -> Option<String> {
+    fn identity_if_no_marker_table(&self, session: &Session) -> Option<String> {
         // Skip the primary check: this server confirmed the commit even if it has been replaced
         // since.
-        let has_none = matches!(self.rows_of(session), Ok(None));
-        has_none.then(|| format!("{} ", session.instance.server))
+        let has_no_table = matches!(self.marker_table_on_any_server(session), Ok(None));
+        has_no_table.then(|| format!("{} ", session.instance.server))
     }
 
     async fn history(&self, session: &mut Session) -> Result<String, PostgresError> {
@@ -591,12 +621,15 @@ impl Dialect for PostgreSql {
         // including these would put every commit in question, so only a failover changes the
         // history.
         let sql = format!(
-            "SELECT ({SERVER}) || ' ' || CASE WHEN $1 IS NULL THEN '' \
-             ELSE {STARTED} || ' ' || coalesce(to_regclass($1)::oid::text, '') END"
+            "SELECT ({SERVER_IDENTITY_SQL}) || ' ' || CASE WHEN $1 IS NULL THEN '' \
+             ELSE {SERVER_START_TIME_SQL} || ' ' || coalesce(to_regclass($1)::oid::text, '') END"
         );
-        let table = self.rows(session)?;
-        let history = session.execute(&sql, &[text(&table)]).await?.pop();
-        self.primary_answers(session)?;
+        let marker_table_oid = self.marker_table(session)?;
+        let history = session
+            .execute(&sql, &[text_parameter(&marker_table_oid)])
+            .await?
+            .pop();
+        self.record_primary_response(session)?;
         history.ok_or(PostgresError::MissingValue("pg_control_system()"))
     }
 }

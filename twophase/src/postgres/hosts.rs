@@ -25,7 +25,7 @@ fn primary_timeout(settings: &Settings) -> Duration {
 
 /// Connects to the current primary. If it does not respond, or there is none yet, connects to the
 /// best server that responds.
-pub(super) async fn reach<T>(
+pub(super) async fn connect_to_primary<T>(
     settings: &Settings,
     tls: T,
     primary: &Instance,
@@ -34,8 +34,8 @@ where
     T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + 'static,
     <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
 {
-    let (database, limit) = (&settings.database, settings.limits().work);
-    let mut hosts = each_host(database);
+    let (database, limit) = (&settings.database, settings.limits().work_timeout);
+    let mut hosts = split_by_host(database);
     let mut host_timeout = limit;
     if hosts.len() < 2 {
         hosts = [database.clone()].into();
@@ -49,7 +49,10 @@ where
             host.connect_timeout(limit.map_or(host_timeout, |limit| limit.min(host_timeout)));
         }
     }
-    let connecting = timeout(limit, best_of(hosts, host_timeout, settings, tls, primary));
+    let connecting = timeout(
+        limit,
+        connect_to_best_host(hosts, host_timeout, settings, tls, primary),
+    );
     connecting.await.map_err(|_| PostgresError::Silent)?
 }
 
@@ -57,7 +60,7 @@ where
 /// its `host_timeout`. A failed machine does not even refuse the connection, and a suspended server
 /// accepts it but never responds. A response from an ineligible server does not end the search,
 /// because the primary may only be slow.
-async fn best_of<T>(
+async fn connect_to_best_host<T>(
     hosts: Vec<Config>,
     host_timeout: Duration,
     settings: &Settings,
@@ -68,19 +71,19 @@ where
     T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + 'static,
     <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
 {
-    let (mut connecting, mut failure) = (JoinSet::new(), PostgresError::Silent);
-    let (mut best, last) = (None::<Session>, hosts.len() - 1);
-    let (total_timeout, all_began) = (primary_timeout(settings), Instant::now());
-    let can_take_part = |best: &Session| best.can_take_part(primary);
+    let (mut connecting, mut last_error) = (JoinSet::new(), PostgresError::Silent);
+    let (mut best, last_index) = (None::<Session>, hosts.len() - 1);
+    let (total_timeout, search_started_at) = (primary_timeout(settings), Instant::now());
+    let is_eligible = |best: &Session| best.is_eligible(primary);
     for (position, host) in hosts.into_iter().enumerate() {
         let (settings, tls, started_at) = (settings.clone(), tls.clone(), Instant::now());
-        connecting.spawn(async move { (position, open(host, &settings, tls).await) });
+        connecting.spawn(async move { (position, connect_to_host(host, &settings, tls).await) });
         loop {
-            let wait = match best.as_ref().map(can_take_part) {
+            let wait = match best.as_ref().map(is_eligible) {
                 // The caller applies the timeout.
-                None if position == last => Duration::MAX,
-                Some(false) if position == last => {
-                    total_timeout.saturating_sub(all_began.elapsed())
+                None if position == last_index => Duration::MAX,
+                Some(false) if position == last_index => {
+                    total_timeout.saturating_sub(search_started_at.elapsed())
                 }
                 _ => host_timeout.saturating_sub(started_at.elapsed()),
             };
@@ -88,10 +91,10 @@ where
                 break;
             };
             // The client library does not panic, and its task is not aborted.
-            let Ok((host_index, opened)) = joined else {
+            let Ok((host_index, connect_result)) = joined else {
                 continue;
             };
-            match opened {
+            match connect_result {
                 Ok(session) if !session.is_in_recovery && session.instance == *primary => {
                     return Ok(session);
                 }
@@ -101,22 +104,26 @@ where
                         best = Some(session);
                     }
                 }
-                Err(error) => failure = error,
+                Err(error) => last_error = error,
             }
             if host_index == position
-                && (position < last || best.as_ref().is_some_and(can_take_part))
+                && (position < last_index || best.as_ref().is_some_and(is_eligible))
             {
                 break;
             }
         }
     }
-    best.ok_or(failure)
+    best.ok_or(last_error)
 }
 
 /// Connects to one host. Its name may resolve to several servers, of which the client library picks
 /// the first writable one. If none is writable, accepts any: the primary may be read-only by
 /// default, and outcomes can still be applied there.
-async fn open<T>(mut host: Config, settings: &Settings, tls: T) -> Result<Session, PostgresError>
+async fn connect_to_host<T>(
+    mut host: Config,
+    settings: &Settings,
+    tls: T,
+) -> Result<Session, PostgresError>
 where
     T: MakeTlsConnect<Socket, Stream: Send> + Clone,
     T::Stream: 'static,
@@ -134,7 +141,7 @@ where
 
 /// Splits the configuration into one per host. Returns an empty list if it is invalid, so that the
 /// client library reports the error.
-fn each_host(database: &Config) -> Vec<Config> {
+fn split_by_host(database: &Config) -> Vec<Config> {
     let (names, addresses) = (database.get_hosts(), database.get_hostaddrs());
     let ports = database.get_ports();
     let count = names.len().max(addresses.len());
@@ -205,17 +212,18 @@ mod tests {
     use super::*;
     use std::format;
 
-    fn parsed(address: &str) -> Config {
+    fn parse_config(address: &str) -> Config {
         address.parse().expect("it is an address")
     }
 
     #[test]
-    fn each_host_has_all_that_the_address_says() {
-        let all = "user=u password=p dbname=d options=o application_name=a sslmode=require \
+    fn each_host_keeps_all_connection_parameters() {
+        let common_parameters = "user=u password=p dbname=d options=o application_name=a sslmode=require \
                    sslnegotiation=direct connect_timeout=3 tcp_user_timeout=4 keepalives=0 keepalives_idle=5 \
                    keepalives_interval=6 keepalives_retries=7 target_session_attrs=read-write \
                    channel_binding=require load_balance_hosts=random";
-        let split_hosts = |hosts: &str| each_host(&parsed(&format!("{hosts} {all}")));
+        let split_hosts =
+            |hosts: &str| split_by_host(&parse_config(&format!("{hosts} {common_parameters}")));
         for (hosts, first, second) in [
             ("host=a,/b port=1,2", "host=a port=1", "host=/b port=2"),
             ("host=a,b port=1", "host=a port=1", "host=b port=1"),
@@ -225,7 +233,8 @@ mod tests {
                 "host=b hostaddr=10.0.0.2",
             ),
         ] {
-            let expected = [first, second].map(|host| parsed(&format!("{host} {all}")));
+            let expected =
+                [first, second].map(|host| parse_config(&format!("{host} {common_parameters}")));
             assert_eq!(split_hosts(hosts), expected);
         }
         assert_eq!(split_hosts("host=a,b,c port=1,2"), []);

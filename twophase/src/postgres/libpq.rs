@@ -2,7 +2,7 @@
 //! from those that select certificates.
 
 use super::hosts::without_host;
-use crate::database::connection_string::{ConnectionStringError, invalid, is_utf8};
+use crate::database::connection_string::{ConnectionStringError, invalid_string_error, is_utf8};
 use core::{str::FromStr, time::Duration};
 use std::{format, string::String, vec::Vec};
 use tokio_postgres::{
@@ -11,7 +11,7 @@ use tokio_postgres::{
 };
 
 /// The parameters that [`apply`] handles.
-pub(super) const NAMES: [&str; 11] = [
+pub(super) const PARAMETER_NAMES: [&str; 11] = [
     "client_encoding",
     "fallback_application_name",
     "gssencmode",
@@ -32,8 +32,8 @@ pub(super) fn apply(
 ) -> Result<Config, ConnectionStringError> {
     let mut config = without_host(parsed);
     for (name, value) in parameters {
-        let result = set(&mut config, name, value);
-        result.map_err(|remedy| invalid(format!("{name}={value}: {remedy}")))?;
+        let result = set_parameter(&mut config, name, value);
+        result.map_err(|remedy| invalid_string_error(format!("{name}={value}: {remedy}")))?;
     }
     // `?host=` and `?port=` replace the parts of the URL. The client library would add to them.
     if config.get_hosts().is_empty() {
@@ -52,17 +52,17 @@ pub(super) fn apply(
     for address in parsed.get_hostaddrs() {
         config.hostaddr(*address);
     }
-    let hosts = config.get_hosts().len().max(config.get_hostaddrs().len());
+    let host_count = config.get_hosts().len().max(config.get_hostaddrs().len());
     match config.get_ports().len() {
-        ports if ports > 1 && ports != hosts => Err(invalid(format!(
-            "there are {ports} ports: give one for all hosts, or one for each host"
-        ))),
+        port_count if port_count > 1 && port_count != host_count => Err(invalid_string_error(
+            format!("there are {port_count} ports: give one for all hosts, or one for each host"),
+        )),
         _ => Ok(config),
     }
 }
 
 /// The error is the reason and the remedy.
-fn set(config: &mut Config, name: &str, value: &str) -> Result<(), &'static str> {
+fn set_parameter(config: &mut Config, name: &str, value: &str) -> Result<(), &'static str> {
     match (name, value) {
         ("host", _) => value.split(',').fold(config, Config::host),
         ("port", _) => {
@@ -70,18 +70,18 @@ fn set(config: &mut Config, name: &str, value: &str) -> Result<(), &'static str>
                 if port.is_empty() {
                     Ok(5432)
                 } else {
-                    number(port)
+                    parse_number(port)
                 }
             };
             let ports: Result<Vec<_>, _> = value.split(',').map(port).collect();
             ports?.into_iter().fold(config, Config::port)
         }
         // The client library reads seconds. Zero selects the system's default, here and below.
-        ("tcp_user_timeout", _) => match number::<i64>(value)? {
+        ("tcp_user_timeout", _) => match parse_number::<i64>(value)? {
             ..=0 => config,
             millis => config.tcp_user_timeout(Duration::from_millis(millis.unsigned_abs())),
         },
-        ("keepalives_count", _) => match number(value)? {
+        ("keepalives_count", _) => match parse_number(value)? {
             0 => config,
             count => config.keepalives_retries(count),
         },
@@ -118,7 +118,7 @@ fn set(config: &mut Config, name: &str, value: &str) -> Result<(), &'static str>
     Ok(())
 }
 
-fn number<T: FromStr>(value: &str) -> Result<T, &'static str> {
+fn parse_number<T: FromStr>(value: &str) -> Result<T, &'static str> {
     value
         .parse()
         .map_err(|_| "write a number in the valid range, without a unit")

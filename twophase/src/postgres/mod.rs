@@ -124,7 +124,7 @@ impl Settings {
     }
 
     fn validate(&self) -> Result<(), PostgresError> {
-        match Limits::too_short(self.statement_timeout, self.sweep) {
+        match Limits::find_too_short_setting(self.statement_timeout, self.sweep) {
             Some(name) => Err(PostgresError::TooShort(name)),
             None => Ok(()),
         }
@@ -133,8 +133,8 @@ impl Settings {
     const fn limits(&self) -> Limits {
         Limits {
             connections: self.connections,
-            work: self.statement_timeout.saturating_mul(2),
-            sweep: self.sweep,
+            work_timeout: self.statement_timeout.saturating_mul(2),
+            sweep_interval: self.sweep,
         }
     }
 }
@@ -178,16 +178,16 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
         let (code, message) = (server_error.code().code(), server_error.message());
         return format!("{code}: {message}{}", hint.unwrap_or_default());
     }
-    let mut words = error.to_string();
+    let mut description = error.to_string();
     let mut cause = error.source();
     while let Some(source) = cause {
-        let why_words = source.to_string();
-        if !words.contains(&why_words) {
-            words = format!("{words}: {why_words}");
+        let cause_text = source.to_string();
+        if !description.contains(&cause_text) {
+            description = format!("{description}: {cause_text}");
         }
         cause = source.source();
     }
-    words
+    description
 }
 
 /// Why a database cannot participate.

@@ -3,8 +3,8 @@
 
 use super::{
     PostgresError,
-    dialect::TAKEN_WITHIN,
-    session::{Session, text},
+    dialect::CLAIM_TIMEOUT,
+    session::{Session, text_parameter},
 };
 use std::{
     collections::BTreeSet,
@@ -39,20 +39,21 @@ impl Orphans {
     }
 
     /// Fails while the server has any orphans. The server must not be in recovery.
-    pub(super) async fn refuse(&self, session: &Session) -> Result<(), PostgresError> {
+    pub(super) async fn ensure_none(&self, session: &Session) -> Result<(), PostgresError> {
         if self.remaining().as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(());
         }
         let pattern = format!("^{}[0-9]+:", self.prefix);
         let sql =
             "SELECT gid FROM pg_prepared_xacts WHERE gid ~ $1 AND database = current_database()";
-        let mut current = BTreeSet::from_iter(session.execute(sql, &[text(&pattern)]).await?);
+        let mut current_orphans =
+            BTreeSet::from_iter(session.execute(sql, &[text_parameter(&pattern)]).await?);
         let mut orphans = self.remaining();
         if let Some(orphans) = &*orphans {
-            current.retain(|name| orphans.contains(name));
+            current_orphans.retain(|name| orphans.contains(name));
         }
-        let count = current.len() as u64;
-        *orphans = Some(current);
+        let count = current_orphans.len() as u64;
+        *orphans = Some(current_orphans);
         match count {
             0 => Ok(()),
             count => Err(PostgresError::PreparedByStart(count)),
@@ -62,20 +63,25 @@ impl Orphans {
     /// Fails the startup if there are orphans and their participant is not running. If it appears
     /// to be running, or the server is in recovery and lists nothing, each new connection checks
     /// again.
-    pub(super) async fn refuse_start(&self, session: &Session) -> Result<(), PostgresError> {
+    pub(super) async fn check_at_startup(&self, session: &Session) -> Result<(), PostgresError> {
         if session.is_in_recovery {
             return Ok(());
         }
         let pattern = format!("^{}[0-9]+:$", self.prefix);
-        let runs = "SELECT pid::text FROM pg_stat_activity \
+        let running_participants_sql = "SELECT pid::text FROM pg_stat_activity \
                     WHERE application_name ~ $1 AND datname = current_database()";
-        let until = Instant::now() + TAKEN_WITHIN;
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
         loop {
-            match self.refuse(session).await {
-                Err(PostgresError::PreparedByStart(_)) if Instant::now() > until => return Ok(()),
+            match self.ensure_none(session).await {
+                Err(PostgresError::PreparedByStart(_)) if Instant::now() > deadline => {
+                    return Ok(());
+                }
                 // The server may not have noticed yet that the participant has exited.
                 Err(PostgresError::PreparedByStart(_))
-                    if !session.execute(runs, &[text(&pattern)]).await?.is_empty() =>
+                    if !session
+                        .execute(running_participants_sql, &[text_parameter(&pattern)])
+                        .await?
+                        .is_empty() =>
                 {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

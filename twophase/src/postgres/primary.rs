@@ -8,7 +8,7 @@ use std::{
 
 /// How long a former primary must be the only responding server before it is used. Until then, the
 /// new primary may merely be restarting.
-pub(super) const REPLACED_FOR: Duration = Duration::from_secs(5 * 60);
+pub(super) const FORMER_PRIMARY_FALLBACK_DELAY: Duration = Duration::from_secs(5 * 60);
 
 /// One run of a server.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -17,12 +17,12 @@ pub(crate) struct Instance {
     /// promoted standby starts a new timeline. Empty during recovery.
     pub(super) server: String,
     /// The server's start time.
-    pub(super) started: String,
+    pub(super) start_time: String,
 }
 
 impl Instance {
     /// Whether this server supersedes `other`: same system identifier, and a later timeline.
-    pub(super) fn replaces(&self, other: &Self) -> bool {
+    pub(super) fn supersedes(&self, other: &Self) -> bool {
         let [own_timeline, other_timeline] =
             [self, other].map(|instance| instance.server.split_once(' '));
         // Timelines are eight hexadecimal digits, so string order is numeric order.
@@ -62,12 +62,12 @@ impl Primary {
     }
 
     /// Records the server of a new connection, and returns whether it may be used. A superseded
-    /// server is rejected until it has been the only one to respond for [`REPLACED_FOR`]. It may
+    /// server is rejected until it has been the only one to respond for [`FORMER_PRIMARY_FALLBACK_DELAY`]. It may
     /// then be the only server left, restored from an older copy of its files.
-    pub(super) fn follow(&mut self, instance: &Instance, now: Instant) -> bool {
-        if self.instance.replaces(instance) {
+    pub(super) fn try_adopt(&mut self, instance: &Instance, now: Instant) -> bool {
+        if self.instance.supersedes(instance) {
             let since = *self.silent_since.get_or_insert(now);
-            if now.saturating_duration_since(since) < REPLACED_FOR {
+            if now.saturating_duration_since(since) < FORMER_PRIMARY_FALLBACK_DELAY {
                 return false;
             }
         }
@@ -81,12 +81,12 @@ impl Primary {
         let (Some(system), Some(timeline)) = (fields.next(), fields.next()) else {
             return;
         };
-        let earlier = Instance {
+        let earlier_instance = Instance {
             server: [system, timeline].join(" "),
-            started: String::new(),
+            start_time: String::new(),
         };
-        if self.instance.server.is_empty() || earlier.replaces(&self.instance) {
-            *self = Self::new(earlier);
+        if self.instance.server.is_empty() || earlier_instance.supersedes(&self.instance) {
+            *self = Self::new(earlier_instance);
         }
     }
 }
@@ -95,10 +95,10 @@ impl Primary {
 mod tests {
     use super::*;
 
-    fn instance(server: &str, started: &str) -> Instance {
+    fn instance(server: &str, start_time: &str) -> Instance {
         Instance {
             server: server.into(),
-            started: started.into(),
+            start_time: start_time.into(),
         }
     }
 
@@ -107,34 +107,34 @@ mod tests {
         let started_at = Instant::now();
         let [old, new] = ["7 00000009", "7 0000000A"].map(|server| instance(server, "1"));
         let mut primary = Primary::new(old.clone());
-        assert!(primary.follow(&new, started_at));
+        assert!(primary.try_adopt(&new, started_at));
         // The time without any connection attempt does not count.
-        let mut now = started_at + REPLACED_FOR * 2;
-        assert!(!primary.follow(&old, now));
+        let mut now = started_at + FORMER_PRIMARY_FALLBACK_DELAY * 2;
+        assert!(!primary.try_adopt(&old, now));
         assert_eq!(primary.instance, new);
         // The server was restarted with the same files.
         let restarted = instance("7 0000000A", "2");
-        assert!(primary.follow(&restarted, now));
-        now += REPLACED_FOR;
-        assert!(!primary.follow(&old, now));
+        assert!(primary.try_adopt(&restarted, now));
+        now += FORMER_PRIMARY_FALLBACK_DELAY;
+        assert!(!primary.try_adopt(&old, now));
         // An earlier connection to it is still in use.
         assert!(primary.on_response(&restarted) && !primary.on_response(&old));
-        now += REPLACED_FOR;
-        assert!(!primary.follow(&old, now));
-        assert!(!primary.follow(&old, now + REPLACED_FOR / 2));
-        now += REPLACED_FOR;
-        assert!(primary.follow(&old, now));
+        now += FORMER_PRIMARY_FALLBACK_DELAY;
+        assert!(!primary.try_adopt(&old, now));
+        assert!(!primary.try_adopt(&old, now + FORMER_PRIMARY_FALLBACK_DELAY / 2));
+        now += FORMER_PRIMARY_FALLBACK_DELAY;
+        assert!(primary.try_adopt(&old, now));
         assert_eq!(primary.instance, old);
         // The database was moved to a separate server.
         let other = instance("8 00000001", "1");
-        assert!(primary.follow(&other, now));
+        assert!(primary.try_adopt(&other, now));
     }
 
     #[test]
     fn a_restart_remembers_the_new_primary() {
         let now = Instant::now();
         let old = instance("7 00000001", "1");
-        for (history, is_used) in [
+        for (history, is_usable) in [
             ("", true),
             ("7 00000001 1700000000.5 16384", true),
             ("7 00000002 1700000000.5 16384", false),
@@ -143,12 +143,12 @@ mod tests {
         ] {
             let mut primary = Primary::new(old.clone());
             primary.resume(history);
-            assert_eq!(primary.instance == old, is_used, "{history}");
-            assert_eq!(primary.follow(&old, now), is_used, "{history}");
+            assert_eq!(primary.instance == old, is_usable, "{history}");
+            assert_eq!(primary.try_adopt(&old, now), is_usable, "{history}");
             // All servers were in recovery at startup.
             let mut primary = Primary::new(Instance::default());
             primary.resume(history);
-            assert!(primary.follow(&instance("7 00000002", "1"), now));
+            assert!(primary.try_adopt(&instance("7 00000002", "1"), now));
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Perform, PostgresError, Refusal, Settings,
     dialect::PostgreSql,
-    session::{Connect, Session},
+    session::{Connector, Session},
 };
 use crate::database::{BoxFuture, Participation, Work, public_api};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ impl Watch {
     /// because they left no proof. Only the first start after an upgrade finds any.
     #[must_use]
     pub fn taken_over(&self) -> Vec<Transaction> {
-        self.0.taken_over()
+        self.0.assumed_commits()
     }
 }
 
@@ -63,8 +63,8 @@ impl Postgres {
         T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + Sync + 'static,
         <T::TlsConnect as tokio_postgres::tls::TlsConnect<Socket>>::Future: Send,
     {
-        let connect = Connect::new(&settings, tls);
-        Self::begin(None, settings, Arc::new(work), connect).await
+        let connector = Connector::new(&settings, tls);
+        Self::start_boxed(None, settings, Arc::new(work), connector).await
     }
 
     /// Like [`start`](Self::start), as the participant of `node`. Several such participants may
@@ -102,19 +102,19 @@ impl Postgres {
         T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + Sync + 'static,
         <T::TlsConnect as tokio_postgres::tls::TlsConnect<Socket>>::Future: Send,
     {
-        let connect = Connect::new(&settings, tls);
-        Self::begin(Some(node), settings, Arc::new(work), connect).await
+        let connector = Connector::new(&settings, tls);
+        Self::start_boxed(Some(node), settings, Arc::new(work), connector).await
     }
 
-    fn begin(
+    fn start_boxed(
         node: Option<NodeId>,
         settings: Settings,
         work: Arc<dyn Work<PostgreSql>>,
-        connect: Connect,
+        connector: Connector,
     ) -> BoxFuture<'static, Result<Self, PostgresError>> {
         Box::pin(async move {
             let limits = settings.limits();
-            let (dialect, names) = PostgreSql::start(node, settings, connect).await?;
+            let (dialect, names) = PostgreSql::start(node, settings, connector).await?;
             let participation = Participation::start(dialect, names, limits, work);
             Ok(Self(participation.await?))
         })

@@ -1,6 +1,8 @@
 //! Connections to the database.
 
-use super::{PostgresError, Settings, hosts::reach, marker::Markers, primary::Instance};
+use super::{
+    PostgresError, Settings, hosts::connect_to_primary, marker::MarkerTable, primary::Instance,
+};
 use core::{fmt, future::Future, future::poll_fn, pin::Pin, str::FromStr};
 use std::{
     boxed::Box,
@@ -23,26 +25,26 @@ use tokio_postgres::{
 #[derive(Clone, Debug)]
 pub(crate) struct Backend {
     pub(super) pid: i32,
-    pub(super) started: i64,
+    pub(super) start_time: i64,
 }
 
 /// The value of a placeholder in a statement.
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-pub(super) fn text(value: &(impl ToSql + Sync)) -> Parameter<'_> {
+pub(super) fn text_parameter(value: &(impl ToSql + Sync)) -> Parameter<'_> {
     (value, Type::TEXT)
 }
 
 /// Quotes a value for a statement that takes no parameters, such as `SET` or `COMMIT PREPARED`. The
 /// result does not depend on `standard_conforming_strings`.
-pub(super) fn literal(value: &str) -> String {
+pub(super) fn quote_literal(value: &str) -> String {
     let escaped = value.replace('\'', "''").replace('\\', r"\\");
     let prefix = if value.contains('\\') { "E" } else { "" };
     format!("{prefix}'{escaped}'")
 }
 
 /// Parses a column that must have a value. `name` is for the error.
-pub(super) fn required<T: FromStr>(
+pub(super) fn required_column<T: FromStr>(
     row: Option<&SimpleQueryRow>,
     column: usize,
     name: &'static str,
@@ -60,10 +62,10 @@ pub(crate) struct Session {
     pub(super) is_in_recovery: bool,
     pub(super) instance: Instance,
     /// `Markers::None` until the table has been looked up.
-    pub(super) markers: Markers,
+    pub(super) markers: MarkerTable,
     /// Number of prepared transactions that this participant began when it ran with `start`, and no
     /// longer recognizes.
-    pub(super) orphans: u64,
+    pub(super) orphan_count: u64,
     timeout: Duration,
     /// The server's warnings since the last query began.
     warnings: Arc<Mutex<Vec<String>>>,
@@ -71,8 +73,8 @@ pub(crate) struct Session {
 
 impl Session {
     /// Fails while there are orphans, because not finding a transaction then proves nothing.
-    pub(super) const fn no_orphans(&self) -> Result<(), PostgresError> {
-        match self.orphans {
+    pub(super) const fn ensure_no_orphans(&self) -> Result<(), PostgresError> {
+        match self.orphan_count {
             0 => Ok(()),
             count => Err(PostgresError::PreparedByStart(count)),
         }
@@ -103,27 +105,27 @@ impl Session {
     }
 
     /// Like [`execute`](Self::execute), in a transaction of its own with these `SET` statements.
-    pub(super) async fn transact(
+    pub(super) async fn execute_in_transaction(
         &self,
         settings: &[&str],
         sql: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<String>, PostgresError> {
-        let begin = format!("BEGIN; {}", settings.join("; "));
+        let begin_sql = format!("BEGIN; {}", settings.join("; "));
         // The first poll sends all three in order, so neither an error nor a cancellation leaves
         // the transaction open. After an error, COMMIT rolls back.
-        let (begin_result, rows, committed) = tokio::join!(
+        let (begin_result, rows, commit_result) = tokio::join!(
             biased;
-            self.query(&begin),
+            self.query(&begin_sql),
             self.execute(sql, parameters),
             self.query("COMMIT")
         );
         let rows = begin_result.and(rows)?;
-        committed.map(|_| rows)
+        commit_result.map(|_| rows)
     }
 
     /// Takes the warnings of the last query. The server sends them before the response.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(super) fn take_warnings(&self) -> Option<String> {
         let warnings = core::mem::take(&mut *self.warnings());
         (!warnings.is_empty()).then(|| warnings.join("; "))
     }
@@ -133,19 +135,19 @@ impl Session {
     }
 }
 
-type Connecting = Pin<Box<dyn Future<Output = Result<Session, PostgresError>> + Send>>;
+type ConnectFuture = Pin<Box<dyn Future<Output = Result<Session, PostgresError>> + Send>>;
 
 /// A connection factory.
 #[derive(Clone)]
-pub(super) struct Connect(Arc<dyn Fn(Instance) -> Connecting + Send + Sync>);
+pub(super) struct Connector(Arc<dyn Fn(Instance) -> ConnectFuture + Send + Sync>);
 
-impl fmt::Debug for Connect {
+impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Connect")
     }
 }
 
-impl Connect {
+impl Connector {
     pub(super) fn new<T>(settings: &Settings, tls: T) -> Self
     where
         T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + Sync + 'static,
@@ -154,7 +156,7 @@ impl Connect {
         let settings = settings.clone();
         Self(Arc::new(move |primary| {
             let (settings, tls) = (settings.clone(), tls.clone());
-            Box::pin(async move { reach(&settings, tls, &primary).await })
+            Box::pin(async move { connect_to_primary(&settings, tls, &primary).await })
         }))
     }
 
@@ -175,7 +177,7 @@ impl Session {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let warnings = Arc::<Mutex<Vec<String>>>::default();
-        let collected = Arc::clone(&warnings);
+        let warning_sink = Arc::clone(&warnings);
         // The task ends when the client is dropped or the server disconnects. In the latter case,
         // the client returns an error.
         tokio::spawn(async move {
@@ -184,92 +186,98 @@ impl Session {
                     && notice.parsed_severity() == Some(Severity::Warning)
                 {
                     let warning = format!("{}: {}", notice.code().code(), notice.message());
-                    let mut collected = collected.lock().unwrap_or_else(PoisonError::into_inner);
-                    collected.push(warning);
+                    let mut warning_sink =
+                        warning_sink.lock().unwrap_or_else(PoisonError::into_inner);
+                    warning_sink.push(warning);
                 }
             }
         });
         let mut session = Self {
             client,
-            backend: Backend { pid: 0, started: 0 },
+            backend: Backend {
+                pid: 0,
+                start_time: 0,
+            },
             is_in_recovery: false,
             instance: Instance::default(),
-            markers: Markers::None,
-            orphans: 0,
-            timeout: settings.limits().work,
+            markers: MarkerTable::None,
+            orphan_count: 0,
+            timeout: settings.limits().work_timeout,
             warnings,
         };
-        let limits = limits(settings);
+        let settings_sql = session_settings_sql(settings);
         let rows = session
             .query(&format!(
-                "{limits}; SELECT pg_is_in_recovery(), \
-                 CASE WHEN pg_is_in_recovery() THEN '' ELSE ({SERVER}) END, {STARTED}, {DURABLE}; \
-                 {AS_LOGIN}; SELECT pid, {BACKEND_STARTED} FROM pg_stat_activity WHERE pid = pg_backend_pid()"
+                "{settings_sql}; SELECT pg_is_in_recovery(), \
+                 CASE WHEN pg_is_in_recovery() THEN '' ELSE ({SERVER_IDENTITY_SQL}) END, {SERVER_START_TIME_SQL}, {FORCE_SYNCHRONOUS_COMMIT_SQL}; \
+                 {USE_LOGIN_ROLE_SQL}; SELECT pid, {BACKEND_START_TIME_SQL} FROM pg_stat_activity WHERE pid = pg_backend_pid()"
             ))
             .await?;
-        let (server, backend) = (rows.first(), rows.get(1));
-        session.is_in_recovery = required::<char>(server, 0, "pg_is_in_recovery()")? == 't';
+        let (server_row, backend_row) = (rows.first(), rows.get(1));
+        session.is_in_recovery =
+            required_column::<char>(server_row, 0, "pg_is_in_recovery()")? == 't';
         session.instance = Instance {
-            server: required(server, 1, "pg_control_system()")?,
-            started: required(server, 2, "pg_postmaster_start_time()")?,
+            server: required_column(server_row, 1, "pg_control_system()")?,
+            start_time: required_column(server_row, 2, "pg_postmaster_start_time()")?,
         };
         session.backend = Backend {
-            pid: required(backend, 0, "pg_stat_activity.pid")?,
-            started: required(backend, 1, "pg_stat_activity.backend_start")?,
+            pid: required_column(backend_row, 0, "pg_stat_activity.pid")?,
+            start_time: required_column(backend_row, 1, "pg_stat_activity.backend_start")?,
         };
         Ok(session)
     }
 
     /// Whether the server is out of recovery and has not been superseded by `primary`.
-    pub(super) fn can_take_part(&self, primary: &Instance) -> bool {
-        !self.is_in_recovery && !primary.replaces(&self.instance)
+    pub(super) fn is_eligible(&self, primary: &Instance) -> bool {
+        !self.is_in_recovery && !primary.supersedes(&self.instance)
     }
 
     /// Whether this server is preferable to that of `other`: only this one is out of recovery, or
     /// it supersedes the other.
     pub(super) fn is_better_than(&self, other: &Self) -> bool {
-        other.is_in_recovery && !self.is_in_recovery || self.instance.replaces(&other.instance)
+        other.is_in_recovery && !self.is_in_recovery || self.instance.supersedes(&other.instance)
     }
 }
 
 /// Backends belong to the role that logged in. A default role (`ALTER ROLE … SET role`) may neither
 /// see their start times nor terminate them, so this drops it until the transaction ends.
-pub(super) const AS_LOGIN: &str = "SET LOCAL ROLE NONE";
+pub(super) const USE_LOGIN_ROLE_SQL: &str = "SET LOCAL ROLE NONE";
 
 /// An SQL expression for the server's start time.
-pub(super) const STARTED: &str = "extract(epoch FROM pg_postmaster_start_time())";
+pub(super) const SERVER_START_TIME_SQL: &str = "extract(epoch FROM pg_postmaster_start_time())";
 
 /// An SQL expression for the start time of a backend in `pg_stat_activity`. Two sessions compare
 /// it, so it must not depend on their `TimeZone` or `DateStyle`.
-pub(super) const BACKEND_STARTED: &str = "(extract(epoch FROM backend_start) * 1000000)::bigint";
+pub(super) const BACKEND_START_TIME_SQL: &str =
+    "(extract(epoch FROM backend_start) * 1000000)::bigint";
 
 /// An SQL expression that makes the session wait until a synchronous standby has flushed its
 /// writes. With `off` or `local`, which a role, a database or the server may set, a vote or commit
 /// would count although a failover loses it. The stronger `remote_apply` is kept.
-pub(super) const DURABLE: &str = "set_config('synchronous_commit', \
+pub(super) const FORCE_SYNCHRONOUS_COMMIT_SQL: &str = "set_config('synchronous_commit', \
      CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' \
      ELSE 'on' END, false)";
 
 /// A query for the system identifier and timeline of a server that is not in recovery.
-pub(super) const SERVER: &str = "SELECT system_identifier || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8) \
+pub(super) const SERVER_IDENTITY_SQL: &str = "SELECT system_identifier || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8) \
      FROM pg_control_system()";
 
 /// Converts a timeout to the server's range. Zero would disable the timeout.
-pub(super) fn milliseconds(limit: Duration) -> u128 {
+pub(super) fn timeout_millis(limit: Duration) -> u128 {
     limit.as_millis().clamp(1, 2_147_483_647)
 }
 
 /// The session settings for every transaction. They enable warnings, which a role or database may
 /// have turned off, because only a warning reveals that a standby lacks a write.
-pub(super) fn limits(settings: &Settings) -> String {
-    let lock = milliseconds(settings.lock_timeout);
-    let statement = milliseconds(settings.statement_timeout);
+pub(super) fn session_settings_sql(settings: &Settings) -> String {
+    let lock_timeout_ms = timeout_millis(settings.lock_timeout);
+    let statement_timeout_ms = timeout_millis(settings.statement_timeout);
     // Set the encoding explicitly: a pooler may have set it with its own statement, which a reset
     // undoes.
     format!(
         "SET client_min_messages = warning; SET client_encoding = 'UTF8'; \
-         SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
-         SET idle_in_transaction_session_timeout = {statement}"
+         SET lock_timeout = {lock_timeout_ms}; SET statement_timeout = {statement_timeout_ms}; \
+         SET idle_in_transaction_session_timeout = {statement_timeout_ms}"
     )
 }
 
@@ -280,7 +288,7 @@ mod tests {
 
     /// To the server, zero means that there is no limit.
     #[test]
-    fn a_limit_below_a_millisecond_is_a_limit() {
+    fn a_sub_millisecond_timeout_is_rounded_up() {
         let mut settings = Settings::new(tokio_postgres::Config::new(), ClusterId(7));
         for (limit, expected) in [
             (Duration::ZERO, "1"),
@@ -289,9 +297,9 @@ mod tests {
             (Duration::MAX, "2147483647"),
         ] {
             settings.lock_timeout = limit;
-            let limits = limits(&settings);
+            let settings_sql = session_settings_sql(&settings);
             let expected = format!("SET lock_timeout = {expected};");
-            assert!(limits.contains(&expected), "{limits}");
+            assert!(settings_sql.contains(&expected), "{settings_sql}");
         }
     }
 }

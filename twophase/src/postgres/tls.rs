@@ -2,8 +2,8 @@
 
 use super::self_signed::SelfSigned;
 use crate::database::connection_string::{
-    ClientFiles, ConnectionStringError, certificate_remedy, invalid, read_certificates, read_roots,
-    unusable,
+    ClientFiles, ConnectionStringError, certificate_remedy, invalid_string_error,
+    read_certificates, read_roots, unusable_file_error,
 };
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore,
@@ -35,7 +35,7 @@ pub struct Tls {
     /// `None` accepts any certificate.
     roots: Option<Roots>,
     verifies_name: bool,
-    client: Option<ClientFiles>,
+    client_files: Option<ClientFiles>,
 }
 
 /// The trusted CAs.
@@ -50,7 +50,7 @@ impl Roots {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         if roots.is_empty() {
-            return Err(invalid(
+            return Err(invalid_string_error(
                 "the system has no CA certificates: install them, or add sslrootcert=FILE",
             ));
         }
@@ -62,19 +62,19 @@ impl Tls {
     pub(super) fn new(
         roots: Option<Roots>,
         verifies_name: bool,
-        client: Option<ClientFiles>,
+        client_files: Option<ClientFiles>,
     ) -> Result<Self, ConnectionStringError> {
         let tls = Self {
             roots,
             verifies_name,
-            client,
+            client_files,
         };
         // Report a bad file now, instead of as a connection failure that is retried.
-        tls.config()?;
+        tls.build_config()?;
         Ok(tls)
     }
 
-    fn config(&self) -> Result<ClientConfig, ConnectionStringError> {
+    fn build_config(&self) -> Result<ClientConfig, ConnectionStringError> {
         // Always name a provider: rustls panics if it has to choose between two.
         let installed = CryptoProvider::get_default().cloned();
         let provider = installed.unwrap_or_else(|| Arc::new(crypto::ring::default_provider()));
@@ -94,15 +94,15 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| {
-                invalid(format!(
+                invalid_string_error(format!(
                     "the installed crypto provider is unusable: {error}"
                 ))
             })?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match &self.client {
+        let mut config = match &self.client_files {
             Some(files) => {
-                builder.with_client_cert_resolver(Arc::new(client_key(files, &provider)?))
+                builder.with_client_cert_resolver(Arc::new(load_client_identity(files, &provider)?))
             }
             None => builder.with_no_client_auth(),
         };
@@ -113,18 +113,21 @@ impl Tls {
 }
 
 /// Loads a client certificate of any X.509 version: only the server has to accept it.
-fn client_key(
+fn load_client_identity(
     files: &ClientFiles,
     provider: &CryptoProvider,
 ) -> Result<SingleCertAndKey, ConnectionStringError> {
     let (chain, key) = files.read()?;
     let key = provider.key_provider.load_private_key(key);
-    let key = key.map_err(|error| unusable(&files.key, error))?;
-    let certified = public_key(&chain[0]).ok().and_then(|key| key.to_der().ok());
-    if let (Some(public_key), Some(certified)) = (key.public_key(), certified)
-        && public_key[..] != certified[..]
+    let key = key.map_err(|error| unusable_file_error(&files.key, error))?;
+    let certificate_key = public_key(&chain[0]).ok().and_then(|key| key.to_der().ok());
+    if let (Some(public_key), Some(certificate_key)) = (key.public_key(), certificate_key)
+        && public_key[..] != certificate_key[..]
     {
-        return Err(unusable(&files.key, "it is not the key of sslcert"));
+        return Err(unusable_file_error(
+            &files.key,
+            "it is not the key of sslcert",
+        ));
     }
     Ok(CertifiedKey::new(chain, key).into())
 }
@@ -148,7 +151,7 @@ impl MakeTlsConnect<Socket> for Tls {
     type Error = ConnectionStringError;
 
     fn make_tls_connect(&mut self, host: &str) -> Result<Self::TlsConnect, Self::Error> {
-        let mut connector = MakeRustlsConnect::new(self.config()?);
+        let mut connector = MakeRustlsConnect::new(self.build_config()?);
         let Ok(connect) = MakeTlsConnect::<Socket>::make_tls_connect(&mut connector, host);
         Ok(connect)
     }
@@ -175,19 +178,25 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let name = self.verifies_name.then_some(name);
-        let verified = match (
+        let result = match (
             &self.roots,
             SelfSigned::find_trusted(&self.root_certificates, end_entity),
         ) {
             (None, _) => Ok(()),
             (Some(_), Some(certificate)) => certificate.verify(name, now),
             (Some(roots), None) => ParsedCertificate::try_from(end_entity).and_then(|parsed| {
-                let all = self.algorithms.all;
-                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
+                let algorithms = self.algorithms.all;
+                verify_server_cert_signed_by_trust_anchor(
+                    &parsed,
+                    roots,
+                    intermediates,
+                    now,
+                    algorithms,
+                )?;
                 name.map_or(Ok(()), |name| verify_server_name(&parsed, name))
             }),
         };
-        verified.map_err(with_remedy)?;
+        result.map_err(with_remedy)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -1,6 +1,6 @@
 //! The example with two databases and three processes, each of which is killed.
 
-use super::{TIMEOUT, server::Running, until};
+use super::{TIMEOUT, server::ServerProcess, wait_until};
 use consensus_core::NodeId;
 use net_quic::processes::{Processes, build_example};
 use std::{
@@ -22,38 +22,38 @@ pub(crate) trait Database {
     /// The connection string that the example takes.
     fn address(&self) -> String;
     /// The server's process, if it is running.
-    fn running(&mut self) -> &mut Running;
+    fn process_mut(&mut self) -> &mut ServerProcess;
     /// Starts the server's process.
-    fn spawn(&self) -> Running;
+    fn spawn(&self) -> ServerProcess;
     /// Whether the server accepts connections.
-    async fn serves(&self) -> bool;
+    async fn accepts_connections(&self) -> bool;
     /// The first column of a query's result.
     async fn query(&self, sql: &str) -> Vec<String>;
     /// The number of prepared transactions, from all clients.
-    async fn prepared(&self) -> usize;
+    async fn prepared_count(&self) -> usize;
 
     /// Sends SIGKILL to the server. Its child processes notice and exit.
     fn kill(&mut self) {
-        self.running().kill();
+        self.process_mut().kill();
     }
 
     /// Starts the server, possibly after a crash, and waits until it accepts connections.
     async fn restart(&mut self) {
-        *self.running() = self.spawn();
-        until("the server serves", async || {
-            let serves = self.serves().await;
+        *self.process_mut() = self.spawn();
+        wait_until("the server serves", async || {
+            let is_ready = self.accepts_connections().await;
             // The server exits immediately if processes of its previous run still exist.
-            if !serves && self.running().has_ended() {
-                *self.running() = self.spawn();
+            if !is_ready && self.process_mut().has_exited() {
+                *self.process_mut() = self.spawn();
             }
-            serves.then_some(())
+            is_ready.then_some(())
         })
         .await;
     }
 
     /// Restarts the server if it was killed. Returns whether it was.
-    async fn revive(&mut self) -> bool {
-        let has_exited = self.running().has_ended();
+    async fn restart_if_killed(&mut self) -> bool {
+        let has_exited = self.process_mut().has_exited();
         if has_exited {
             self.kill();
             self.restart().await;
@@ -73,7 +73,7 @@ pub(crate) enum Victim {
 /// A payment that was made.
 pub(crate) struct Receipt {
     /// The number of attempts.
-    pub(crate) tries: u32,
+    pub(crate) attempts: u32,
     /// The transaction that paid, unless that response was lost.
     pub(crate) transaction: Option<String>,
 }
@@ -81,19 +81,19 @@ pub(crate) struct Receipt {
 pub(crate) struct Bank<P, Q> {
     pub(crate) nodes: Processes,
     /// The number of nodes.
-    count: u16,
+    node_count: u16,
     pub(crate) payer: P,
     pub(crate) payee: Q,
     _temp: TempDir,
 }
 
 impl<P: Database, Q: Database> Bank<P, Q> {
-    pub(crate) fn open(payer: P, is_paid: Q) -> Self {
-        Self::with_nodes(3, payer, is_paid)
+    pub(crate) fn open(payer: P, payee: Q) -> Self {
+        Self::with_nodes(3, payer, payee)
     }
 
     /// With five nodes, all of them coordinate together.
-    pub(crate) fn with_nodes(count: u16, payer: P, is_paid: Q) -> Self {
+    pub(crate) fn with_nodes(node_count: u16, payer: P, payee: Q) -> Self {
         let (features, example) = match cfg!(feature = "mysql") {
             true => (&["postgres", "mysql"][..], "bank_transfer"),
             false => (&["postgres"][..], "postgres_transfer"),
@@ -102,28 +102,32 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         let temp = TempDir::with_prefix("bank-").unwrap();
         let dir = temp.path().join("cluster");
         let bank = Self {
-            nodes: Processes::new(example, dir, count),
-            count,
+            nodes: Processes::new(example, dir, node_count),
+            node_count,
             payer,
-            payee: is_paid,
+            payee,
             _temp: temp,
         };
         for node in bank.all_nodes() {
-            bank.run(node, None);
+            bank.start_node(node, None);
         }
         bank
     }
 
     fn all_nodes(&self) -> impl Iterator<Item = NodeId> + use<P, Q> {
-        (1..=self.count).map(NodeId)
+        (1..=self.node_count).map(NodeId)
     }
 
-    pub(crate) fn run(&self, node: NodeId, kill_at: Option<String>) {
-        self.run_until(node, kill_at.map(|kill_at| ("KILL_AT", kill_at)));
+    pub(crate) fn start_node(&self, node: NodeId, kill_at: Option<String>) {
+        self.start_node_with_env(node, kill_at.map(|kill_at| ("KILL_AT", kill_at)));
     }
 
     /// Starts a node with these environment variables, which determine when it is killed.
-    fn run_until(&self, node: NodeId, killed: impl IntoIterator<Item = (&'static str, String)>) {
+    fn start_node_with_env(
+        &self,
+        node: NodeId,
+        kill_env: impl IntoIterator<Item = (&'static str, String)>,
+    ) {
         let mut command = self.nodes.command(&["run", &node.to_string()]);
         command.stderr(Stdio::null());
         match node {
@@ -131,19 +135,19 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             PAYEE => drop(command.arg(self.payee.address())),
             _ => {}
         }
-        command.envs(killed);
+        command.envs(kill_env);
         self.nodes.run_as(node, command);
     }
 
     /// At `step` of the next transaction, `node` kills itself, or a server.
     fn kill_at(&mut self, node: NodeId, step: &str, victim: Victim) {
         self.nodes.kill(node);
-        let process = match victim {
+        let pid = match victim {
             Victim::Node(_) => 0,
-            Victim::Server(PAYER) => self.payer.running().process(),
-            Victim::Server(_) => self.payee.running().process(),
+            Victim::Server(PAYER) => self.payer.process_mut().pid(),
+            Victim::Server(_) => self.payee.process_mut().pid(),
         };
-        self.run(node, Some(format!("{step}:{process}")));
+        self.start_node(node, Some(format!("{step}:{pid}")));
     }
 
     /// Sends SIGKILL to the victim.
@@ -156,37 +160,40 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     }
 
     /// Starts all killed processes again. Returns how many there were.
-    pub(crate) async fn revive(&mut self) -> usize {
-        let mut revived = usize::from(self.payer.revive().await);
-        revived += usize::from(self.payee.revive().await);
+    pub(crate) async fn restart_if_killed(&mut self) -> usize {
+        let mut restart_count = usize::from(self.payer.restart_if_killed().await);
+        restart_count += usize::from(self.payee.restart_if_killed().await);
         for node in self.all_nodes() {
             if self.nodes.has_ended(node) {
                 self.nodes.kill(node);
-                self.run(node, None);
-                revived += 1;
+                self.start_node(node, None);
+                restart_count += 1;
             }
         }
-        revived
+        restart_count
     }
 
     /// Retries until the outcome is known.
-    pub(crate) fn payer(
+    pub(crate) fn payment_job(
         &self,
         name: &str,
         amount: i64,
     ) -> impl FnOnce() -> Receipt + Send + 'static {
         let mut command = self.nodes.command(&["pay", name, &amount.to_string()]);
         move || {
-            let until = Instant::now() + TIMEOUT;
-            for tries in 1.. {
+            let deadline = Instant::now() + TIMEOUT;
+            for attempts in 1.. {
                 let output = command.output().unwrap();
                 if output.status.success() {
-                    let words = String::from_utf8(output.stdout).unwrap();
-                    let transaction = words.trim().strip_prefix("paid by ").map(str::to_owned);
-                    return Receipt { tries, transaction };
+                    let stdout = String::from_utf8(output.stdout).unwrap();
+                    let transaction = stdout.trim().strip_prefix("paid by ").map(str::to_owned);
+                    return Receipt {
+                        attempts,
+                        transaction,
+                    };
                 }
                 let stderr = String::from_utf8_lossy(&output.stderr);
-                assert!(Instant::now() < until, "{stderr}");
+                assert!(Instant::now() < deadline, "{stderr}");
                 std::thread::sleep(Duration::from_millis(20));
             }
             unreachable!("the clock advances")
@@ -196,59 +203,65 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     /// Waits until no transaction is prepared. Returns the payments recorded in each database, and
     /// checks them against its balance.
     pub(crate) async fn settled_payments(&self) -> [BTreeMap<String, i64>; 2] {
-        until("no orphan holds its locks", async || {
-            let prepared = self.payer.prepared().await + self.payee.prepared().await;
+        wait_until("no orphan holds its locks", async || {
+            let prepared = self.payer.prepared_count().await + self.payee.prepared_count().await;
             (prepared == 0).then_some(())
         })
         .await;
         [
-            payments(&self.payer, -1).await,
-            payments(&self.payee, 1).await,
+            read_payments(&self.payer, -1).await,
+            read_payments(&self.payee, 1).await,
         ]
     }
 
     /// Both databases have made these payments, each once.
-    pub(crate) async fn audit(&self, payments: &BTreeMap<String, i64>) {
-        let [payer, is_paid] = self.settled_payments().await;
+    pub(crate) async fn assert_payments(&self, payments: &BTreeMap<String, i64>) {
+        let [payer, payee] = self.settled_payments().await;
         assert_eq!(payer, *payments);
-        assert_eq!(is_paid, *payments);
+        assert_eq!(payee, *payments);
     }
 
     /// A second payment with the name of an earlier one is not treated as a retry. A payment that
     /// fails for another reason is not reported as unpaid, because an attempt whose response was
     /// lost may have paid.
-    pub(crate) async fn rejects_another_amount(mut self) {
-        let payment = tokio::task::spawn_blocking(self.payer("rent", 250));
+    pub(crate) async fn assert_rejects_another_amount(mut self) {
+        let payment = tokio::task::spawn_blocking(self.payment_job("rent", 250));
         payment.await.unwrap();
         assert_eq!(
             self.nodes.ask(&["pay", "rent", "250"]),
             Ok("paid before".into())
         );
-        let rejected = self.nodes.ask(&["pay", "rent", "300"]).unwrap_err();
-        assert!(rejected.contains("not paid: another amount"), "{rejected}");
-        let rejected = self.nodes.ask(&["pay", "yacht", "1000000"]).unwrap_err();
-        assert!(rejected.contains("not paid: the account"), "{rejected}");
+        let rejection = self.nodes.ask(&["pay", "rent", "300"]).unwrap_err();
+        assert!(
+            rejection.contains("not paid: another amount"),
+            "{rejection}"
+        );
+        let rejection = self.nodes.ask(&["pay", "yacht", "1000000"]).unwrap_err();
+        assert!(rejection.contains("not paid: the account"), "{rejection}");
         self.kill(Victim::Server(PAYEE));
-        let unsure = self.nodes.ask(&["pay", "food", "10"]).unwrap_err();
-        assert!(!unsure.contains("not paid"), "{unsure}");
-        self.revive().await;
-        let payment = tokio::task::spawn_blocking(self.payer("food", 10));
+        let unknown_outcome_error = self.nodes.ask(&["pay", "food", "10"]).unwrap_err();
+        assert!(
+            !unknown_outcome_error.contains("not paid"),
+            "{unknown_outcome_error}"
+        );
+        self.restart_if_killed().await;
+        let payment = tokio::task::spawn_blocking(self.payment_job("food", 10));
         payment.await.unwrap();
         // This is a different name, even if the database ignores trailing spaces when it compares
         // text.
-        let payment = tokio::task::spawn_blocking(self.payer("rent ", 250));
+        let payment = tokio::task::spawn_blocking(self.payment_job("rent ", 250));
         assert!(
             payment.await.unwrap().transaction.is_some(),
             "taken for a repeat"
         );
         let payments = [("rent", 250), ("food", 10), ("rent ", 250)];
         let payments = payments.map(|(name, amount)| (name.to_owned(), amount));
-        self.audit(&payments.into()).await;
+        self.assert_payments(&payments.into()).await;
     }
 
     /// At each step of a payment, kills the coordinator, the payee's participant, or the database
     /// server of one of `servers`.
-    pub(crate) async fn survives_kill_9_at_every_step(mut self, servers: &[NodeId]) {
+    pub(crate) async fn assert_survives_kill_9_at_every_step(mut self, servers: &[NodeId]) {
         let mut steps = Vec::new();
         for step in ["begun", "named", "decided"] {
             steps.push((COORDINATOR, step, Victim::Node(COORDINATOR)));
@@ -263,19 +276,19 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         for (node, step, victim) in steps {
             self.kill_at(node, step, victim);
             let name = format!("step-{}", payments.len());
-            let payment = tokio::task::spawn_blocking(self.payer(&name, 10));
+            let payment = tokio::task::spawn_blocking(self.payment_job(&name, 10));
             payments.insert(name, 10);
-            let mut revived = 0;
+            let mut restart_count = 0;
             // Some steps run after the client has received its response.
-            until(&format!("{node} has {step}"), async || {
-                revived += self.revive().await;
-                (payment.is_finished() && revived > 0).then_some(())
+            wait_until(&format!("{node} has {step}"), async || {
+                restart_count += self.restart_if_killed().await;
+                (payment.is_finished() && restart_count > 0).then_some(())
             })
             .await;
-            let tries = payment.await.unwrap().tries;
-            println!("{victim:?} killed when {node} has {step}: asked for {tries} times");
+            let attempts = payment.await.unwrap().attempts;
+            println!("{victim:?} killed when {node} has {step}: asked for {attempts} times");
         }
-        self.audit(&payments).await;
+        self.assert_payments(&payments).await;
     }
 
     /// All nodes replicate the coordinator. Its host is killed after a client's request, after the
@@ -290,44 +303,44 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             for node in self.all_nodes() {
                 self.nodes.kill(node);
                 let marker_file = marker_file.to_str().unwrap().to_owned();
-                let killed = [("KILL_AT", format!("{step}:0")), ("KILL_ONCE", marker_file)];
-                self.run_until(node, killed);
+                let kill_env = [("KILL_AT", format!("{step}:0")), ("KILL_ONCE", marker_file)];
+                self.start_node_with_env(node, kill_env);
             }
-            let payment = tokio::task::spawn_blocking(self.payer(step, 10));
+            let payment = tokio::task::spawn_blocking(self.payment_job(step, 10));
             payments.insert(step.to_owned(), 10);
-            let mut lost = None;
-            until(
+            let mut lost_node = None;
+            wait_until(
                 &format!("paid although a node is lost at {step}"),
                 async || {
                     if let Some(node) = self.all_nodes().find(|node| self.nodes.has_ended(*node)) {
-                        assert_eq!(*lost.get_or_insert(node), node, "two are lost");
+                        assert_eq!(*lost_node.get_or_insert(node), node, "two are lost");
                         if [PAYER, PAYEE].contains(&node) {
                             self.nodes.kill(node);
-                            self.run(node, None);
+                            self.start_node(node, None);
                         }
                     }
-                    (payment.is_finished() && lost.is_some()).then_some(())
+                    (payment.is_finished() && lost_node.is_some()).then_some(())
                 },
             )
             .await;
-            let tries = payment.await.unwrap().tries;
-            println!("{lost:?} lost at {step}: asked for {tries} times");
+            let attempts = payment.await.unwrap().attempts;
+            println!("{lost_node:?} lost at {step}: asked for {attempts} times");
         }
         for node in self.all_nodes().filter(|node| self.nodes.has_ended(*node)) {
             self.nodes.kill(node);
-            self.run(node, None);
+            self.start_node(node, None);
         }
         self.nodes.kill(COORDINATOR);
         fs::remove_dir_all(dir.join(format!("data-{COORDINATOR}"))).unwrap();
-        let payment = tokio::task::spawn_blocking(self.payer("last", 10));
+        let payment = tokio::task::spawn_blocking(self.payment_job("last", 10));
         payments.insert("last".to_owned(), 10);
         payment.await.unwrap();
-        self.audit(&payments).await;
+        self.assert_payments(&payments).await;
     }
 
     /// Each process and server in turn is killed at every tenth payment of four clients, at a random
     /// moment.
-    pub(crate) async fn conserves_payments(mut self) {
+    pub(crate) async fn assert_conserves_payments(mut self) {
         let victims = [
             Victim::Node(COORDINATOR),
             Victim::Node(PAYER),
@@ -335,29 +348,29 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             Victim::Server(PAYER),
             Victim::Server(PAYEE),
         ];
-        let (mut kills, mut tries, mut draw) = ([0; 5], 0, Draw::default());
+        let (mut kills, mut attempts, mut rng) = ([0; 5], 0, DelayRng::default());
         let mut payments = Payments::default();
         while let Some((_, receipt)) = payments.next(&self).await {
-            tries += receipt.tries;
-            if payments.finished.is_multiple_of(10) {
-                let victim = payments.finished / 10 % 5;
+            attempts += receipt.attempts;
+            if payments.finished_count.is_multiple_of(10) {
+                let victim = payments.finished_count / 10 % 5;
                 // At a random moment of the payments that are in flight.
-                sleep(draw.next_delay()).await;
+                sleep(rng.next_delay()).await;
                 kills[victim] += 1;
                 self.kill(victims[victim]);
-                self.revive().await;
+                self.restart_if_killed().await;
             }
         }
-        self.audit(&payments.started).await;
+        self.assert_payments(&payments.started).await;
         println!(
-            "{} payments, asked for {tries} times; killed: coordinator {}, participants {} and {}, their \
+            "{} payments, asked for {attempts} times; killed: coordinator {}, participants {} and {}, their \
              servers {} and {}; sums conserved, nothing left prepared",
-            payments.finished, kills[0], kills[1], kills[2], kills[3], kills[4]
+            payments.finished_count, kills[0], kills[1], kills[2], kills[3], kills[4]
         );
     }
 }
 
-async fn payments(database: &impl Database, sign: i64) -> BTreeMap<String, i64> {
+async fn read_payments(database: &impl Database, sign: i64) -> BTreeMap<String, i64> {
     let rows = database.query("SELECT concat(name, ' ', amount) FROM payment");
     let rows = rows.await.into_iter().map(|row| {
         let (name, amount) = row.rsplit_once(' ').unwrap();
@@ -373,7 +386,7 @@ async fn payments(database: &impl Database, sign: i64) -> BTreeMap<String, i64> 
 /// The payments of four concurrent clients. The variable `PAYMENTS` sets their number (default 60).
 pub(crate) struct Payments {
     pub(crate) count: usize,
-    pub(crate) finished: usize,
+    pub(crate) finished_count: usize,
     pub(crate) started: BTreeMap<String, i64>,
     in_flight: JoinSet<(String, Receipt)>,
 }
@@ -382,7 +395,7 @@ impl Default for Payments {
     fn default() -> Self {
         Self {
             count: std::env::var("PAYMENTS").map_or(60, |count| count.parse().unwrap()),
-            finished: 0,
+            finished_count: 0,
             started: BTreeMap::new(),
             in_flight: JoinSet::new(),
         }
@@ -400,26 +413,26 @@ impl Payments {
                 format!("payment-{}", self.started.len()),
                 1 + self.started.len() as i64 % 7,
             );
-            let pay = bank.payer(&name, amount);
+            let pay = bank.payment_job(&name, amount);
             self.started.insert(name.clone(), amount);
             self.in_flight.spawn_blocking(move || (name, pay()));
         }
         let joined = self.in_flight.join_next().await?.unwrap();
-        self.finished += 1;
+        self.finished_count += 1;
         Some(joined)
     }
 }
 
 /// Random delays within a payment, from an xorshift generator.
-struct Draw(u64);
+struct DelayRng(u64);
 
-impl Default for Draw {
+impl Default for DelayRng {
     fn default() -> Self {
         Self(0x9E37_79B9_7F4A_7C15)
     }
 }
 
-impl Draw {
+impl DelayRng {
     fn next_delay(&mut self) -> Duration {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;

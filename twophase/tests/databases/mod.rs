@@ -23,7 +23,10 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// Polls every few milliseconds until there is a result. Neither databases nor a participant's
 /// status send notifications.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-pub(crate) async fn until<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn wait_until<T>(
+    description: &str,
+    mut poll: impl AsyncFnMut() -> Option<T>,
+) -> T {
     let result = tokio::time::timeout(TIMEOUT, async {
         loop {
             if let Some(value) = poll().await {
@@ -43,11 +46,11 @@ pub(crate) fn skip(test: &str, reason: &str) {
 }
 
 /// Checks that each row of a section of `CASES.md` names a test, and that this test exists.
-pub(crate) fn each_row_has_its_test(section: &str, tests: &[&str]) {
+pub(crate) fn assert_each_row_names_a_test(section: &str, tests: &[&str]) {
     let page = include_str!("CASES.md");
     let (_, page) = page.split_once(&format!("\n## {section}\n")).unwrap();
     let section = page.split("\n#").next().unwrap();
-    let mut rows = 0;
+    let mut row_count = 0;
     for table in section.split("\n\n").map(str::trim) {
         let mut lines = table.lines();
         if !lines.next().is_some_and(|head| head.ends_with("| test |")) {
@@ -59,8 +62,8 @@ pub(crate) fn each_row_has_its_test(section: &str, tests: &[&str]) {
             assert!(names.peek().is_some(), "no test: {row}");
             let missing = names.find(|test| !tests.contains(test));
             assert_eq!(missing, None, "{row}");
-            rows += 1;
+            row_count += 1;
         }
     }
-    assert!(rows > 0, "there is no table");
+    assert!(row_count > 0, "there is no table");
 }

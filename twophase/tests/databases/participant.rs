@@ -29,14 +29,14 @@ pub(crate) struct Participant<R> {
 
 impl<R: Resource> Participant<R> {
     pub(crate) fn new(mut resource: R) -> Self {
-        let bell = Arc::new(NotifyWaker(Notify::new()));
-        resource.woken_by(Waker::from(Arc::clone(&bell)));
+        let waker = Arc::new(NotifyWaker(Notify::new()));
+        resource.woken_by(Waker::from(Arc::clone(&waker)));
         // Make the same calls as a starting node.
         let _ = (resource.forbids_downgrade(), resource.unsettled());
         Self {
             resource,
             redo: Bytes::new(),
-            waker: bell,
+            waker,
             requests: Vec::new(),
         }
     }
@@ -44,7 +44,7 @@ impl<R: Resource> Participant<R> {
     /// The resource's next request, skipping checkpoint requests.
     pub(crate) async fn next_request(&mut self) -> Request {
         let mut request = loop {
-            match self.next().await {
+            match self.next_raw_request().await {
                 Request::Checkpoint { .. } => {}
                 request => break request,
             }
@@ -60,12 +60,12 @@ impl<R: Resource> Participant<R> {
         request
     }
 
-    async fn next(&mut self) -> Request {
+    async fn next_raw_request(&mut self) -> Request {
         while self.requests.is_empty() {
             self.resource.take(&mut self.requests);
             if self.requests.is_empty() {
-                let rings = tokio::time::timeout(TIMEOUT, self.waker.0.notified());
-                rings.await.expect("it sends a request in time");
+                let wakeup = tokio::time::timeout(TIMEOUT, self.waker.0.notified());
+                wakeup.await.expect("it sends a request in time");
             }
         }
         self.requests.remove(0)
@@ -75,7 +75,7 @@ impl<R: Resource> Participant<R> {
     pub(crate) async fn checkpoint_state(&mut self) -> Bytes {
         let received = tokio::time::timeout(TIMEOUT, async {
             loop {
-                if let Request::Checkpoint { state } = self.next().await {
+                if let Request::Checkpoint { state } = self.next_raw_request().await {
                     return state;
                 }
             }
@@ -91,7 +91,7 @@ impl<R: Resource> Participant<R> {
 
     /// Waits until the participant has applied an outcome that it was sent. Returns where that is
     /// recorded.
-    pub(crate) async fn done(&mut self, transaction: Transaction) -> Kept {
+    pub(crate) async fn wait_until_applied(&mut self, transaction: Transaction) -> Kept {
         loop {
             match self.next_request().await {
                 // The resource has listed the prepared transactions.
@@ -127,13 +127,13 @@ impl<R: Resource> Participant<R> {
     }
 
     /// Sends the participant an outcome, and waits until it is applied.
-    pub(crate) async fn end(&mut self, event: Event) {
+    pub(crate) async fn apply_outcome(&mut self, event: Event) {
         let (Event::Commit { transaction, .. } | Event::Abort { transaction }) = &event else {
             panic!("{event:?} is not an outcome");
         };
         let transaction = *transaction;
         self.resource.tell(event);
-        self.done(transaction).await;
+        self.wait_until_applied(transaction).await;
     }
 }
 

@@ -23,31 +23,31 @@ pub(crate) enum Fault {
     None,
     /// The server's process is killed once it has prepared, and before the participant receives the
     /// response.
-    Kills(u32),
+    KillServer(u32),
     /// The connection is lost before the server receives the preparation.
-    LosesQuestion,
+    DropRequest,
     /// The connection is lost before the participant receives the response.
-    LosesAnswer,
+    DropResponse,
     /// The participant receives the response, and nothing after it. The connection does not end:
     /// the server has lost power.
-    Stalls,
+    StallAfterResponse,
     /// The proxy sends these bytes to the server right after the prepare statement, and drops the
     /// response to them.
-    Adds(&'static [u8]),
+    InjectBytes(&'static [u8]),
     /// None: the server's warnings arrive as a German PostgreSQL server words them.
-    Translates,
+    TranslateWarnings,
     /// Not a failure: the PostgreSQL server assumes that each client uses KOI8-R until the client
     /// sets another encoding. Likewise, a server behind a pooler does not see the encoding that the
     /// client named when it connected.
-    Recodes,
+    ChangeEncoding,
 }
 
-/// Listens at `listen_path` and forwards to the server at `server_path`. `preparation` is the
+/// Listens at `listen_path` and forwards to the server at `server_path`. `prepare_prefix` is the
 /// prefix of a prepare statement. Returns a counter of the accepted connections.
 pub(crate) fn start(
     listen_path: &Path,
     server_path: PathBuf,
-    preparation: &'static str,
+    prepare_prefix: &'static str,
     fault: Fault,
 ) -> Arc<AtomicU32> {
     let listener = UnixListener::bind(listen_path).unwrap();
@@ -61,7 +61,7 @@ pub(crate) fn start(
             count.fetch_add(1, SeqCst);
             // Without a server the client finds its connection closed.
             if let Ok(server) = UnixStream::connect(&server_path).await {
-                tokio::spawn(serve(client, server, preparation, Arc::clone(&fault)));
+                tokio::spawn(serve(client, server, prepare_prefix, Arc::clone(&fault)));
             }
         }
     });
@@ -70,9 +70,9 @@ pub(crate) fn start(
 
 /// Like [`start`], without a fault. Setting the returned value closes the client's side of every
 /// connection, without the server noticing.
-pub(crate) fn until_cut(listen_path: &Path, server_path: PathBuf) -> watch::Sender<bool> {
+pub(crate) fn start_cuttable(listen_path: &Path, server_path: PathBuf) -> watch::Sender<bool> {
     let listener = UnixListener::bind(listen_path).unwrap();
-    let (cut, is_cut) = watch::channel(false);
+    let (cut_tx, is_cut) = watch::channel(false);
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let mut server = UnixStream::connect(&server_path).await.unwrap();
@@ -89,39 +89,39 @@ pub(crate) fn until_cut(listen_path: &Path, server_path: PathBuf) -> watch::Send
             });
         }
     });
-    cut
+    cut_tx
 }
 
 /// Like [`start`], without a fault. Each use of the returned sender stalls the open connections
 /// without closing them, as if the server's machine had lost power and been replaced.
-pub(crate) fn until_stalled(listen_path: &Path, server_path: PathBuf) -> watch::Sender<()> {
+pub(crate) fn start_stallable(listen_path: &Path, server_path: PathBuf) -> watch::Sender<()> {
     let listener = UnixListener::bind(listen_path).unwrap();
-    let (stall, stalls) = watch::channel(());
+    let (stall_tx, stall_rx) = watch::channel(());
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let mut server = UnixStream::connect(&server_path).await.unwrap();
-            let mut stalls = stalls.clone();
-            stalls.borrow_and_update();
+            let mut stall_rx = stall_rx.clone();
+            stall_rx.borrow_and_update();
             tokio::spawn(async move {
                 tokio::select! {
                     _ = copy_bidirectional(&mut client, &mut server) => return,
-                    Ok(()) = stalls.changed() => {}
+                    Ok(()) = stall_rx.changed() => {}
                 }
                 core::future::pending::<()>().await;
             });
         }
     });
-    stall
+    stall_tx
 }
 
 /// Like [`start`], without a fault. Each connection starts forwarding only after the given delay.
-pub(crate) fn slowly(listen_path: &Path, server_path: PathBuf, after: Duration) {
+pub(crate) fn slowly(listen_path: &Path, server_path: PathBuf, delay: Duration) {
     let listener = UnixListener::bind(listen_path).unwrap();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let server_path = server_path.clone();
             tokio::spawn(async move {
-                tokio::time::sleep(after).await;
+                tokio::time::sleep(delay).await;
                 let mut server = UnixStream::connect(&server_path).await.unwrap();
                 let _ = copy_bidirectional(&mut client, &mut server).await;
             });
@@ -130,9 +130,9 @@ pub(crate) fn slowly(listen_path: &Path, server_path: PathBuf, after: Duration) 
 }
 
 /// The severity of a notice has two fields: `S` for people, in the language of the server, and `V`.
-const SEVERITY: [&[u8]; 2] = [b"SWARNING\0", b"SWARNUNG\0"];
+const SEVERITY_REPLACEMENT: [&[u8]; 2] = [b"SWARNING\0", b"SWARNUNG\0"];
 /// The encoding parameter in a client's startup message, and its replacement.
-const ENCODING: [&[u8]; 2] = [b"client_encoding\0UTF8\0", b"client_encoding\0KOI8\0"];
+const ENCODING_REPLACEMENT: [&[u8]; 2] = [b"client_encoding\0UTF8\0", b"client_encoding\0KOI8\0"];
 
 fn replace(bytes: &mut [u8], [from, to]: [&[u8]; 2]) {
     let mut offset = 0;
@@ -149,48 +149,48 @@ fn replace(bytes: &mut [u8], [from, to]: [&[u8]; 2]) {
 async fn serve(
     mut client: UnixStream,
     mut server: UnixStream,
-    preparation: &'static str,
+    prepare_prefix: &'static str,
     fault: Arc<Mutex<Option<Fault>>>,
 ) {
-    let (mut up, mut down) = ([0; 8192], [0; 8192]);
-    let translates = *fault.lock().unwrap() == Some(Fault::Translates);
-    let recodes = *fault.lock().unwrap() == Some(Fault::Recodes);
+    let (mut request_buffer, mut response_buffer) = ([0; 8192], [0; 8192]);
+    let translates = *fault.lock().unwrap() == Some(Fault::TranslateWarnings);
+    let recodes = *fault.lock().unwrap() == Some(Fault::ChangeEncoding);
     loop {
         tokio::select! {
-            read = client.read(&mut up) => {
+            read = client.read(&mut request_buffer) => {
                 let Ok(count @ 1..) = read else { return };
                 if recodes {
-                    replace(&mut up[..count], ENCODING);
+                    replace(&mut request_buffer[..count], ENCODING_REPLACEMENT);
                 }
-                let request = &up[..count];
-                let mut words = request.windows(preparation.len());
-                let prepares = words.any(|words| words == preparation.as_bytes());
+                let request = &request_buffer[..count];
+                let mut words = request.windows(prepare_prefix.len());
+                let prepares = words.any(|words| words == prepare_prefix.as_bytes());
                 let fault = fault.lock().unwrap().take_if(|_| prepares && !translates && !recodes);
-                if fault == Some(Fault::LosesQuestion) || server.write_all(request).await.is_err() {
+                if fault == Some(Fault::DropRequest) || server.write_all(request).await.is_err() {
                     return;
                 }
                 let Some(fault) = fault else { continue };
-                let answered = server.read(&mut down).await.unwrap();
-                if let Fault::Kills(process) = fault {
+                let answered = server.read(&mut response_buffer).await.unwrap();
+                if let Fault::KillServer(process) = fault {
                     let mut kill = Command::new("kill");
                     let killed = kill.args(["-9", &process.to_string()]).status();
                     assert!(killed.unwrap().success(), "the server is not killed");
                 }
-                if fault == Fault::Stalls {
-                    client.write_all(&down[..answered]).await.unwrap();
+                if fault == Fault::StallAfterResponse {
+                    client.write_all(&response_buffer[..answered]).await.unwrap();
                     core::future::pending::<()>().await;
                 }
-                let Fault::Adds(more) = fault else { return };
+                let Fault::InjectBytes(more) = fault else { return };
                 server.write_all(more).await.unwrap();
-                let _ = server.read(&mut up).await.unwrap();
-                client.write_all(&down[..answered]).await.unwrap();
+                let _ = server.read(&mut request_buffer).await.unwrap();
+                client.write_all(&response_buffer[..answered]).await.unwrap();
             }
-            read = server.read(&mut down) => {
+            read = server.read(&mut response_buffer) => {
                 let Ok(count @ 1..) = read else { return };
                 if translates {
-                    replace(&mut down[..count], SEVERITY);
+                    replace(&mut response_buffer[..count], SEVERITY_REPLACEMENT);
                 }
-                if client.write_all(&down[..count]).await.is_err() {
+                if client.write_all(&response_buffer[..count]).await.is_err() {
                     return;
                 }
             }

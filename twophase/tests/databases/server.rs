@@ -14,14 +14,14 @@ use std::{
 use tempfile::TempDir;
 
 /// The ID of the user `nobody`, because the servers do not run as root.
-const NOBODY: u32 = 65_534;
+const NOBODY_UID: u32 = 65_534;
 
 fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0)
 }
 
 /// The first of these directories, after those of `PATH`, that has all these programs.
-pub(crate) fn directory_with(
+pub(crate) fn find_program_dir(
     programs: &[&str],
     directories: impl IntoIterator<Item = PathBuf>,
 ) -> Option<PathBuf> {
@@ -42,7 +42,7 @@ impl ServerDir {
         let dir = TempDir::with_prefix(format!("{kind}-")).unwrap();
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
         if is_root() {
-            chown(&dir, Some(NOBODY), Some(NOBODY)).unwrap();
+            chown(&dir, Some(NOBODY_UID), Some(NOBODY_UID)).unwrap();
         }
         Self(dir)
     }
@@ -51,7 +51,7 @@ impl ServerDir {
         self.0.path()
     }
 
-    pub(crate) fn data(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.path().join("data")
     }
 
@@ -59,7 +59,7 @@ impl ServerDir {
         let mut command = Command::new(program);
         command.current_dir(self.path()).stdin(Stdio::null());
         if is_root() {
-            command.uid(NOBODY).gid(NOBODY);
+            command.uid(NOBODY_UID).gid(NOBODY_UID);
         }
         command
     }
@@ -71,12 +71,12 @@ impl ServerDir {
     }
 
     /// Starts a server that writes its log here.
-    pub(crate) fn spawn(&self, mut server: Command) -> Running {
+    pub(crate) fn spawn(&self, mut server: Command) -> ServerProcess {
         let mut log = fs::OpenOptions::new();
         let log = log.create(true).append(true).open(self.path().join("log"));
         let log = log.unwrap();
         server.stdout(log.try_clone().unwrap()).stderr(log);
-        Running(Some(server.spawn().unwrap()))
+        ServerProcess(Some(server.spawn().unwrap()))
     }
 }
 
@@ -88,7 +88,7 @@ impl Template {
         Self(Mutex::new(Weak::new()))
     }
 
-    pub(crate) fn get(&self, make: impl FnOnce() -> ServerDir) -> Arc<ServerDir> {
+    pub(crate) fn get_or_create(&self, make: impl FnOnce() -> ServerDir) -> Arc<ServerDir> {
         let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(shared) = shared.upgrade() {
             return shared;
@@ -101,17 +101,17 @@ impl Template {
 
 /// A server's process, if it has one.
 #[derive(Default)]
-pub(crate) struct Running(Option<Child>);
+pub(crate) struct ServerProcess(Option<Child>);
 
-impl Running {
-    pub(crate) fn has_ended(&mut self) -> bool {
+impl ServerProcess {
+    pub(crate) fn has_exited(&mut self) -> bool {
         match &mut self.0 {
             Some(child) => child.try_wait().unwrap().is_some(),
             None => true,
         }
     }
 
-    pub(crate) fn process(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.0.as_ref().expect("it runs").id()
     }
 
@@ -124,10 +124,10 @@ impl Running {
     }
 
     /// Sends a signal to the process, and waits until it exits.
-    pub(crate) fn end_by(&mut self, signal: &str) {
+    pub(crate) fn stop_with_signal(&mut self, signal: &str) {
         if let Some(child) = &mut self.0 {
-            let process = child.id().to_string();
-            let status = Command::new("kill").args([signal, &process]).status();
+            let pid = child.id().to_string();
+            let status = Command::new("kill").args([signal, &pid]).status();
             if !status.is_ok_and(|status| status.success()) {
                 let _ = child.kill();
             }

@@ -2,7 +2,9 @@
 
 use crate::{
     databases::{bank::Database as _, proxy},
-    participant::{Participant, YES, commit, insert, rejection_reason, server, settings, t},
+    participant::{
+        Participant, YES, commit, insert_sql, rejection_reason, settings, start_server, t,
+    },
 };
 use consensus_core::{
     contract::atomic_commit::{Event, Request},
@@ -12,9 +14,9 @@ use mysql_async::OptsBuilder;
 use std::{ops::Range, time::Duration};
 
 /// Prepares the transactions concurrently, so that each has its own connection.
-async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
+async fn prepare_concurrently(participant: &mut Participant, sequences: Range<u64>) {
     for sequence in sequences.clone() {
-        let (transaction, work) = (t(sequence), insert(sequence).into());
+        let (transaction, work) = (t(sequence), insert_sql(sequence).into());
         let event = Event::Prepare { transaction, work };
         participant.resource.tell(event);
     }
@@ -28,8 +30,8 @@ async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
 /// While one idle connection is being tested, other jobs take the next. If they opened new
 /// connections, each burst of payments would add more, up to the server's limit.
 pub(crate) async fn payments_use_the_connections_of_those_before() {
-    const CONCURRENT: u64 = 8;
-    let server = server().await;
+    const CONCURRENT_TRANSACTIONS: u64 = 8;
+    let server = start_server().await;
     let mut settings = settings(server.opts());
     settings.connections = 8;
     // A sweep would list the prepared transactions.
@@ -37,8 +39,8 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     for round in 0..5 {
-        let sequences = round * CONCURRENT..(round + 1) * CONCURRENT;
-        prepare(&mut participant, sequences.clone()).await;
+        let sequences = round * CONCURRENT_TRANSACTIONS..(round + 1) * CONCURRENT_TRANSACTIONS;
+        prepare_concurrently(&mut participant, sequences.clone()).await;
         for sequence in sequences.clone() {
             participant.resource.tell(commit(sequence));
         }
@@ -49,19 +51,22 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
         // A connection that was just used is not tested.
         assert!(participant.is_silent().await);
     }
-    let open = "SELECT count(*) FROM information_schema.processlist WHERE db = 'bank'";
-    let open = server.number(open).await;
+    let open_connections = "SELECT count(*) FROM information_schema.processlist WHERE db = 'bank'";
+    let open_connections = server.query_number(open_connections).await;
     // Eight connections for work, eight for outcomes, one that holds the participant's name, and
     // this test's.
-    assert!(open <= 8 + 8 + 1 + 1, "{open} connections");
+    assert!(
+        open_connections <= 8 + 8 + 1 + 1,
+        "{open_connections} connections"
+    );
 }
 
 /// The server's machine has lost power and been replaced. Only the first connection needs a timeout
 /// to fail, however many are idle or hold transactions.
 pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
-    let server = server().await;
+    let server = start_server().await;
     let proxy_path = server.socket().with_file_name("link");
-    let stall = proxy::until_stalled(&proxy_path, server.socket());
+    let stall_tx = proxy::start_stallable(&proxy_path, server.socket());
     let opts = OptsBuilder::from_opts(server.opts());
     let mut settings = settings(opts.socket(proxy_path.to_str()).into());
     settings.statement_timeout = Duration::from_secs(4);
@@ -69,18 +74,18 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    prepare(&mut participant, 1..5).await;
+    prepare_concurrently(&mut participant, 1..5).await;
     for sequence in 1..4 {
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
     // Wait until the participant's connections are idle.
     assert!(participant.is_silent().await);
-    stall.send(()).unwrap();
-    let rejected = rejection_reason(participant.prepare(5, &insert(5)).await);
-    assert!(rejected.contains("does not respond"), "{rejected}");
-    assert_eq!(participant.prepare(6, &insert(6)).await, YES);
+    stall_tx.send(()).unwrap();
+    let reason = rejection_reason(participant.prepare(5, &insert_sql(5)).await);
+    assert!(reason.contains("does not respond"), "{reason}");
+    assert_eq!(participant.prepare(6, &insert_sql(6)).await, YES);
     for sequence in [4, 6] {
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
     let rows = server.query("SELECT id FROM t ORDER BY id").await;
     assert_eq!(rows, ["1", "2", "3", "4", "6"]);

@@ -122,5 +122,5 @@ tests! {
 
 #[test]
 fn each_row_of_the_docs_has_its_test() {
-    databases::each_row_has_its_test("MariaDB and MySQL", &[TESTS, PAYMENTS].concat());
+    databases::assert_each_row_names_a_test("MariaDB and MySQL", &[TESTS, PAYMENTS].concat());
 }

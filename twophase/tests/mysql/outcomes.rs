@@ -4,11 +4,11 @@ use crate::{
     databases::{
         bank::Database as _,
         proxy::{self, Fault},
-        until,
+        wait_until,
     },
     participant::{
-        Participant, YES, abort, commit, insert, rejection_reason, server, server_with, settings,
-        t, via_proxy,
+        Participant, YES, abort, commit, insert_sql, rejection_reason, settings, start_server,
+        start_server_with, t, via_proxy,
     },
     servers::Server,
 };
@@ -27,15 +27,15 @@ use std::{
 use twophase::mysql::{Discrepancy, Unsettled};
 
 /// Waits until the participant reports why it cannot apply an outcome.
-async fn failure(participant: &Participant) -> String {
+async fn wait_for_failure(participant: &Participant) -> String {
     let watch = participant.resource.watch();
-    until("it says why", async || watch.failure()).await
+    wait_until("it says why", async || watch.failure()).await
 }
 
 /// Waits until something is listed for an operator.
-async fn unsettled(participant: &Participant) -> Unsettled {
+async fn wait_for_unsettled(participant: &Participant) -> Unsettled {
     let watch = participant.resource.watch();
-    until("it is listed", async || match watch.unsettled()[..] {
+    wait_until("it is listed", async || match watch.unsettled()[..] {
         [unsettled] => Some(unsettled),
         _ => None,
     })
@@ -45,17 +45,17 @@ async fn unsettled(participant: &Participant) -> Unsettled {
 /// After such a reset MariaDB reports success for `XA COMMIT`, and commits nothing before its next
 /// start.
 pub(crate) async fn a_commit_without_its_row_is_not_done() {
-    let mut server = server().await;
+    let mut server = start_server().await;
     // COM_RESET_CONNECTION, with its length: as poolers send it between two clients.
-    let resets = Fault::Adds(&[1, 0, 0, 0, 0x1f]);
-    let mut participant = Participant::start(via_proxy(resets, &server)).await;
+    let reset_fault = Fault::InjectBytes(&[1, 0, 0, 0, 0x1f]);
+    let mut participant = Participant::start(via_proxy(reset_fault, &server)).await;
     assert_eq!(participant.found_prepared().await, []);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     participant.resource.tell(commit(1));
     let watch = participant.resource.watch();
     // A server without this fault has the row, and is done.
-    let has_row = until("it is there or missed", async || {
-        let has_row = server.number("SELECT count(*) FROM t").await == 1;
+    let has_row = wait_until("it is there or missed", async || {
+        let has_row = server.query_number("SELECT count(*) FROM t").await == 1;
         (has_row || watch.failure().is_some()).then_some(has_row)
     })
     .await;
@@ -65,48 +65,53 @@ pub(crate) async fn a_commit_without_its_row_is_not_done() {
         server.kill();
         server.restart().await;
     }
-    participant.done(t(1)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    participant.wait_until_applied(t(1)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
 /// `FLUSH TABLES WITH READ LOCK`, as backups use it: no outcome while it lasts, and every outcome after it.
 pub(crate) async fn a_backup_that_locks_all_tables_delays_outcomes() {
-    let server = server().await;
+    let server = start_server().await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     let mut backup = server.connection().await;
     backup
         .query_drop("FLUSH TABLES WITH READ LOCK")
         .await
         .unwrap();
     participant.resource.tell(commit(1));
-    let failure = failure(&participant).await;
+    let failure = wait_for_failure(&participant).await;
     assert!(
         failure.contains("1205 (HY000): Lock wait timeout"),
         "{failure}"
     );
-    assert_eq!(server.prepared().await, 1);
+    assert_eq!(server.prepared_count().await, 1);
     backup.query_drop("UNLOCK TABLES").await.unwrap();
-    participant.done(t(1)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    participant.wait_until_applied(t(1)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
 /// A replica that will be promoted, or a primary that is being handed over.
 pub(crate) async fn a_commit_waits_for_a_read_only_server() {
-    let server = server().await;
-    server.run("CREATE USER clerk@localhost").await;
-    server.run("GRANT ALL ON bank.* TO clerk@localhost").await;
-    server.let_recover("clerk").await;
+    let server = start_server().await;
+    server.execute_as_root("CREATE USER clerk@localhost").await;
+    server
+        .execute_as_root("GRANT ALL ON bank.* TO clerk@localhost")
+        .await;
+    server.grant_xa_recover("clerk").await;
     let clerk_options = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
     let mut participant = Participant::start(clerk_options.clone()).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
-        assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
+        assert_eq!(
+            participant.prepare(sequence, &insert_sql(sequence)).await,
+            YES
+        );
     }
-    server.run("SET GLOBAL read_only = 1").await;
+    server.execute_as_root("SET GLOBAL read_only = 1").await;
     participant.resource.tell(commit(1));
-    let failure = failure(&participant).await;
+    let failure = wait_for_failure(&participant).await;
     assert!(failure.contains("read-only"), "{failure}");
     drop(participant);
 
@@ -115,12 +120,12 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     for sequence in [1, 2] {
         participant.resource.tell(commit(sequence));
     }
-    let rejected = rejection_reason(participant.prepare(3, &insert(3)).await);
-    assert!(rejected.contains("read_only = ON"), "{rejected}");
-    server.run("SET GLOBAL read_only = 0").await;
-    let mut done = 0;
-    while done < 2 {
-        done += usize::from(matches!(
+    let reason = rejection_reason(participant.prepare(3, &insert_sql(3)).await);
+    assert!(reason.contains("read_only = ON"), "{reason}");
+    server.execute_as_root("SET GLOBAL read_only = 0").await;
+    let mut done_count = 0;
+    while done_count < 2 {
+        done_count += usize::from(matches!(
             participant.next_request().await,
             Request::Done { .. }
         ));
@@ -133,59 +138,65 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
 
 /// After a switchover the connections still lead to the old primary, whose administrator could write there.
 pub(crate) async fn an_old_primary_is_noticed_and_not_used() {
-    let server = server().await;
+    let server = start_server().await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
-        assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
+        assert_eq!(
+            participant.prepare(sequence, &insert_sql(sequence)).await,
+            YES
+        );
     }
-    participant.end(commit(1)).await;
-    server.run("SET GLOBAL read_only = 1").await;
+    participant.apply_outcome(commit(1)).await;
+    server.execute_as_root("SET GLOBAL read_only = 1").await;
     // There is no outcome to apply.
-    let failure = failure(&participant).await;
+    let failure = wait_for_failure(&participant).await;
     assert!(failure.contains("read-only"), "{failure}");
     // Earlier surveys have reported the second. From now on its connections are idle.
     while !participant.is_silent().await {}
     participant.resource.tell(commit(2));
     assert!(participant.is_silent().await);
-    assert_eq!(server.prepared().await, 1);
-    server.run("SET GLOBAL read_only = 0").await;
-    participant.done(t(2)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 2);
+    assert_eq!(server.prepared_count().await, 1);
+    server.execute_as_root("SET GLOBAL read_only = 0").await;
+    participant.wait_until_applied(t(2)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 2);
 }
 
 /// Two servers that may have started in the same second, and an address that leads to the first.
-async fn switchable() -> (Server, Server, PathBuf, Opts) {
-    let (old, new) = tokio::join!(server(), server_with(&["--server-id=2"]));
-    let link = old.socket().with_file_name("link");
-    symlink(old.socket(), &link).unwrap();
-    let opts = OptsBuilder::from_opts(old.opts()).socket(link.to_str());
-    (old, new, link, opts.into())
+async fn start_switchover_pair() -> (Server, Server, PathBuf, Opts) {
+    let (old_primary, new_primary) =
+        tokio::join!(start_server(), start_server_with(&["--server-id=2"]));
+    let link = old_primary.socket().with_file_name("link");
+    symlink(old_primary.socket(), &link).unwrap();
+    let opts = OptsBuilder::from_opts(old_primary.opts()).socket(link.to_str());
+    (old_primary, new_primary, link, opts.into())
 }
 
-async fn switch_over(old: &Server, new: &Server, link: &Path) {
-    old.run("SET GLOBAL read_only = 1").await;
+async fn switch_over(old_primary: &Server, new_primary: &Server, link: &Path) {
+    old_primary
+        .execute_as_root("SET GLOBAL read_only = 1")
+        .await;
     std::fs::remove_file(link).unwrap();
-    symlink(new.socket(), link).unwrap();
+    symlink(new_primary.socket(), link).unwrap();
 }
 
 /// A connection that has just responded is not asked again whether it leads to the primary, and an
 /// administrator's role could still write to the old one.
 pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
-    let (old, new, link, opts) = switchable().await;
+    let (old_primary, new_primary, link, opts) = start_switchover_pair().await;
     // Create the marker table on the new server, as replication would.
-    drop(Participant::start(new.opts()).await);
+    drop(Participant::start(new_primary.opts()).await);
     let mut settings = settings(opts);
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     let (mut attempts, mut committed) = (0, BTreeSet::new());
-    until("a payment reaches the new primary", async || {
+    wait_until("a payment reaches the new primary", async || {
         for _ in 0..20 {
             attempts += 1;
-            let (transaction, work) = (t(attempts), insert(attempts).into());
+            let (transaction, work) = (t(attempts), insert_sql(attempts).into());
             let event = Event::Prepare { transaction, work };
             participant.resource.tell(event);
             let vote = loop {
@@ -200,15 +211,15 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
             }
         }
         if attempts == 20 {
-            switch_over(&old, &new, &link).await;
+            switch_over(&old_primary, &new_primary, &link).await;
         }
-        (new.number("SELECT count(*) FROM t").await > 0).then_some(())
+        (new_primary.query_number("SELECT count(*) FROM t").await > 0).then_some(())
     })
     .await;
     // Each transaction is either in the database or listed as unsettled.
     let watch = participant.resource.watch();
-    until("nothing is forgotten", async || {
-        let present = new.query("SELECT id FROM t").await;
+    wait_until("nothing is forgotten", async || {
+        let present = new_primary.query("SELECT id FROM t").await;
         let present = present.iter().map(|id| t(id.parse().unwrap()));
         let reported = watch.unsettled();
         let reported = reported.iter().map(|entry| entry.transaction);
@@ -220,28 +231,32 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
 
 /// After a switchover, the connection that has prepared a transaction still leads to the old primary.
 pub(crate) async fn an_outcome_goes_to_the_new_primary() {
-    let (old, new, link, opts) = switchable().await;
+    let (old_primary, new_primary, link, opts) = start_switchover_pair().await;
     // Some have the number that the other connection has at the old primary.
-    let mut others = Vec::new();
+    let mut other_connections = Vec::new();
     for _ in 0..20 {
-        others.push(new.connection().await);
+        other_connections.push(new_primary.connection().await);
     }
     let mut settings = settings(opts);
     // No survey notices the switchover first.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
 
     // Create the marker table on the new server, as replication would.
-    drop(Participant::start(new.opts()).await);
-    let prepared: Vec<(i64, i64, i64, String)> =
-        old.connection().await.query("XA RECOVER").await.unwrap();
+    drop(Participant::start(new_primary.opts()).await);
+    let prepared: Vec<(i64, i64, i64, String)> = old_primary
+        .connection()
+        .await
+        .query("XA RECOVER")
+        .await
+        .unwrap();
     let name = &prepared[0].3;
-    let mut replication = new.connection().await;
+    let mut replication = new_primary.connection().await;
     for sql in [
         format!("XA START '{name}'"),
-        insert(1),
+        insert_sql(1),
         format!("INSERT INTO atomic_commit_outcome (name) VALUES ('{name}')"),
         format!("XA END '{name}'"),
         format!("XA PREPARE '{name}'"),
@@ -249,13 +264,13 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
         replication.query_drop(sql).await.unwrap();
     }
     replication.disconnect().await.unwrap();
-    switch_over(&old, &new, &link).await;
+    switch_over(&old_primary, &new_primary, &link).await;
     // Wait until the participant's connections are idle.
     assert!(participant.is_silent().await);
-    participant.end(commit(1)).await;
-    assert_eq!(new.number("SELECT count(*) FROM t").await, 1);
-    assert_eq!(old.number("SELECT count(*) FROM t").await, 0);
-    for mut other in others {
+    participant.apply_outcome(commit(1)).await;
+    assert_eq!(new_primary.query_number("SELECT count(*) FROM t").await, 1);
+    assert_eq!(old_primary.query_number("SELECT count(*) FROM t").await, 0);
+    for mut other in other_connections {
         let response = other.query_drop("SELECT 1").await;
         response.expect("nobody has ended it");
     }
@@ -263,13 +278,13 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
 
 /// The table is restored from a dump, while the server and the participant run.
 pub(crate) async fn a_restored_dump_is_noticed() {
-    let server = server().await;
+    let server = start_server().await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
-    participant.end(commit(1)).await;
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
+    participant.apply_outcome(commit(1)).await;
     let mut operator = server.connection().await;
     for dump in [
         "CREATE TABLE dump LIKE atomic_commit_outcome",
@@ -277,13 +292,13 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     ] {
         operator.query_drop(dump).await.unwrap();
     }
-    assert_eq!(participant.prepare(2, &insert(2)).await, YES);
-    participant.end(commit(2)).await;
+    assert_eq!(participant.prepare(2, &insert_sql(2)).await, YES);
+    participant.apply_outcome(commit(2)).await;
     // The server records a table's creation time in whole seconds.
-    let is_older = "SELECT count(*) FROM information_schema.tables \
+    let old_table_count_sql = "SELECT count(*) FROM information_schema.tables \
                     WHERE table_name = 'atomic_commit_outcome' AND create_time < NOW()";
-    until("the table is a second old", async || {
-        (server.number(is_older).await > 0).then_some(())
+    wait_until("the table is a second old", async || {
+        (server.query_number(old_table_count_sql).await > 0).then_some(())
     })
     .await;
     for restore in [
@@ -293,7 +308,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     ] {
         operator.query_drop(restore).await.unwrap();
     }
-    until("the second is listed", async || {
+    wait_until("the second is listed", async || {
         let reported = participant.resource.watch().unsettled();
         let reported: Vec<_> = reported
             .iter()
@@ -308,7 +323,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
 /// missing. SHOW cannot set a limit.
 pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     const LIMIT: u64 = 1;
-    let mut server = server().await;
+    let mut server = start_server().await;
     let limit = format!("SET sql_select_limit = {LIMIT}");
     let opts = OptsBuilder::from_opts(server.opts()).setup(vec![limit]);
     let mut settings = settings(opts.into());
@@ -316,19 +331,22 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in 1..=LIMIT + 2 {
-        assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
-        participant.end(commit(sequence)).await;
+        assert_eq!(
+            participant.prepare(sequence, &insert_sql(sequence)).await,
+            YES
+        );
+        participant.apply_outcome(commit(sequence)).await;
     }
     let state = participant.resource.checkpoint();
     // A restart is detected by the server's start time, in whole seconds.
     let started_at = Instant::now();
-    until("a restart has a second of its own", async || {
+    wait_until("a restart has a second of its own", async || {
         (started_at.elapsed() >= Duration::from_secs(2)).then_some(())
     })
     .await;
     server.kill();
     server.restart().await;
-    until("its commits are looked for", async || {
+    wait_until("its commits are looked for", async || {
         let is_listed = !participant.resource.unsettled().is_empty();
         (is_listed || participant.resource.checkpoint() != state).then_some(())
     })
@@ -339,39 +357,42 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
 /// The server does not notice the loss of a participant's machine whose connections hold
 /// transactions. The replacement participant finishes them.
 pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
-    let server = server().await;
+    let server = start_server().await;
     let proxy_path = server.socket().with_file_name("link");
-    let cut = proxy::until_cut(&proxy_path, server.socket());
+    let cut_tx = proxy::start_cuttable(&proxy_path, server.socket());
     let mut settings = settings(server.opts());
     settings.statement_timeout = Duration::from_secs(1);
     settings.sweep = Duration::from_secs(1);
-    let direct = settings.clone();
+    let direct_settings = settings.clone();
     let opts = OptsBuilder::from_opts(server.opts());
     settings.database = opts.socket(proxy_path.to_str()).into();
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     // This holds even if the work raises the connection's idle timeout to hours.
-    let work = format!("SET SESSION wait_timeout = 28800; {}", insert(1));
+    let work = format!("SET SESSION wait_timeout = 28800; {}", insert_sql(1));
     assert_eq!(participant.prepare(1, &work).await, YES);
-    cut.send(true).unwrap();
+    cut_tx.send(true).unwrap();
     drop(participant);
 
-    let mut participant = Participant::start_with(direct).await;
+    let mut participant = Participant::start_with(direct_settings).await;
     participant.resource.tell(commit(1));
-    until("it is committed", async || {
-        (server.number("SELECT count(*) FROM t").await == 1).then_some(())
+    wait_until("it is committed", async || {
+        (server.query_number("SELECT count(*) FROM t").await == 1).then_some(())
     })
     .await;
-    participant.done(t(1)).await;
+    participant.wait_until_applied(t(1)).await;
 }
 
 /// An operator has finished prepared transactions in the database, contrary to their outcome.
 pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settled() {
-    let server = server().await;
+    let server = start_server().await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
-        assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
+        assert_eq!(
+            participant.prepare(sequence, &insert_sql(sequence)).await,
+            YES
+        );
     }
     // While the participant runs, its connections hold their prepared transactions.
     drop(participant);
@@ -382,9 +403,9 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
             true => "ROLLBACK",
             false => "COMMIT",
         };
-        let end = format!("XA {verb} '{name}'");
-        until("no connection holds it", async || {
-            operator.query_drop(end.as_str()).await.ok()
+        let finish_sql = format!("XA {verb} '{name}'");
+        wait_until("no connection holds it", async || {
+            operator.query_drop(finish_sql.as_str()).await.ok()
         })
         .await;
     }
@@ -403,7 +424,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
         (abort(2), Discrepancy::Committed, Outcome::Abort),
     ] {
         participant.resource.tell(event);
-        let reported = unsettled(&participant).await;
+        let reported = wait_for_unsettled(&participant).await;
         assert_eq!(reported.why, discrepancy);
         assert!(
             participant
@@ -411,32 +432,35 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
                 .watch()
                 .settle(reported.transaction, outcome)
         );
-        participant.done(reported.transaction).await;
+        participant.wait_until_applied(reported.transaction).await;
         assert_eq!(participant.resource.watch().unsettled(), []);
     }
 }
 
 /// Transactions that no connection can hold are finished by other connections.
 pub(crate) async fn more_transactions_are_in_doubt_than_there_are_connections() {
-    let server = server().await;
+    let server = start_server().await;
     let mut settings = settings(server.opts());
     settings.connections = 2;
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in 1..=6 {
-        assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
+        assert_eq!(
+            participant.prepare(sequence, &insert_sql(sequence)).await,
+            YES
+        );
     }
-    assert_eq!(server.prepared().await, 6);
+    assert_eq!(server.prepared_count().await, 6);
     for sequence in 1..=6 {
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 6);
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 6);
 }
 
 /// With a binary log, which records every `XA PREPARE` and `XA COMMIT`: transactions with a yes
 /// vote and confirmed outcomes both survive `kill -9`.
 pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
-    let mut server = server().await;
+    let mut server = start_server().await;
     server
         .restart_with(&["--log-bin=log", "--sync-binlog=1"])
         .await;
@@ -445,24 +469,24 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    let (mut next, mut voted, mut expected) = (0, 0, Vec::new());
+    let (mut last_sequence, mut yes_votes, mut expected) = (0, 0, Vec::new());
     for round in 1..=6 {
-        let kill_at = voted + 5 * round;
-        let until = next + 60;
-        let mut open = 0;
-        while next < until || open > 0 {
-            while open < 8 && next < until {
-                next += 1;
-                let work = insert(next).into();
-                let transaction = t(next);
+        let kill_at = yes_votes + 5 * round;
+        let round_end = last_sequence + 60;
+        let mut in_flight = 0;
+        while last_sequence < round_end || in_flight > 0 {
+            while in_flight < 8 && last_sequence < round_end {
+                last_sequence += 1;
+                let work = insert_sql(last_sequence).into();
+                let transaction = t(last_sequence);
                 participant
                     .resource
                     .tell(Event::Prepare { transaction, work });
-                open += 1;
+                in_flight += 1;
             }
             match participant.next_request().await {
                 Request::Vote { transaction, vote } if vote == YES => {
-                    voted += 1;
+                    yes_votes += 1;
                     let event = match transaction.sequence % 3 {
                         0 => abort(transaction.sequence),
                         _ => {
@@ -471,12 +495,12 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
                         }
                     };
                     participant.resource.tell(event);
-                    if voted == kill_at {
+                    if yes_votes == kill_at {
                         server.kill();
                         server.restart().await;
                     }
                 }
-                Request::Vote { .. } | Request::Done { .. } => open -= 1,
+                Request::Vote { .. } | Request::Done { .. } => in_flight -= 1,
                 other => panic!("{other:?}"),
             }
         }
@@ -489,7 +513,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     let mut participant = Participant::start(server.opts()).await;
     for transaction in participant.found_prepared().await {
         assert_eq!(transaction.sequence % 3, 0, "{transaction} was committed");
-        participant.end(abort(transaction.sequence)).await;
+        participant.apply_outcome(abort(transaction.sequence)).await;
     }
-    assert_eq!(server.prepared().await, 0);
+    assert_eq!(server.prepared_count().await, 0);
 }

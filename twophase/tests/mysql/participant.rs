@@ -17,19 +17,19 @@ pub(crate) use participant::{YES, abort, commit, rejection_reason, t};
 pub(crate) type Participant = participant::Participant<Mysql>;
 
 /// The work is SQL: statements between semicolons.
-pub(crate) struct Script;
+pub(crate) struct SqlWork;
 
-impl Perform for Script {
+impl Perform for SqlWork {
     async fn perform(&self, connection: &mut Conn, work: Bytes) -> Result<(), Refusal> {
         let sql = String::from_utf8(work.to_vec()).map_err(|_| "this is no text")?;
         if sql == "panic" {
             panic!("asked for");
         }
-        let hides = sql.strip_prefix("hides its errors: ");
-        for statement in hides.unwrap_or(&sql).split(';') {
-            let done = connection.query_drop(statement).await;
-            if hides.is_none() {
-                done?;
+        let sql_ignoring_errors = sql.strip_prefix("hides its errors: ");
+        for statement in sql_ignoring_errors.unwrap_or(&sql).split(';') {
+            let result = connection.query_drop(statement).await;
+            if sql_ignoring_errors.is_none() {
+                result?;
             }
         }
         Ok(())
@@ -46,20 +46,20 @@ impl Participant {
     }
 
     pub(crate) async fn start_with(settings: Settings) -> Self {
-        Self::new(Mysql::start(settings, Script).await.unwrap())
+        Self::new(Mysql::start(settings, SqlWork).await.unwrap())
     }
 }
 
 /// Starts a server with a table `t`.
-pub(crate) async fn server() -> Server {
-    server_with(&[]).await
+pub(crate) async fn start_server() -> Server {
+    start_server_with(&[]).await
 }
 
-/// Like [`server`], with additional options.
-pub(crate) async fn server_with(options: &[&str]) -> Server {
+/// Like [`start_server`], with additional options.
+pub(crate) async fn start_server_with(options: &[&str]) -> Server {
     let server = Server::start(options).await;
-    let make = "CREATE TABLE bank.t (id int PRIMARY KEY, value int NOT NULL DEFAULT 0)";
-    server.run(make).await;
+    let create_table_sql = "CREATE TABLE bank.t (id int PRIMARY KEY, value int NOT NULL DEFAULT 0)";
+    server.execute_as_root(create_table_sql).await;
     server
 }
 
@@ -73,6 +73,6 @@ pub(crate) fn via_proxy(fault: Fault, server: &Server) -> Opts {
     opts.socket(proxy_path.to_str()).into()
 }
 
-pub(crate) fn insert(id: u64) -> String {
+pub(crate) fn insert_sql(id: u64) -> String {
     format!("INSERT INTO t (id) VALUES ({id})")
 }

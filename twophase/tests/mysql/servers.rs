@@ -3,7 +3,7 @@
 use crate::databases::{
     bank::Database,
     certificates,
-    server::{Running, ServerDir, Template, directory_with},
+    server::{ServerDir, ServerProcess, Template, find_program_dir},
 };
 use mysql_async::{Conn, Opts, Row, prelude::Queryable as _};
 use std::{path::PathBuf, process::Command, sync::Arc};
@@ -16,19 +16,19 @@ pub(crate) fn programs() -> Option<(PathBuf, Option<PathBuf>)> {
     }
     let find = |name: &str| {
         let directories = ["/usr/sbin", "/usr/local/mysql/bin"].map(PathBuf::from);
-        Some(directory_with(&[name], directories)?.join(name))
+        Some(find_program_dir(&[name], directories)?.join(name))
     };
     Some((find("mariadbd")?, Some(find("mariadb-install-db")?)))
 }
 
 /// Whether the server is MySQL.
 pub(crate) fn is_mysql() -> bool {
-    programs().is_some_and(|(_, install)| install.is_none())
+    programs().is_some_and(|(_, install_program)| install_program.is_none())
 }
 
 /// A server and its database `bank`.
 pub(crate) struct Server {
-    running: Running,
+    process: ServerProcess,
     directory: ServerDir,
     options: Vec<String>,
     /// The port on which it also accepts TLS connections.
@@ -38,12 +38,12 @@ pub(crate) struct Server {
 
 fn template() -> Arc<ServerDir> {
     static TEMPLATE: Template = Template::new();
-    TEMPLATE.get(|| {
+    TEMPLATE.get_or_create(|| {
         let directory = ServerDir::new("maria");
-        let (server, install) = programs().expect("looked for before");
-        let mut command = directory.command(install.as_ref().unwrap_or(&server));
+        let (server, install_program) = programs().expect("looked for before");
+        let mut command = directory.command(install_program.as_ref().unwrap_or(&server));
         command.arg("--no-defaults");
-        match install {
+        match install_program {
             Some(_) => command.args([
                 "--auth-root-authentication-method=normal",
                 "--skip-test-db",
@@ -51,14 +51,14 @@ fn template() -> Arc<ServerDir> {
             ]),
             None => command.arg("--initialize-insecure"),
         };
-        command.arg(format!("--datadir={}", directory.data().display()));
+        command.arg(format!("--datadir={}", directory.data_dir().display()));
         let output = command.output().unwrap();
         assert!(output.status.success(), "no first tables: {output:?}");
         directory
     })
 }
 
-fn owned(options: &[&str]) -> Vec<String> {
+fn to_strings(options: &[&str]) -> Vec<String> {
     options.iter().map(ToString::to_string).collect()
 }
 
@@ -73,28 +73,28 @@ impl Server {
     pub(crate) async fn with_tls() -> (Self, u16) {
         let port = certificates::free_port();
         let server = Self::start_on(Some(port), &[]).await;
-        let role = "CREATE USER bank@'127.0.0.1' IDENTIFIED BY 'secret' REQUIRE SSL; \
+        let create_role_sql = "CREATE USER bank@'127.0.0.1' IDENTIFIED BY 'secret' REQUIRE SSL; \
                     GRANT ALL ON *.* TO bank@'127.0.0.1'";
-        server.run(role).await;
+        server.execute_as_root(create_role_sql).await;
         (server, port)
     }
 
     async fn start_on(tls_port: Option<u16>, options: &[&str]) -> Self {
         let template = template();
         let directory = ServerDir::new("maria");
-        directory.copy(&template.data(), &directory.data());
+        directory.copy(&template.data_dir(), &directory.data_dir());
         if tls_port.is_some() {
             certificates::write(directory.path());
         }
         let mut server = Self {
-            running: Running::default(),
+            process: ServerProcess::default(),
             directory,
-            options: owned(options),
+            options: to_strings(options),
             tls_port,
             _template: template,
         };
         server.restart().await;
-        server.run("CREATE DATABASE bank").await;
+        server.execute_as_root("CREATE DATABASE bank").await;
         server
     }
 
@@ -105,12 +105,12 @@ impl Server {
     /// Restarts the server with different options.
     pub(crate) async fn restart_with(&mut self, options: &[&str]) {
         self.kill();
-        self.options = owned(options);
+        self.options = to_strings(options);
         self.restart().await;
     }
 
     fn command(&self) -> Command {
-        let (server, install) = programs().expect("looked for before");
+        let (server, install_program) = programs().expect("looked for before");
         let mut server = self.directory.command(&server);
         server.arg("--no-defaults");
         if let Some(port) = self.tls_port {
@@ -130,12 +130,12 @@ impl Server {
             server.arg("--skip-networking");
         }
         server.arg("--innodb-buffer-pool-size=8M");
-        match install {
+        match install_program {
             Some(_) => server.arg("--innodb-log-file-size=4M"),
             None => server.args(["--innodb-redo-log-capacity=8M", "--mysqlx=OFF"]),
         };
         for (option, path) in [
-            ("datadir", self.directory.data()),
+            ("datadir", self.directory.data_dir()),
             ("socket", self.socket()),
             ("pid-file", self.directory.path().join("pid")),
         ] {
@@ -168,21 +168,21 @@ impl Server {
     }
 
     /// Executes a statement as the administrator.
-    pub(crate) async fn run(&self, sql: &str) {
+    pub(crate) async fn execute_as_root(&self, sql: &str) {
         let mut connection = self.connect("").await.unwrap();
         connection.query_drop(sql).await.unwrap();
         connection.disconnect().await.unwrap();
     }
 
     /// Lets a role list prepared transactions, which is a separate privilege in MySQL.
-    pub(crate) async fn let_recover(&self, role: &str) {
+    pub(crate) async fn grant_xa_recover(&self, role: &str) {
         if is_mysql() {
             let grant = format!("GRANT XA_RECOVER_ADMIN ON *.* TO {role}@localhost");
-            self.run(&grant).await;
+            self.execute_as_root(&grant).await;
         }
     }
 
-    pub(crate) async fn number(&self, sql: &str) -> i64 {
+    pub(crate) async fn query_number(&self, sql: &str) -> i64 {
         self.query(sql).await[0].parse().unwrap()
     }
 }
@@ -195,15 +195,15 @@ impl Database for Server {
         }
     }
 
-    fn running(&mut self) -> &mut Running {
-        &mut self.running
+    fn process_mut(&mut self) -> &mut ServerProcess {
+        &mut self.process
     }
 
-    fn spawn(&self) -> Running {
+    fn spawn(&self) -> ServerProcess {
         self.directory.spawn(self.command())
     }
 
-    async fn serves(&self) -> bool {
+    async fn accepts_connections(&self) -> bool {
         self.connect("").await.is_ok()
     }
 
@@ -214,7 +214,7 @@ impl Database for Server {
         rows
     }
 
-    async fn prepared(&self) -> usize {
+    async fn prepared_count(&self) -> usize {
         let mut connection = self.connection().await;
         let rows: Vec<Row> = connection.query("XA RECOVER").await.unwrap();
         rows.len()
@@ -223,6 +223,6 @@ impl Database for Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.running.kill();
+        self.process.kill();
     }
 }

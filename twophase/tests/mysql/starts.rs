@@ -2,9 +2,10 @@
 //! transactions.
 
 use crate::{
-    databases::{bank::Database as _, until},
+    databases::{bank::Database as _, wait_until},
     participant::{
-        Participant, Script, YES, abort, commit, insert, rejection_reason, server, settings, t,
+        Participant, SqlWork, YES, abort, commit, insert_sql, rejection_reason, settings,
+        start_server, t,
     },
     servers::is_mysql,
 };
@@ -15,7 +16,7 @@ use twophase::mysql::{Mysql, MysqlError};
 
 /// A server that could lose prepared transactions is rejected, with the setting and its value.
 pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
-    let mut server = server().await;
+    let mut server = start_server().await;
     for (options, setting) in [
         (
             &["--innodb-flush-log-at-trx-commit=2"][..],
@@ -24,21 +25,23 @@ pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
         (&["--log-bin=log", "--sync-binlog=0"], "sync_binlog = 0"),
     ] {
         server.restart_with(options).await;
-        let rejected = Mysql::start(settings(server.opts()), Script).await;
-        let words = rejected.map(drop).unwrap_err().to_string();
-        assert!(words.contains(setting), "{words}");
+        let rejection = Mysql::start(settings(server.opts()), SqlWork).await;
+        let message = rejection.map(drop).unwrap_err().to_string();
+        assert!(message.contains(setting), "{message}");
     }
     server
         .restart_with(&["--log-bin=log", "--sync-binlog=1"])
         .await;
     server
-        .run("CREATE TABLE bank.log (id int) ENGINE = MyISAM")
+        .execute_as_root("CREATE TABLE bank.log (id int) ENGINE = MyISAM")
         .await;
-    let rejected = Mysql::start(settings(server.opts()), Script).await;
-    let rejected = rejected.map(drop).unwrap_err();
-    let names_table = matches!(&rejected, MysqlError::NotTransactional(tables) if tables == "log");
-    assert!(names_table, "{rejected}");
-    server.run("ALTER TABLE bank.log ENGINE = InnoDB").await;
+    let rejection = Mysql::start(settings(server.opts()), SqlWork).await;
+    let rejection = rejection.map(drop).unwrap_err();
+    let names_table = matches!(&rejection, MysqlError::NotTransactional(tables) if tables == "log");
+    assert!(names_table, "{rejection}");
+    server
+        .execute_as_root("ALTER TABLE bank.log ENGINE = InnoDB")
+        .await;
     assert_eq!(
         Participant::start(server.opts())
             .await
@@ -50,50 +53,51 @@ pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
 
 /// The table is created while the participant is running.
 pub(crate) async fn a_table_without_transactions_stops_new_work() {
-    let server = server().await;
+    let server = start_server().await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings.clone()).await;
     assert_eq!(participant.found_prepared().await, []);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
-    let versions = match is_mysql() {
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
+    let versioning_clause = match is_mysql() {
         true => "",
         false => "WITH SYSTEM VERSIONING",
     };
-    let make = format!("CREATE TABLE bank.log (id int) ENGINE = MyISAM {versions}");
-    server.run(&make).await;
+    let create_table_sql =
+        format!("CREATE TABLE bank.log (id int) ENGINE = MyISAM {versioning_clause}");
+    server.execute_as_root(&create_table_sql).await;
     let mut sequence = 1;
-    let rejected = until("new work is rejected", async || {
+    let rejection = wait_until("new work is rejected", async || {
         sequence += 1;
-        let vote = participant.prepare(sequence, &insert(sequence)).await;
+        let vote = participant.prepare(sequence, &insert_sql(sequence)).await;
         match vote == YES {
             true => {
-                participant.end(abort(sequence)).await;
+                participant.apply_outcome(abort(sequence)).await;
                 None
             }
             false => Some(rejection_reason(vote)),
         }
     });
-    let rejected = rejected.await;
+    let rejection = rejection.await;
     assert!(
-        rejected.contains("engine is not transactional: log"),
-        "{rejected}"
+        rejection.contains("engine is not transactional: log"),
+        "{rejection}"
     );
     // A prepared transaction is not kept waiting, not even by a restart.
     drop(participant);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, [t(1)]);
     sequence += 1;
-    let rejected = rejection_reason(participant.prepare(sequence, &insert(sequence)).await);
+    let rejection = rejection_reason(participant.prepare(sequence, &insert_sql(sequence)).await);
     assert!(
-        rejected.contains("engine is not transactional: log"),
-        "{rejected}"
+        rejection.contains("engine is not transactional: log"),
+        "{rejection}"
     );
-    participant.end(commit(1)).await;
-    server.run("DROP TABLE bank.log").await;
-    until("there is new work", async || {
+    participant.apply_outcome(commit(1)).await;
+    server.execute_as_root("DROP TABLE bank.log").await;
+    wait_until("there is new work", async || {
         sequence += 1;
-        let vote = participant.prepare(sequence, &insert(sequence)).await;
+        let vote = participant.prepare(sequence, &insert_sql(sequence)).await;
         (vote == YES).then_some(())
     })
     .await;
@@ -101,43 +105,44 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
 
 /// The new table is locked for as long as the statement runs, and surveys inspect all tables.
 pub(crate) async fn a_table_that_is_being_created_delays_no_work() {
-    let server = server().await;
+    let server = start_server().await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
     settings.lock_timeout = Duration::from_secs(600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    let mut other = server.connection().await;
-    let make = "CREATE TABLE bank.log AS SELECT SLEEP(600) AS slept";
-    tokio::spawn(async move { other.query_drop(make).await });
-    let making = "SELECT count(*) FROM information_schema.processlist WHERE state = 'User sleep'";
-    until("the table is being made", async || {
-        (server.number(making).await > 0).then_some(())
+    let mut other_connection = server.connection().await;
+    let create_table_sql = "CREATE TABLE bank.log AS SELECT SLEEP(600) AS slept";
+    tokio::spawn(async move { other_connection.query_drop(create_table_sql).await });
+    let sleeping_count_sql =
+        "SELECT count(*) FROM information_schema.processlist WHERE state = 'User sleep'";
+    wait_until("the table is being made", async || {
+        (server.query_number(sleeping_count_sql).await > 0).then_some(())
     })
     .await;
     // Surveys run during this wait.
     assert!(participant.is_silent().await);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
-    participant.end(commit(1)).await;
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(participant.resource.watch().failure(), None);
 }
 
 /// A role without the privilege to create tables is given the statement for an administrator.
 pub(crate) async fn a_role_is_told_its_missing_privileges() {
-    let server = server().await;
-    server.run("CREATE USER clerk@localhost").await;
-    let rights = "GRANT SELECT, INSERT, UPDATE, DELETE ON bank.* TO clerk@localhost";
-    server.run(rights).await;
+    let server = start_server().await;
+    server.execute_as_root("CREATE USER clerk@localhost").await;
+    let grant_sql = "GRANT SELECT, INSERT, UPDATE, DELETE ON bank.* TO clerk@localhost";
+    server.execute_as_root(grant_sql).await;
     let clerk_options = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
     if is_mysql() {
-        let rejected = Mysql::start(settings(clerk_options.clone()), Script).await;
-        let rejected = rejected.map(drop).unwrap_err().to_string();
-        assert!(rejected.contains("GRANT XA_RECOVER_ADMIN"), "{rejected}");
+        let rejection = Mysql::start(settings(clerk_options.clone()), SqlWork).await;
+        let rejection = rejection.map(drop).unwrap_err().to_string();
+        assert!(rejection.contains("GRANT XA_RECOVER_ADMIN"), "{rejection}");
     }
-    server.let_recover("clerk").await;
-    let rejected = Mysql::start(settings(clerk_options.clone()), Script).await;
-    let Err(MysqlError::NoMarkers { why, make }) = rejected else {
-        panic!("{rejected:?}");
+    server.grant_xa_recover("clerk").await;
+    let rejection = Mysql::start(settings(clerk_options.clone()), SqlWork).await;
+    let Err(MysqlError::NoMarkers { why, make }) = rejection else {
+        panic!("{rejection:?}");
     };
     assert!(why.starts_with("1142 (42000): "), "{why}");
     let mut administrator = server.connection().await;
@@ -145,29 +150,37 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
 
     let mut participant = Participant::start(clerk_options).await;
     assert_eq!(participant.found_prepared().await, []);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
-    participant.end(commit(1)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
+    participant.apply_outcome(commit(1)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
     let no_database = Opts::from_url(&server.url_as("root", "")).unwrap();
-    let rejected = Mysql::start(settings(no_database), Script).await;
+    let rejection = Mysql::start(settings(no_database), SqlWork).await;
     assert!(
-        matches!(rejected, Err(MysqlError::NoDatabase)),
-        "{rejected:?}"
+        matches!(rejection, Err(MysqlError::NoDatabase)),
+        "{rejection:?}"
     );
 }
 
 /// A restarted participant first reports its prepared transactions, leaves those of others alone,
 /// and applies the decided outcomes.
 pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_alone() {
-    let mut server = server().await;
-    let mut other = server.connection().await;
-    for sql in ["XA START 'x'", &insert(9), "XA END 'x'", "XA PREPARE 'x'"] {
-        other.query_drop(sql).await.unwrap();
+    let mut server = start_server().await;
+    let mut other_connection = server.connection().await;
+    for sql in [
+        "XA START 'x'",
+        &insert_sql(9),
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ] {
+        other_connection.query_drop(sql).await.unwrap();
     }
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2, 3] {
-        assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
+        assert_eq!(
+            participant.prepare(sequence, &insert_sql(sequence)).await,
+            YES
+        );
     }
     drop(participant);
     server.kill();
@@ -177,8 +190,8 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
     let mut discovered = participant.found_prepared().await;
     discovered.sort_unstable();
     assert_eq!(discovered, [t(1), t(2), t(3)]);
-    participant.end(commit(1)).await;
-    participant.end(abort(2)).await;
+    participant.apply_outcome(commit(1)).await;
+    participant.apply_outcome(abort(2)).await;
     let prepared = participant.resource.watch().prepared().await.unwrap();
     let prepared: Vec<_> = prepared
         .iter()
@@ -186,12 +199,12 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
         .collect();
     assert_eq!(prepared, [t(3)]);
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
-    assert_eq!(server.prepared().await, 2);
+    assert_eq!(server.prepared_count().await, 2);
     // An outcome that arrives while the server is down is applied after its restart.
     server.kill();
     participant.resource.tell(commit(3));
     server.restart().await;
-    participant.done(t(3)).await;
+    participant.wait_until_applied(t(3)).await;
     assert_eq!(
         server.query("SELECT id FROM t ORDER BY 1").await,
         ["1", "3"]
@@ -200,31 +213,31 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
 
 /// A replica that was never used before its promotion gets its table at that point.
 pub(crate) async fn a_first_start_waits_for_a_read_only_server() {
-    let server = server().await;
-    server.run("SET GLOBAL read_only = 1").await;
+    let server = start_server().await;
+    server.execute_as_root("SET GLOBAL read_only = 1").await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
-    server.run("SET GLOBAL read_only = 0").await;
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
-    participant.end(commit(1)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    server.execute_as_root("SET GLOBAL read_only = 0").await;
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
+    participant.apply_outcome(commit(1)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
 /// Two nodes may have one database, and the same transaction in it.
 pub(crate) async fn two_participants_share_a_database() {
-    let server = server().await;
-    let mut second = settings(server.opts());
-    second.participant = NodeId(3);
+    let server = start_server().await;
+    let mut second_settings = settings(server.opts());
+    second_settings.participant = NodeId(3);
     let mut participants = [
         Participant::start(server.opts()).await,
-        Participant::start_with(second).await,
+        Participant::start_with(second_settings).await,
     ];
     for (participant, id) in participants.iter_mut().zip([1, 2]) {
         assert_eq!(participant.found_prepared().await, []);
-        assert_eq!(participant.prepare(1, &insert(id)).await, YES);
+        assert_eq!(participant.prepare(1, &insert_sql(id)).await, YES);
     }
     for participant in &mut participants {
-        participant.end(commit(1)).await;
+        participant.apply_outcome(commit(1)).await;
     }
     assert_eq!(
         server.query("SELECT id FROM t ORDER BY id").await,
@@ -235,7 +248,7 @@ pub(crate) async fn two_participants_share_a_database() {
 /// Two processes of one node: the second does not end the first one's prepared transactions while
 /// the first is running.
 pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
-    let server = server().await;
+    let server = start_server().await;
     let mut first = Participant::start(server.opts()).await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
@@ -244,13 +257,13 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
         (first.found_prepared().await, second.found_prepared().await),
         (vec![], vec![])
     );
-    assert_eq!(first.prepare(1, &insert(1)).await, YES);
-    let rejected = rejection_reason(second.prepare(2, &insert(2)).await);
-    assert!(rejected.contains("node 2 of this cluster"), "{rejected}");
+    assert_eq!(first.prepare(1, &insert_sql(1)).await, YES);
+    let rejection = rejection_reason(second.prepare(2, &insert_sql(2)).await);
+    assert!(rejection.contains("node 2 of this cluster"), "{rejection}");
     assert!(second.is_silent().await);
     // The second participant takes over the name, as it would after a restart.
     drop(first);
     assert_eq!(second.found_prepared().await, [t(1)]);
-    second.end(commit(1)).await;
+    second.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }

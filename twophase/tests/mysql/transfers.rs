@@ -5,7 +5,7 @@ use crate::{
     postgres_servers, servers,
 };
 
-async fn bank() -> Bank<postgres_servers::Server, servers::Server> {
+async fn start_bank() -> Bank<postgres_servers::Server, servers::Server> {
     let maria = servers::Server::start(&["--log-bin=log", "--sync-binlog=1"]).await;
     Bank::open(postgres_servers::Server::start(64).await, maria)
 }
@@ -13,22 +13,24 @@ async fn bank() -> Bank<postgres_servers::Server, servers::Server> {
 /// Both servers reject the example's connections without TLS.
 pub(crate) async fn a_payment_commits_over_tls() {
     let (payer, _) = postgres_servers::Server::with_tls().await;
-    let (is_paid, _) = servers::Server::with_tls().await;
-    let bank = Bank::open(payer, is_paid);
-    let payment = tokio::task::spawn_blocking(bank.payer("rent", 250));
+    let (payee, _) = servers::Server::with_tls().await;
+    let bank = Bank::open(payer, payee);
+    let payment = tokio::task::spawn_blocking(bank.payment_job("rent", 250));
     payment.await.unwrap();
-    bank.audit(&[("rent".to_owned(), 250)].into()).await;
+    bank.assert_payments(&[("rent".to_owned(), 250)].into())
+        .await;
 }
 
 pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
-    bank().await.rejects_another_amount().await;
+    start_bank().await.assert_rejects_another_amount().await;
 }
 
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
-    let bank = bank().await;
-    bank.survives_kill_9_at_every_step(&[PAYER, PAYEE]).await;
+    let bank = start_bank().await;
+    bank.assert_survives_kill_9_at_every_step(&[PAYER, PAYEE])
+        .await;
 }
 
 pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
-    bank().await.conserves_payments().await;
+    start_bank().await.assert_conserves_payments().await;
 }

@@ -3,7 +3,8 @@
 use crate::{
     databases::{bank::Database as _, proxy::Fault},
     participant::{
-        Participant, YES, abort, commit, insert, rejection_reason, server, settings, t, via_proxy,
+        Participant, YES, abort, commit, insert_sql, rejection_reason, settings, start_server, t,
+        via_proxy,
     },
     servers::is_mysql,
 };
@@ -17,37 +18,37 @@ use twophase::mysql::Isolation;
 
 /// Every way in which work can end, and the resulting vote.
 pub(crate) async fn work_is_voted_as_it_ends() {
-    let server = server().await;
+    let server = start_server().await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
 
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     let prepared = participant.resource.watch().prepared().await.unwrap();
     let prepared: Vec<_> = prepared
         .iter()
         .map(|prepared| prepared.transaction)
         .collect();
     assert_eq!(prepared, [t(1)]);
-    participant.end(commit(1)).await;
-    participant.end(commit(1)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    participant.apply_outcome(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 
-    assert_eq!(participant.prepare(2, &insert(2)).await, YES);
-    participant.end(abort(2)).await;
+    assert_eq!(participant.prepare(2, &insert_sql(2)).await, YES);
+    participant.apply_outcome(abort(2)).await;
     // The transaction is prepared, so that it keeps its row locks.
     assert_eq!(participant.prepare(3, "SELECT * FROM t").await, YES);
-    participant.end(commit(3)).await;
-    let twice = rejection_reason(participant.prepare(4, &insert(1)).await);
+    participant.apply_outcome(commit(3)).await;
+    let duplicate_reason = rejection_reason(participant.prepare(4, &insert_sql(1)).await);
     assert!(
-        twice.starts_with("1062 (23000): Duplicate entry"),
-        "{twice}"
+        duplicate_reason.starts_with("1062 (23000): Duplicate entry"),
+        "{duplicate_reason}"
     );
-    for implicit in ["COMMIT", "CREATE TABLE s (id int)", "TRUNCATE t", "BEGIN"] {
-        let work = format!("{}; {implicit}", insert(5));
-        let rejected = rejection_reason(participant.prepare(5, &work).await);
+    for implicit_commit_sql in ["COMMIT", "CREATE TABLE s (id int)", "TRUNCATE t", "BEGIN"] {
+        let work = format!("{}; {implicit_commit_sql}", insert_sql(5));
+        let reason = rejection_reason(participant.prepare(5, &work).await);
         assert!(
-            rejected.starts_with("1399 (XAE07): "),
-            "{implicit}: {rejected}"
+            reason.starts_with("1399 (XAE07): "),
+            "{implicit_commit_sql}: {reason}"
         );
     }
     assert_eq!(
@@ -55,58 +56,63 @@ pub(crate) async fn work_is_voted_as_it_ends() {
         "the work panicked"
     );
     // Never prepared: there is nothing to wait for.
-    participant.end(abort(7)).await;
-    assert_eq!(participant.prepare(8, &insert(8)).await, YES);
-    participant.end(commit(8)).await;
+    participant.apply_outcome(abort(7)).await;
+    assert_eq!(participant.prepare(8, &insert_sql(8)).await, YES);
+    participant.apply_outcome(commit(8)).await;
     assert_eq!(
         server.query("SELECT id FROM t ORDER BY id").await,
         ["1", "8"]
     );
-    assert_eq!(server.prepared().await, 0);
+    assert_eq!(server.prepared_count().await, 0);
 }
 
 /// The next transaction gets a clean connection, whatever the previous one has set, locked or
 /// created.
 pub(crate) async fn work_leaves_nothing_behind() {
-    let server = server().await;
-    server.run("CREATE DATABASE other").await;
+    let server = start_server().await;
+    server.execute_as_root("CREATE DATABASE other").await;
     let mut settings = settings(server.opts());
     settings.connections = 1;
     settings.isolation = Isolation::RepeatableRead;
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    let leaves = "SET SESSION sql_mode = '', SESSION innodb_lock_wait_timeout = 50; \
+    let dirty_session_sql = "SET SESSION sql_mode = '', SESSION innodb_lock_wait_timeout = 50; \
                   SELECT GET_LOCK('l', 0); SET @left = 1; USE other";
     // MySQL rejects temporary tables in such a transaction.
-    let leaves = match is_mysql() {
-        true => leaves.into(),
-        false => format!("{leaves}; CREATE TEMPORARY TABLE bank.t (id int, value int)"),
+    let dirty_session_sql = match is_mysql() {
+        true => dirty_session_sql.into(),
+        false => format!("{dirty_session_sql}; CREATE TEMPORARY TABLE bank.t (id int, value int)"),
     };
     // Test both read-only work and work that changes a row.
-    assert_eq!(participant.prepare(1, &leaves).await, Vote::ReadOnly);
-    let strict = "INSERT INTO t (id, value) \
+    assert_eq!(
+        participant.prepare(1, &dirty_session_sql).await,
+        Vote::ReadOnly
+    );
+    let check_clean_session_sql = "INSERT INTO t (id, value) \
                   SELECT 1, @left IS NULL AND @@sql_mode <> '' AND @@innodb_lock_wait_timeout = 1 \
                   AND IS_FREE_LOCK('l')";
-    assert_eq!(participant.prepare(2, strict).await, YES);
-    participant.end(commit(2)).await;
-    let leaves = format!("{}; {leaves}", insert(3));
-    assert_eq!(participant.prepare(3, &leaves).await, YES);
-    participant.end(commit(3)).await;
-    let strict = strict.replace("SELECT 1", "SELECT 4");
-    assert_eq!(participant.prepare(4, &strict).await, YES);
-    participant.end(commit(4)).await;
+    assert_eq!(participant.prepare(2, check_clean_session_sql).await, YES);
+    participant.apply_outcome(commit(2)).await;
+    let dirty_session_sql = format!("{}; {dirty_session_sql}", insert_sql(3));
+    assert_eq!(participant.prepare(3, &dirty_session_sql).await, YES);
+    participant.apply_outcome(commit(3)).await;
+    let check_clean_session_sql = check_clean_session_sql.replace("SELECT 1", "SELECT 4");
+    assert_eq!(participant.prepare(4, &check_clean_session_sql).await, YES);
+    participant.apply_outcome(commit(4)).await;
     let rows = server.query("SELECT concat(id, ':', value) FROM t ORDER BY id");
     assert_eq!(rows.await, ["1:1", "3:0", "4:1"]);
 }
 
 /// Below SERIALIZABLE, the server releases the locks of rows that were only read at `XA PREPARE`.
 pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
-    let server = server().await;
-    server.run("INSERT INTO bank.t (id) VALUES (1), (2)").await;
+    let server = start_server().await;
+    server
+        .execute_as_root("INSERT INTO bank.t (id) VALUES (1), (2)")
+        .await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
-    let mut other = server.connection().await;
-    other
+    let mut other_connection = server.connection().await;
+    other_connection
         .query_drop("SET innodb_lock_wait_timeout = 1")
         .await
         .unwrap();
@@ -116,16 +122,16 @@ pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
         "SELECT value FROM t WHERE id = 1",
     ]) {
         assert_eq!(participant.prepare(sequence, work).await, YES);
-        let change = format!("UPDATE t SET value = 10 + {sequence} WHERE id = 1");
-        assert!(other.query_drop(&change).await.is_err());
-        participant.end(commit(sequence)).await;
-        other.query_drop(&change).await.unwrap();
+        let update_sql = format!("UPDATE t SET value = 10 + {sequence} WHERE id = 1");
+        assert!(other_connection.query_drop(&update_sql).await.is_err());
+        participant.apply_outcome(commit(sequence)).await;
+        other_connection.query_drop(&update_sql).await.unwrap();
     }
 }
 
 /// Work that has written is not mistaken for read-only work.
 pub(crate) async fn written_rows_are_counted_in_every_sql_mode() {
-    let mut server = server().await;
+    let mut server = start_server().await;
     server
         .restart_with(&["--sql-mode=NO_BACKSLASH_ESCAPES"])
         .await;
@@ -133,21 +139,22 @@ pub(crate) async fn written_rows_are_counted_in_every_sql_mode() {
     settings.isolation = Isolation::RepeatableRead;
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
-    assert_eq!(participant.prepare(1, &insert(1)).await, YES);
-    participant.end(commit(1)).await;
+    assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
-    let read = participant.prepare(2, "SELECT * FROM t").await;
-    assert_eq!(read, Vote::ReadOnly);
+    let read_vote = participant.prepare(2, "SELECT * FROM t").await;
+    assert_eq!(read_vote, Vote::ReadOnly);
 }
 
 /// A reset gives a connection the character set of the server.
 pub(crate) async fn text_arrives_unchanged_on_a_used_connection() {
-    let mut server = server().await;
+    let mut server = start_server().await;
     server
         .restart_with(&["--character-set-server=latin1"])
         .await;
-    let make = "CREATE TABLE bank.name (id int PRIMARY KEY, name text CHARACTER SET utf8mb4)";
-    server.run(make).await;
+    let create_table_sql =
+        "CREATE TABLE bank.name (id int PRIMARY KEY, name text CHARACTER SET utf8mb4)";
+    server.execute_as_root(create_table_sql).await;
     let mut settings = settings(server.opts());
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
@@ -155,7 +162,7 @@ pub(crate) async fn text_arrives_unchanged_on_a_used_connection() {
     for sequence in 1..=3 {
         let work = format!("INSERT INTO name VALUES ({sequence}, 'é')");
         assert_eq!(participant.prepare(sequence, &work).await, YES);
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
     let names = server.query("SELECT hex(name) FROM name").await;
     assert_eq!(names, ["C3A9"; 3]);
@@ -163,26 +170,28 @@ pub(crate) async fn text_arrives_unchanged_on_a_used_connection() {
 
 /// The client library runs `init` on new connections alone, and resets a connection after each transaction.
 pub(crate) async fn settings_of_the_address_hold_for_every_transaction() {
-    let server = server().await;
-    server.run("CREATE TABLE bank.zone (zone text)").await;
-    let zone = vec!["SET time_zone = '+05:00'"];
+    let server = start_server().await;
+    server
+        .execute_as_root("CREATE TABLE bank.zone (zone text)")
+        .await;
+    let set_zone_sql = vec!["SET time_zone = '+05:00'"];
     let opts = || OptsBuilder::from_opts(server.opts());
     let after_connect = opts().after_connect(|connection| {
         Box::pin(async move { connection.query_drop("SET time_zone = '+05:00'").await })
     });
-    for (from, opts) in
-        (1..)
-            .step_by(3)
-            .zip([opts().init(zone.clone()), opts().setup(zone), after_connect])
-    {
+    for (first_sequence, opts) in (1..).step_by(3).zip([
+        opts().init(set_zone_sql.clone()),
+        opts().setup(set_zone_sql),
+        after_connect,
+    ]) {
         let mut settings = settings(opts.into());
         settings.connections = 1;
         let mut participant = Participant::start_with(settings).await;
         assert_eq!(participant.found_prepared().await, []);
-        for sequence in from..from + 3 {
+        for sequence in first_sequence..first_sequence + 3 {
             let work = "INSERT INTO zone VALUES (@@time_zone)";
             assert_eq!(participant.prepare(sequence, work).await, YES);
-            participant.end(commit(sequence)).await;
+            participant.apply_outcome(commit(sequence)).await;
         }
     }
     assert_eq!(server.query("SELECT zone FROM zone").await, ["+05:00"; 9]);
@@ -190,21 +199,21 @@ pub(crate) async fn settings_of_the_address_hold_for_every_transaction() {
 
 /// A connection lost during `XA PREPARE` is not a vote: the database's state decides.
 pub(crate) async fn a_lost_response_to_prepare_is_looked_up() {
-    let server = server().await;
-    for passes in [true, false] {
-        let fault = if passes {
-            Fault::LosesAnswer
+    let server = start_server().await;
+    for reaches_server in [true, false] {
+        let fault = if reaches_server {
+            Fault::DropResponse
         } else {
-            Fault::LosesQuestion
+            Fault::DropRequest
         };
         let mut participant = Participant::start(via_proxy(fault, &server)).await;
         participant.found_prepared().await;
-        let sequence = u64::from(passes) + 1;
-        let vote = participant.prepare(sequence, &insert(sequence)).await;
-        assert_eq!(vote == YES, passes, "{vote:?}");
-        assert_eq!(server.prepared().await, usize::from(passes));
-        if passes {
-            participant.end(commit(sequence)).await;
+        let sequence = u64::from(reaches_server) + 1;
+        let vote = participant.prepare(sequence, &insert_sql(sequence)).await;
+        assert_eq!(vote == YES, reaches_server, "{vote:?}");
+        assert_eq!(server.prepared_count().await, usize::from(reaches_server));
+        if reaches_server {
+            participant.apply_outcome(commit(sequence)).await;
         }
     }
     assert_eq!(server.query("SELECT id FROM t").await, ["2"]);
@@ -212,17 +221,20 @@ pub(crate) async fn a_lost_response_to_prepare_is_looked_up() {
 
 /// Work that is no longer needed is stopped in the server, and its locks are released.
 pub(crate) async fn work_that_is_given_up_is_stopped() {
-    let server = server().await;
-    server.run("INSERT INTO bank.t (id) VALUES (1)").await;
+    let server = start_server().await;
+    server
+        .execute_as_root("INSERT INTO bank.t (id) VALUES (1)")
+        .await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
-    let change = "UPDATE t SET value = 1 WHERE id = 1";
-    let (transaction, work) = (t(1), format!("{change}; SELECT SLEEP(9)").into());
+    let update_sql = "UPDATE t SET value = 1 WHERE id = 1";
+    let (transaction, work) = (t(1), format!("{update_sql}; SELECT SLEEP(9)").into());
     participant
         .resource
         .tell(Event::Prepare { transaction, work });
-    let sleeping = "SELECT count(*) FROM information_schema.processlist WHERE state = 'User sleep'";
-    while server.number(sleeping).await == 0 {
+    let sleeping_count_sql =
+        "SELECT count(*) FROM information_schema.processlist WHERE state = 'User sleep'";
+    while server.query_number(sleeping_count_sql).await == 0 {
         tokio::task::yield_now().await;
     }
     participant.resource.tell(abort(1));
@@ -230,15 +242,17 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
         panic!("it has not voted");
     };
     assert_eq!(rejection_reason(vote), "given up");
-    participant.done(t(1)).await;
-    assert_eq!(participant.prepare(2, change).await, YES);
-    participant.end(commit(2)).await;
+    participant.wait_until_applied(t(1)).await;
+    assert_eq!(participant.prepare(2, update_sql).await, YES);
+    participant.apply_outcome(commit(2)).await;
 }
 
 /// The server rolls back the whole transaction. Work that continues afterwards changes nothing.
 pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
-    let server = server().await;
-    server.run("INSERT INTO bank.t (id) VALUES (1), (2)").await;
+    let server = start_server().await;
+    server
+        .execute_as_root("INSERT INTO bank.t (id) VALUES (1), (2)")
+        .await;
     let mut settings = settings(server.opts());
     // Only the deadlock ends its wait.
     settings.lock_timeout = Duration::from_secs(60);
@@ -246,35 +260,35 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     // The heavier transaction wins: the participant is the victim.
-    let mut other = server.connection().await;
-    other.query_drop("BEGIN").await.unwrap();
+    let mut other_connection = server.connection().await;
+    other_connection.query_drop("BEGIN").await.unwrap();
     let rows: Vec<_> = (100..200).map(|id| format!("({id})")).collect();
-    let heavy = format!("INSERT INTO t (id) VALUES {}", rows.join(", "));
-    other.query_drop(heavy).await.unwrap();
-    let change = |id| format!("UPDATE t SET value = 1 WHERE id = {id}");
-    other.query_drop(change(2)).await.unwrap();
+    let bulk_insert_sql = format!("INSERT INTO t (id) VALUES {}", rows.join(", "));
+    other_connection.query_drop(bulk_insert_sql).await.unwrap();
+    let update_sql = |id| format!("UPDATE t SET value = 1 WHERE id = {id}");
+    other_connection.query_drop(update_sql(2)).await.unwrap();
     let work = format!(
         "hides its errors: {}; {}; {}",
-        change(1),
-        change(2),
-        insert(3)
+        update_sql(1),
+        update_sql(2),
+        insert_sql(3)
     );
     // Avoid innodb_trx: the server refreshes that table only when no client has read it for 0.1 s.
     let lock_waits_sql = "SELECT variable_value FROM /*M! information_schema.global_status */ \
                  /*!80000 performance_schema.global_status */ \
                  WHERE variable_name = 'innodb_row_lock_current_waits'";
-    let meets = async {
-        while server.number(lock_waits_sql).await == 0 {
+    let cause_deadlock = async {
+        while server.query_number(lock_waits_sql).await == 0 {
             tokio::task::yield_now().await;
         }
-        other.query_drop(change(1)).await.unwrap();
-        other.query_drop("ROLLBACK").await.unwrap();
+        other_connection.query_drop(update_sql(1)).await.unwrap();
+        other_connection.query_drop("ROLLBACK").await.unwrap();
     };
-    let (vote, ()) = tokio::join!(participant.prepare(1, &work), meets);
-    let rejected = rejection_reason(vote);
-    let is_expected = ["1399 (XAE07): ", "1614 (XA102): "].map(|code| rejected.contains(code));
-    assert!(is_expected.contains(&true), "{rejected}");
+    let (vote, ()) = tokio::join!(participant.prepare(1, &work), cause_deadlock);
+    let reason = rejection_reason(vote);
+    let is_expected = ["1399 (XAE07): ", "1614 (XA102): "].map(|code| reason.contains(code));
+    assert!(is_expected.contains(&true), "{reason}");
     assert_eq!(server.query("SELECT id FROM t").await, ["1", "2"]);
-    let marked = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
-    assert_eq!(server.number(marked).await, 0);
+    let marker_count_sql = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
+    assert_eq!(server.query_number(marker_count_sql).await, 0);
 }

@@ -1,8 +1,8 @@
 //! Settings that a role, a database or the server imposes on the participant's sessions.
 
 use crate::{
-    databases::{TIMEOUT, bank::Database as _, proxy::Fault, until},
-    participant::{Participant, Script, YES, abort, commit, rejection_reason, t, via_proxy},
+    databases::{TIMEOUT, bank::Database as _, proxy::Fault, wait_until},
+    participant::{Participant, SqlWork, YES, abort, commit, rejection_reason, t, via_proxy},
     servers::Server,
 };
 use consensus_core::{ClusterId, contract::atomic_commit::Event, service::external::Resource as _};
@@ -17,22 +17,22 @@ pub(crate) async fn fsync_off_stops_a_start_and_new_work() {
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     server.set("ALTER SYSTEM SET fsync = off").await;
     let mut sequence = 1;
-    let reason = until("new work is rejected", async || {
+    let reason = wait_until("new work is rejected", async || {
         sequence += 1;
         let vote = participant.prepare(sequence, INSERT).await;
         if vote != YES {
             return Some(rejection_reason(vote));
         }
-        participant.end(abort(sequence)).await;
+        participant.apply_outcome(abort(sequence)).await;
         None
     });
     let reason = reason.await;
     assert!(reason.contains("fsync = off"), "{reason}");
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     let settings = Settings::new(server.config(), ClusterId(8));
-    let rejected = Postgres::start(settings, Script).await.unwrap_err();
-    assert!(matches!(rejected, PostgresError::FsyncOff), "{rejected}");
+    let error = Postgres::start(settings, SqlWork).await.unwrap_err();
+    assert!(matches!(error, PostgresError::FsyncOff), "{error}");
 }
 
 /// After a crash, the server assumes that a prepared serializable transaction conflicts with every
@@ -51,11 +51,11 @@ pub(crate) async fn stricter_defaults_apply_to_the_work_and_block_no_recovery() 
                 AND current_setting('transaction_isolation') = 'serializable'";
     assert_eq!(participant.prepare(1, work).await, YES);
     drop(participant);
-    server.running().end_by("-QUIT");
+    server.process_mut().stop_with_signal("-QUIT");
     server.restart().await;
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found_prepared().await, [t(1)]);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
 
@@ -63,15 +63,15 @@ pub(crate) async fn stricter_defaults_apply_to_the_work_and_block_no_recovery() 
 pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_rotation() {
     let mut server = Server::with_table().await;
     // The outcome table gets a name that is hard to quote.
-    let roles = r#"CREATE ROLE owner; GRANT ALL ON t TO owner;
+    let create_roles_sql = r#"CREATE ROLE owner; GRANT ALL ON t TO owner;
         CREATE ROLE monday LOGIN IN ROLE owner; ALTER ROLE monday SET role = owner;
         CREATE ROLE tuesday LOGIN IN ROLE owner; ALTER ROLE tuesday SET role = owner;
         CREATE SCHEMA "a\'b" AUTHORIZATION owner;
         ALTER DATABASE postgres SET search_path = "a\'b", public;
         ALTER DATABASE postgres SET standard_conforming_strings = off"#;
-    server.query(roles).await;
+    server.query(create_roles_sql).await;
     let work = "INSERT INTO t SELECT 1 WHERE current_user = 'owner'";
-    let mut config = via_proxy(Fault::LosesAnswer, &server);
+    let mut config = via_proxy(Fault::DropResponse, &server);
     config.user("monday");
     let mut participant = Participant::start(config).await;
     participant.found_prepared().await;
@@ -84,9 +84,9 @@ pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_ro
     settings.statement_timeout = TIMEOUT * 10;
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, [t(1)]);
-    server.running().end_by("-INT");
+    server.process_mut().stop_with_signal("-INT");
     server.restart().await;
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 
     // Aborting running work terminates its backend.
@@ -94,9 +94,10 @@ pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_ro
     participant
         .resource
         .tell(Event::Prepare { transaction, work });
-    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    let has_sleepers = async |count| (server.number(sleeping).await == count).then_some(());
-    until("the work runs", async || has_sleepers(1).await).await;
+    let sleeping_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let has_sleepers =
+        async |count| (server.query_number(sleeping_count_sql).await == count).then_some(());
+    wait_until("the work runs", async || has_sleepers(1).await).await;
     participant.resource.tell(abort(2));
-    until("the work is stopped", async || has_sleepers(0).await).await;
+    wait_until("the work is stopped", async || has_sleepers(0).await).await;
 }

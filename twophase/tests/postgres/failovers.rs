@@ -9,10 +9,10 @@ use crate::{
         TIMEOUT,
         bank::{Bank, COORDINATOR, Database, PAYEE, PAYER, Payments, Victim},
         proxy::{self, Fault},
-        server::Running,
-        until,
+        server::ServerProcess,
+        wait_until,
     },
-    outages::begin,
+    outages::send_prepare,
     participant::{Participant, YES, commit, rejection_reason, t},
     servers::Server,
 };
@@ -35,28 +35,28 @@ use twophase::postgres::Settings;
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 /// A server and its standby.
-struct Pair {
+struct ServerPair {
     primary: Server,
     standby: Server,
     is_synchronous: bool,
 }
 
-impl Pair {
+impl ServerPair {
     async fn start(is_synchronous: bool) -> Self {
         let mut pair = Self {
             primary: Server::start(64).await,
-            standby: Server::spare(64),
+            standby: Server::uninitialized(64),
             is_synchronous,
         };
-        pair.follow().await;
+        pair.attach_standby().await;
         pair
     }
 
-    async fn follow(&mut self) {
+    async fn attach_standby(&mut self) {
         self.standby.follow(&self.primary).await;
         if self.is_synchronous {
-            let set = "ALTER SYSTEM SET synchronous_standby_names = 'standby'";
-            self.primary.set(set).await;
+            let set_standby_sql = "ALTER SYSTEM SET synchronous_standby_names = 'standby'";
+            self.primary.set(set_standby_sql).await;
         }
     }
 
@@ -68,18 +68,18 @@ impl Pair {
             sleep(Duration::from_millis(300)).await;
         }
         self.primary.kill();
-        self.standby.revive().await;
+        self.standby.restart_if_killed().await;
         self.standby.query("SELECT pg_promote()").await;
         core::mem::swap(&mut self.primary, &mut self.standby);
-        self.follow().await;
+        self.attach_standby().await;
     }
 }
 
-impl Database for Pair {
+impl Database for ServerPair {
     /// A connection string that selects the writable server. The example also uses it to create its
     /// tables.
     fn address(&self) -> String {
-        let mut directories = [self.primary.socket(), self.standby.socket()];
+        let mut directories = [self.primary.socket_dir(), self.standby.socket_dir()];
         directories.sort();
         format!(
             "host={},{} user=bank dbname=postgres target_session_attrs=read-write",
@@ -88,28 +88,28 @@ impl Database for Pair {
         )
     }
 
-    fn running(&mut self) -> &mut Running {
-        self.primary.running()
+    fn process_mut(&mut self) -> &mut ServerProcess {
+        self.primary.process_mut()
     }
 
-    fn spawn(&self) -> Running {
+    fn spawn(&self) -> ServerProcess {
         self.primary.spawn()
     }
 
-    async fn serves(&self) -> bool {
-        self.primary.serves().await
+    async fn accepts_connections(&self) -> bool {
+        self.primary.accepts_connections().await
     }
 
     async fn query(&self, sql: &str) -> Vec<String> {
         self.primary.query(sql).await
     }
 
-    async fn prepared(&self) -> usize {
-        self.primary.prepared().await
+    async fn prepared_count(&self) -> usize {
+        self.primary.prepared_count().await
     }
 }
 
-impl Bank<Pair, Pair> {
+impl Bank<ServerPair, ServerPair> {
     /// Injects one of ten faults, and returns its kind.
     async fn inject_fault(&mut self, fault: usize) -> &'static str {
         let (victim, name) = match fault % 10 {
@@ -128,7 +128,7 @@ impl Bank<Pair, Pair> {
             }
         };
         self.kill(victim);
-        self.revive().await;
+        self.restart_if_killed().await;
         name
     }
 
@@ -152,9 +152,9 @@ fn config_of(sockets: [&Path; 2]) -> Config {
 /// The address names the standby first: it responds, and can do nothing before it is promoted.
 pub(crate) async fn of_several_servers_the_primary_is_used() {
     for attributes in [TargetSessionAttrs::Any, TargetSessionAttrs::ReadWrite] {
-        let mut pair = Pair::start(true).await;
+        let mut pair = ServerPair::start(true).await;
         pair.query("CREATE TABLE t (id int)").await;
-        let mut config = config_of([pair.standby.socket(), pair.primary.socket()]);
+        let mut config = config_of([pair.standby.socket_dir(), pair.primary.socket_dir()]);
         config.target_session_attrs(attributes);
         let mut participant = Participant::start(config.clone()).await;
         participant.found_prepared().await;
@@ -167,7 +167,7 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         pair.query(read_only).await;
         let mut participant = Participant::start(config.clone()).await;
         assert_eq!(participant.found_prepared().await, [t(1), t(2)]);
-        participant.end(commit(1)).await;
+        participant.apply_outcome(commit(1)).await;
         drop(participant);
         pair.primary.kill();
         // A start waits for the promotion.
@@ -176,21 +176,25 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         let failure = participant.resource.watch().failure().unwrap();
         assert!(failure.contains("in recovery"), "{failure}");
         pair.standby.query("SELECT pg_promote()").await;
-        participant.done(t(2)).await;
-        assert_eq!(pair.standby.number("SELECT count(*) FROM t").await, 2);
+        participant.wait_until_applied(t(2)).await;
+        assert_eq!(pair.standby.query_number("SELECT count(*) FROM t").await, 2);
     }
 }
 
 /// All clients of a restarted server connect concurrently.
 pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
-    let pair = Pair::start(false).await;
+    let pair = ServerPair::start(false).await;
     pair.query("CREATE TABLE t (id int)").await;
-    let (slow, name) = (pair.primary.socket().join("slow"), ".s.PGSQL.5432");
-    std::fs::create_dir(&slow).unwrap();
+    let (slow_proxy_dir, name) = (pair.primary.socket_dir().join("slow"), ".s.PGSQL.5432");
+    std::fs::create_dir(&slow_proxy_dir).unwrap();
     // With two servers, the second is tried after a quarter of this timeout.
     let statement_timeout = Duration::from_secs(12);
-    let server_path = pair.primary.socket().join(name);
-    proxy::slowly(&slow.join(name), server_path, statement_timeout / 3);
+    let server_path = pair.primary.socket_dir().join(name);
+    proxy::slowly(
+        &slow_proxy_dir.join(name),
+        server_path,
+        statement_timeout / 3,
+    );
     let vote = async |cluster: ClusterId, config: Config| {
         let mut settings = Settings::new(config, cluster);
         settings.statement_timeout = statement_timeout;
@@ -198,10 +202,10 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
         participant.found_prepared().await;
         participant.prepare(1, INSERT).await
     };
-    let standby = pair.standby.socket();
+    let standby = pair.standby.socket_dir();
     let votes = tokio::join!(
-        vote(ClusterId(7), config_of([standby, &slow])),
-        vote(ClusterId(8), config_of([&slow, standby])),
+        vote(ClusterId(7), config_of([standby, &slow_proxy_dir])),
+        vote(ClusterId(8), config_of([&slow_proxy_dir, standby])),
     );
     assert_eq!(votes, (YES, YES));
 }
@@ -209,108 +213,120 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
 /// The old primary restarts before an administrator has made it a standby of the new one, and the
 /// connection string lists it first.
 pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
-    let Pair {
-        primary: mut old,
-        standby: mut new,
+    let ServerPair {
+        primary: mut old_primary,
+        standby: mut new_primary,
         ..
-    } = Pair::start(false).await;
-    old.query("CREATE TABLE t (id int)").await;
-    let count = "SELECT count(*) FROM t";
-    let mut settings = Settings::new(config_of([old.socket(), new.socket()]), ClusterId(7));
+    } = ServerPair::start(false).await;
+    old_primary.query("CREATE TABLE t (id int)").await;
+    let count_sql = "SELECT count(*) FROM t";
+    let mut settings = Settings::new(
+        config_of([old_primary.socket_dir(), new_primary.socket_dir()]),
+        ClusterId(7),
+    );
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings.clone()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
-    until("the standby has it", async || {
-        let tables = "SELECT count(*) FROM pg_class WHERE relname = 't'";
-        let has_it = new.number(tables).await == 1 && new.number(count).await == 1;
-        has_it.then_some(())
+    participant.apply_outcome(commit(1)).await;
+    wait_until("the standby has it", async || {
+        let table_count_sql = "SELECT count(*) FROM pg_class WHERE relname = 't'";
+        let is_replicated = new_primary.query_number(table_count_sql).await == 1
+            && new_primary.query_number(count_sql).await == 1;
+        is_replicated.then_some(())
     })
     .await;
-    old.kill();
-    new.query("SELECT pg_promote()").await;
+    old_primary.kill();
+    new_primary.query("SELECT pg_promote()").await;
     // A restarted participant knows only this checkpoint.
     let state = participant.checkpoint_state().await;
     assert!(String::from_utf8_lossy(&state).contains(" 00000002 "));
     assert_eq!(participant.prepare(2, INSERT).await, YES);
-    old.restart().await;
+    old_primary.restart().await;
     // Terminate all of the participant's connections except the one that holds its name.
-    let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
+    let terminate_sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                WHERE backend_type = 'client backend' AND application_name = '' AND pid <> pg_backend_pid()";
-    assert!(new.number(end).await > 0);
-    let done = timeout(TIMEOUT, participant.end(commit(2)));
-    done.await.expect("it is committed where it is prepared");
-    new.number(end).await;
+    assert!(new_primary.query_number(terminate_sql).await > 0);
+    let commit_future = timeout(TIMEOUT, participant.apply_outcome(commit(2)));
+    commit_future
+        .await
+        .expect("it is committed where it is prepared");
+    new_primary.query_number(terminate_sql).await;
     assert_eq!(participant.prepare(3, INSERT).await, YES);
-    participant.end(commit(3)).await;
-    assert_eq!(new.number(count).await, 3);
+    participant.apply_outcome(commit(3)).await;
+    assert_eq!(new_primary.query_number(count_sql).await, 3);
     let state = participant.resource.checkpoint();
     drop(participant);
 
     // While the new primary restarts, the participant concludes nothing from transactions that the
     // old primary lacks.
-    new.kill();
+    new_primary.kill();
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
     participant.resource.restore(state);
     let watch = participant.resource.watch();
-    until("it is reported or listed", async || {
+    wait_until("it is reported or listed", async || {
         let failure = watch.failure().unwrap_or_default();
         let is_listed = !watch.unsettled().is_empty();
         (is_listed || failure.contains("replaced by another")).then_some(())
     })
     .await;
-    let rejected = rejection_reason(participant.prepare(4, INSERT).await);
-    assert!(rejected.contains("replaced by another"), "{rejected}");
+    let reason = rejection_reason(participant.prepare(4, INSERT).await);
+    assert!(reason.contains("replaced by another"), "{reason}");
     assert_eq!(watch.unsettled(), []);
-    new.restart().await;
+    new_primary.restart().await;
     assert_eq!(participant.prepare(4, INSERT).await, YES);
-    participant.end(commit(4)).await;
+    participant.apply_outcome(commit(4)).await;
     assert_eq!(watch.unsettled(), []);
-    assert_eq!([new.number(count).await, old.number(count).await], [4, 1]);
+    assert_eq!(
+        [
+            new_primary.query_number(count_sql).await,
+            old_primary.query_number(count_sql).await
+        ],
+        [4, 1]
+    );
 }
 
 /// A server that runs out of transaction numbers warns each transaction that gets one. Here a function of that name does.
 pub(crate) async fn a_warning_of_something_else_delays_no_commit() {
-    let pair = Pair::start(true).await;
+    let pair = ServerPair::start(true).await;
     pair.query("CREATE TABLE t (id int)").await;
-    let warn = "CREATE FUNCTION pg_logical_emit_message(boolean, text, text) RETURNS pg_lsn LANGUAGE plpgsql AS \
+    let warning_function_sql = "CREATE FUNCTION pg_logical_emit_message(boolean, text, text) RETURNS pg_lsn LANGUAGE plpgsql AS \
                 $$ BEGIN RAISE WARNING 'must be vacuumed'; \
                 RETURN pg_catalog.pg_logical_emit_message($1, $2, $3); END $$";
-    pair.query(warn).await;
+    pair.query(warning_function_sql).await;
     pair.query("ALTER ROLE bank SET search_path = public, pg_catalog")
         .await;
     let mut participant = Participant::start(pair.primary.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     // Replay the commit as the log would. The transaction is no longer prepared, and its marker row
     // proves the commit.
-    let done = timeout(TIMEOUT, participant.end(commit(1)));
-    done.await.expect("it is confirmed");
+    let commit_future = timeout(TIMEOUT, participant.apply_outcome(commit(1)));
+    commit_future.await.expect("it is confirmed");
 }
 
 /// Packets to a lost machine are dropped. Here a port's accept queue is full and never drained.
 pub(crate) async fn a_lost_machine_among_several_stops_no_start() {
-    one_of_two_is_silent(1).await;
+    assert_starts_with_one_unresponsive_host(1).await;
 }
 
 /// The kernel still accepts connections for a stopped process.
 pub(crate) async fn a_stopped_server_among_several_stops_no_start() {
-    one_of_two_is_silent(1_024).await;
+    assert_starts_with_one_unresponsive_host(1_024).await;
 }
 
 /// `backlog` is the backlog of a listener that accepts nothing.
-async fn one_of_two_is_silent(backlog: u32) {
+async fn assert_starts_with_one_unresponsive_host(backlog: u32) {
     let mut standby = Server::start(8).await;
     standby.kill();
-    std::fs::write(standby.socket().join("data/standby.signal"), "").unwrap();
+    std::fs::write(standby.socket_dir().join("data/standby.signal"), "").unwrap();
     standby.restart().await;
-    let lost = TcpSocket::new_v4().unwrap();
-    lost.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let lost = lost.listen(backlog).unwrap();
-    let address = lost.local_addr().unwrap();
+    let silent_socket = TcpSocket::new_v4().unwrap();
+    silent_socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let silent_socket = silent_socket.listen(backlog).unwrap();
+    let address = silent_socket.local_addr().unwrap();
     let mut queue = Vec::new();
     while backlog == 1
         && let Ok(queued) = timeout(Duration::from_millis(500), TcpStream::connect(address)).await
@@ -319,7 +335,7 @@ async fn one_of_two_is_silent(backlog: u32) {
     }
     let config = format!(
         "host={},127.0.0.1 port=5432,{} user=bank dbname=postgres",
-        standby.socket().display(),
+        standby.socket_dir().display(),
         address.port()
     );
     let mut settings = Settings::new(config.parse().unwrap(), ClusterId(7));
@@ -334,7 +350,7 @@ async fn one_of_two_is_silent(backlog: u32) {
     standby.query("SELECT pg_promote()").await;
     let config = format!(
         "host=127.0.0.1,{} port={},5432 user=bank dbname=postgres connect_timeout=10",
-        standby.socket().display(),
+        standby.socket_dir().display(),
         address.port()
     );
     let mut settings = Settings::new(config.parse().unwrap(), ClusterId(7));
@@ -347,26 +363,26 @@ async fn one_of_two_is_silent(backlog: u32) {
 
 /// Settings for a server, and the event that cuts its machine's power. Another server replaces it
 /// immediately.
-fn until_stalled(server: &Server) -> (watch::Sender<()>, Settings) {
-    let (dir, name) = (server.socket().join("link"), ".s.PGSQL.5432");
+fn start_stallable_proxy(server: &Server) -> (watch::Sender<()>, Settings) {
+    let (dir, name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
-    let stall = proxy::until_stalled(&dir.join(name), server.socket().join(name));
+    let stall_tx = proxy::start_stallable(&dir.join(name), server.socket_dir().join(name));
     let settings = Settings::new(server.config_at(&dir), ClusterId(7));
-    (stall, settings)
+    (stall_tx, settings)
 }
 
 /// If the server then loses power, the next survey must check for the commit on the replacement
 /// server.
 pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     let server = Server::with_table().await;
-    let (dir, name) = (server.socket().join("link"), ".s.PGSQL.5432");
+    let (dir, name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
-    let server_path = server.socket().join(name);
+    let server_path = server.socket_dir().join(name);
     proxy::start(
         &dir.join(name),
         server_path,
         "COMMIT PREPARED",
-        Fault::Stalls,
+        Fault::StallAfterResponse,
     );
     let mut settings = Settings::new(server.config_at(&dir), ClusterId(7));
     // Any wait for a further response lasts longer than this test.
@@ -374,21 +390,21 @@ pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    let done = timeout(TIMEOUT, participant.end(commit(1)));
-    done.await.expect("it waits for nothing else");
+    let commit_future = timeout(TIMEOUT, participant.apply_outcome(commit(1)));
+    commit_future.await.expect("it waits for nothing else");
 }
 
 /// All new work waits for the connection over which surveys are made.
 pub(crate) async fn a_survey_of_a_lost_server_leaves_time_to_work() {
     let server = Server::with_table().await;
-    let (stall, mut settings) = until_stalled(&server);
+    let (stall_tx, mut settings) = start_stallable_proxy(&server);
     settings.statement_timeout = Duration::from_secs(6);
     settings.sweep = Duration::from_secs(2);
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
-    stall.send(()).unwrap();
+    participant.apply_outcome(commit(1)).await;
+    stall_tx.send(()).unwrap();
     // Wait longer than the survey interval.
     assert!(participant.is_silent().await && participant.is_silent().await);
     assert_eq!(participant.prepare(2, INSERT).await, YES);
@@ -398,7 +414,7 @@ pub(crate) async fn a_survey_of_a_lost_server_leaves_time_to_work() {
 /// to fail, however many are idle.
 pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let server = Server::with_table().await;
-    let (stall, mut settings) = until_stalled(&server);
+    let (stall_tx, mut settings) = start_stallable_proxy(&server);
     settings.lock_timeout = Duration::from_secs(4);
     settings.statement_timeout = Duration::from_secs(4);
     // A survey would detect the failure first.
@@ -409,10 +425,10 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let (client, connection) = server.config().connect(NoTls).await.unwrap();
     tokio::spawn(connection);
     client.batch_execute("BEGIN; LOCK t").await.unwrap();
-    (1..=3).for_each(|sequence| begin(&mut participant, sequence, INSERT));
-    let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-    until("all wait for the lock", async || {
-        (server.number(waiting).await == 3).then_some(())
+    (1..=3).for_each(|sequence| send_prepare(&mut participant, sequence, INSERT));
+    let lock_waits_sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    wait_until("all wait for the lock", async || {
+        (server.query_number(lock_waits_sql).await == 3).then_some(())
     })
     .await;
     client.batch_execute("ROLLBACK").await.unwrap();
@@ -421,51 +437,59 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
         let is_yes = matches!(&request, Request::Vote { vote, .. } if *vote == YES);
         assert!(is_yes, "{request:?}");
     }
-    stall.send(()).unwrap();
-    let rejected = rejection_reason(participant.prepare(4, INSERT).await);
-    assert!(rejected.contains("does not respond"), "{rejected}");
+    stall_tx.send(()).unwrap();
+    let reason = rejection_reason(participant.prepare(4, INSERT).await);
+    assert!(reason.contains("does not respond"), "{reason}");
     assert_eq!(participant.prepare(5, INSERT).await, YES);
 }
 
 /// Makes `PAYMENTS` payments, 60 by default, and injects a fault at every tenth.
 pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
-    let mut bank = Bank::open(Pair::start(true).await, Pair::start(false).await);
+    let mut bank = Bank::open(
+        ServerPair::start(true).await,
+        ServerPair::start(false).await,
+    );
     let mut payments = Payments::default();
-    let (mut names, mut strikes) = (BTreeMap::new(), BTreeMap::new());
+    let (mut names, mut fault_counts) = (BTreeMap::new(), BTreeMap::new());
     while let Some((name, receipt)) = payments.next(&bank).await {
         names.extend(receipt.transaction.map(|transaction| (transaction, name)));
-        if payments.finished.is_multiple_of(10) {
-            let round = payments.finished / 10 - 1;
+        if payments.finished_count.is_multiple_of(10) {
+            let round = payments.finished_count / 10 - 1;
             // A short run begins with the failovers.
             let fault = match payments.count {
                 ..100 => [8, 18, 0, 1, 3, 4][round % 6],
                 _ => round,
             };
-            *strikes.entry(bank.inject_fault(fault).await).or_insert(0) += 1;
+            *fault_counts
+                .entry(bank.inject_fault(fault).await)
+                .or_insert(0) += 1;
         }
     }
-    let [payer, is_paid] = bank.settled_payments().await;
+    let [payer_payments, payee_payments] = bank.settled_payments().await;
     assert_eq!(
-        payer, payments.started,
+        payer_payments, payments.started,
         "a synchronous standby has everything"
     );
-    let mut lost = payments.started;
-    lost.retain(|name, amount| is_paid.get(name) != Some(amount));
-    let in_doubt = until(&format!("{lost:?} are listed"), async || {
-        Some(bank.in_doubt(PAYEE)).filter(|in_doubt| in_doubt.len() == lost.len())
+    let mut lost_payments = payments.started;
+    lost_payments.retain(|name, amount| payee_payments.get(name) != Some(amount));
+    let in_doubt = wait_until(&format!("{lost_payments:?} are listed"), async || {
+        Some(bank.in_doubt(PAYEE)).filter(|in_doubt| in_doubt.len() == lost_payments.len())
     })
     .await;
     for name in in_doubt
         .iter()
         .filter_map(|transaction| names.get(transaction))
     {
-        assert!(lost.contains_key(name), "{name} is listed, and is there");
+        assert!(
+            lost_payments.contains_key(name),
+            "{name} is listed, and is there"
+        );
     }
     assert_eq!(bank.in_doubt(PAYER), BTreeSet::new());
     println!(
-        "{} payments; faults: {strikes:?}; lost by asynchronous failovers and listed: {}; sums \
+        "{} payments; faults: {fault_counts:?}; lost by asynchronous failovers and listed: {}; sums \
          conserved, nothing left prepared",
-        payments.finished,
-        lost.len()
+        payments.finished_count,
+        lost_payments.len()
     );
 }

@@ -1,8 +1,8 @@
 //! The cluster of `docs/guides/databases.md`.
 
 use crate::{
-    databases::{bank::Database as _, until},
-    participant::Script,
+    databases::{bank::Database as _, wait_until},
+    participant::SqlWork,
     servers::Server,
 };
 use consensus_core::{NodeId, service::external::NoResource};
@@ -25,7 +25,7 @@ pub(crate) async fn participants_of_a_cluster_directory_commit_all_or_nothing() 
     for node in [NodeId(2), NodeId(3)] {
         let cluster = dir.identity(Role::Node(node)).unwrap().name().cluster;
         let (database, tls) = postgres::parse(&server.address()).unwrap();
-        let bank = Postgres::start_as_with(node, Settings::new(database, cluster), Script, tls);
+        let bank = Postgres::start_as_with(node, Settings::new(database, cluster), SqlWork, tls);
         nodes.push(
             dir.start_participant(node, bank.await.unwrap())
                 .await
@@ -38,14 +38,14 @@ pub(crate) async fn participants_of_a_cluster_directory_commit_all_or_nothing() 
         transactions.commit((2..).map(NodeId).zip(work)).await
     };
     // Attempts time out until the nodes have connected.
-    until("a transaction commits", async || insert([1, 2]).await.ok()).await;
-    let rejected = insert([3, -4]).await;
+    wait_until("a transaction commits", async || insert([1, 2]).await.ok()).await;
+    let result = insert([3, -4]).await;
     assert!(
-        matches!(rejected, Err(TransactionError::Aborted { .. })),
-        "{rejected:?}"
+        matches!(result, Err(TransactionError::Aborted { .. })),
+        "{result:?}"
     );
-    until("the outcomes are applied", async || {
-        (server.prepared().await == 0).then_some(())
+    wait_until("the outcomes are applied", async || {
+        (server.prepared_count().await == 0).then_some(())
     })
     .await;
     assert_eq!(

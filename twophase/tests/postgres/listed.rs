@@ -1,7 +1,7 @@
 //! A transaction stays listed for the operator until it is settled, and no other is listed.
 
 use crate::{
-    databases::{bank::Database as _, until},
+    databases::{bank::Database as _, wait_until},
     participant::{Participant, YES, abort, commit, t},
     servers::Server,
 };
@@ -27,13 +27,13 @@ fn discrepancies(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
 }
 
 /// Waits for a survey that began after this call, which finds the transactions prepared so far.
-async fn survey(server: &Server, participant: &mut Participant, sequence: u64) {
+async fn wait_for_survey(server: &Server, participant: &mut Participant, sequence: u64) {
     let name = format!("{:032x}:1:1:{sequence}", 7);
-    let prepare =
+    let prepare_sql =
         format!("SET ROLE app; BEGIN; INSERT INTO t VALUES (9); PREPARE TRANSACTION '{name}'");
-    server.query(&prepare).await;
+    server.query(&prepare_sql).await;
     assert_eq!(participant.found_prepared().await, [t(sequence)]);
-    participant.end(abort(sequence)).await;
+    participant.apply_outcome(abort(sequence)).await;
 }
 
 pub(crate) async fn server_with_role() -> Server {
@@ -72,10 +72,10 @@ codec! {
 const REMEMBERED_MAX: u64 = 5_119;
 
 /// The name under which the only participant in its database may have prepared it.
-const MARK: &str = "INSERT INTO atomic_commit_outcome \
+const INSERT_MARKERS_SQL: &str = "INSERT INTO atomic_commit_outcome \
                     SELECT '00000000000000000000000000000007:1:1:' || n FROM generate_series";
 
-fn history(participant: &mut Participant) -> String {
+fn checkpointed_history(participant: &mut Participant) -> String {
     let state = participant.resource.checkpoint();
     let Saved::Commits { history, .. } = Saved::decode(state).unwrap();
     history
@@ -91,30 +91,33 @@ fn encode(saved: &Saved) -> Bytes {
 /// evicted it. If it was the oldest, more may have been lost.
 pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
     let server = server_with_role().await;
-    for (lost, forgotten, discrepancy) in [
+    for (lost_sequence, forgotten, discrepancy) in [
         (10_000, vec![], Discrepancy::Lost),
         (20_000, vec![t(1)], Discrepancy::LostAndOlder),
     ] {
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
         participant.found_prepared().await;
-        let last = lost + REMEMBERED_MAX - 1;
+        let last_sequence = lost_sequence + REMEMBERED_MAX - 1;
         let saved = Saved::Commits {
             // The history of a different server.
-            history: format!("9{}", history(&mut participant)),
-            order: (lost..=last).map(t).collect(),
+            history: format!("9{}", checkpointed_history(&mut participant)),
+            order: (lost_sequence..=last_sequence).map(t).collect(),
             forgotten,
         };
-        let mark = format!("{MARK}({}, {last}) n", lost + 1);
-        server.query(&mark).await;
+        let insert_markers_sql = format!(
+            "{INSERT_MARKERS_SQL}({}, {last_sequence}) n",
+            lost_sequence + 1
+        );
+        server.query(&insert_markers_sql).await;
         participant.resource.restore(encode(&saved));
-        let expected = [(t(lost), discrepancy)];
-        until("it is listed", async || {
+        let expected = [(t(lost_sequence), discrepancy)];
+        wait_until("it is listed", async || {
             (discrepancies(&participant) == expected).then_some(())
         })
         .await;
-        assert_eq!(participant.prepare(last + 1, INSERT).await, YES);
-        participant.end(commit(last + 1)).await;
-        survey(&server, &mut participant, 90_000).await;
+        assert_eq!(participant.prepare(last_sequence + 1, INSERT).await, YES);
+        participant.apply_outcome(commit(last_sequence + 1)).await;
+        wait_for_survey(&server, &mut participant, 90_000).await;
         assert_eq!(discrepancies(&participant), expected);
 
         let state = participant.resource.checkpoint();
@@ -122,11 +125,15 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
         participant.found_prepared().await;
         participant.resource.restore(state);
-        survey(&server, &mut participant, 90_001).await;
+        wait_for_survey(&server, &mut participant, 90_001).await;
         assert_eq!(discrepancies(&participant), expected);
-        assert!(participant.resource.settle(t(lost), Outcome::Commit));
-        participant.done(t(lost)).await;
-        survey(&server, &mut participant, 90_002).await;
+        assert!(
+            participant
+                .resource
+                .settle(t(lost_sequence), Outcome::Commit)
+        );
+        participant.wait_until_applied(t(lost_sequence)).await;
+        wait_for_survey(&server, &mut participant, 90_002).await;
         assert_eq!(discrepancies(&participant), []);
     }
 }
@@ -137,22 +144,24 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found_prepared().await;
-    let (first, last) = (2, REMEMBERED_MAX + 1);
+    let (first, last_sequence) = (2, REMEMBERED_MAX + 1);
     let state = encode(&Saved::Commits {
-        history: history(&mut participant),
-        order: (first..=last).map(t).collect(),
+        history: checkpointed_history(&mut participant),
+        order: (first..=last_sequence).map(t).collect(),
         forgotten: vec![t(1)],
     });
-    server.query(&format!("{MARK}(1, {last}) n")).await;
+    server
+        .query(&format!("{INSERT_MARKERS_SQL}(1, {last_sequence}) n"))
+        .await;
     participant.resource.restore(state.clone());
-    assert_eq!(participant.prepare(last + 1, INSERT).await, YES);
-    let (transaction, redo) = (t(last + 1), participant.redo.clone());
-    let replayed = Event::Commit { transaction, redo };
-    participant.end(replayed.clone()).await;
+    assert_eq!(participant.prepare(last_sequence + 1, INSERT).await, YES);
+    let (transaction, redo) = (t(last_sequence + 1), participant.redo.clone());
+    let replayed_commit = Event::Commit { transaction, redo };
+    participant.apply_outcome(replayed_commit.clone()).await;
     // All obsolete rows are deleted immediately.
-    let unneeded = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
-    until("rows are deleted", async || {
-        (server.number(unneeded).await == 0).then_some(())
+    let obsolete_rows_sql = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
+    wait_until("rows are deleted", async || {
+        (server.query_number(obsolete_rows_sql).await == 0).then_some(())
     })
     .await;
     drop(participant);
@@ -162,8 +171,8 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found_prepared().await;
     participant.resource.restore(state);
-    participant.end(replayed).await;
-    survey(&server, &mut participant, 90_000).await;
+    participant.apply_outcome(replayed_commit).await;
+    wait_for_survey(&server, &mut participant, 90_000).await;
     assert_eq!(discrepancies(&participant), []);
 }
 
@@ -178,22 +187,22 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     assert!(!participant.redo.starts_with(b"row"), "there is a table");
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     server.kill();
-    std::fs::write(server.socket().join("data/standby.signal"), "").unwrap();
+    std::fs::write(server.socket_dir().join("data/standby.signal"), "").unwrap();
     server.restart().await;
     server.query("SELECT pg_promote()").await;
 
     assert_eq!(participant.prepare(2, INSERT).await, YES);
-    participant.end(commit(2)).await;
+    participant.apply_outcome(commit(2)).await;
     let state = participant.resource.checkpoint();
     participant.resource.restore(state);
-    let lost = [(t(1), Discrepancy::Lost)];
-    until("something is listed", async || {
+    let expected_lost = [(t(1), Discrepancy::Lost)];
+    wait_until("something is listed", async || {
         (!discrepancies(&participant).is_empty()).then_some(())
     })
     .await;
-    assert_eq!(discrepancies(&participant), lost);
+    assert_eq!(discrepancies(&participant), expected_lost);
     let state = participant.checkpoint_state().await;
     drop(participant);
 
@@ -201,12 +210,12 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     participant.found_prepared().await;
     participant.resource.restore(state);
     assert_eq!(participant.prepare(3, INSERT).await, YES);
-    participant.end(commit(3)).await;
-    survey(&server, &mut participant, 10).await;
-    assert_eq!(discrepancies(&participant), lost);
+    participant.apply_outcome(commit(3)).await;
+    wait_for_survey(&server, &mut participant, 10).await;
+    assert_eq!(discrepancies(&participant), expected_lost);
     assert!(participant.resource.settle(t(1), Outcome::Commit));
-    participant.done(t(1)).await;
-    survey(&server, &mut participant, 11).await;
+    participant.wait_until_applied(t(1)).await;
+    wait_for_survey(&server, &mut participant, 11).await;
     assert_eq!(discrepancies(&participant), []);
 }
 
@@ -218,19 +227,19 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     let redo = String::from_utf8(participant.redo.to_vec()).unwrap();
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     // A new server has no status of the numbers that it has used for itself.
-    let (_, rest) = redo.split_once(' ').unwrap();
-    let (transaction, redo) = (t(2), Bytes::from(format!("100 {rest}")));
-    let old = Event::Commit { transaction, redo };
-    participant.resource.tell(old);
-    let unproven = [(transaction, Discrepancy::Unproven)];
-    until("it is listed", async || {
-        (discrepancies(&participant) == unproven).then_some(())
+    let (_, server_identity) = redo.split_once(' ').unwrap();
+    let (transaction, redo) = (t(2), Bytes::from(format!("100 {server_identity}")));
+    let old_commit = Event::Commit { transaction, redo };
+    participant.resource.tell(old_commit);
+    let expected = [(transaction, Discrepancy::Unproven)];
+    wait_until("it is listed", async || {
+        (discrepancies(&participant) == expected).then_some(())
     })
     .await;
     assert!(participant.resource.settle(transaction, Outcome::Commit));
-    participant.done(transaction).await;
+    participant.wait_until_applied(transaction).await;
     assert_eq!(discrepancies(&participant), []);
     // From then on the log does not repeat its commit.
     participant.checkpoint_state().await;
@@ -276,14 +285,14 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
             event => participant.resource.tell(event),
         }
     }
-    let reversed = [(transaction, Discrepancy::Committed)];
-    until("it is listed", async || {
-        (discrepancies(&participant) == reversed).then_some(())
+    let expected = [(transaction, Discrepancy::Committed)];
+    wait_until("it is listed", async || {
+        (discrepancies(&participant) == expected).then_some(())
     })
     .await;
     assert!(participant.is_silent().await);
     assert!(participant.resource.settle(transaction, Outcome::Abort));
-    participant.done(transaction).await;
+    participant.wait_until_applied(transaction).await;
     assert_eq!(discrepancies(&participant), []);
 }
 
@@ -298,12 +307,12 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
         server.set(&format!("ROLLBACK PREPARED '{name}'")).await;
     }
     participant.resource.tell(commit(1));
-    until("it is listed", async || {
+    wait_until("it is listed", async || {
         (discrepancies(&participant) == [(t(1), Discrepancy::Missing)]).then_some(())
     })
     .await;
     assert!(participant.resource.settle(t(1), Outcome::Abort));
-    participant.done(t(1)).await;
+    participant.wait_until_applied(t(1)).await;
     // From then on the log does not repeat its commit.
     let state = participant.checkpoint_state().await;
     drop(participant);
@@ -311,13 +320,18 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found_prepared().await;
     participant.resource.restore(state);
-    survey(&server, &mut participant, 90_000).await;
+    wait_for_survey(&server, &mut participant, 90_000).await;
     assert_eq!(discrepancies(&participant), []);
 }
 
 /// A transaction that may have been committed and forgotten is listed, and an administrator ends it
 /// in the database.
-async fn end_manually(server: &Server, role: &str, sequence: u64, verb: &str) -> Participant {
+async fn start_with_manually_finished_transaction(
+    server: &Server,
+    role: &str,
+    sequence: u64,
+    verb: &str,
+) -> Participant {
     let mut rare_sweeps = settings(server, role);
     // The participant surveys once at startup, and once when its state is restored.
     rare_sweeps.sweep = Duration::from_secs(3600);
@@ -325,7 +339,7 @@ async fn end_manually(server: &Server, role: &str, sequence: u64, verb: &str) ->
     participant.found_prepared().await;
     assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     let state = encode(&Saved::Commits {
-        history: history(&mut participant),
+        history: checkpointed_history(&mut participant),
         order: vec![],
         forgotten: vec![t(9)],
     });
@@ -336,7 +350,7 @@ async fn end_manually(server: &Server, role: &str, sequence: u64, verb: &str) ->
     assert_eq!(participant.found_prepared().await, [t(sequence)]);
     participant.resource.tell(abort(sequence));
     let forgotten = [(t(sequence), Discrepancy::Forgotten)];
-    until("it is listed", async || {
+    wait_until("it is listed", async || {
         (discrepancies(&participant) == forgotten).then_some(())
     })
     .await;
@@ -351,13 +365,14 @@ async fn end_manually(server: &Server, role: &str, sequence: u64, verb: &str) ->
 pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
     let server = server_with_role().await;
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
-        let mut participant = end_manually(&server, "app", sequence, verb).await;
+        let mut participant =
+            start_with_manually_finished_transaction(&server, "app", sequence, verb).await;
         assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         assert!(participant.is_silent().await);
         let forgotten = [(t(sequence), Discrepancy::Forgotten)];
         assert_eq!(discrepancies(&participant), forgotten);
         assert!(participant.resource.settle(t(sequence), Outcome::Commit));
-        participant.done(t(sequence)).await;
+        participant.wait_until_applied(t(sequence)).await;
         assert_eq!(discrepancies(&participant), []);
     }
 }
@@ -367,10 +382,11 @@ pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
 pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
     let server = server_with_role().await;
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
-        let mut participant = end_manually(&server, "bank", sequence, verb).await;
+        let mut participant =
+            start_with_manually_finished_transaction(&server, "bank", sequence, verb).await;
         assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         if verb == "ROLLBACK" {
-            let next_report = participant.checkpoint_state().await;
+            let checkpoint = participant.checkpoint_state().await;
             assert_eq!(
                 discrepancies(&participant),
                 [(t(sequence), Discrepancy::Missing)]
@@ -378,14 +394,14 @@ pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
             drop(participant);
             participant = Participant::start_with(settings(&server, "bank")).await;
             participant.found_prepared().await;
-            participant.resource.restore(next_report);
+            participant.resource.restore(checkpoint);
             assert_eq!(
                 discrepancies(&participant),
                 [(t(sequence), Discrepancy::Lost)]
             );
             assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         }
-        participant.done(t(sequence)).await;
+        participant.wait_until_applied(t(sequence)).await;
         assert_eq!(discrepancies(&participant), []);
     }
 }

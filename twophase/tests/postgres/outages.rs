@@ -5,9 +5,11 @@ use crate::{
         TIMEOUT,
         bank::Database as _,
         proxy::{self, Fault},
-        skip, until,
+        skip, wait_until,
     },
-    participant::{Participant, YES, abort, commit, counted, rejection_reason, t, via_proxy},
+    participant::{
+        Participant, YES, abort, commit, rejection_reason, t, via_counting_proxy, via_proxy,
+    },
     servers::Server,
 };
 use bytes::Bytes;
@@ -28,11 +30,11 @@ use twophase::postgres::{Discrepancy, Settings};
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 /// The statements with which an administrator creates the marker table for the role `app`.
-const MAKE_MARKERS: &str = "CREATE TABLE atomic_commit_outcome \
+const CREATE_MARKER_TABLE_SQL: &str = "CREATE TABLE atomic_commit_outcome \
      (name text PRIMARY KEY, decided timestamptz NOT NULL DEFAULT clock_timestamp())";
-const GRANT_MARKERS: &str = "GRANT SELECT, INSERT, DELETE ON atomic_commit_outcome TO app";
+const GRANT_MARKER_TABLE_SQL: &str = "GRANT SELECT, INSERT, DELETE ON atomic_commit_outcome TO app";
 
-pub(crate) fn begin(participant: &mut Participant, sequence: u64, work: &'static str) {
+pub(crate) fn send_prepare(participant: &mut Participant, sequence: u64, work: &'static str) {
     let (transaction, work) = (t(sequence), Bytes::from_static(work.as_bytes()));
     let event = Event::Prepare { transaction, work };
     participant.resource.tell(event);
@@ -43,14 +45,14 @@ pub(crate) fn begin(participant: &mut Participant, sequence: u64, work: &'static
 pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
     for restarts in [false, true] {
         let mut server = Server::with_table().await;
-        let fault = Fault::Kills(server.running().process());
+        let fault = Fault::KillServer(server.process_mut().pid());
         let mut settings = Settings::new(via_proxy(fault, &server), ClusterId(7));
         settings.statement_timeout = Duration::from_secs(3);
         let mut participant = Participant::start_with(settings).await;
         participant.found_prepared().await;
         let vote = tokio::time::timeout(TIMEOUT, participant.prepare(1, INSERT));
-        let rejected = rejection_reason(vote.await.expect("it votes"));
-        assert!(rejected.contains("did not end within 6s"), "{rejected}");
+        let reason = rejection_reason(vote.await.expect("it votes"));
+        assert!(reason.contains("did not end within 6s"), "{reason}");
         let watch = participant.resource.watch();
         assert!(watch.failure().is_some());
         server.kill();
@@ -59,22 +61,23 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
             server.restart().await;
             participant = Participant::start(server.config()).await;
             assert_eq!(participant.found_prepared().await, [t(1)]);
-            participant.end(abort(1)).await;
+            participant.apply_outcome(abort(1)).await;
         } else {
             server.restart().await;
-            until("it is rolled back", async || {
-                let is_over = server.prepared().await == 0 && watch.failure().is_none();
-                is_over.then_some(())
+            wait_until("it is rolled back", async || {
+                let is_rolled_back =
+                    server.prepared_count().await == 0 && watch.failure().is_none();
+                is_rolled_back.then_some(())
             })
             .await;
         }
-        assert_eq!(server.prepared().await, 0);
-        assert_eq!(server.number("SELECT count(*) FROM t").await, 0);
+        assert_eq!(server.prepared_count().await, 0);
+        assert_eq!(server.query_number("SELECT count(*) FROM t").await, 0);
         assert_eq!(
             participant.prepare(2, "INSERT INTO t VALUES (2)").await,
             YES
         );
-        participant.end(commit(2)).await;
+        participant.apply_outcome(commit(2)).await;
     }
 }
 
@@ -86,13 +89,13 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
-    begin(&mut participant, 1, "SELECT pg_sleep(9)");
-    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    until("the first has the only connection", async || {
-        (server.number(sleeping).await > 0).then_some(())
+    send_prepare(&mut participant, 1, "SELECT pg_sleep(9)");
+    let sleeping_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    wait_until("the first has the only connection", async || {
+        (server.query_number(sleeping_count_sql).await > 0).then_some(())
     })
     .await;
-    begin(&mut participant, 2, INSERT);
+    send_prepare(&mut participant, 2, INSERT);
     participant.resource.tell(abort(2));
     let request = participant.next_request().await;
     let Request::Vote { transaction, vote } = request else {
@@ -102,13 +105,13 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
         (transaction, rejection_reason(vote)),
         (t(2), "given up".to_owned())
     );
-    participant.done(t(2)).await;
+    participant.wait_until_applied(t(2)).await;
     participant.resource.tell(abort(1));
     assert!(matches!(
         participant.next_request().await,
         Request::Vote { .. }
     ));
-    participant.done(t(1)).await;
+    participant.wait_until_applied(t(1)).await;
 }
 
 /// Work that got its connection late would time out, and so would all work queued behind it.
@@ -119,17 +122,17 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     settings.statement_timeout = Duration::from_secs(3);
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
-    begin(
+    send_prepare(
         &mut participant,
         1,
         "SELECT pg_sleep(2); SELECT pg_sleep(2); INSERT INTO t VALUES (1)",
     );
-    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    until("the first has the only connection", async || {
-        (server.number(sleeping).await > 0).then_some(())
+    let sleeping_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    wait_until("the first has the only connection", async || {
+        (server.query_number(sleeping_count_sql).await > 0).then_some(())
     })
     .await;
-    begin(&mut participant, 2, INSERT);
+    send_prepare(&mut participant, 2, INSERT);
     let mut votes = [
         participant.next_request().await,
         participant.next_request().await,
@@ -143,9 +146,9 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     votes.sort_by_key(|(transaction, _)| *transaction);
     let [(_, first), (_, second)] = votes;
     assert_eq!(first, YES);
-    let rejected = rejection_reason(second);
-    assert!(rejected.contains("no connection within 3s"), "{rejected}");
-    participant.end(commit(1)).await;
+    let reason = rejection_reason(second);
+    assert!(reason.contains("no connection within 3s"), "{reason}");
+    participant.apply_outcome(commit(1)).await;
 }
 
 /// It takes a second to find out that the name is taken. Transactions must not each wait for that
@@ -154,46 +157,46 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     let server = Server::start(8).await;
     let mut first = Participant::start(server.config()).await;
     first.found_prepared().await;
-    let (config, connections) = counted(&server);
+    let (config, connections) = via_counting_proxy(&server);
     let mut second = Participant::start(config).await;
     second.found_prepared().await;
-    let before = connections.load(SeqCst);
-    (1..=10).for_each(|sequence| begin(&mut second, sequence, INSERT));
+    let connections_before = connections.load(SeqCst);
+    (1..=10).for_each(|sequence| send_prepare(&mut second, sequence, INSERT));
     for _ in 1..=10 {
         let request = second.next_request().await;
         let Request::Vote { vote, .. } = request else {
             panic!("{request:?}");
         };
-        let rejected = rejection_reason(vote);
-        assert!(rejected.contains("start_as"), "{rejected}");
+        let reason = rejection_reason(vote);
+        assert!(reason.contains("start_as"), "{reason}");
     }
     // Each attempt opens a connection, and so do the surveys.
-    let tries = connections.load(SeqCst) - before;
-    assert!(tries < 5, "{tries} tries for ten transactions");
+    let attempts = connections.load(SeqCst) - connections_before;
+    assert!(attempts < 5, "{attempts} tries for ten transactions");
 }
 
 /// Behind a pooler, the server does not notice the loss of a participant's machine, and keeps the
 /// connection that holds the participant's name.
 pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     let server = Server::start(8).await;
-    if server.number("SHOW server_version_num").await < 140_000 {
+    if server.query_number("SHOW server_version_num").await < 140_000 {
         let test = "a_lost_machine_holds_its_name_not_for_long";
         return skip(test, "this server has no idle_session_timeout");
     }
     server.query("CREATE TABLE t (id int)").await;
-    let (dir, name) = (server.socket().join("link"), ".s.PGSQL.5432");
+    let (dir, name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
-    let cut = proxy::until_cut(&dir.join(name), server.socket().join(name));
+    let cut_tx = proxy::start_cuttable(&dir.join(name), server.socket_dir().join(name));
     let mut settings = Settings::new(server.config_at(&dir), ClusterId(7));
     settings.statement_timeout = Duration::from_secs(1);
     settings.sweep = Duration::from_secs(1);
     let mut participant = Participant::start_with(settings.clone()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    cut.send(true).unwrap();
+    cut_tx.send(true).unwrap();
     // If it exited cleanly at that moment, the server could notice.
     let watch = participant.resource.watch();
-    until("it is cut off", async || watch.failure()).await;
+    wait_until("it is cut off", async || watch.failure()).await;
     drop(participant);
 
     settings.database = server.config();
@@ -208,7 +211,7 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
         }
     });
     assert_eq!(discovered.await.expect("it gets the name"), [t(1)]);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
 }
 
 /// The previous process exits shortly after the start, which ends the failure.
@@ -220,7 +223,7 @@ pub(crate) async fn a_failure_that_is_over_is_not_reported() {
     let failure = watch.failure().expect("the first has the name");
     assert!(failure.contains("start_as"), "{failure}");
     drop(first);
-    until("nothing fails", async || {
+    wait_until("nothing fails", async || {
         watch.failure().is_none().then_some(())
     })
     .await;
@@ -238,25 +241,27 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
         !participant.redo.starts_with(b"row"),
         "there is a table already"
     );
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     let state = participant.resource.checkpoint();
     // The outcome of this transaction arrives later.
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     let (transaction, redo) = (t(2), participant.redo.clone());
     drop(participant);
-    server.query(MAKE_MARKERS).await;
-    server.query(GRANT_MARKERS).await;
+    server.query(CREATE_MARKER_TABLE_SQL).await;
+    server.query(GRANT_MARKER_TABLE_SQL).await;
 
     let mut participant = Participant::start(config).await;
     participant.resource.restore(state);
-    let row = "SELECT name FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
-    until("it has a row, or is listed", async || {
+    let marker_row_sql = "SELECT name FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
+    wait_until("it has a row, or is listed", async || {
         let is_listed = !participant.resource.unsettled().is_empty();
-        (is_listed || !server.query(row).await.is_empty()).then_some(())
+        (is_listed || !server.query(marker_row_sql).await.is_empty()).then_some(())
     })
     .await;
     assert_eq!(participant.resource.unsettled(), []);
-    participant.end(Event::Commit { transaction, redo }).await;
+    participant
+        .apply_outcome(Event::Commit { transaction, redo })
+        .await;
     let rows = server
         .query("SELECT name FROM atomic_commit_outcome WHERE name LIKE '%:1:1:2'")
         .await;
@@ -275,30 +280,36 @@ pub(crate) async fn a_running_participant_notices_its_table() {
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     }
-    participant.end(commit(1)).await;
-    server.query(MAKE_MARKERS).await;
-    server.query(GRANT_MARKERS).await;
-    let marked = |sequence| {
+    participant.apply_outcome(commit(1)).await;
+    server.query(CREATE_MARKER_TABLE_SQL).await;
+    server.query(GRANT_MARKER_TABLE_SQL).await;
+    let marker_count_sql = |sequence| {
         format!("SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:{sequence}'")
     };
-    until("the first has a row", async || {
-        (server.number(&marked(1)).await > 0).then_some(())
+    wait_until("the first has a row", async || {
+        (server.query_number(&marker_count_sql(1)).await > 0).then_some(())
     })
     .await;
     // One transaction is prepared before the table exists, and one after.
     let (transaction, redo) = (t(2), participant.redo.clone());
-    participant.end(Event::Commit { transaction, redo }).await;
+    participant
+        .apply_outcome(Event::Commit { transaction, redo })
+        .await;
     assert_eq!(participant.prepare(3, INSERT).await, YES);
-    participant.end(commit(3)).await;
+    participant.apply_outcome(commit(3)).await;
     for sequence in [2, 3] {
-        assert_eq!(server.number(&marked(sequence)).await, 1, "{sequence}");
+        assert_eq!(
+            server.query_number(&marker_count_sql(sequence)).await,
+            1,
+            "{sequence}"
+        );
     }
     assert_eq!(participant.resource.unsettled(), []);
 }
 
-struct Panics;
+struct PanickingWaker;
 
-impl Wake for Panics {
+impl Wake for PanickingWaker {
     fn wake(self: Arc<Self>) {
         panic!("asked for");
     }
@@ -314,12 +325,14 @@ pub(crate) async fn a_participant_that_has_panicked_reports_it() {
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     let watch = participant.resource.watch();
     assert_eq!(watch.failure(), None);
-    participant.resource.woken_by(Waker::from(Arc::new(Panics)));
-    begin(&mut participant, 2, INSERT);
-    let failure = until("it says so", async || watch.failure()).await;
+    participant
+        .resource
+        .woken_by(Waker::from(Arc::new(PanickingWaker)));
+    send_prepare(&mut participant, 2, INSERT);
+    let failure = wait_until("it says so", async || watch.failure()).await;
     assert!(failure.contains("panic"), "{failure}");
 }
 
@@ -333,30 +346,30 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
              CREATE SCHEMA other AUTHORIZATION app",
         )
         .await;
-    server.query(MAKE_MARKERS).await;
-    server.query(GRANT_MARKERS).await;
+    server.query(CREATE_MARKER_TABLE_SQL).await;
+    server.query(GRANT_MARKER_TABLE_SQL).await;
     let mut config = server.config();
     config.user("app");
     let revoke = "REVOKE ALL ON atomic_commit_outcome FROM app";
-    let search = "ALTER ROLE app SET search_path = other";
-    let search_again = "ALTER ROLE app RESET search_path";
+    let change_search_path_sql = "ALTER ROLE app SET search_path = other";
+    let reset_search_path_sql = "ALTER ROLE app RESET search_path";
     // Before its first checkpoint a participant remembers nothing, and its log repeats all commits.
-    for (sequence, has_checkpoint, lose, regain) in [
-        (1, false, revoke, GRANT_MARKERS),
-        (4, false, search, search_again),
-        (7, true, revoke, GRANT_MARKERS),
-        (10, true, search, search_again),
+    for (sequence, has_checkpoint, lose_access_sql, regain_access_sql) in [
+        (1, false, revoke, GRANT_MARKER_TABLE_SQL),
+        (4, false, change_search_path_sql, reset_search_path_sql),
+        (7, true, revoke, GRANT_MARKER_TABLE_SQL),
+        (10, true, change_search_path_sql, reset_search_path_sql),
     ] {
         let mut participant = Participant::start(config.clone()).await;
         participant.found_prepared().await;
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
         let (transaction, redo) = (t(sequence), participant.redo.clone());
         let prepared_sequence = sequence + 2;
         assert_eq!(participant.prepare(prepared_sequence, INSERT).await, YES);
         let state = participant.resource.checkpoint();
         drop(participant);
-        server.query(lose).await;
+        server.query(lose_access_sql).await;
 
         let mut participant = Participant::start(config.clone()).await;
         if has_checkpoint {
@@ -366,7 +379,7 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
             .resource
             .tell(Event::Commit { transaction, redo });
         let watch = participant.resource.watch();
-        let failure = until("it is reported or listed", async || {
+        let failure = wait_until("it is reported or listed", async || {
             let failure = watch.failure();
             let is_listed = !watch.unsettled().is_empty();
             (is_listed || failure.is_some()).then_some(failure)
@@ -375,24 +388,24 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         assert_eq!(watch.unsettled(), []);
         let failure = failure.unwrap();
         assert!(failure.contains("atomic_commit_outcome"), "{failure}");
-        let rejected = rejection_reason(participant.prepare(sequence + 1, INSERT).await);
-        assert!(rejected.contains("atomic_commit_outcome"), "{rejected}");
+        let reason = rejection_reason(participant.prepare(sequence + 1, INSERT).await);
+        assert!(reason.contains("atomic_commit_outcome"), "{reason}");
         // A prepared transaction needs no proof, and its locks are released.
-        participant.end(commit(prepared_sequence)).await;
-        server.query(regain).await;
-        participant.done(transaction).await;
+        participant.apply_outcome(commit(prepared_sequence)).await;
+        server.query(regain_access_sql).await;
+        participant.wait_until_applied(transaction).await;
         assert_eq!(participant.prepare(sequence + 1, INSERT).await, YES);
-        participant.end(commit(sequence + 1)).await;
+        participant.apply_outcome(commit(sequence + 1)).await;
         assert_eq!(watch.unsettled(), []);
     }
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 12);
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 12);
 }
 
 /// As after `pg_restore --no-acl`: the table is a new one with all rows, but without privileges.
 pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_question() {
     let server = crate::listed::server_with_role().await;
-    server.query(MAKE_MARKERS).await;
-    server.query(GRANT_MARKERS).await;
+    server.query(CREATE_MARKER_TABLE_SQL).await;
+    server.query(GRANT_MARKER_TABLE_SQL).await;
     let mut config = server.config();
     config.user("app");
     let mut settings = Settings::new(config, ClusterId(7));
@@ -400,27 +413,27 @@ pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_questi
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
-    let restore = format!(
+    participant.apply_outcome(commit(1)).await;
+    let restore_sql = format!(
         "CREATE TABLE dump AS TABLE atomic_commit_outcome; DROP TABLE atomic_commit_outcome; \
-         {MAKE_MARKERS}; INSERT INTO atomic_commit_outcome TABLE dump"
+         {CREATE_MARKER_TABLE_SQL}; INSERT INTO atomic_commit_outcome TABLE dump"
     );
-    server.query(&restore).await;
+    server.query(&restore_sql).await;
     let watch = participant.resource.watch();
-    until("it is reported or listed", async || {
+    wait_until("it is reported or listed", async || {
         let failure = watch.failure().unwrap_or_default();
         let is_listed = !watch.unsettled().is_empty();
         (is_listed || failure.contains("cannot use the table")).then_some(())
     })
     .await;
     assert_eq!(watch.unsettled(), []);
-    server.query(GRANT_MARKERS).await;
-    until("nothing fails", async || {
+    server.query(GRANT_MARKER_TABLE_SQL).await;
+    wait_until("nothing fails", async || {
         watch.failure().is_none().then_some(())
     })
     .await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
-    participant.end(commit(2)).await;
+    participant.apply_outcome(commit(2)).await;
     assert_eq!(watch.unsettled(), []);
 }
 
@@ -436,12 +449,12 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings.clone()).await;
     participant.found_prepared().await;
-    let take_number = "SELECT pg_current_xact_id()";
+    let allocate_xid_sql = "SELECT pg_current_xact_id()";
     for _ in 0..3 {
-        server.query(take_number).await;
+        server.query(allocate_xid_sql).await;
     }
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     let (transaction, redo) = (t(1), participant.redo.clone());
     drop(participant);
     server.restore();
@@ -454,13 +467,13 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
         redo: redo.clone(),
     });
     let watch = participant.resource.watch();
-    let discrepancy = until("it is listed", async || {
+    let discrepancy = wait_until("it is listed", async || {
         watch.unsettled().first().map(|reported| reported.why)
     });
     assert_eq!(discrepancy.await, Discrepancy::Missing);
     let redo = String::from_utf8(redo.to_vec()).unwrap();
-    let number: i64 = redo.split(' ').next().unwrap().parse().unwrap();
-    while server.number(take_number).await <= number {}
+    let xid: i64 = redo.split(' ').next().unwrap().parse().unwrap();
+    while server.query_number(allocate_xid_sql).await <= xid {}
     // The participant retries after each survey.
     assert!(participant.is_silent().await);
     assert_eq!(participant.resource.unsettled(), [transaction]);
@@ -479,7 +492,7 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     }
     participant.resource.tell(commit(1));
     let watch = participant.resource.watch();
-    until("it is missing", async || {
+    wait_until("it is missing", async || {
         let reported = watch.unsettled();
         reported
             .iter()
@@ -490,20 +503,20 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     // The next try waits for this lock.
     let (client, connection) = server.config().connect(NoTls).await.unwrap();
     tokio::spawn(connection);
-    let lock = "BEGIN; LOCK TABLE atomic_commit_outcome IN ACCESS EXCLUSIVE MODE";
-    client.batch_execute(lock).await.unwrap();
-    let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-    until("it is tried again", async || {
-        (server.number(waiting).await > 0).then_some(())
+    let lock_table_sql = "BEGIN; LOCK TABLE atomic_commit_outcome IN ACCESS EXCLUSIVE MODE";
+    client.batch_execute(lock_table_sql).await.unwrap();
+    let lock_waits_sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    wait_until("it is tried again", async || {
+        (server.query_number(lock_waits_sql).await > 0).then_some(())
     })
     .await;
     assert!(watch.settle(t(1), Outcome::Commit));
     // Opening a connection takes long enough for the participant to notice.
     server.query("SELECT 1").await;
     client.batch_execute("ROLLBACK").await.unwrap();
-    until("it is settled", async || {
+    wait_until("it is settled", async || {
         watch.unsettled().is_empty().then_some(())
     })
     .await;
-    participant.done(t(1)).await;
+    participant.wait_until_applied(t(1)).await;
 }

@@ -1,7 +1,7 @@
 //! An outcome counts once the database has confirmed it. Unconfirmed outcomes are listed.
 
 use crate::{
-    databases::{TIMEOUT, bank::Database as _, proxy::Fault, until},
+    databases::{TIMEOUT, bank::Database as _, proxy::Fault, wait_until},
     participant::{Participant, YES, abort, commit, rejection_reason, t, via_proxy},
     servers::Server,
 };
@@ -18,8 +18,10 @@ use twophase::postgres::{Discrepancy, Settings};
 pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 /// Waits until transactions are listed as unsettled, and returns them.
-pub(crate) async fn unsettled(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
-    until("something is listed", async || {
+pub(crate) async fn wait_for_unsettled(
+    participant: &Participant,
+) -> Vec<(Transaction, Discrepancy)> {
+    wait_until("something is listed", async || {
         let reported = participant.resource.watch().unsettled();
         let reported = reported.iter().map(|entry| (entry.transaction, entry.why));
         Some(reported.collect::<Vec<_>>()).filter(|reported| !reported.is_empty())
@@ -38,8 +40,8 @@ pub(crate) async fn two_participants_share_a_database() {
     );
     assert_eq!(first.prepare(1, INSERT).await, YES);
     assert_eq!(second.prepare(1, "INSERT INTO t VALUES (2)").await, YES);
-    first.end(commit(1)).await;
-    second.end(commit(1)).await;
+    first.apply_outcome(commit(1)).await;
+    second.apply_outcome(commit(1)).await;
     let rows = server.query("SELECT id FROM t ORDER BY id").await;
     assert_eq!(rows, ["1", "2"]);
 }
@@ -57,15 +59,15 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
         (vec![], vec![])
     );
     assert_eq!(first.prepare(1, INSERT).await, YES);
-    let rejected = rejection_reason(second.prepare(2, INSERT).await);
-    assert!(rejected.contains("start_as"), "{rejected}");
+    let reason = rejection_reason(second.prepare(2, INSERT).await);
+    assert!(reason.contains("start_as"), "{reason}");
     assert!(second.is_silent().await);
     let failure = second.resource.watch().failure().unwrap();
     assert!(failure.contains("start_as"), "{failure}");
     // The second participant takes over the name, as it would after a restart.
     drop(first);
     assert_eq!(second.found_prepared().await, [t(1)]);
-    second.end(commit(1)).await;
+    second.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
 
@@ -77,7 +79,7 @@ pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     drop(participant);
     server.kill();
-    std::fs::write(server.socket().join("data/standby.signal"), "").unwrap();
+    std::fs::write(server.socket_dir().join("data/standby.signal"), "").unwrap();
     server.restart().await;
 
     let mut participant = Participant::start(server.config()).await;
@@ -86,34 +88,34 @@ pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     assert!(participant.is_silent().await);
     let failure = participant.resource.watch().failure().unwrap();
     assert!(failure.contains("in recovery"), "{failure}");
-    let rejected = rejection_reason(participant.prepare(2, INSERT).await);
-    assert!(rejected.contains("in recovery"), "{rejected}");
+    let reason = rejection_reason(participant.prepare(2, INSERT).await);
+    assert!(reason.contains("in recovery"), "{reason}");
     server.query("SELECT pg_promote()").await;
-    assert_eq!(participant.done(t(1)).await, Kept::Log);
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    assert_eq!(participant.wait_until_applied(t(1)).await, Kept::Log);
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
 /// Neither a yes nor a commit counts before the synchronous standby has it, whichever messages the role wants to
 /// see.
 pub(crate) async fn nothing_counts_before_the_standby_has_it() {
     let server = Server::start(8).await;
-    let silence = "ALTER ROLE bank SET client_min_messages = error";
-    server.query(silence).await;
+    let hide_warnings_sql = "ALTER ROLE bank SET client_min_messages = error";
+    server.query(hide_warnings_sql).await;
     // With this default, the server would not wait for its standby at all.
-    let asynchronous = "ALTER ROLE bank SET synchronous_commit = off";
-    server.query(asynchronous).await;
+    let async_commit_sql = "ALTER ROLE bank SET synchronous_commit = off";
+    server.query(async_commit_sql).await;
     let config = server.config();
-    counts_only_with_its_standby(server, config).await;
+    assert_waits_for_standby(server, config).await;
 }
 
 /// Like the previous test, with a server whose messages are not in English.
 pub(crate) async fn a_translated_warning_is_understood() {
     let server = Server::start(8).await;
-    let config = via_proxy(Fault::Translates, &server);
-    counts_only_with_its_standby(server, config).await;
+    let config = via_proxy(Fault::TranslateWarnings, &server);
+    assert_waits_for_standby(server, config).await;
 }
 
-async fn counts_only_with_its_standby(server: Server, config: Config) {
+async fn assert_waits_for_standby(server: Server, config: Config) {
     server.query("CREATE TABLE t (id int)").await;
     let mut settings = Settings::new(config, ClusterId(7));
     settings.statement_timeout = Duration::from_secs(2);
@@ -123,13 +125,13 @@ async fn counts_only_with_its_standby(server: Server, config: Config) {
     server
         .set("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
         .await;
-    let rejected = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
-    assert!(!rejected.is_empty());
+    let reason = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
+    assert!(!reason.is_empty());
     participant.resource.tell(commit(1));
     // Longer than the server may wait for the standby.
     assert!(participant.is_silent().await && participant.is_silent().await);
     let watch = participant.resource.watch();
-    until("it names the standby", async || {
+    wait_until("it names the standby", async || {
         let failure = watch.failure();
         failure.filter(|failure| failure.contains("synchronous replication"))
     })
@@ -137,10 +139,10 @@ async fn counts_only_with_its_standby(server: Server, config: Config) {
     server
         .set("ALTER SYSTEM SET synchronous_standby_names = ''")
         .await;
-    participant.done(t(1)).await;
+    participant.wait_until_applied(t(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
-    let prepared = "SELECT count(*) FROM pg_prepared_xacts";
-    assert_eq!(server.number(prepared).await, 0);
+    let prepared_count_sql = "SELECT count(*) FROM pg_prepared_xacts";
+    assert_eq!(server.query_number(prepared_count_sql).await, 0);
 }
 
 /// The server executes a commit, and warns that the standby does not have it. On a retry it finds
@@ -155,8 +157,8 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         let mut redo = Bytes::new();
         if role == "bank" {
             let name = format!("{:032x}:1:1:1", 7);
-            let prepare = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{name}'");
-            server.query(&prepare).await;
+            let prepare_sql = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{name}'");
+            server.query(&prepare_sql).await;
         } else {
             let mut participant = Participant::start_with(settings.clone()).await;
             participant.found_prepared().await;
@@ -164,7 +166,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
             redo = participant.redo.clone();
             drop(participant);
             server.kill();
-            std::fs::write(server.socket().join("data/standby.signal"), "").unwrap();
+            std::fs::write(server.socket_dir().join("data/standby.signal"), "").unwrap();
             server.restart().await;
             server.query("SELECT pg_promote()").await;
         }
@@ -180,7 +182,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
             .resource
             .tell(Event::Commit { transaction, redo });
         let watch = participant.resource.watch();
-        until("it names the standby, or is listed", async || {
+        wait_until("it names the standby, or is listed", async || {
             let failure = watch.failure().unwrap_or_default();
             let is_listed = !watch.unsettled().is_empty();
             (is_listed || failure.contains("synchronous replication")).then_some(())
@@ -192,7 +194,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         server
             .set("ALTER SYSTEM SET synchronous_standby_names = ''")
             .await;
-        participant.done(t(1)).await;
+        participant.wait_until_applied(t(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     }
 }
@@ -203,8 +205,8 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
     for victim in ["server", "participant"] {
         let mut server = Server::with_table().await;
         let name = format!("{:032x}:1:1:1", 7);
-        let prepare = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{name}'");
-        server.query(&prepare).await;
+        let prepare_sql = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{name}'");
+        server.query(&prepare_sql).await;
         let mut settings = Settings::new(server.config(), ClusterId(7));
         if victim == "participant" {
             settings.statement_timeout = Duration::from_secs(1);
@@ -215,17 +217,17 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
         server.set(absent_standby_sql).await;
         participant.resource.tell(commit(1));
         if victim == "server" {
-            let waiting = "SELECT count(*) FROM pg_stat_activity \
+            let waiting_count_sql = "SELECT count(*) FROM pg_stat_activity \
                            WHERE wait_event = 'SyncRep' AND query LIKE 'COMMIT PREPARED%'";
-            until("it waits for the standby", async || {
-                (server.number(waiting).await > 0).then_some(())
+            wait_until("it waits for the standby", async || {
+                (server.query_number(waiting_count_sql).await > 0).then_some(())
             })
             .await;
             server.kill();
             server.restart().await;
         } else {
             let watch = participant.resource.watch();
-            until("it names the standby", async || {
+            wait_until("it names the standby", async || {
                 let failure = watch.failure().unwrap_or_default();
                 failure.contains("synchronous replication").then_some(())
             })
@@ -241,7 +243,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
         server
             .set("ALTER SYSTEM SET synchronous_standby_names = ''")
             .await;
-        participant.done(t(1)).await;
+        participant.wait_until_applied(t(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     }
 }
@@ -256,16 +258,16 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
     tokio::spawn(connection);
     let reindex = "REINDEX TABLE atomic_commit_outcome";
     let reindex = tokio::spawn(async move { client.batch_execute(reindex).await });
-    let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-    until("it waits", async || {
-        (server.number(waiting).await > 0).then_some(())
+    let waiting_count_sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    wait_until("it waits", async || {
+        (server.query_number(waiting_count_sql).await > 0).then_some(())
     })
     .await;
-    let rejected = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
-    assert!(rejected.starts_with("55P03: "), "{rejected}");
-    assert!(rejected.contains("atomic_commit_outcome"), "{rejected}");
-    assert!(!rejected.contains("start_as"), "{rejected}");
-    participant.end(commit(1)).await;
+    let reason = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
+    assert!(reason.starts_with("55P03: "), "{reason}");
+    assert!(reason.contains("atomic_commit_outcome"), "{reason}");
+    assert!(!reason.contains("start_as"), "{reason}");
+    participant.apply_outcome(commit(1)).await;
     reindex.await.unwrap().unwrap();
     assert_eq!(
         participant.prepare(3, "INSERT INTO t VALUES (3)").await,
@@ -293,7 +295,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     }
     participant.resource.tell(commit(1));
     assert_eq!(
-        unsettled(&participant).await,
+        wait_for_unsettled(&participant).await,
         [(t(1), Discrepancy::Missing)]
     );
     assert_eq!(participant.resource.unsettled(), [t(1)]);
@@ -301,21 +303,21 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     let watch = participant.resource.watch();
     assert!(!watch.settle(t(7), Outcome::Commit));
     assert!(watch.settle(t(1), Outcome::Commit));
-    participant.done(t(1)).await;
+    participant.wait_until_applied(t(1)).await;
     assert_eq!(watch.unsettled(), []);
 
     participant.resource.tell(abort(2));
     assert_eq!(
-        unsettled(&participant).await,
+        wait_for_unsettled(&participant).await,
         [(t(2), Discrepancy::Committed)]
     );
     assert!(watch.settle(t(2), Outcome::Abort));
-    participant.done(t(2)).await;
+    participant.wait_until_applied(t(2)).await;
     // Its outcome is sent again after a restart: the first is still settled.
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found_prepared().await;
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
 }
 
 /// The participant's log has the yes vote alone, and its coordinator sends the abort after the restart, when it has asked
@@ -335,18 +337,18 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     participant.found_prepared().await;
     let second_vote = participant.prepare(1, "INSERT INTO t VALUES (7)").await;
     assert_eq!(second_vote, YES);
-    participant.end(abort(1)).await;
+    participant.apply_outcome(abort(1)).await;
     participant.resource.tell(abort(2));
     let expected = [(t(2), Discrepancy::Committed)];
-    assert_eq!(unsettled(&participant).await, expected);
+    assert_eq!(wait_for_unsettled(&participant).await, expected);
     assert!(participant.is_silent().await);
     assert!(participant.resource.settle(t(2), Outcome::Abort));
-    participant.done(t(2)).await;
+    participant.wait_until_applied(t(2)).await;
     // Asked again, because the acknowledgement was lost.
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found_prepared().await;
-    participant.end(abort(2)).await;
+    participant.apply_outcome(abort(2)).await;
     assert_eq!(participant.resource.watch().unsettled(), []);
 }
 
@@ -359,10 +361,10 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     for sequence in [1, 2, 3] {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     }
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     let state = participant.resource.checkpoint();
     // The participant's log replays this commit.
-    participant.end(commit(2)).await;
+    participant.apply_outcome(commit(2)).await;
     drop(participant);
     let prepared = server.query("SELECT gid FROM pg_prepared_xacts").await;
     server
@@ -388,15 +390,15 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     participant.resource.tell(abort(3));
     // If its log were an older copy, the commit would be right.
     let expected = [(t(3), Discrepancy::Unknown)];
-    assert_eq!(unsettled(&participant).await, expected);
+    assert_eq!(wait_for_unsettled(&participant).await, expected);
     let state = participant.resource.checkpoint();
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, []);
     participant.resource.restore(state);
-    assert_eq!(unsettled(&participant).await, expected);
+    assert_eq!(wait_for_unsettled(&participant).await, expected);
     assert!(participant.resource.settle(t(3), Outcome::Abort));
-    participant.done(t(3)).await;
+    participant.wait_until_applied(t(3)).await;
     assert_eq!(participant.resource.unsettled(), []);
 }
 
@@ -414,24 +416,28 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found_prepared().await, [t(1), t(2)]);
     // The log replays a third transaction, whose commit left no proof.
-    participant.end(commit(3)).await;
+    participant.apply_outcome(commit(3)).await;
     assert_eq!(participant.resource.watch().taken_over(), [t(3)]);
-    participant.end(commit(1)).await;
-    let rows = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
-    assert_eq!(server.number(rows).await, 1, "nothing proves its commit");
-    participant.end(abort(2)).await;
+    participant.apply_outcome(commit(1)).await;
+    let marker_count_sql = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
+    assert_eq!(
+        server.query_number(marker_count_sql).await,
+        1,
+        "nothing proves its commit"
+    );
+    participant.apply_outcome(abort(2)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     drop(participant);
 
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found_prepared().await, []);
     // The participant's log replays the outcomes that no checkpoint covers.
-    participant.end(commit(1)).await;
-    participant.end(commit(3)).await;
+    participant.apply_outcome(commit(1)).await;
+    participant.apply_outcome(commit(3)).await;
     // From now on, every commit has a proof.
     participant.resource.tell(commit(4));
     assert_eq!(
-        unsettled(&participant).await,
+        wait_for_unsettled(&participant).await,
         [(t(4), Discrepancy::Missing)]
     );
 }
@@ -440,22 +446,22 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
 /// participant committed and was killed before logging the commit, or the work was read-only.
 pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_asked_for_again() {
     let server = Server::with_table().await;
-    let recovered = |sequence| {
+    let recovered_event = |sequence| {
         let (transaction, redo) = (t(sequence), Bytes::new());
         Event::Recovered { transaction, redo }
     };
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
-    participant.resource.tell(recovered(1));
-    participant.end(commit(1)).await;
+    participant.resource.tell(recovered_event(1));
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(participant.resource.watch().unsettled(), []);
     assert_eq!(participant.resource.watch().taken_over(), [t(1)]);
     drop(participant);
     // The coordinator may take longer than to the first start.
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
-    participant.resource.tell(recovered(2));
-    participant.end(commit(2)).await;
+    participant.resource.tell(recovered_event(2));
+    participant.apply_outcome(commit(2)).await;
     assert_eq!(participant.resource.watch().taken_over(), [t(2)]);
 }
 
@@ -469,7 +475,7 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     server.kill();
     participant.resource.tell(abort(1));
     let watch = participant.resource.watch();
-    until("the rollback fails", async || watch.failure()).await;
+    wait_until("the rollback fails", async || watch.failure()).await;
     let (transaction, work) = (t(1), Bytes::from_static(INSERT.as_bytes()));
     participant
         .resource
@@ -478,11 +484,11 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     let Request::Vote { vote, .. } = participant.next_request().await else {
         panic!("it has not voted");
     };
-    let rejected = rejection_reason(vote);
-    assert!(rejected.contains("still being ended"), "{rejected}");
-    participant.done(t(1)).await;
+    let reason = rejection_reason(vote);
+    assert!(reason.contains("still being ended"), "{reason}");
+    participant.wait_until_applied(t(1)).await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
 
@@ -499,7 +505,7 @@ pub(crate) async fn a_restarted_participant_redoes_its_work() {
         participant.prepare(1, "INSERT INTO t VALUES (9)").await,
         YES
     );
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["9"]);
 }
 
@@ -513,9 +519,9 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     participant
         .resource
         .tell(Event::Prepare { transaction, work });
-    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    until("the work has begun", async || {
-        (server.number(sleeping).await > 0).then_some(())
+    let sleeping_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    wait_until("the work has begun", async || {
+        (server.query_number(sleeping_count_sql).await > 0).then_some(())
     })
     .await;
     participant.resource.tell(abort(1));
@@ -524,12 +530,12 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
         matches!(&vote, Request::Vote { vote: Vote::No { reason }, .. } if reason == "given up"),
         "{vote:?}"
     );
-    participant.done(t(1)).await;
+    participant.wait_until_applied(t(1)).await;
     assert_eq!(
         participant
             .prepare(2, "LOCK t; INSERT INTO t VALUES (2)")
             .await,
         YES
     );
-    participant.end(commit(2)).await;
+    participant.apply_outcome(commit(2)).await;
 }

@@ -17,9 +17,9 @@ pub(crate) use participant::{YES, abort, commit, rejection_reason, t};
 
 pub(crate) type Participant = participant::Participant<Postgres>;
 
-pub(crate) struct Script;
+pub(crate) struct SqlWork;
 
-impl Perform for Script {
+impl Perform for SqlWork {
     async fn perform(&self, client: &Client, work: Bytes) -> Result<(), Refusal> {
         let sql = String::from_utf8(work.to_vec()).map_err(|_| "this is no text")?;
         match sql.strip_prefix("hides its error: ") {
@@ -33,19 +33,19 @@ impl Perform for Script {
 
 /// The address of a proxy that injects a fault before the server.
 pub(crate) fn via_proxy(fault: Fault, server: &Server) -> Config {
-    past_counted(fault, server).0
+    start_proxy(fault, server).0
 }
 
 /// The address of a fault-free proxy, and a counter of its connections.
-pub(crate) fn counted(server: &Server) -> (Config, Arc<AtomicU32>) {
-    past_counted(Fault::None, server)
+pub(crate) fn via_counting_proxy(server: &Server) -> (Config, Arc<AtomicU32>) {
+    start_proxy(Fault::None, server)
 }
 
-fn past_counted(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
-    let dir = server.socket().join(format!("{fault:?}"));
+fn start_proxy(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
+    let dir = server.socket_dir().join(format!("{fault:?}"));
     std::fs::create_dir(&dir).unwrap();
     let name = ".s.PGSQL.5432";
-    let server_path = server.socket().join(name);
+    let server_path = server.socket_dir().join(name);
     let connections = proxy::start(&dir.join(name), server_path, "PREPARE TRANSACTION", fault);
     (server.config_at(&dir), connections)
 }
@@ -57,13 +57,13 @@ impl Participant {
     }
 
     pub(crate) async fn start_with(settings: Settings) -> Self {
-        Self::new(Postgres::start(settings, Script).await.unwrap())
+        Self::new(Postgres::start(settings, SqlWork).await.unwrap())
     }
 
     /// The participant of a node, beside others in the same database.
     pub(crate) async fn start_as(node: u16, config: Config) -> Self {
         let settings = Settings::new(config, ClusterId(7));
-        let postgres = Postgres::start_as(NodeId(node), settings, Script).await;
+        let postgres = Postgres::start_as(NodeId(node), settings, SqlWork).await;
         Self::new(postgres.unwrap())
     }
 }

@@ -1,8 +1,8 @@
 //! A database that was restored or moved: the commits that it lacks are noticed.
 
 use crate::{
-    databases::{bank::Database as _, until},
-    outcomes::{INSERT, unsettled},
+    databases::{bank::Database as _, wait_until},
+    outcomes::{INSERT, wait_for_unsettled},
     participant::{Participant, YES, commit, t},
     servers::Server,
 };
@@ -26,30 +26,36 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
         participant.prepare(2, "INSERT INTO t VALUES (2)").await,
         YES
     );
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     server.save();
     server.restart().await;
-    participant.end(commit(2)).await;
+    participant.apply_outcome(commit(2)).await;
     assert_eq!(
         participant.prepare(3, "INSERT INTO t VALUES (3)").await,
         YES
     );
-    participant.end(commit(3)).await;
+    participant.apply_outcome(commit(3)).await;
     let state = participant.resource.checkpoint();
     server.restore();
     server.restart().await;
 
-    assert_eq!(unsettled(&participant).await, [(t(3), Discrepancy::Lost)]);
-    until("the second is committed again", async || {
-        (server.number("SELECT count(*) FROM t").await == 2).then_some(())
+    assert_eq!(
+        wait_for_unsettled(&participant).await,
+        [(t(3), Discrepancy::Lost)]
+    );
+    wait_until("the second is committed again", async || {
+        (server.query_number("SELECT count(*) FROM t").await == 2).then_some(())
     })
     .await;
     drop(participant);
     let mut participant = Participant::start(server.config()).await;
     participant.resource.restore(state);
-    assert_eq!(unsettled(&participant).await, [(t(3), Discrepancy::Lost)]);
+    assert_eq!(
+        wait_for_unsettled(&participant).await,
+        [(t(3), Discrepancy::Lost)]
+    );
     assert!(participant.resource.settle(t(3), Outcome::Commit));
-    until("it is no longer listed", async || {
+    wait_until("it is no longer listed", async || {
         participant.resource.unsettled().is_empty().then_some(())
     })
     .await;
@@ -63,17 +69,20 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
-    let dump = "CREATE TABLE dump AS TABLE atomic_commit_outcome";
-    server.query(dump).await;
+    participant.apply_outcome(commit(1)).await;
+    let dump_sql = "CREATE TABLE dump AS TABLE atomic_commit_outcome";
+    server.query(dump_sql).await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
-    participant.end(commit(2)).await;
-    let restore = "DROP TABLE atomic_commit_outcome; \
+    participant.apply_outcome(commit(2)).await;
+    let restore_sql = "DROP TABLE atomic_commit_outcome; \
                    CREATE TABLE atomic_commit_outcome (LIKE dump, PRIMARY KEY (name)); \
                    ALTER TABLE atomic_commit_outcome ALTER decided SET DEFAULT clock_timestamp(); \
                    INSERT INTO atomic_commit_outcome TABLE dump";
-    server.query(restore).await;
-    assert_eq!(unsettled(&participant).await, [(t(2), Discrepancy::Lost)]);
+    server.query(restore_sql).await;
+    assert_eq!(
+        wait_for_unsettled(&participant).await,
+        [(t(2), Discrepancy::Lost)]
+    );
 }
 
 /// The backup has the tables of the work and not that of the proofs. The commits that the log
@@ -85,12 +94,12 @@ pub(crate) async fn a_backup_without_proofs_is_noticed() {
     participant.found_prepared().await;
     let state = participant.resource.checkpoint();
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     let redo = participant.redo.clone();
     drop(participant);
     for (state, redo) in [(None, redo), (Some(state), Bytes::new())] {
-        let restore = "DROP TABLE atomic_commit_outcome; TRUNCATE t";
-        server.query(restore).await;
+        let restore_sql = "DROP TABLE atomic_commit_outcome; TRUNCATE t";
+        server.query(restore_sql).await;
         let mut participant = Participant::start(server.config()).await;
         if let Some(state) = state {
             participant.resource.restore(state);
@@ -100,7 +109,7 @@ pub(crate) async fn a_backup_without_proofs_is_noticed() {
             .resource
             .tell(Event::Commit { transaction, redo });
         assert_eq!(
-            unsettled(&participant).await,
+            wait_for_unsettled(&participant).await,
             [(t(1), Discrepancy::Missing)]
         );
         assert_eq!(participant.resource.watch().taken_over(), []);
@@ -114,22 +123,22 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     drop(participant);
-    until("nobody uses the database", async || {
-        let others = "SELECT count(*) FROM pg_stat_activity \
+    wait_until("nobody uses the database", async || {
+        let other_connections_sql = "SELECT count(*) FROM pg_stat_activity \
                       WHERE datname = current_database() AND pid <> pg_backend_pid()";
-        (server.number(others).await == 0).then_some(())
+        (server.query_number(other_connections_sql).await == 0).then_some(())
     })
     .await;
-    let copy = "CREATE DATABASE moved TEMPLATE postgres";
-    server.query(copy).await;
+    let copy_database_sql = "CREATE DATABASE moved TEMPLATE postgres";
+    server.query(copy_database_sql).await;
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     // The copy was made too early for these.
     for sequence in [2, 3] {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
     let state = participant.resource.checkpoint();
     drop(participant);
@@ -141,16 +150,16 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     let mut participant = Participant::start(config).await;
     assert_eq!(participant.found_prepared().await, []);
     // The participant's log replays the last commits.
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     participant.resource.tell(commit(3));
     assert_eq!(
-        unsettled(&participant).await,
+        wait_for_unsettled(&participant).await,
         [(t(3), Discrepancy::Missing)]
     );
     assert_eq!(participant.resource.watch().taken_over(), []);
     participant.resource.restore(state);
-    let lost = until("the second is listed", async || {
-        let reported = unsettled(&participant).await;
+    let lost = wait_until("the second is listed", async || {
+        let reported = wait_for_unsettled(&participant).await;
         (reported.len() > 1).then_some(reported)
     });
     let missing = lost.await.into_iter().map(|(transaction, _)| transaction);

@@ -3,8 +3,8 @@
 use crate::databases::{
     bank::Database,
     certificates,
-    server::{Running, ServerDir, Template, directory_with},
-    until,
+    server::{ServerDir, ServerProcess, Template, find_program_dir},
+    wait_until,
 };
 use std::{
     fs,
@@ -25,7 +25,7 @@ pub(crate) fn programs() -> Option<PathBuf> {
         .into_iter()
         .rev()
         .map(|directory| directory.join("bin"));
-    directory_with(
+    find_program_dir(
         &["initdb", "postgres", "pg_basebackup"],
         directories.chain(["/usr/local/pgsql/bin".into()]),
     )
@@ -33,7 +33,7 @@ pub(crate) fn programs() -> Option<PathBuf> {
 
 /// A server and its one database.
 pub(crate) struct Server {
-    running: Running,
+    process: ServerProcess,
     directory: ServerDir,
     prepared_max: u32,
     /// The port on which it also accepts TLS connections.
@@ -41,7 +41,7 @@ pub(crate) struct Server {
     _template: Arc<ServerDir>,
 }
 
-fn program(name: &str) -> PathBuf {
+fn program_path(name: &str) -> PathBuf {
     programs().expect("looked for before").join(name)
 }
 
@@ -51,12 +51,15 @@ fn address(directory: &Path) -> String {
 
 fn template() -> Arc<ServerDir> {
     static TEMPLATE: Template = Template::new();
-    TEMPLATE.get(|| {
+    TEMPLATE.get_or_create(|| {
         let directory = ServerDir::new("pg");
-        let mut initdb = directory.command(&program("initdb"));
+        let mut initdb = directory.command(&program_path("initdb"));
         initdb.args(["--username=bank", "--auth=trust", "--encoding=UTF8"]);
         initdb.args(["--locale=C", "--no-sync", "--pgdata"]);
-        let status = initdb.arg(directory.data()).stdout(Stdio::null()).status();
+        let status = initdb
+            .arg(directory.data_dir())
+            .stdout(Stdio::null())
+            .status();
         assert!(status.unwrap().success(), "initdb has failed");
         directory
     })
@@ -65,9 +68,11 @@ fn template() -> Arc<ServerDir> {
 impl Server {
     /// A new database, started, that lets `prepared_max` transactions be prepared.
     pub(crate) async fn start(prepared_max: u32) -> Self {
-        let mut server = Self::spare(prepared_max);
-        let template = server._template.data();
-        server.directory.copy(&template, &server.directory.data());
+        let mut server = Self::uninitialized(prepared_max);
+        let template = server._template.data_dir();
+        server
+            .directory
+            .copy(&template, &server.directory.data_dir());
         server.restart().await;
         server
     }
@@ -82,24 +87,26 @@ impl Server {
     /// A server that also listens on loopback, where it requires TLS and the password `secret`.
     /// Returns its port. The [`certificates`] are in its socket directory.
     pub(crate) async fn with_tls() -> (Self, u16) {
-        let (mut server, port) = (Self::spare(8), certificates::free_port());
+        let (mut server, port) = (Self::uninitialized(8), certificates::free_port());
         server.tls_port = Some(port);
-        let data = server.directory.data();
-        server.directory.copy(&server._template.data(), &data);
-        certificates::write(server.socket());
-        let access = "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n";
-        fs::write(data.join("pg_hba.conf"), access).unwrap();
+        let data_dir = server.directory.data_dir();
+        server
+            .directory
+            .copy(&server._template.data_dir(), &data_dir);
+        certificates::write(server.socket_dir());
+        let hba_rules = "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n";
+        fs::write(data_dir.join("pg_hba.conf"), hba_rules).unwrap();
         server.restart().await;
-        let password =
+        let set_password_sql =
             "SET password_encryption = 'scram-sha-256'; ALTER ROLE bank PASSWORD 'secret'";
-        server.query(password).await;
+        server.query(set_password_sql).await;
         (server, port)
     }
 
     /// An empty directory for a standby: see [`follow`](Self::follow).
-    pub(crate) fn spare(prepared_max: u32) -> Self {
+    pub(crate) fn uninitialized(prepared_max: u32) -> Self {
         Self {
-            running: Running::default(),
+            process: ServerProcess::default(),
             directory: ServerDir::new("pg"),
             prepared_max,
             tls_port: None,
@@ -110,36 +117,41 @@ impl Server {
     /// Becomes the standby of `primary`, with a fresh copy of its files.
     pub(crate) async fn follow(&mut self, primary: &Self) {
         self.kill();
-        let _ = fs::remove_dir_all(self.directory.data());
-        let mut copy = self.directory.command(&program("pg_basebackup"));
-        copy.arg("--host").arg(primary.socket());
-        copy.args(["--username=bank", "--checkpoint=fast", "--no-sync"]);
-        copy.arg("--write-recovery-conf")
+        let _ = fs::remove_dir_all(self.directory.data_dir());
+        let mut base_backup = self.directory.command(&program_path("pg_basebackup"));
+        base_backup.arg("--host").arg(primary.socket_dir());
+        base_backup.args(["--username=bank", "--checkpoint=fast", "--no-sync"]);
+        base_backup
+            .arg("--write-recovery-conf")
             .arg("--pgdata")
-            .arg(self.directory.data());
-        assert!(copy.status().unwrap().success(), "no copy of the primary");
-        let from = format!(
-            "primary_conninfo = 'host={} user=bank application_name=standby'\n",
-            primary.socket().display()
+            .arg(self.directory.data_dir());
+        assert!(
+            base_backup.status().unwrap().success(),
+            "no copy of the primary"
         );
-        let settings = self.directory.data().join("postgresql.auto.conf");
+        let primary_conninfo = format!(
+            "primary_conninfo = 'host={} user=bank application_name=standby'\n",
+            primary.socket_dir().display()
+        );
+        let settings = self.directory.data_dir().join("postgresql.auto.conf");
         let mut settings = fs::OpenOptions::new().append(true).open(settings).unwrap();
-        settings.write_all(from.as_bytes()).unwrap();
+        settings.write_all(primary_conninfo.as_bytes()).unwrap();
         self.restart().await;
-        let streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
-        until("the standby follows", async || {
-            (primary.number(streaming).await > 0).then_some(())
+        let streaming_count_sql =
+            "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+        wait_until("the standby follows", async || {
+            (primary.query_number(streaming_count_sql).await > 0).then_some(())
         })
         .await;
     }
 
-    pub(crate) fn socket(&self) -> &Path {
+    pub(crate) fn socket_dir(&self) -> &Path {
         self.directory.path()
     }
 
     fn command(&self) -> Command {
-        let mut server = self.directory.command(&program("postgres"));
-        server.arg("-D").arg(self.directory.data());
+        let mut server = self.directory.command(&program_path("postgres"));
+        server.arg("-D").arg(self.directory.data_dir());
         server.arg("-k").arg(self.directory.path());
         let prepared_max = format!("max_prepared_transactions={}", self.prepared_max);
         server.args(["-c", "listen_addresses=", "-c", &prepared_max]);
@@ -153,7 +165,7 @@ impl Server {
     }
 
     pub(crate) fn config(&self) -> Config {
-        self.config_at(self.socket())
+        self.config_at(self.socket_dir())
     }
 
     /// The configuration for connecting through a socket in `directory`.
@@ -183,25 +195,25 @@ impl Server {
     /// Kills the server like a crash, and waits for all its processes: after SIGKILL some keep
     /// writing briefly.
     fn crash(&mut self) {
-        self.running.end_by("-QUIT");
+        self.process.stop_with_signal("-QUIT");
     }
 
     /// Stops the server and copies its files, like a backup or a lagging standby.
     pub(crate) fn save(&mut self) {
         self.crash();
-        let saved = self.directory.path().join("saved");
-        self.directory.copy(&self.directory.data(), &saved);
+        let backup_dir = self.directory.path().join("saved");
+        self.directory.copy(&self.directory.data_dir(), &backup_dir);
     }
 
     /// Stops the server and restores the copy.
     pub(crate) fn restore(&mut self) {
         self.crash();
-        fs::remove_dir_all(self.directory.data()).unwrap();
-        let saved = self.directory.path().join("saved");
-        self.directory.copy(&saved, &self.directory.data());
+        fs::remove_dir_all(self.directory.data_dir()).unwrap();
+        let backup_dir = self.directory.path().join("saved");
+        self.directory.copy(&backup_dir, &self.directory.data_dir());
     }
 
-    pub(crate) async fn number(&self, sql: &str) -> i64 {
+    pub(crate) async fn query_number(&self, sql: &str) -> i64 {
         self.query(sql).await[0].parse().unwrap()
     }
 }
@@ -209,24 +221,24 @@ impl Server {
 impl Database for Server {
     fn address(&self) -> String {
         let Some(port) = self.tls_port else {
-            return address(self.socket());
+            return address(self.socket_dir());
         };
         let tls = format!(
             "sslmode=verify-full&sslrootcert={}/ca.pem",
-            self.socket().display()
+            self.socket_dir().display()
         );
         format!("postgresql://bank:secret@127.0.0.1:{port}/postgres?{tls}")
     }
 
-    fn running(&mut self) -> &mut Running {
-        &mut self.running
+    fn process_mut(&mut self) -> &mut ServerProcess {
+        &mut self.process
     }
 
-    fn spawn(&self) -> Running {
+    fn spawn(&self) -> ServerProcess {
         self.directory.spawn(self.command())
     }
 
-    async fn serves(&self) -> bool {
+    async fn accepts_connections(&self) -> bool {
         self.try_connect().await.is_ok()
     }
 
@@ -240,15 +252,15 @@ impl Database for Server {
         rows.collect()
     }
 
-    async fn prepared(&self) -> usize {
-        let prepared = "SELECT gid FROM pg_prepared_xacts";
-        self.query(prepared).await.len()
+    async fn prepared_count(&self) -> usize {
+        let sql = "SELECT gid FROM pg_prepared_xacts";
+        self.query(sql).await.len()
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
         // An immediate shutdown also stops its child processes.
-        self.running.end_by("-QUIT");
+        self.process.stop_with_signal("-QUIT");
     }
 }

@@ -1,7 +1,7 @@
 //! Every transaction begins as on a new connection, and whatever the work has set can be committed.
 
 use crate::{
-    databases::{bank::Database as _, proxy::Fault, until},
+    databases::{bank::Database as _, proxy::Fault, wait_until},
     participant::{Participant, YES, commit, rejection_reason, t, via_proxy},
     servers::Server,
 };
@@ -13,7 +13,7 @@ use twophase::postgres::Settings;
 
 /// Starts a participant with one connection, so that each transaction reuses the session of the
 /// previous one.
-async fn participant(server: &Server) -> Participant {
+async fn start_with_one_connection(server: &Server) -> Participant {
     let mut settings = Settings::new(server.config(), consensus_core::ClusterId(7));
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
@@ -27,7 +27,7 @@ pub(crate) async fn work_leaves_no_setting_behind() {
     server
         .query("CREATE TABLE t (id int); CREATE SCHEMA s; CREATE TABLE s.t (id int)")
         .await;
-    let mut participant = participant(&server).await;
+    let mut participant = start_with_one_connection(&server).await;
     for (position, setting) in [
         "SET search_path = s",
         "SET default_transaction_read_only = on",
@@ -40,13 +40,13 @@ pub(crate) async fn work_leaves_no_setting_behind() {
         let (first, second) = (2 * position as u64 + 1, 2 * position as u64 + 2);
         let work = format!("{setting}; INSERT INTO t VALUES ({first})");
         assert_eq!(participant.prepare(first, &work).await, YES, "{setting}");
-        participant.end(commit(first)).await;
+        participant.apply_outcome(commit(first)).await;
         let work = format!(
             "INSERT INTO t SELECT {second} WHERE current_setting('synchronous_commit') = 'on' \
              AND current_setting('statement_timeout') = '10s' AND current_setting('lock_timeout') = '1s'"
         );
         assert_eq!(participant.prepare(second, &work).await, YES, "{setting}");
-        participant.end(commit(second)).await;
+        participant.apply_outcome(commit(second)).await;
     }
     assert_eq!(server.query("SELECT id FROM s.t").await, ["1"]);
     let rows = server.query("SELECT id FROM t ORDER BY id").await;
@@ -56,15 +56,15 @@ pub(crate) async fn work_leaves_no_setting_behind() {
 /// Locks of the session, prepared statements, temporary tables, cursors and channels.
 pub(crate) async fn work_leaves_nothing_else_behind() {
     let server = Server::with_table().await;
-    let mut participant = participant(&server).await;
+    let mut participant = start_with_one_connection(&server).await;
     let vote = participant.prepare(1, "SELECT pg_advisory_lock(8)").await;
     assert_eq!(vote, Vote::ReadOnly);
-    let locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
-    assert_eq!(server.number(locks).await, 0);
+    let advisory_locks_sql = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
+    assert_eq!(server.query_number(advisory_locks_sql).await, 0);
     for sequence in [2, 3] {
         let work = format!("PREPARE q AS SELECT 1; INSERT INTO t VALUES ({sequence})");
         assert_eq!(participant.prepare(sequence, &work).await, YES);
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
     // Rejected, and rolled back together with all its effects.
     let rejected = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
@@ -74,7 +74,7 @@ pub(crate) async fn work_leaves_nothing_else_behind() {
         participant.prepare(5, "INSERT INTO t VALUES (5)").await,
         YES
     );
-    participant.end(commit(5)).await;
+    participant.apply_outcome(commit(5)).await;
     assert_eq!(
         server.query("SELECT id FROM t ORDER BY id").await,
         ["2", "3", "5"]
@@ -96,14 +96,14 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     let (transaction, redo) = (t(1), participant.redo.clone());
     drop(participant);
 
-    let mut another = config.clone();
-    another.user("clerk");
-    let mut participant = Participant::start(another).await;
+    let mut clerk_config = config.clone();
+    clerk_config.user("clerk");
+    let mut participant = Participant::start(clerk_config).await;
     assert_eq!(participant.found_prepared().await, [transaction]);
     let event = Event::Commit { transaction, redo };
     participant.resource.tell(event.clone());
     let watch = participant.resource.watch();
-    let failure = until("it is rejected", async || watch.failure()).await;
+    let failure = wait_until("it is rejected", async || watch.failure()).await;
     assert!(
         failure.contains("the user that prepared the transaction"),
         "{failure}"
@@ -111,8 +111,8 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     drop(participant);
     let mut participant = Participant::start(config).await;
     assert_eq!(participant.found_prepared().await, [transaction]);
-    participant.end(event).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    participant.apply_outcome(event).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
 /// Only the role that has prepared a transaction may commit it.
@@ -128,17 +128,17 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
     config.user("app");
     let mut participant = Participant::start(config).await;
     participant.found_prepared().await;
-    for (sequence, role) in [
+    for (sequence, set_role_sql) in [
         (1, "SET LOCAL ROLE clerk"),
         (2, "SET ROLE clerk"),
         (3, "SELECT 1"),
     ] {
-        let work = format!("{role}; INSERT INTO t VALUES ({sequence})");
+        let work = format!("{set_role_sql}; INSERT INTO t VALUES ({sequence})");
         let vote = participant.prepare(sequence, &work).await;
         assert_eq!(vote, YES);
         // This role may not make a table: the proof goes with the vote.
         assert!(!participant.redo.starts_with(b"row"));
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
     let users = server.query("SELECT who FROM t ORDER BY id").await;
     assert_eq!(users, ["clerk", "clerk", "app"]);
@@ -149,7 +149,7 @@ pub(crate) async fn text_arrives_unchanged_behind_a_pooler() {
     let server = Server::start(8).await;
     server.query("CREATE TABLE name (name text)").await;
     let mut settings = Settings::new(
-        via_proxy(Fault::Recodes, &server),
+        via_proxy(Fault::ChangeEncoding, &server),
         consensus_core::ClusterId(7),
     );
     settings.connections = 1;
@@ -158,10 +158,10 @@ pub(crate) async fn text_arrives_unchanged_behind_a_pooler() {
     for sequence in [1, 2] {
         let work = "INSERT INTO name VALUES ('é')";
         assert_eq!(participant.prepare(sequence, work).await, YES);
-        participant.end(commit(sequence)).await;
+        participant.apply_outcome(commit(sequence)).await;
     }
-    let names = "SELECT encode(convert_to(name, 'UTF8'), 'hex') FROM name";
-    assert_eq!(server.query(names).await, ["c3a9", "c3a9"]);
+    let names_sql = "SELECT encode(convert_to(name, 'UTF8'), 'hex') FROM name";
+    assert_eq!(server.query(names_sql).await, ["c3a9", "c3a9"]);
 }
 
 /// The trigger runs at the end of the work. The server sends the same kind of warning when a
@@ -176,11 +176,11 @@ pub(crate) async fn a_warning_of_a_deferred_trigger_rejects_nothing() {
              DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION warn()",
         )
         .await;
-    let mut participant = participant(&server).await;
+    let mut participant = start_with_one_connection(&server).await;
     assert_eq!(
         participant.prepare(1, "INSERT INTO t VALUES (1)").await,
         YES
     );
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }

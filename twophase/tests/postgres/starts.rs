@@ -1,8 +1,8 @@
 //! A participant that ran by `start` is started by `start_as`.
 
 use crate::{
-    databases::{bank::Database as _, until},
-    participant::{Participant, Script, YES, abort, commit, rejection_reason, t},
+    databases::{bank::Database as _, wait_until},
+    participant::{Participant, SqlWork, YES, abort, commit, rejection_reason, t},
     released_steps::{Stepping, Steps},
     servers::Server,
 };
@@ -27,7 +27,7 @@ fn service<R: Resource>(resource: R) -> ExternalService<R> {
 }
 
 /// Starts the service as a node does.
-fn begin(mut service: impl Service<TwoPhase>) {
+fn start_service(mut service: impl Service<TwoPhase>) {
     service.woken_by(Waker::noop().clone());
     service.event(Time::ZERO, abort(1), &mut Outbox::default());
 }
@@ -39,14 +39,14 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     let server = Server::with_table().await;
     let start = async |cluster| {
         let settings = Settings::new(server.config(), ClusterId(cluster));
-        Postgres::start(settings, Script).await.unwrap()
+        Postgres::start(settings, SqlWork).await.unwrap()
     };
     let databases = [start(7).await, start(8).await, start(9).await];
     let watches = databases.each_ref().map(Postgres::watch);
     let [direct, in_service, in_resource] = databases;
-    begin(service(direct));
-    begin(Stepping::new(service(in_service), Steps::default()));
-    begin(service(Stepping::new(in_resource, Steps::default())));
+    start_service(service(direct));
+    start_service(Stepping::new(service(in_service), Steps::default()));
+    start_service(service(Stepping::new(in_resource, Steps::default())));
     // The wrapper is not reported as a failure, because a program may wait until there is none.
     assert!(watches.iter().all(|watch| watch.failure().is_none()));
     let [direct, in_service, in_resource] = watches.map(|watch| watch.advice());
@@ -62,19 +62,19 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     let (transaction, redo) = (t(1), participant.redo.clone());
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     drop(participant);
     let settings = Settings::new(server.config(), ClusterId(7));
-    let rejected = Postgres::start_as(NodeId(2), settings, Script).await;
-    let rejected = rejected.map(drop).unwrap_err().to_string();
-    assert!(rejected.contains("`start` once more"), "{rejected}");
+    let rejection = Postgres::start_as(NodeId(2), settings, SqlWork).await;
+    let rejection = rejection.map(drop).unwrap_err().to_string();
+    assert!(rejection.contains("`start` once more"), "{rejection}");
 
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found_prepared().await, [t(2)]);
-    participant.end(commit(2)).await;
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(2)).await;
+    participant.apply_outcome(commit(1)).await;
     let state = participant.resource.checkpoint();
     drop(participant);
     // Restart the server, so that the participant checks all commits.
@@ -86,17 +86,17 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     participant
         .resource
         .tell(Event::Commit { transaction, redo });
-    let started = "SELECT extract(epoch FROM pg_postmaster_start_time())";
-    let started = server.query(started).await;
-    until("they are looked for", async || {
+    let server_start_time = "SELECT extract(epoch FROM pg_postmaster_start_time())";
+    let server_start_time = server.query(server_start_time).await;
+    wait_until("they are looked for", async || {
         let is_listed = !participant.resource.unsettled().is_empty();
         let state = participant.resource.checkpoint();
-        let is_here = String::from_utf8_lossy(&state).contains(&started[0]);
-        (is_listed || is_here).then_some(())
+        let has_new_history = String::from_utf8_lossy(&state).contains(&server_start_time[0]);
+        (is_listed || has_new_history).then_some(())
     })
     .await;
     assert_eq!(participant.resource.unsettled(), []);
-    participant.done(transaction).await;
+    participant.wait_until_applied(transaction).await;
 }
 
 /// With `start`, the participant would find none of the transactions that it prepared under its
@@ -106,10 +106,10 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     let (transaction, redo) = (t(2), participant.redo.clone());
-    let replayed = Event::Commit { transaction, redo };
+    let replayed_commit = Event::Commit { transaction, redo };
     let mut state = participant.resource.checkpoint();
     drop(participant);
     // Restart the server, so that the participant checks all commits.
@@ -121,16 +121,16 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
         let mut participant = Participant::start(server.config()).await;
         assert_eq!(participant.found_prepared().await, []);
         participant.resource.restore(state);
-        participant.resource.tell(replayed.clone());
+        participant.resource.tell(replayed_commit.clone());
         let watch = participant.resource.watch();
-        until("it is reported or listed", async || {
+        wait_until("it is reported or listed", async || {
             let failure = watch.failure().unwrap_or_default();
             let is_listed = !watch.unsettled().is_empty();
             (is_listed || failure.contains("as node 2")).then_some(())
         })
         .await;
-        let rejected = rejection_reason(participant.prepare(3, INSERT).await);
-        assert!(rejected.contains("as node 2"), "{rejected}");
+        let rejection = rejection_reason(participant.prepare(3, INSERT).await);
+        assert!(rejection.contains("as node 2"), "{rejection}");
         assert_eq!(watch.unsettled(), []);
         state = participant.resource.checkpoint();
     }
@@ -138,9 +138,9 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, [transaction]);
     participant.resource.restore(state);
-    participant.end(replayed).await;
+    participant.apply_outcome(replayed_commit).await;
     assert_eq!(participant.resource.unsettled(), []);
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 2);
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 2);
 }
 
 /// A standby lists no prepared transactions, so `start_as` cannot reject the start.
@@ -152,7 +152,7 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
     let (transaction, redo) = (t(1), participant.redo.clone());
     drop(participant);
     server.kill();
-    std::fs::write(server.socket().join("data/standby.signal"), "").unwrap();
+    std::fs::write(server.socket_dir().join("data/standby.signal"), "").unwrap();
     server.restart().await;
 
     let participant = Participant::start_as(2, server.config()).await;
@@ -160,7 +160,7 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
     let mut resource = participant.resource;
     resource.tell(Event::Commit { transaction, redo });
     let watch = resource.watch();
-    until("it is reported or listed", async || {
+    wait_until("it is reported or listed", async || {
         let failure = watch.failure().unwrap_or_default();
         let is_listed = !watch.unsettled().is_empty();
         (is_listed || failure.contains("`start` once more")).then_some(())
@@ -170,8 +170,8 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
     drop(resource);
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found_prepared().await, [transaction]);
-    participant.end(commit(1)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
+    participant.apply_outcome(commit(1)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
 /// The connection of a lost participant looks alive for a while, so `start_as` cannot reject the
@@ -182,12 +182,12 @@ pub(crate) async fn a_node_waits_for_the_transactions_prepared_under_start() {
     first.found_prepared().await;
     assert_eq!(first.prepare(1, INSERT).await, YES);
     let mut second = Participant::start_as(2, server.config()).await;
-    let rejected = rejection_reason(second.prepare(2, INSERT).await);
-    assert!(rejected.contains("`start` once more"), "{rejected}");
-    first.end(commit(1)).await;
+    let rejection = rejection_reason(second.prepare(2, INSERT).await);
+    assert!(rejection.contains("`start` once more"), "{rejection}");
+    first.apply_outcome(commit(1)).await;
     assert_eq!(second.prepare(2, INSERT).await, YES);
     assert_eq!(first.prepare(3, INSERT).await, YES);
     assert_eq!(second.prepare(4, INSERT).await, YES);
-    second.end(commit(2)).await;
-    assert_eq!(server.number("SELECT count(*) FROM t").await, 2);
+    second.apply_outcome(commit(2)).await;
+    assert_eq!(server.query_number("SELECT count(*) FROM t").await, 2);
 }

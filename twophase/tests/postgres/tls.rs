@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{bank::Database as _, certificates},
-    participant::{Participant, Script, YES, commit},
+    participant::{Participant, SqlWork, YES, commit},
     servers::Server,
 };
 use consensus_core::{ClusterId, NodeId};
@@ -23,18 +23,18 @@ async fn connect(connection_string: &str) -> Result<(bool, bool), String> {
 pub(crate) async fn each_sslmode_verifies_what_it_promises() {
     let (mut server, port) = Server::with_tls().await;
     server.query("CREATE TABLE t (id int)").await;
-    let dir = server.socket().display().to_string();
+    let dir = server.socket_dir().display().to_string();
     let url = |host: &str, query: &str| {
         let query = query.replace("DIR", &dir);
         format!("postgresql://bank:secret@{host}:{port}/postgres?{query}")
     };
-    let (certified_host, unnamed) = ("127.0.0.1", "localhost");
-    let full = "sslmode=verify-full&sslrootcert=DIR/ca.pem";
+    let (certified_host, uncertified_host) = ("127.0.0.1", "localhost");
+    let verify_full = "sslmode=verify-full&sslrootcert=DIR/ca.pem";
     for (host, query) in [
-        (certified_host, full),
-        (unnamed, "sslmode=verify-ca&sslrootcert=DIR/ca.pem"),
-        (unnamed, "sslmode=require&channel_binding=require"),
-        (unnamed, ""),
+        (certified_host, verify_full),
+        (uncertified_host, "sslmode=verify-ca&sslrootcert=DIR/ca.pem"),
+        (uncertified_host, "sslmode=require&channel_binding=require"),
+        (uncertified_host, ""),
     ] {
         assert_eq!(
             connect(&url(host, query)).await,
@@ -42,13 +42,13 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
             "{query}"
         );
     }
-    let mutual = format!("{full}&sslcert=DIR/client.pem&sslkey=DIR/client.key");
+    let mutual_tls_query = format!("{verify_full}&sslcert=DIR/client.pem&sslkey=DIR/client.key");
     assert_eq!(
-        connect(&url(certified_host, &mutual)).await,
+        connect(&url(certified_host, &mutual_tls_query)).await,
         Ok((true, true))
     );
     for (host, query, error) in [
-        (unnamed, full, "not valid for name"),
+        (uncertified_host, verify_full, "not valid for name"),
         (
             certified_host,
             "sslmode=verify-full&sslrootcert=DIR/other-ca.pem",
@@ -66,38 +66,43 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         ),
         (certified_host, "sslmode=disable", "pg_hba.conf"),
     ] {
-        let rejected = connect(&url(host, query)).await.unwrap_err();
+        let message = connect(&url(host, query)).await.unwrap_err();
         // If `localhost` also resolves to ::1, the error may be that of the address tried last.
-        let is_other_address = host == unnamed && rejected.contains("error connecting");
+        let is_other_address = host == uncertified_host && message.contains("error connecting");
         assert!(
-            rejected.contains(error) || is_other_address,
-            "{query}: {rejected}"
+            message.contains(error) || is_other_address,
+            "{query}: {message}"
         );
     }
 
-    let (config, tls) = postgres::parse(&url(certified_host, &mutual)).unwrap();
+    let (config, tls) = postgres::parse(&url(certified_host, &mutual_tls_query)).unwrap();
     let settings = Settings::new(config, ClusterId(7));
     // A constructor without a connector must not fall back to plain text.
-    let plain = Postgres::start(settings.clone(), Script).await.unwrap_err();
-    assert!(plain.to_string().contains("TLS"), "{plain}");
+    let plain_text_error = Postgres::start(settings.clone(), SqlWork)
+        .await
+        .unwrap_err();
+    assert!(
+        plain_text_error.to_string().contains("TLS"),
+        "{plain_text_error}"
+    );
     // The connector picks up renewed files.
-    certificates::write(server.socket());
-    server.running().end_by("-INT");
+    certificates::write(server.socket_dir());
+    server.process_mut().stop_with_signal("-INT");
     server.restart().await;
-    let started = Postgres::start_as_with(NodeId(2), settings, Script, tls).await;
-    let mut participant = Participant::new(started.unwrap());
+    let start_result = Postgres::start_as_with(NodeId(2), settings, SqlWork, tls).await;
+    let mut participant = Participant::new(start_result.unwrap());
     participant.found_prepared().await;
     assert_eq!(
         participant.prepare(1, "INSERT INTO t VALUES (1)").await,
         YES
     );
-    participant.end(commit(1)).await;
+    participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
 
 pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
     let (mut server, port) = Server::with_tls().await;
-    let dir = server.socket().to_owned();
+    let dir = server.socket_dir().to_owned();
     let check = async |parameters: &str, expected: Result<(), &str>| {
         let parameters = parameters.replace("DIR", dir.to_str().unwrap());
         let address = format!("hostaddr=127.0.0.1 port={port} dbname=postgres");
@@ -132,22 +137,22 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
     for (adjust, results) in cases {
         std::fs::copy(dir.join("server.pem"), dir.join("previous.pem")).unwrap();
         certificates::self_sign(&dir, adjust);
-        server.running().end_by("-INT");
+        server.process_mut().stop_with_signal("-INT");
         server.restart().await;
         for (host, expected) in ["127.0.0.1", "localhost"].into_iter().zip(results) {
-            let full = format!("host={host} sslmode=verify-full sslrootcert=DIR/server.pem");
-            check(&full, expected).await;
+            let verify_full = format!("host={host} sslmode=verify-full sslrootcert=DIR/server.pem");
+            check(&verify_full, expected).await;
         }
         // The same subject with another key is not trusted.
-        let other = "sslmode=verify-ca sslrootcert=DIR/previous.pem";
-        check(other, Err("invalid peer certificate")).await;
+        let previous_root_parameters = "sslmode=verify-ca sslrootcert=DIR/previous.pem";
+        check(previous_root_parameters, Err("invalid peer certificate")).await;
     }
 
     certificates::use_version_1(&dir);
     for version in ["TLSv1.2", "TLSv1.3"] {
-        let limit = format!("ALTER SYSTEM SET ssl_max_protocol_version = '{version}'");
-        server.query(&limit).await;
-        server.running().end_by("-INT");
+        let max_version_sql = format!("ALTER SYSTEM SET ssl_max_protocol_version = '{version}'");
+        server.query(&max_version_sql).await;
+        server.process_mut().stop_with_signal("-INT");
         server.restart().await;
         check(
             "sslmode=require sslcert=DIR/client.pem sslkey=DIR/client.key",

@@ -3,7 +3,7 @@
 use crate::{
     databases::{
         bank::{Bank, COORDINATOR, Database as _, PAYEE, PAYER, Receipt, Victim},
-        until,
+        wait_until,
     },
     servers::Server,
 };
@@ -13,35 +13,35 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-async fn bank() -> Bank<Server, Server> {
+async fn start_bank() -> Bank<Server, Server> {
     Bank::open(Server::start(64).await, Server::start(64).await)
 }
 
 pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
-    bank().await.rejects_another_amount().await;
+    start_bank().await.assert_rejects_another_amount().await;
 }
 
 /// TP-01 to TP-12 and TP-33 with real processes.
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
-    let bank = bank().await;
-    bank.survives_kill_9_at_every_step(&[PAYEE]).await;
+    let bank = start_bank().await;
+    bank.assert_survives_kill_9_at_every_step(&[PAYEE]).await;
 }
 
 pub(crate) async fn payments_survive_the_loss_of_a_replicated_coordinator() {
-    let (payer, is_paid) = (Server::start(64).await, Server::start(64).await);
-    let bank = Bank::with_nodes(5, payer, is_paid);
+    let (payer, payee) = (Server::start(64).await, Server::start(64).await);
+    let bank = Bank::with_nodes(5, payer, payee);
     bank.survives_the_loss_of_its_coordinator().await;
 }
 
 pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
-    bank().await.conserves_payments().await;
+    start_bank().await.assert_conserves_payments().await;
 }
 
 /// Release 0.1.0 would not find these participants' prepared transactions. It opens a log only if
 /// the identity file has version 1, at byte 12.
 pub(crate) async fn the_first_release_rejects_the_directories_of_participants() {
-    let bank = bank().await;
-    let payment = tokio::task::spawn_blocking(bank.payer("rent", 250));
+    let bank = start_bank().await;
+    let payment = tokio::task::spawn_blocking(bank.payment_job("rent", 250));
     payment.await.unwrap();
     let command = bank.nodes.command(&[]);
     let directory = Path::new(command.get_args().next().unwrap());
@@ -55,24 +55,24 @@ pub(crate) async fn the_first_release_rejects_the_directories_of_participants() 
 /// The work takes six seconds, much longer than a coordinator waits for a vote or a participant for
 /// the outcome. The first attempt still pays.
 pub(crate) async fn slow_work_is_committed() {
-    let bank = bank().await;
-    let quick = tokio::task::spawn_blocking(bank.payer("quick", 10));
-    quick.await.unwrap();
-    let slow = "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
+    let bank = start_bank().await;
+    let quick_payment = tokio::task::spawn_blocking(bank.payment_job("quick", 10));
+    quick_payment.await.unwrap();
+    let slow_trigger_sql = "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
                 'BEGIN PERFORM pg_sleep(6); RETURN NEW; END'; \
                 CREATE TRIGGER slow BEFORE INSERT ON payment FOR EACH ROW EXECUTE FUNCTION slow()";
-    bank.payee.query(slow).await;
-    let payment = tokio::task::spawn_blocking(bank.payer("slow", 10));
-    assert_eq!(payment.await.unwrap().tries, 1, "it was asked for again");
+    bank.payee.query(slow_trigger_sql).await;
+    let payment = tokio::task::spawn_blocking(bank.payment_job("slow", 10));
+    assert_eq!(payment.await.unwrap().attempts, 1, "it was asked for again");
     let payments = ["quick", "slow"].map(|name| (name.to_owned(), 10));
-    bank.audit(&payments.into()).await;
+    bank.assert_payments(&payments.into()).await;
 }
 
 /// The node may wait for its database indefinitely, so it must report the problem.
 pub(crate) async fn a_node_reports_the_error_of_its_database() {
-    let bank = bank().await;
+    let bank = start_bank().await;
     // After one payment, the directory is fully initialized.
-    pay(&bank, "rent").await.unwrap();
+    spawn_payment(&bank, "rent").await.unwrap();
     bank.nodes.kill(PAYER);
     let address = bank.payer.address();
     let address = address.replace("dbname=postgres", "dbname=nothing");
@@ -80,34 +80,38 @@ pub(crate) async fn a_node_reports_the_error_of_its_database() {
     let log_file = Path::new(command.get_args().next().unwrap()).join("said");
     command.stderr(File::create(&log_file).unwrap());
     bank.nodes.run_as(PAYER, command);
-    until("it says that there is no such database", async || {
+    wait_until("it says that there is no such database", async || {
         let log = fs::read_to_string(&log_file).unwrap();
         log.contains("\"nothing\" does not exist").then_some(())
     })
     .await;
 }
 
-fn pay(bank: &Bank<Server, Server>, name: &str) -> JoinHandle<Receipt> {
-    tokio::task::spawn_blocking(bank.payer(name, 10))
+fn spawn_payment(bank: &Bank<Server, Server>, name: &str) -> JoinHandle<Receipt> {
+    tokio::task::spawn_blocking(bank.payment_job(name, 10))
 }
 
 /// Both databases hold a prepared payment, and the disk with its decision is lost. An operator
 /// settles it, and the databases continue in a new cluster.
 pub(crate) async fn the_coordinator_is_lost_for_good() {
-    let mut bank = bank().await;
-    pay(&bank, "food").await.unwrap();
+    let mut bank = start_bank().await;
+    spawn_payment(&bank, "food").await.unwrap();
     // Wait until both databases have applied it, or it could be mistaken for the next one.
-    bank.audit(&[("food".to_owned(), 10)].into()).await;
+    bank.assert_payments(&[("food".to_owned(), 10)].into())
+        .await;
     bank.kill(Victim::Node(COORDINATOR));
-    let payment = pay(&bank, "rent");
-    until("both are in doubt", async || {
+    let payment = spawn_payment(&bank, "rent");
+    wait_until("both are in doubt", async || {
         let has_ended = bank.nodes.has_ended(COORDINATOR);
-        let prepared = (bank.payer.prepared().await, bank.payee.prepared().await);
+        let prepared = (
+            bank.payer.prepared_count().await,
+            bank.payee.prepared_count().await,
+        );
         if has_ended && prepared == (0, 0) {
             // The coordinator dies before any participant receives a decision. The first decision
             // may be an abort, while the nodes are connecting.
             bank.kill(Victim::Node(COORDINATOR));
-            bank.run(COORDINATOR, Some("decided:0".to_owned()));
+            bank.start_node(COORDINATOR, Some("decided:0".to_owned()));
         }
         (has_ended && prepared == (1, 1)).then_some(())
     })
@@ -118,8 +122,11 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
         let settle = ["settle", node, transaction, "commit"];
         assert_eq!(bank.nodes.ask(&settle), Ok(String::new()));
     }
-    until("nothing is prepared", async || {
-        let prepared = (bank.payer.prepared().await, bank.payee.prepared().await);
+    wait_until("nothing is prepared", async || {
+        let prepared = (
+            bank.payer.prepared_count().await,
+            bank.payee.prepared_count().await,
+        );
         (prepared == (0, 0)).then_some(())
     })
     .await;
@@ -131,17 +138,17 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     let dir = PathBuf::from(command.get_args().next().unwrap());
     // Remove the directory atomically: the payer is still querying, and would otherwise read part
     // of it.
-    let lost = dir.with_extension("lost");
-    fs::rename(&dir, &lost).unwrap();
-    fs::remove_dir_all(&lost).unwrap();
+    let removed_dir = dir.with_extension("lost");
+    fs::rename(&dir, &removed_dir).unwrap();
+    fs::remove_dir_all(&removed_dir).unwrap();
     for node in [COORDINATOR, PAYER, PAYEE] {
-        bank.run(node, None);
+        bank.start_node(node, None);
     }
     let receipt = payment.await.unwrap();
     assert_eq!(receipt.transaction, None, "it was paid once more");
-    pay(&bank, "fuel").await.unwrap();
+    spawn_payment(&bank, "fuel").await.unwrap();
     let payments = ["food", "rent", "fuel"].map(|name| (name.to_owned(), 10));
-    bank.audit(&payments.into()).await;
+    bank.assert_payments(&payments.into()).await;
     for node in ["2", "3"] {
         let in_doubt = bank.nodes.ask(&["in-doubt", node]);
         assert_eq!(in_doubt, Ok(String::new()), "it knows the old cluster's");

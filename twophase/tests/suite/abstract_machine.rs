@@ -4,7 +4,7 @@
 use stateright::{Checker, Model, Property};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Manager {
+enum ManagerState {
     Working,
     Prepared,
     Committed,
@@ -13,7 +13,7 @@ enum Manager {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Decision {
-    Open,
+    Undecided,
     Committed,
     Aborted,
 }
@@ -21,7 +21,7 @@ enum Decision {
 /// A message that was sent stays sent.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct State {
-    managers: Vec<Manager>,
+    managers: Vec<ManagerState>,
     decision: Decision,
     /// The resource managers that the transaction manager knows to be prepared.
     known_prepared: Vec<bool>,
@@ -32,13 +32,13 @@ struct State {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Action {
-    Hear(usize),
+    ReceivePrepared(usize),
     Commit,
     Abort,
     Prepare(usize),
-    GiveUp(usize),
-    CarryOutCommit(usize),
-    CarryOutAbort(usize),
+    ChooseToAbort(usize),
+    ReceiveCommit(usize),
+    ReceiveAbort(usize),
 }
 
 /// The number of resource managers.
@@ -50,8 +50,8 @@ impl Model for Machine {
 
     fn init_states(&self) -> Vec<State> {
         vec![State {
-            managers: vec![Manager::Working; self.0],
-            decision: Decision::Open,
+            managers: vec![ManagerState::Working; self.0],
+            decision: Decision::Undecided,
             known_prepared: vec![false; self.0],
             sent_prepared: vec![false; self.0],
             sent_commit: false,
@@ -60,44 +60,44 @@ impl Model for Machine {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.decision == Decision::Open {
+        if state.decision == Decision::Undecided {
             actions.push(Action::Abort);
             if state.known_prepared.iter().all(|has_vote| *has_vote) {
                 actions.push(Action::Commit);
             }
         }
         for manager in 0..self.0 {
-            if state.decision == Decision::Open && state.sent_prepared[manager] {
-                actions.push(Action::Hear(manager));
+            if state.decision == Decision::Undecided && state.sent_prepared[manager] {
+                actions.push(Action::ReceivePrepared(manager));
             }
-            if state.managers[manager] == Manager::Working {
-                actions.extend([Action::Prepare(manager), Action::GiveUp(manager)]);
+            if state.managers[manager] == ManagerState::Working {
+                actions.extend([Action::Prepare(manager), Action::ChooseToAbort(manager)]);
             }
             if state.sent_commit {
-                actions.push(Action::CarryOutCommit(manager));
+                actions.push(Action::ReceiveCommit(manager));
             }
             if state.sent_abort {
-                actions.push(Action::CarryOutAbort(manager));
+                actions.push(Action::ReceiveAbort(manager));
             }
         }
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
-        let mut state = last.clone();
+    fn next_state(&self, previous_state: &State, action: Action) -> Option<State> {
+        let mut state = previous_state.clone();
         match action {
-            Action::Hear(manager) => state.known_prepared[manager] = true,
+            Action::ReceivePrepared(manager) => state.known_prepared[manager] = true,
             Action::Commit => {
                 (state.decision, state.sent_commit) = (Decision::Committed, true);
             }
             Action::Abort => (state.decision, state.sent_abort) = (Decision::Aborted, true),
             Action::Prepare(manager) => {
-                state.managers[manager] = Manager::Prepared;
+                state.managers[manager] = ManagerState::Prepared;
                 state.sent_prepared[manager] = true;
             }
-            Action::GiveUp(manager) | Action::CarryOutAbort(manager) => {
-                state.managers[manager] = Manager::Aborted;
+            Action::ChooseToAbort(manager) | Action::ReceiveAbort(manager) => {
+                state.managers[manager] = ManagerState::Aborted;
             }
-            Action::CarryOutCommit(manager) => state.managers[manager] = Manager::Committed,
+            Action::ReceiveCommit(manager) => state.managers[manager] = ManagerState::Committed,
         }
         Some(state)
     }
@@ -105,20 +105,20 @@ impl Model for Machine {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("consistent", |_, state: &State| {
-                !(state.managers.contains(&Manager::Committed)
-                    && state.managers.contains(&Manager::Aborted))
+                !(state.managers.contains(&ManagerState::Committed)
+                    && state.managers.contains(&ManagerState::Aborted))
             }),
             Property::sometimes("commits", |_, state: &State| {
                 state
                     .managers
                     .iter()
-                    .all(|manager| *manager == Manager::Committed)
+                    .all(|manager| *manager == ManagerState::Committed)
             }),
             Property::sometimes("aborts", |_, state: &State| {
                 state
                     .managers
                     .iter()
-                    .all(|manager| *manager == Manager::Aborted)
+                    .all(|manager| *manager == ManagerState::Aborted)
             }),
         ]
     }
@@ -127,7 +127,7 @@ impl Model for Machine {
 /// The number of distinct states equals TLC's count for `tla/TwoPhase.cfg` with the same number of
 /// managers.
 #[test]
-fn its_states_are_as_many_as_tla_counts() {
+fn the_state_count_matches_the_tla_model() {
     for (managers, states) in [(3, 288), (5, 8_832), (7, 296_448)] {
         let checker = Machine(managers).checker().threads(2).spawn_bfs().join();
         checker.assert_properties();

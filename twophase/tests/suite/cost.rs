@@ -10,9 +10,9 @@ use consensus_core::{
 use std::time::Duration;
 use twophase::{Options, Presumption, TwoPhase};
 
-const DELAY: Duration = Duration::from_millis(1);
+const MESSAGE_DELAY: Duration = Duration::from_millis(1);
 /// Short enough to change no order, so that the time of an event shows its delays and syncs.
-const SYNC: Duration = Duration::from_micros(1);
+const SYNC_LATENCY: Duration = Duration::from_micros(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum PlannedVote {
@@ -35,7 +35,7 @@ impl PlannedVote {
 
 /// One node's counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Count {
+struct NodeCost {
     records: u64,
     forced: u64,
     sent: u64,
@@ -47,9 +47,9 @@ fn measure_cost(nodes: usize, options: Options, votes: &[(u16, PlannedVote)]) ->
     let laboratory = Laboratory {
         nodes,
         options,
-        delay: DELAY,
-        sync: SYNC,
-        settle: DELAY * 50,
+        delay: MESSAGE_DELAY,
+        sync: SYNC_LATENCY,
+        settle: MESSAGE_DELAY * 50,
         ..Laboratory::default()
     };
     let votes = votes
@@ -61,21 +61,21 @@ fn measure_cost(nodes: usize, options: Options, votes: &[(u16, PlannedVote)]) ->
         .expect("nothing stands in the way")
 }
 
-fn counts(cost: &Bill) -> Vec<Count> {
+fn costs_per_node(cost: &Bill) -> Vec<NodeCost> {
     let count = cost
         .counts
         .iter()
-        .map(|counts| count(counts.records, counts.forced, counts.messages));
+        .map(|counts| node_cost(counts.records, counts.forced, counts.messages));
     count.collect()
 }
 
 /// The number of message delays and of sequential syncs up to a point in time.
-fn parts(elapsed: Duration) -> (u128, u128) {
+fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
     let (delays, rest) = (
-        elapsed.as_nanos() / DELAY.as_nanos(),
-        elapsed.as_nanos() % DELAY.as_nanos(),
+        elapsed.as_nanos() / MESSAGE_DELAY.as_nanos(),
+        elapsed.as_nanos() % MESSAGE_DELAY.as_nanos(),
     );
-    (delays, rest / SYNC.as_nanos())
+    (delays, rest / SYNC_LATENCY.as_nanos())
 }
 
 /// Node 1 coordinates and takes no part; nodes 2 to N+1 do.
@@ -89,8 +89,8 @@ fn cost_with_separate_coordinator(presumption: Presumption, votes: &[PlannedVote
     measure_cost(votes.len() + 1, options, &votes)
 }
 
-fn count(records: u64, forced: u64, sent: u64) -> Count {
-    Count {
+fn node_cost(records: u64, forced: u64, sent: u64) -> NodeCost {
+    NodeCost {
         records,
         forced,
         sent,
@@ -99,15 +99,15 @@ fn count(records: u64, forced: u64, sent: u64) -> Count {
 
 /// Coordinator, then each participant: records, of which forced, messages. [Mohan86], and
 /// [LampsonLomet93] §2.
-fn check(
+fn assert_costs(
     presumption: Presumption,
     votes: &[PlannedVote],
-    coordinator: Count,
-    participants: &[Count],
+    coordinator: NodeCost,
+    participants: &[NodeCost],
 ) {
     let cost = cost_with_separate_coordinator(presumption, votes);
     println!("{presumption:?} {votes:?}: {cost:?}");
-    let counts = counts(&cost);
+    let counts = costs_per_node(&cost);
     assert_eq!(
         counts[0], coordinator,
         "coordinator, {presumption:?} {votes:?}"
@@ -121,23 +121,23 @@ fn a_commit_has_the_cost_of_its_presumption() {
     for n in [2, 3, 5, 7] {
         let votes = vec![PlannedVote::Yes; n];
         let sent = 2 * n as u64;
-        check(
+        assert_costs(
             Presumption::Abort,
             &votes,
-            count(2, 1, sent),
-            &vec![count(2, 2, 2); n],
+            node_cost(2, 1, sent),
+            &vec![node_cost(2, 2, 2); n],
         );
-        check(
+        assert_costs(
             Presumption::Commit,
             &votes,
-            count(2, 2, sent),
-            &vec![count(2, 1, 1); n],
+            node_cost(2, 2, sent),
+            &vec![node_cost(2, 1, 1); n],
         );
-        check(
+        assert_costs(
             Presumption::Nothing,
             &votes,
-            count(2, 1, sent),
-            &vec![count(2, 2, 2); n],
+            node_cost(2, 1, sent),
+            &vec![node_cost(2, 2, 2); n],
         );
     }
 }
@@ -146,32 +146,32 @@ fn a_commit_has_the_cost_of_its_presumption() {
 #[test]
 fn an_abort_has_the_cost_of_its_presumption() {
     let votes = [PlannedVote::Yes, PlannedVote::Yes, PlannedVote::No];
-    let refuses = count(0, 0, 1);
+    let no_voter_cost = node_cost(0, 0, 1);
     let counts_with = |records, forced, sent| {
         vec![
-            count(records, forced, sent),
-            count(records, forced, sent),
-            refuses,
+            node_cost(records, forced, sent),
+            node_cost(records, forced, sent),
+            no_voter_cost,
         ]
     };
     // The coordinator writes nothing and forgets immediately; there is no acknowledgement.
-    check(
+    assert_costs(
         Presumption::Abort,
         &votes,
-        count(0, 0, 5),
+        node_cost(0, 0, 5),
         &counts_with(2, 1, 1),
     );
     // Collecting forced, abort and end lazy; acknowledged.
-    check(
+    assert_costs(
         Presumption::Commit,
         &votes,
-        count(3, 1, 5),
+        node_cost(3, 1, 5),
         &counts_with(2, 2, 2),
     );
-    check(
+    assert_costs(
         Presumption::Nothing,
         &votes,
-        count(2, 1, 5),
+        node_cost(2, 1, 5),
         &counts_with(2, 2, 2),
     );
 }
@@ -180,30 +180,40 @@ fn an_abort_has_the_cost_of_its_presumption() {
 /// and its end.
 #[test]
 fn a_read_only_participant_costs_one_message() {
-    let reads = count(0, 0, 1);
+    let read_only_cost = node_cost(0, 0, 1);
     let mixed_votes = [PlannedVote::Yes, PlannedVote::ReadOnly];
-    check(
+    assert_costs(
         Presumption::Abort,
         &mixed_votes,
-        count(2, 1, 3),
-        &[count(2, 2, 2), reads],
+        node_cost(2, 1, 3),
+        &[node_cost(2, 2, 2), read_only_cost],
     );
-    check(
+    assert_costs(
         Presumption::Commit,
         &mixed_votes,
-        count(2, 2, 3),
-        &[count(2, 1, 1), reads],
+        node_cost(2, 2, 3),
+        &[node_cost(2, 1, 1), read_only_cost],
     );
     // Presumed nothing has no read-only optimization.
-    check(
+    assert_costs(
         Presumption::Nothing,
         &mixed_votes,
-        count(2, 1, 4),
-        &[count(2, 2, 2); 2],
+        node_cost(2, 1, 4),
+        &[node_cost(2, 2, 2); 2],
     );
-    let all = [PlannedVote::ReadOnly; 3];
-    check(Presumption::Abort, &all, count(0, 0, 3), &[reads; 3]);
-    check(Presumption::Commit, &all, count(2, 1, 3), &[reads; 3]);
+    let all_read_only = [PlannedVote::ReadOnly; 3];
+    assert_costs(
+        Presumption::Abort,
+        &all_read_only,
+        node_cost(0, 0, 3),
+        &[read_only_cost; 3],
+    );
+    assert_costs(
+        Presumption::Commit,
+        &all_read_only,
+        node_cost(2, 1, 3),
+        &[read_only_cost; 3],
+    );
 }
 
 /// The textbook: 3N messages until all know the outcome and 4N with acknowledgements; the
@@ -212,13 +222,19 @@ fn a_read_only_participant_costs_one_message() {
 /// [GrayLamport06 §3] counts 3N−1 and 4 delays: there the request comes from a participant, which is
 /// a delay more, and brings its own readiness, which is a prepare less.
 #[test]
-fn apart_it_takes_three_delays_and_four_messages_each() {
+fn a_separate_coordinator_takes_three_delays_and_four_messages_per_participant() {
     for n in [3, 5, 7] {
         let cost = cost_with_separate_coordinator(Presumption::Abort, &vec![PlannedVote::Yes; n]);
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         // N prepared records and the decision, two of them one after the other.
         assert_eq!(cost.writes_answered, n as u64 + 1);
-        assert_eq!((parts(cost.answered), parts(cost.known)), ((2, 2), (3, 3)));
+        assert_eq!(
+            (
+                delays_and_syncs(cost.answered),
+                delays_and_syncs(cost.known)
+            ),
+            ((2, 2), (3, 3))
+        );
         assert_eq!(cost.messages_known, 3 * n as u64);
         assert_eq!(cost.messages(), 4 * n as u64);
     }
@@ -234,7 +250,13 @@ fn the_co_located_cost_matches_gray_and_lamport() {
         let n = u64::from(n);
         println!("{n} nodes: {cost:?}");
         assert_eq!(cost.outcome, Some(Outcome::Commit));
-        assert_eq!((parts(cost.answered), parts(cost.known)), ((2, 2), (3, 3)));
+        assert_eq!(
+            (
+                delays_and_syncs(cost.answered),
+                delays_and_syncs(cost.known)
+            ),
+            ((2, 2), (3, 3))
+        );
         assert_eq!(cost.writes_answered, n + 1);
         // Three rounds, and a fourth of acknowledgements.
         assert_eq!(cost.messages_known, 3 * n - 3);
@@ -247,6 +269,9 @@ fn the_co_located_cost_matches_gray_and_lamport() {
 fn one_phase_costs_one_message_each_way() {
     let cost = measure_cost(2, Options::default(), &[(2, PlannedVote::Yes)]);
     assert_eq!(cost.outcome, Some(Outcome::Commit));
-    assert_eq!(counts(&cost), [count(0, 0, 1), count(1, 1, 1)]);
-    assert_eq!(parts(cost.answered), (2, 1));
+    assert_eq!(
+        costs_per_node(&cost),
+        [node_cost(0, 0, 1), node_cost(1, 1, 1)]
+    );
+    assert_eq!(delays_and_syncs(cost.answered), (2, 1));
 }

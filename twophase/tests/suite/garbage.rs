@@ -1,7 +1,7 @@
 //! Log compaction: the outcomes, in-doubt transactions and heuristic decisions that a rewritten log
 //! retains.
 
-use crate::presumptions::{ALL, Cluster, cluster, options_for};
+use crate::presumptions::{ALL_PRESUMPTIONS, Cluster, cluster, options_for};
 use bytes::Bytes;
 use consensus_core::{
     Boot, Input, NodeId, Protocol as _,
@@ -12,16 +12,16 @@ use twophase::{Message, Options, Presumption, Record, Timer};
 
 /// Rewrites the whole log of `node`, in as many steps as that takes.
 fn rewrite_log(cluster: &mut Cluster, node: u16) {
-    let last = cluster.node(node).last();
-    while (cluster.node(node).disk.keys().next()).is_some_and(|first| *first <= last) {
-        cluster.input(node, Input::Reclaim(last.next()));
+    let last_lsn = cluster.node(node).last();
+    while (cluster.node(node).disk.keys().next()).is_some_and(|first| *first <= last_lsn) {
+        cluster.input(node, Input::Reclaim(last_lsn.next()));
     }
 }
 
 /// A rewritten log gives the same node: its outcomes, doubts and uncovered commits.
 #[test]
 fn a_rewritten_log_recovers_the_same_state() {
-    for presumption in ALL {
+    for presumption in ALL_PRESUMPTIONS {
         let mut cluster = cluster(3, &options_for(presumption));
         for token in 1..=5 {
             cluster.begin(token, &[1, 2, 3]);
@@ -44,15 +44,17 @@ fn a_rewritten_log_recovers_the_same_state() {
 }
 
 /// Node 2 votes for `transaction`, and an operator decides there before it receives more.
-fn decide_by_hand_at_2(
+fn decide_heuristically_at_node_2(
     cluster: &mut Cluster,
     transaction: Transaction,
     outcome: Outcome,
 ) -> Transaction {
     let is_prepare = |message: &Message| matches!(message, Message::Prepare { transaction: t, .. } if *t == transaction);
-    let prepare =
+    let prepare_position =
         (cluster.network.iter()).position(|(_, to, message)| *to == 2 && is_prepare(message));
-    let (_, _, message) = cluster.network.remove(prepare.expect("it is asked"));
+    let (_, _, message) = cluster
+        .network
+        .remove(prepare_position.expect("it is asked"));
     let from = NodeId(1);
     cluster.input(2, Input::Receive { from, message });
     let decide = Request::DecideByHand {
@@ -64,26 +66,26 @@ fn decide_by_hand_at_2(
 }
 
 /// A heuristic commit, after which all other messages are delivered.
-fn commit_by_hand_at_2(cluster: &mut Cluster) -> Transaction {
-    let transaction = decide_by_hand_at_2(cluster, first(1), Outcome::Commit);
+fn commit_heuristically_at_node_2(cluster: &mut Cluster) -> Transaction {
+    let transaction = decide_heuristically_at_node_2(cluster, first(1), Outcome::Commit);
     cluster.settle();
     transaction
 }
 
 /// Node 2 commits by a heuristic decision. Its resource applies that after the true outcome has
 /// arrived, and its checkpoint includes it.
-fn committed_by_hand(actual: Outcome) -> Cluster {
+fn cluster_with_checkpointed_heuristic_commit(actual_outcome: Outcome) -> Cluster {
     let mut cluster = cluster(3, &Options::default());
     cluster.slow = vec![2];
-    if actual == Outcome::Abort {
+    if actual_outcome == Outcome::Abort {
         cluster.refusing = vec![3];
     }
     cluster.begin(1, &[1, 2, 3]);
-    let transaction = commit_by_hand_at_2(&mut cluster);
+    let transaction = commit_heuristically_at_node_2(&mut cluster);
     // A later transaction shows that the coordinator has forgotten this one.
     cluster.begin(2, &[1, 2, 3]);
     cluster.settle();
-    if actual == Outcome::Abort {
+    if actual_outcome == Outcome::Abort {
         cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
         cluster.settle();
     }
@@ -98,12 +100,16 @@ fn committed_by_hand(actual: Outcome) -> Cluster {
 /// the resource had applied the heuristic decision.
 #[test]
 fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered() {
-    for actual in [Outcome::Commit, Outcome::Abort] {
-        let mut cluster = committed_by_hand(actual);
+    for actual_outcome in [Outcome::Commit, Outcome::Abort] {
+        let mut cluster = cluster_with_checkpointed_heuristic_commit(actual_outcome);
         let damage = cluster.node(2).protocol.status().damage;
-        assert_eq!(damage, usize::from(actual == Outcome::Abort), "{actual:?}");
+        assert_eq!(
+            damage,
+            usize::from(actual_outcome == Outcome::Abort),
+            "{actual_outcome:?}"
+        );
         cluster.crash(2);
-        assert_eq!(cluster.outcome(2, first(1)), None, "{actual:?}");
+        assert_eq!(cluster.outcome(2, first(1)), None, "{actual_outcome:?}");
     }
 }
 
@@ -114,7 +120,7 @@ fn a_wrong_heuristic_decision_is_not_reported_as_the_outcome_after_reclaiming() 
     let mut cluster = cluster(3, &Options::default());
     cluster.refusing = vec![3];
     cluster.begin(1, &[1, 2, 3]);
-    let transaction = commit_by_hand_at_2(&mut cluster);
+    let transaction = commit_heuristically_at_node_2(&mut cluster);
     cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
     cluster.settle();
     assert_eq!(cluster.node(2).protocol.status().damage, 1);
@@ -162,7 +168,7 @@ fn a_heuristic_decision_without_a_known_outcome_stays_heuristic_after_reclaiming
     let mut cluster = cluster(3, &Options::default());
     cluster.refusing = vec![3];
     cluster.begin(1, &[1, 2, 3]);
-    let transaction = decide_by_hand_at_2(&mut cluster, first(1), Outcome::Commit);
+    let transaction = decide_heuristically_at_node_2(&mut cluster, first(1), Outcome::Commit);
     let undelivered: Vec<_> = cluster.network.drain(..).collect();
     rewrite_log(&mut cluster, 2);
     cluster.crash(2);
@@ -183,13 +189,13 @@ fn a_heuristic_decision_without_a_known_outcome_stays_heuristic_after_reclaiming
 /// again.
 #[test]
 fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaiming() {
-    for actual in [Outcome::Commit, Outcome::Abort] {
+    for actual_outcome in [Outcome::Commit, Outcome::Abort] {
         let mut cluster = cluster(3, &Options::default());
-        if actual == Outcome::Abort {
+        if actual_outcome == Outcome::Abort {
             cluster.refusing = vec![3];
         }
         cluster.begin(1, &[1, 2, 3]);
-        let transaction = decide_by_hand_at_2(&mut cluster, first(1), Outcome::Commit);
+        let transaction = decide_heuristically_at_node_2(&mut cluster, first(1), Outcome::Commit);
         let undelivered: Vec<_> = cluster.network.drain(..).collect();
         let before = cluster.node(2).last().next();
         let state = Bytes::from_static(b"with it");
@@ -197,18 +203,22 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaimi
         // All records except the checkpoint are rewritten, so they now follow it.
         cluster.input(2, Input::Reclaim(before));
         cluster.crash(2);
-        assert_eq!(cluster.outcome(2, transaction), None, "{actual:?}");
+        assert_eq!(cluster.outcome(2, transaction), None, "{actual_outcome:?}");
         cluster.network.extend(undelivered);
         cluster.settle();
         cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
         cluster.settle();
-        let damage = usize::from(actual == Outcome::Abort);
+        let damage = usize::from(actual_outcome == Outcome::Abort);
         assert_eq!(
             cluster.node(2).protocol.status().damage,
             damage,
-            "{actual:?}"
+            "{actual_outcome:?}"
         );
-        assert_eq!(cluster.node(2).protocol.status().in_doubt, [], "{actual:?}");
+        assert_eq!(
+            cluster.node(2).protocol.status().in_doubt,
+            [],
+            "{actual_outcome:?}"
+        );
     }
 }
 
@@ -227,7 +237,7 @@ fn every_heuristic_decision_is_remembered_however_small_the_steps_are() {
     cluster.begin(1, &[1, 2, 3]);
     cluster.begin(2, &[1, 2, 3]);
     for transaction in [first(1), second] {
-        decide_by_hand_at_2(&mut cluster, transaction, Outcome::Abort);
+        decide_heuristically_at_node_2(&mut cluster, transaction, Outcome::Abort);
     }
     let undelivered: Vec<_> = cluster.network.drain(..).collect();
     rewrite_log(&mut cluster, 2);
@@ -278,23 +288,24 @@ fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
     cluster.begin(2, &[2]);
     cluster.settle();
     rewrite_log(&mut cluster, 2);
-    let of_first = |record: &Record| matches!(record, Record::Committed { transaction: t, .. } if *t == transaction);
-    assert!(!cluster.node(2).disk.values().any(of_first));
+    let is_first_commit = |record: &Record| matches!(record, Record::Committed { transaction: t, .. } if *t == transaction);
+    assert!(!cluster.node(2).disk.values().any(is_first_commit));
 }
 
 /// A heuristically aborted transaction that the resource still holds after a crash is rolled back,
 /// whether or not the true outcome has arrived or an operator has seen the damage.
 #[test]
 fn a_heuristically_aborted_transaction_is_not_orphaned_in_the_resource() {
-    for (truth_is_known, is_seen) in [(false, false), (true, false), (true, true)] {
+    for (is_outcome_known, is_damage_acknowledged) in [(false, false), (true, false), (true, true)]
+    {
         let mut cluster = cluster(3, &Options::default());
         cluster.begin(1, &[1, 2, 3]);
-        let transaction = decide_by_hand_at_2(&mut cluster, first(1), Outcome::Abort);
-        if truth_is_known {
+        let transaction = decide_heuristically_at_node_2(&mut cluster, first(1), Outcome::Abort);
+        if is_outcome_known {
             cluster.settle();
             assert_eq!(cluster.node(2).protocol.status().damage, 1);
         }
-        if is_seen {
+        if is_damage_acknowledged {
             cluster.ask(2, Request::AcknowledgeDamage { transaction });
         }
         cluster.crash(2);

@@ -16,10 +16,10 @@ use std::time::Duration;
 use twophase::{Message, Options, Timer, TwoPhase};
 
 /// Transmission time of a byte on each link: 8 Mbit/s.
-const BYTE: Duration = Duration::from_micros(1);
+const TIME_PER_BYTE: Duration = Duration::from_micros(1);
 
 /// 1 MiB for each node.
-fn work(nodes: &[u16]) -> Vec<(NodeId, Bytes)> {
+fn large_work(nodes: &[u16]) -> Vec<(NodeId, Bytes)> {
     let work = Bytes::from(vec![7; 1 << 20]);
     let parts = nodes.iter().map(|node| (NodeId(*node), work.clone()));
     parts.collect()
@@ -40,7 +40,7 @@ fn slow_cluster() -> Cluster {
         _ => None,
     };
     for link in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
-        cluster.limit_bandwidth(link, BYTE, |message| encode(message).len());
+        cluster.limit_bandwidth(link, TIME_PER_BYTE, |message| encode(message).len());
     }
     cluster.bootstrap(3, &Options::default());
     cluster
@@ -56,7 +56,7 @@ fn run_until(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
 }
 
 /// The number of messages with work that were sent.
-fn copies(cluster: &Cluster) -> usize {
+fn work_messages_sent(cluster: &Cluster) -> usize {
     let messages = cluster.sent.iter().map(|(.., message)| message);
     messages
         .filter(|message| {
@@ -80,25 +80,25 @@ fn outcomes(cluster: &Cluster) -> Vec<Outcome> {
 /// Each transaction's work takes a second to transmit. Retransmissions would delay the next
 /// transaction, until none commits.
 #[test]
-fn long_transactions_in_a_row_commit_over_a_slow_link() {
+fn consecutive_large_transactions_commit_over_a_slow_link() {
     for participants in [&[2][..], &[2, 3]] {
         let mut cluster = slow_cluster();
         for round in 1..=10 {
-            let (token, work) = (Token(round), work(participants));
+            let (token, work) = (Token(round), large_work(participants));
             let begin = Request::Begin { token, work };
             let ended_before = outcomes(&cluster).len();
             cluster.ask(1, begin);
             run_until(&mut cluster, |c| outcomes(c).len() > ended_before);
         }
         assert_eq!(outcomes(&cluster), [Outcome::Commit; 10]);
-        assert_eq!(copies(&cluster), 10 * participants.len());
+        assert_eq!(work_messages_sent(&cluster), 10 * participants.len());
     }
 }
 
 #[test]
-fn long_work_is_sent_again_once() {
+fn large_work_is_resent_once() {
     let mut cluster = cluster(3, &Options::default());
-    let (token, work) = (Token(1), work(&[2, 3]));
+    let (token, work) = (Token(1), large_work(&[2, 3]));
     cluster.ask(1, Request::Begin { token, work });
     while cluster.answer(1).is_none() {
         cluster.expire(1, Timer::Votes(first(1)));
@@ -112,19 +112,21 @@ fn long_work_is_sent_again_once() {
 
 /// The participant is greeted until it responds, and gets the work then.
 #[test]
-fn long_work_is_sent_again_when_a_lost_connection_is_back() {
-    let lost = NodeId(2);
+fn large_work_is_resent_when_a_lost_connection_is_restored() {
+    let disconnected_node = NodeId(2);
     for participants in [&[2][..], &[2, 3]] {
         let mut cluster = slow_cluster();
-        let (token, work) = (Token(1), work(participants));
+        let (token, work) = (Token(1), large_work(participants));
         let begin = Request::Begin { token, work };
         cluster.ask(1, begin);
-        run_until(&mut cluster, |c| copies(c) >= participants.len());
-        cluster.disconnect(lost.0);
-        cluster.input(1, Input::Unreachable(lost));
+        run_until(&mut cluster, |c| {
+            work_messages_sent(c) >= participants.len()
+        });
+        cluster.disconnect(disconnected_node.0);
+        cluster.input(1, Input::Unreachable(disconnected_node));
         run_until(&mut cluster, |c| !outcomes(c).is_empty());
         assert_eq!(outcomes(&cluster), [Outcome::Commit]);
-        assert_eq!(copies(&cluster), participants.len() + 1);
+        assert_eq!(work_messages_sent(&cluster), participants.len() + 1);
         // The work takes 1,050 ms on the wire.
         assert!(cluster.now < Time::ZERO + Duration::from_millis(1_300));
     }
@@ -132,9 +134,9 @@ fn long_work_is_sent_again_when_a_lost_connection_is_back() {
 
 /// The vote was in flight when the connection was lost.
 #[test]
-fn long_work_is_not_sent_again_to_a_participant_that_votes() {
+fn large_work_is_not_resent_to_a_participant_that_votes() {
     let mut cluster = cluster(3, &Options::default());
-    let (token, work) = (Token(1), work(&[2, 3]));
+    let (token, work) = (Token(1), large_work(&[2, 3]));
     cluster.ask(1, Request::Begin { token, work });
     cluster.deliver_to(2);
     cluster.input(1, Input::Unreachable(NodeId(2)));
@@ -144,10 +146,10 @@ fn long_work_is_not_sent_again_to_a_participant_that_votes() {
 
 /// Each transaction stays in memory until its client gets a response or gives up.
 #[test]
-fn a_burst_of_long_work_is_rejected() {
+fn a_burst_of_large_work_is_rejected() {
     let mut service = ExternalService::new(None, NoResource::default(), 65_536, 1);
     let mut out = Outbox::<TwoPhase>::default();
-    let work = work(&[2, 3]);
+    let work = large_work(&[2, 3]);
     let body = encode(&Ask::Begin { work });
     let call = |id| Call {
         id: CallId(id),

@@ -37,7 +37,7 @@ const PRESUMPTIONS: [Presumption; 3] = [
     Presumption::Nothing,
 ];
 
-const CRASH: Bounds = Bounds {
+const ONE_CRASH_BOUNDS: Bounds = Bounds {
     crashes: 1,
     alarms: 1,
     reclaims: 0,
@@ -48,21 +48,21 @@ const CRASH: Bounds = Bounds {
 
 /// Two participants, a crash of any node at any point, a timer of any node.
 #[test]
-fn one_outcome_through_a_crash_and_a_timer() {
+fn agreement_holds_through_a_crash_and_a_timeout() {
     for presumption in PRESUMPTIONS {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2), done(2)];
-        let report = explore(&options(presumption), 2, CRASH, &requests);
+        let report = explore(&options(presumption), 2, ONE_CRASH_BOUNDS, &requests);
         report.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
     }
 }
 
 /// Two participants besides the coordinator, and no node crashes.
 #[test]
-fn one_outcome_among_three() {
+fn agreement_holds_among_three_nodes() {
     for presumption in PRESUMPTIONS {
         let bounds = Bounds {
             crashes: 0,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         let requests = [begin(1, &[2, 3]), yes(2), yes(3)];
         let report = explore(&options(presumption), 3, bounds, &requests);
@@ -77,7 +77,7 @@ fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
         let bounds = Bounds {
             alarms: 0,
             repeats: 1,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         let requests = [begin(1, &[1, 2]), yes(1), no(2)];
         let report = explore(&options(presumption), 2, bounds, &requests);
@@ -87,12 +87,12 @@ fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
 
 /// A log is rewritten before a crash.
 #[test]
-fn one_outcome_although_a_log_is_rewritten() {
+fn agreement_holds_although_a_log_is_rewritten() {
     for presumption in PRESUMPTIONS {
         let bounds = Bounds {
             alarms: 0,
             reclaims: 1,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
         let report = explore(&options(presumption), 2, bounds, &requests);
@@ -108,7 +108,7 @@ fn one_phase_has_one_outcome_through_a_crash() {
         let bounds = Bounds {
             repeats,
             reclaims,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         let requests = [begin(1, &[2]), yes(2), done(2)];
         let report = explore(&options(Presumption::Abort), 2, bounds, &requests);
@@ -135,31 +135,31 @@ mod planted {
             fault: Some(fault),
             ..options(presumption)
         };
-        let last = requests.iter().map(|(node, _)| node.0).max();
-        let nodes = last.unwrap_or_default();
+        let highest_node = requests.iter().map(|(node, _)| node.0).max();
+        let nodes = highest_node.unwrap_or_default();
         let report = explore(&options, nodes, bounds, requests);
         eprintln!("{fault:?}: {report}");
         assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }
 
     #[test]
-    fn a_yes_before_the_disk_is_found() {
+    fn a_yes_vote_sent_before_the_sync_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
         assert_bug_found(
             PlantedBug::VoteBeforeDisk,
             Presumption::Abort,
-            CRASH,
+            ONE_CRASH_BOUNDS,
             &requests,
         );
     }
 
     #[test]
-    fn a_commit_before_the_disk_is_found() {
+    fn a_commit_sent_before_the_sync_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
         assert_bug_found(
             PlantedBug::CommitBeforeDisk,
             Presumption::Abort,
-            CRASH,
+            ONE_CRASH_BOUNDS,
             &requests,
         );
     }
@@ -167,7 +167,12 @@ mod planted {
     #[test]
     fn an_invalid_early_send_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        assert_bug_found(PlantedBug::WrongEarly, Presumption::Abort, CRASH, &requests);
+        assert_bug_found(
+            PlantedBug::WrongEarly,
+            Presumption::Abort,
+            ONE_CRASH_BOUNDS,
+            &requests,
+        );
     }
 
     #[test]
@@ -176,7 +181,7 @@ mod planted {
         assert_bug_found(
             PlantedBug::SilenceIsConsent,
             Presumption::Abort,
-            CRASH,
+            ONE_CRASH_BOUNDS,
             &requests,
         );
     }
@@ -187,7 +192,7 @@ mod planted {
         let bounds = Bounds {
             crashes: 0,
             alarms: 0,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         assert_bug_found(
             PlantedBug::ForgetsEarly,
@@ -203,7 +208,7 @@ mod planted {
         let bounds = Bounds {
             crashes: 0,
             alarms: 2,
-            ..CRASH
+            ..ONE_CRASH_BOUNDS
         };
         assert_bug_found(
             PlantedBug::InDoubtTimesOut,
@@ -215,14 +220,19 @@ mod planted {
 
     #[test]
     fn an_id_used_again_is_found() {
-        let give_up = (NodeId(1), Request::Abort { transaction: T });
+        let abort_request = (NodeId(1), Request::Abort { transaction: T });
         let requests = [
             begin(1, &[1, 2]),
-            give_up,
+            abort_request,
             yes(1),
             yes(2),
             begin(2, &[1, 2]),
         ];
-        assert_bug_found(PlantedBug::IdReused, Presumption::Abort, CRASH, &requests);
+        assert_bug_found(
+            PlantedBug::IdReused,
+            Presumption::Abort,
+            ONE_CRASH_BOUNDS,
+            &requests,
+        );
     }
 }

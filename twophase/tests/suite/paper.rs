@@ -1,6 +1,6 @@
 //! Claims of the literature, a test each, on a whole cluster that the test drives step by step.
 
-use crate::presumptions::{ALL, cluster, options_for};
+use crate::presumptions::{ALL_PRESUMPTIONS, cluster, options_for};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm as _, Boot, Input, NodeId, Protocol as _, Token, Wire,
@@ -15,9 +15,9 @@ fn a_transaction_that_waits_for_a_coordinator_is_shown_as_in_doubt() {
     let mut cluster = cluster(3, &options_for(Presumption::Abort));
     cluster.begin(1, &[1, 2, 3]);
     while cluster.deliver_to(2) {}
-    let waiting = cluster.node(2).protocol.unresolved().expect("it commits");
-    assert_eq!((waiting.in_doubt, waiting.damage), (1, 0));
-    assert!(waiting.since.is_some());
+    let while_in_doubt = cluster.node(2).protocol.unresolved().expect("it commits");
+    assert_eq!((while_in_doubt.in_doubt, while_in_doubt.damage), (1, 0));
+    assert!(while_in_doubt.since.is_some());
     cluster.settle();
     let unresolved = cluster.node(2).protocol.unresolved().expect("it commits");
     assert_eq!((unresolved.in_doubt, unresolved.since), (0, None));
@@ -30,7 +30,7 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
     cluster.begin(1, &[1, 2, 3]);
     cluster.begin(2, &[1, 2, 3]);
     while cluster.deliver_to(2) {}
-    let [decided, open, unknown] = [1, 2, 9].map(|sequence| Transaction {
+    let [decided, undecided, unknown] = [1, 2, 9].map(|sequence| Transaction {
         sequence,
         ..first(1)
     });
@@ -47,7 +47,7 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
     let token = Token(7);
     cluster.ask(2, Request::ListInDoubt { token });
     for _ in 0..3 {
-        for transaction in [decided, open] {
+        for transaction in [decided, undecided] {
             cluster.expire(2, Timer::Outcome(transaction));
         }
     }
@@ -61,7 +61,7 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
             _ => {}
         }
     }
-    assert_eq!((listed, blocked), (vec![open], vec![open]));
+    assert_eq!((listed, blocked), (vec![undecided], vec![undecided]));
     let status = cluster.node(2).protocol.status();
     assert_eq!(
         status.in_doubt.len(),
@@ -73,7 +73,7 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
 /// TP-18: a timeout after the last yes vote is ignored, and so is a yes vote after the timeout.
 #[test]
 fn tp18_a_timeout_and_the_last_yes_race_in_both_orders() {
-    for presumption in ALL {
+    for presumption in ALL_PRESUMPTIONS {
         for vote_is_first in [true, false] {
             let options = Options {
                 vote_rounds: 1,
@@ -114,21 +114,21 @@ fn an_invalid_transaction_is_rejected() {
     let mut cluster = cluster(3, &Options::default());
     for (token, nodes) in [(1, &[][..]), (2, &[2, 2][..]), (3, &[2, 9][..])] {
         cluster.begin(token, nodes);
-        let rejected = Event::Rejected {
+        let rejection = Event::Rejected {
             token: Token(token),
             reason: Reason::BadParticipants,
         };
-        assert!(cluster.node(1).events.contains(&rejected), "{nodes:?}");
+        assert!(cluster.node(1).events.contains(&rejection), "{nodes:?}");
     }
     let (token, work) = (Token(4), vec![(NodeId(1), Bytes::new())]);
     cluster.input(2, Input::Request(Request::Begin { token, work }));
-    let rejected = Event::Rejected {
+    let rejection = Event::Rejected {
         token,
         reason: Reason::NotCoordinator {
             hint: Some(NodeId(1)),
         },
     };
-    assert!(cluster.node(2).events.contains(&rejected));
+    assert!(cluster.node(2).events.contains(&rejection));
 }
 
 /// A missing vote causes an abort, whose reason names the participant.
@@ -149,7 +149,7 @@ fn a_missing_vote_aborts_in_time() {
 
 /// Every message and record round-trips through its encoding.
 #[test]
-fn everything_written_is_read_back() {
+fn messages_and_records_round_trip() {
     let transaction = first(3);
     let messages = [
         Message::Prepare {

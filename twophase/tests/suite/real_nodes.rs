@@ -30,15 +30,15 @@ use twophase::TwoPhase;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 const COORDINATOR: NodeId = NodeId(1);
-const ONE: NodeId = NodeId(2);
-const OTHER: NodeId = NodeId(3);
+const FIRST_PARTICIPANT: NodeId = NodeId(2);
+const GATED_PARTICIPANT: NodeId = NodeId(3);
 
-pub(super) const MADE_BEFORE: &[u8] = b"made before";
+pub(super) const ALREADY_COMMITTED: &[u8] = b"made before";
 const IN_FLIGHT: &[u8] = b"in flight";
 
 /// Stores the names that it has committed, and votes no if one is used again.
 #[derive(Clone, Default)]
-pub(super) struct Names(Arc<Mutex<State>>);
+pub(super) struct UniqueNameResource(Arc<Mutex<State>>);
 
 #[derive(Default)]
 pub(super) struct State {
@@ -49,7 +49,7 @@ pub(super) struct State {
     waker: Option<Waker>,
     /// Selects the events to hold back.
     should_hold: Option<fn(&Event) -> bool>,
-    pub(super) held: Vec<Event>,
+    pub(super) held_events: Vec<Event>,
 }
 
 impl State {
@@ -76,12 +76,12 @@ impl State {
     }
 
     fn vote(&mut self, transaction: Transaction, work: Bytes) -> Vote {
-        let rejected = match &work {
-            work if self.committed.contains(work) => Some(MADE_BEFORE),
+        let rejection_reason = match &work {
+            work if self.committed.contains(work) => Some(ALREADY_COMMITTED),
             work if self.prepared.values().any(|name| name == work) => Some(IN_FLIGHT),
             _ => None,
         };
-        if let Some(reason) = rejected {
+        if let Some(reason) = rejection_reason {
             let reason = Bytes::from_static(reason);
             return Vote::No { reason };
         }
@@ -97,7 +97,7 @@ impl State {
     }
 }
 
-impl Names {
+impl UniqueNameResource {
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no test panics with it")
     }
@@ -110,13 +110,13 @@ impl Names {
     pub(super) fn release(&self) {
         let mut state = self.state();
         state.should_hold = None;
-        for event in mem::take(&mut state.held) {
+        for event in mem::take(&mut state.held_events) {
             state.handle(event);
         }
     }
 
     /// Lists a transaction for operators.
-    fn contradict(&self, transaction: Transaction) {
+    fn mark_unsettled(&self, transaction: Transaction) {
         let mut state = self.state();
         state.unsettled.push(transaction);
         let transactions = Vec::new();
@@ -124,7 +124,7 @@ impl Names {
     }
 }
 
-impl Resource for Names {
+impl Resource for UniqueNameResource {
     fn woken_by(&mut self, waker: Waker) {
         self.state().waker = Some(waker);
     }
@@ -135,7 +135,7 @@ impl Resource for Names {
             .should_hold
             .is_some_and(|should_hold| should_hold(&event))
         {
-            state.held.push(event);
+            state.held_events.push(event);
         } else {
             state.handle(event);
         }
@@ -162,28 +162,30 @@ impl Resource for Names {
 }
 
 /// A coordinator, and two participants.
-struct Nodes {
+struct TestCluster {
     running: BTreeMap<NodeId, RunningNode<TwoPhase>>,
-    names: Names,
+    gated_resource: UniqueNameResource,
     dir: TestDir,
 }
 
-impl Nodes {
-    /// The test controls when the resource of [`OTHER`] responds.
+impl TestCluster {
+    /// The test controls when the resource of [`GATED_PARTICIPANT`] responds.
     async fn start() -> Self {
         let mut nodes = Self {
             running: BTreeMap::new(),
-            names: Names::default(),
+            gated_resource: UniqueNameResource::default(),
             dir: TestDir::new(3),
         };
-        let names = nodes.names.clone();
-        nodes.run(COORDINATOR, NoResource::default()).await;
-        nodes.run(ONE, Names::default()).await;
-        nodes.run(OTHER, names).await;
+        let gated_resource = nodes.gated_resource.clone();
+        nodes.start_node(COORDINATOR, NoResource::default()).await;
+        nodes
+            .start_node(FIRST_PARTICIPANT, UniqueNameResource::default())
+            .await;
+        nodes.start_node(GATED_PARTICIPANT, gated_resource).await;
         nodes
     }
 
-    async fn run(&mut self, node: NodeId, resource: impl Resource + 'static) {
+    async fn start_node(&mut self, node: NodeId, resource: impl Resource + 'static) {
         let mut settings = self.dir.small_settings::<TwoPhase>(node);
         // On a busy machine the nodes take long to connect.
         settings.protocol.vote_rounds = u32::MAX;
@@ -199,19 +201,24 @@ impl Nodes {
     }
 
     /// Waits until a node's counters satisfy the condition.
-    async fn counts(&self, node: NodeId, description: &str, is_so: impl Fn(&Counts) -> bool) {
+    async fn wait_for_counts(
+        &self,
+        node: NodeId,
+        description: &str,
+        condition: impl Fn(&Counts) -> bool,
+    ) {
         let running = &self.running[&node];
-        until(description, || is_so(&running.counts())).await;
+        until(description, || condition(&running.counts())).await;
     }
 }
 
 fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
-    [(ONE, name), (OTHER, name)]
+    [(FIRST_PARTICIPANT, name), (GATED_PARTICIPANT, name)]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_learns_the_outcome_of_its_transaction() {
-    let nodes = Nodes::start().await;
+    let nodes = TestCluster::start().await;
     let client = nodes.client();
     let transactions = client.transactions(COORDINATOR).with_timeout(TIMEOUT);
     let committed = transactions.commit(work("rent")).await;
@@ -228,14 +235,20 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
         panic!("{aborted:?}");
     };
     // The participants may not have learned yet that the first transaction is committed.
-    assert!(reason == MADE_BEFORE || reason == IN_FLIGHT, "{reason:?}");
+    assert!(
+        reason == ALREADY_COMMITTED || reason == IN_FLIGHT,
+        "{reason:?}"
+    );
     let outcome = transactions.outcome(transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Abort)));
 
     let non_member = NodeId(9);
     let not_a_member = transactions.commit([(non_member, "food")]).await;
     assert_eq!(not_a_member, Err(TransactionError::Participants));
-    let at_participant = client.transactions(ONE).commit(work("food")).await;
+    let at_participant = client
+        .transactions(FIRST_PARTICIPANT)
+        .commit(work("food"))
+        .await;
     let refusal = Refusal::NotLeader(Some(COORDINATOR));
     assert_eq!(at_participant, Err(TransactionError::Refused(refusal)));
     let at_non_member = client.transactions(non_member).commit(work("food")).await;
@@ -249,24 +262,24 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
 /// The client gives up, but the transaction continues. Its name keeps it from being executed twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn work_whose_outcome_is_unknown_is_done_once() {
-    let nodes = Nodes::start().await;
+    let nodes = TestCluster::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
     // From here on the nodes are connected, so messages arrive.
     let first = transactions.commit(work("rent")).await;
     first.expect("all participants can");
 
-    let names = &nodes.names;
-    names.hold(|event| matches!(event, Event::Prepare { .. }));
-    let impatient = transactions
+    let gated_resource = &nodes.gated_resource;
+    gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
+    let short_timeout_client = transactions
         .clone()
         .with_timeout(Duration::from_millis(500));
-    let unknown = impatient.commit(work("food")).await;
-    assert_eq!(unknown, Err(TransactionError::Unknown(CallError::Timeout)));
+    let result = short_timeout_client.commit(work("food")).await;
+    assert_eq!(result, Err(TransactionError::Unknown(CallError::Timeout)));
     // Otherwise the next attempt could overtake it.
-    let has_come = || !names.state().held.is_empty();
-    until("the first attempt is at its participant", has_come).await;
-    names.release();
+    let has_arrived = || !gated_resource.state().held_events.is_empty();
+    until("the first attempt is at its participant", has_arrived).await;
+    gated_resource.release();
     let retry = async {
         loop {
             match transactions.commit(work("food")).await {
@@ -276,7 +289,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
         }
     };
     match timeout(TIMEOUT, retry).await {
-        Ok(Err(TransactionError::Aborted { reason, .. })) => assert_eq!(reason, MADE_BEFORE),
+        Ok(Err(TransactionError::Aborted { reason, .. })) => assert_eq!(reason, ALREADY_COMMITTED),
         other => panic!("{other:?}"),
     }
 }
@@ -285,55 +298,61 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
 /// notice only when all new transactions are rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_that_is_not_applied_is_counted() {
-    let nodes = Nodes::start().await;
+    let nodes = TestCluster::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
-    let names = &nodes.names;
-    names.hold(|event| matches!(event, Event::Commit { .. }));
+    let gated_resource = &nodes.gated_resource;
+    gated_resource.hold(|event| matches!(event, Event::Commit { .. }));
     let transaction = transactions.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
     let has_unconfirmed = |counts: &Counts| counts.unconfirmed_ns > 0;
     nodes
-        .counts(COORDINATOR, "an outcome waits", has_unconfirmed)
+        .wait_for_counts(COORDINATOR, "an outcome waits", has_unconfirmed)
         .await;
 
-    names.contradict(transaction);
+    gated_resource.mark_unsettled(transaction);
     let is_listed = |counts: &Counts| counts.unsettled == 1;
-    nodes.counts(OTHER, "it is listed", is_listed).await;
-    let in_doubt = transactions.in_doubt(OTHER).await;
+    nodes
+        .wait_for_counts(GATED_PARTICIPANT, "it is listed", is_listed)
+        .await;
+    let in_doubt = transactions.in_doubt(GATED_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
-    let settled = transactions.settle(OTHER, transaction, Outcome::Commit);
+    let settled = transactions.settle(GATED_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(settled.await, Ok(()));
     let is_settled = |counts: &Counts| counts.unsettled == 0;
-    nodes.counts(OTHER, "it is settled", is_settled).await;
+    nodes
+        .wait_for_counts(GATED_PARTICIPANT, "it is settled", is_settled)
+        .await;
 
-    names.release();
-    let is_over = |counts: &Counts| counts.unconfirmed_ns == 0;
-    nodes.counts(COORDINATOR, "nothing waits", is_over).await;
+    gated_resource.release();
+    let is_confirmed = |counts: &Counts| counts.unconfirmed_ns == 0;
+    nodes
+        .wait_for_counts(COORDINATOR, "nothing waits", is_confirmed)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_acknowledged() {
-    wrong_decision(false).await;
+    check_wrong_heuristic_decision(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_settled_once_more() {
-    wrong_decision(true).await;
+    check_wrong_heuristic_decision(true).await;
 }
 
 /// Node 2 commits by a heuristic decision, and the other participant votes no.
-async fn wrong_decision(settles_again: bool) {
-    let nodes = Nodes::start().await;
+async fn check_wrong_heuristic_decision(settles_again: bool) {
+    let nodes = TestCluster::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
-    let names = &nodes.names;
-    names.state().committed.insert("rent".into());
-    names.hold(|event| matches!(event, Event::Prepare { .. }));
+    let gated_resource = &nodes.gated_resource;
+    gated_resource.state().committed.insert("rent".into());
+    gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
     let committing = transactions.clone();
     let committing = tokio::spawn(async move { committing.commit(work("rent")).await });
     let prepared = async {
         loop {
-            let in_doubt = transactions.in_doubt(ONE).await;
+            let in_doubt = transactions.in_doubt(FIRST_PARTICIPANT).await;
             if let [(transaction, _)] = in_doubt.expect("it responds")[..] {
                 return transaction;
             }
@@ -341,24 +360,36 @@ async fn wrong_decision(settles_again: bool) {
     };
     let transaction = timeout(TIMEOUT, prepared).await;
     let transaction = transaction.expect("it can do the work");
-    let settled = transactions.settle(ONE, transaction, Outcome::Commit);
+    let settled = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(settled.await, Ok(()));
-    names.release();
+    gated_resource.release();
     let aborted = committing.await.expect("it does not panic");
     assert!(matches!(aborted, Err(TransactionError::Aborted { .. })));
 
-    let is_wrong = |counts: &Counts| counts.damage == 1 && counts.unsettled == 1;
-    nodes.counts(ONE, "the damage counts", is_wrong).await;
+    let has_damage = |counts: &Counts| counts.damage == 1 && counts.unsettled == 1;
+    nodes
+        .wait_for_counts(FIRST_PARTICIPANT, "the damage counts", has_damage)
+        .await;
     // Retry, as a client would after a lost response.
-    let repeated = transactions.settle(ONE, transaction, Outcome::Commit);
+    let repeated = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(repeated.await, Ok(()));
-    let in_doubt = transactions.in_doubt(ONE).await;
+    let in_doubt = transactions.in_doubt(FIRST_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
-    let seen = match settles_again {
-        true => transactions.settle(ONE, transaction, Outcome::Abort).await,
-        false => transactions.acknowledge_damage(ONE, transaction).await,
+    let acknowledge_result = match settles_again {
+        true => {
+            transactions
+                .settle(FIRST_PARTICIPANT, transaction, Outcome::Abort)
+                .await
+        }
+        false => {
+            transactions
+                .acknowledge_damage(FIRST_PARTICIPANT, transaction)
+                .await
+        }
     };
-    assert_eq!(seen, Ok(()));
-    let is_seen = |counts: &Counts| counts.damage == 0 && counts.unsettled == 0;
-    nodes.counts(ONE, "it is acknowledged", is_seen).await;
+    assert_eq!(acknowledge_result, Ok(()));
+    let is_damage_cleared = |counts: &Counts| counts.damage == 0 && counts.unsettled == 0;
+    nodes
+        .wait_for_counts(FIRST_PARTICIPANT, "it is acknowledged", is_damage_cleared)
+        .await;
 }

@@ -1,6 +1,6 @@
 //! A replicated coordinator, whose machine is lost.
 
-use crate::real_nodes::{MADE_BEFORE, Names, TIMEOUT, until};
+use crate::real_nodes::{ALREADY_COMMITTED, TIMEOUT, UniqueNameResource, until};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Boot, ClientId, Input, Members, NodeId, Sequence, Time, Token,
@@ -31,51 +31,52 @@ use twophase::{ReplicatedCoordinator, ReplicatedTwoPhase, TwoPhase};
 type Replicated = ReplicatedTwoPhase<Raft>;
 
 /// The participants. Nodes 3, 4 and 5 coordinate.
-const ONE: NodeId = NodeId(1);
-const OTHER: NodeId = NodeId(2);
+const FIRST_PARTICIPANT: NodeId = NodeId(1);
+const SECOND_PARTICIPANT: NodeId = NodeId(2);
 
 /// How long a client waits for a coordinator that may have failed.
-const ATTEMPT: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// This holds as long as each part is short.
 #[test]
 fn the_text_of_a_status_shows_all_parts_of_a_machine() {
-    fn shows_all<A: Algorithm>() {
+    fn assert_describes_full_status<A: Algorithm>() {
         let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
         let config = A::config(&A::Options::default(), &members, NodeId(1));
         let node = A::recover(config.expect("they fit"), Boot(1), []);
         let node = node.expect("an empty disk");
         assert_eq!(node.describe(), format!("{:?}", node.status()));
     }
-    shows_all::<Replicated>();
-    shows_all::<Sharded<Raft, TwoPhase>>();
+    assert_describes_full_status::<Replicated>();
+    assert_describes_full_status::<Sharded<Raft, TwoPhase>>();
 }
 
-struct Nodes {
+struct TestCluster {
     running: BTreeMap<NodeId, RunningNode<Replicated>>,
-    one: Names,
-    other: Names,
+    first_resource: UniqueNameResource,
+    second_resource: UniqueNameResource,
     dir: TestDir,
 }
 
-impl Nodes {
+impl TestCluster {
     async fn start() -> Self {
         let mut nodes = Self {
             running: BTreeMap::new(),
-            one: Names::default(),
-            other: Names::default(),
+            first_resource: UniqueNameResource::default(),
+            second_resource: UniqueNameResource::default(),
             dir: TestDir::new(5),
         };
-        let (one, other) = (nodes.one.clone(), nodes.other.clone());
-        nodes.run(ONE, one).await;
-        nodes.run(OTHER, other).await;
+        let (first_resource, second_resource) =
+            (nodes.first_resource.clone(), nodes.second_resource.clone());
+        nodes.start_node(FIRST_PARTICIPANT, first_resource).await;
+        nodes.start_node(SECOND_PARTICIPANT, second_resource).await;
         for node in 3..=5 {
-            nodes.run(NodeId(node), NoResource::default()).await;
+            nodes.start_node(NodeId(node), NoResource::default()).await;
         }
         nodes
     }
 
-    async fn run(&mut self, node: NodeId, resource: impl Resource + 'static) {
+    async fn start_node(&mut self, node: NodeId, resource: impl Resource + 'static) {
         let mut settings = self.dir.small_settings::<Replicated>(node);
         settings.protocol.replicas = Some(3);
         // On a busy machine the nodes take long to connect.
@@ -92,7 +93,7 @@ impl Nodes {
     }
 
     /// Stops the coordinator's machine permanently.
-    fn lose_coordinator(&mut self) {
+    fn stop_coordinator(&mut self) {
         let as_leader = |(node, running): (&NodeId, &RunningNode<Replicated>)| {
             (running.status().leader == Some(*node)).then_some(*node)
         };
@@ -103,39 +104,41 @@ impl Nodes {
 }
 
 fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
-    [(ONE, name), (OTHER, name)]
+    [(FIRST_PARTICIPANT, name), (SECOND_PARTICIPANT, name)]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
-    let mut nodes = Nodes::start().await;
+    let mut nodes = TestCluster::start().await;
     let transactions = nodes.transactions();
     let rent = transactions.commit(work("rent")).await;
     rent.expect("all participants can");
     let not_a_machine = transactions.commit([(HOSTED, "rent")]).await;
     assert_eq!(not_a_machine, Err(TransactionError::Participants));
-    let of_another_cluster = Transaction {
-        coordinator: ONE,
+    let foreign_transaction = Transaction {
+        coordinator: FIRST_PARTICIPANT,
         boot: Boot(1),
         sequence: 1,
     };
-    assert_eq!(transactions.outcome(of_another_cluster).await, Ok(None));
+    assert_eq!(transactions.outcome(foreign_transaction).await, Ok(None));
 
-    nodes.lose_coordinator();
-    let transactions = transactions.with_timeout(ATTEMPT);
-    let next = async {
+    nodes.stop_coordinator();
+    let transactions = transactions.with_timeout(ATTEMPT_TIMEOUT);
+    let retry_commit = async {
         loop {
             match transactions.commit(work("food")).await {
                 Ok(_) => return,
-                Err(TransactionError::Aborted { reason, .. }) if reason == MADE_BEFORE => return,
+                Err(TransactionError::Aborted { reason, .. }) if reason == ALREADY_COMMITTED => {
+                    return;
+                }
                 Err(_) => {}
             }
         }
     };
-    let committed = timeout(TIMEOUT, next).await;
+    let committed = timeout(TIMEOUT, retry_commit).await;
     assert_eq!(committed, Ok(()), "the next coordinator commits nothing");
-    for names in [&nodes.one, &nodes.other] {
-        let has_committed = || names.state().committed.iter().any(|name| name == "food");
+    for resource in [&nodes.first_resource, &nodes.second_resource] {
+        let has_committed = || resource.state().committed.iter().any(|name| name == "food");
         until("both have committed", has_committed).await;
     }
 }
@@ -147,32 +150,35 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
     let nodes = runtime::cluster::<Replicated>(3, &Options::default(), &Default::default());
     let mut nodes = nodes.expect("the defaults fit");
     let mut leader_watch = nodes[0].watch().led();
-    let first = leader_watch.wait_for(|(_, leader)| leader.is_some()).await;
-    let (before, leader) = *first.expect("it runs");
+    let first_leadership = leader_watch.wait_for(|(_, leader)| leader.is_some()).await;
+    let (old_epoch, leader) = *first_leadership.expect("it runs");
     let node_index = nodes.iter().position(|node| Some(node.node()) == leader);
     let running = nodes.remove(node_index.expect("one of them leads"));
     let leader_watch = running.watch().led();
     running.shutdown().await.expect("nothing is broken");
     // Without a transfer, the next coordinator would be elected only after this one has stopped.
-    let (epoch, next) = *leader_watch.borrow();
-    assert!(next.is_some() && next != leader, "{next:?}");
-    assert!(epoch > before, "{epoch} after {before}");
+    let (epoch, next_leader) = *leader_watch.borrow();
+    assert!(
+        next_leader.is_some() && next_leader != leader,
+        "{next_leader:?}"
+    );
+    assert!(epoch > old_epoch, "{epoch} after {old_epoch}");
 }
 
 /// The client has learned of the commit, but one participant has not.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_outlives_the_machine_that_decided_it() {
-    let mut nodes = Nodes::start().await;
+    let mut nodes = TestCluster::start().await;
     let transactions = nodes.transactions();
-    let other = nodes.other.clone();
-    other.hold(|event| matches!(event, Event::Commit { .. }));
+    let second_resource = nodes.second_resource.clone();
+    second_resource.hold(|event| matches!(event, Event::Commit { .. }));
     let transaction = transactions.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
-    nodes.lose_coordinator();
+    nodes.stop_coordinator();
     // An operator's query, which has only the transaction ID.
     let client = nodes.dir.client().expect("its certificate is there");
     let transactions = client.transactions(transaction.coordinator);
-    let transactions = transactions.with_timeout(ATTEMPT);
+    let transactions = transactions.with_timeout(ATTEMPT_TIMEOUT);
     let final_outcome = async {
         loop {
             if let Ok(outcome) = transactions.outcome(transaction).await {
@@ -182,8 +188,14 @@ async fn an_outcome_outlives_the_machine_that_decided_it() {
     };
     let final_outcome = timeout(TIMEOUT, final_outcome).await;
     assert_eq!(final_outcome, Ok(Some(Outcome::Commit)));
-    other.release();
-    let has_committed = || other.state().committed.iter().any(|name| name == "rent");
+    second_resource.release();
+    let has_committed = || {
+        second_resource
+            .state()
+            .committed
+            .iter()
+            .any(|name| name == "rent")
+    };
     until("the other participant has committed", has_committed).await;
 }
 
@@ -199,7 +211,7 @@ struct Scenario {
 impl Scenario {
     fn begin() -> Self {
         let mut scenario = Self::with_replicas(3);
-        scenario.begin_transaction([ONE, OTHER]);
+        scenario.begin_transaction([FIRST_PARTICIPANT, SECOND_PARTICIPANT]);
         scenario
     }
 
@@ -286,7 +298,7 @@ impl Scenario {
 /// next one ends it.
 #[test]
 fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
-    let mut seen = BTreeSet::new();
+    let mut seen_outcomes = BTreeSet::new();
     for steps in 0.. {
         let mut scenario = Scenario::begin();
         (0..steps).for_each(|_| scenario.step());
@@ -302,35 +314,44 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
         }
         let in_doubt = &scenario.in_doubt;
         assert!(in_doubt.is_empty(), "after {steps} steps: {in_doubt:?}");
-        seen.extend(scenario.outcomes.into_values());
+        seen_outcomes.extend(scenario.outcomes.into_values());
     }
-    assert_eq!(seen, BTreeSet::from([Outcome::Commit, Outcome::Abort]));
+    assert_eq!(
+        seen_outcomes,
+        BTreeSet::from([Outcome::Commit, Outcome::Abort])
+    );
 }
 
 #[test]
 fn transactions_commit_with_any_one_link_cut() {
-    let (detection, relayed) = (Duration::from_secs(2), Duration::from_millis(300));
+    let (detection_timeout, relayed_timeout) = (Duration::from_secs(2), Duration::from_millis(300));
     let nodes = || (1..=5).map(NodeId);
     for replicas in [1, 3, 5] {
-        let mut story = Scenario::with_replicas(replicas);
+        let mut scenario = Scenario::with_replicas(replicas);
         let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
         for (from, to) in links.filter(|(from, to)| from != to) {
             for cuts in [&[(from, to)][..], &[(from, to), (to, from)]] {
                 let case = format!("{replicas} replicas, cuts {cuts:?}");
                 for (from, to) in cuts {
-                    story.world.cut(*from, *to);
+                    scenario.world.cut(*from, *to);
                 }
                 // This transaction may time out before both sides have found a relay.
-                story.commits_within([from, to], detection);
-                assert!(story.commits_within([from, to], relayed), "{case}");
+                scenario.commits_within([from, to], detection_timeout);
+                assert!(
+                    scenario.commits_within([from, to], relayed_timeout),
+                    "{case}"
+                );
                 for (from, to) in cuts {
-                    story.world.mend(*from, *to);
+                    scenario.world.mend(*from, *to);
                 }
-                let envelopes = [(); 5].map(|()| {
-                    assert!(story.commits_within([from, to], 2 * relayed), "{case}");
-                    story.world.sent_of("Relay")
+                let relay_counts = [(); 5].map(|()| {
+                    assert!(
+                        scenario.commits_within([from, to], 2 * relayed_timeout),
+                        "{case}"
+                    );
+                    scenario.world.sent_of("Relay")
                 });
-                assert_eq!(envelopes[3], envelopes[4], "still relaying: {case}");
+                assert_eq!(relay_counts[3], relay_counts[4], "still relaying: {case}");
             }
         }
     }
@@ -372,16 +393,16 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
 /// Otherwise these calls would wait forever, and eventually crowd out others.
 #[test]
 fn calls_to_a_coordinator_that_has_moved_get_a_response() {
-    let work = vec![(ONE, "rent".into())];
+    let work = vec![(FIRST_PARTICIPANT, "rent".into())];
     let external = ExternalService::new(None, NoResource::default(), 1, 1);
-    responds_when_the_coordinator_has_moved(external, &encode(&Ask::Begin { work }));
+    assert_responds_after_coordinator_moves(external, &encode(&Ask::Begin { work }));
 
     let limits = Limits {
         calls_max: 1,
         ..Limits::default()
     };
     let update = Update {
-        node: ONE,
+        node: FIRST_PARTICIPANT,
         account: 1,
         delta: 0,
     };
@@ -390,11 +411,14 @@ fn calls_to_a_coordinator_that_has_moved_get_a_response() {
         updates: vec![update],
         note: Bytes::new(),
     };
-    responds_when_the_coordinator_has_moved(limits.service(ONE, None), &encode(&transfer));
+    assert_responds_after_coordinator_moves(
+        limits.service(FIRST_PARTICIPANT, None),
+        &encode(&transfer),
+    );
 }
 
 /// `service` has capacity for one call.
-fn responds_when_the_coordinator_has_moved(mut service: impl Service<TwoPhase>, body: &Bytes) {
+fn assert_responds_after_coordinator_moves(mut service: impl Service<TwoPhase>, body: &Bytes) {
     let mut out = Outbox::<TwoPhase>::default();
     let call = |id| Call {
         id: CallId(id),
@@ -403,11 +427,11 @@ fn responds_when_the_coordinator_has_moved(mut service: impl Service<TwoPhase>, 
         body: body.clone(),
     };
     service.call(Time::ZERO, call(1), &mut out);
-    let moved = Event::Rejected {
+    let moved_event = Event::Rejected {
         token: COORDINATOR_MOVED,
         reason: Reason::NotCoordinator { hint: None },
     };
-    service.event(Time::ZERO, moved, &mut out);
+    service.event(Time::ZERO, moved_event, &mut out);
     service.call(Time::ZERO, call(2), &mut out);
     assert_eq!(out.answers, [(CallId(1), Answer::Unknown)]);
     assert_eq!(out.requests.len(), 2, "there is room for the second call");

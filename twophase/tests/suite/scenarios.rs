@@ -19,7 +19,7 @@ fn corpus() -> Corpus<TwoPhase, CommitWords> {
 /// Under presumed commit a participant does not force its commit. After a crash it may be in doubt again, and its resource
 /// holds the locks again.
 #[test]
-fn an_outcome_that_a_crash_has_taken_back_counts_for_nothing() {
+fn an_outcome_lost_in_a_crash_does_not_satisfy_an_expectation() {
     let prelude = "nodes 3 presumption=commit
         deliver all
         begin a T b c
@@ -35,10 +35,10 @@ fn an_outcome_that_a_crash_has_taken_back_counts_for_nothing() {
         restart b
         expect locked b T";
     let play = |text: &str| play_with::<TwoPhase, CommitWords>(text, &Options::set);
-    let last = "expect outcome T commit at b";
-    let error = play(&format!("{prelude}\n{last}")).expect_err("it is in doubt");
-    assert_eq!(error.text, last, "{}", error.reason);
-    play(&format!("{prelude}\nheal\nuntil converged\n{last}")).expect("it asks");
+    let last_step = "expect outcome T commit at b";
+    let error = play(&format!("{prelude}\n{last_step}")).expect_err("it is in doubt");
+    assert_eq!(error.text, last_step, "{}", error.reason);
+    play(&format!("{prelude}\nheal\nuntil converged\n{last_step}")).expect("it asks");
 }
 
 /// The coordinator aborts while the link is cut, and has no reason to send anything when it is back. The next inquiries were up
@@ -67,9 +67,9 @@ fn locks_are_released_soon_after_a_cut_of_half_a_minute() {
             expect free b U
             expect free b V"
         );
-        let played =
+        let result =
             play_with::<TwoPhase, CommitWords>(&format!("{text}\npass 1ms"), &Options::set);
-        played.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        result.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
@@ -82,11 +82,11 @@ fn a_coordinator_that_has_moved_owes_no_response() {
         let begin = words.request(&["begin", "a", "T", "b"]);
         assert!(matches!(begin, Some(Ok(_))));
         assert_eq!(words.waiting(), 1);
-        let moved = Event::Rejected {
+        let moved_event = Event::Rejected {
             token: COORDINATOR_MOVED,
             reason: Reason::NotCoordinator { hint: None },
         };
-        words.told(NodeId(1), &moved);
+        words.told(NodeId(1), &moved_event);
         assert_eq!(words.waiting(), 0);
     }
     check::<CommitWords>();

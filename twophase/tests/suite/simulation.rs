@@ -7,8 +7,8 @@ use twophase::TwoPhase;
 /// seed.
 #[test]
 fn tp28_three_hundred_seeds_keep_every_guarantee() {
-    let sum = hold::<TwoPhase>(0..300, &Settings::default(), &|_| {});
-    sum.assert_busy(12, 10_000);
+    let totals = hold::<TwoPhase>(0..300, &Settings::default(), &|_| {});
+    totals.assert_busy(12, 10_000);
 }
 
 #[cfg(feature = "faults")]
@@ -19,7 +19,7 @@ mod planted {
 
     /// The number of seeds within which each planted bug must be found, and the presumption that
     /// exposes it.
-    fn bound(fault: PlantedBug) -> (u64, Option<Presumption>) {
+    fn seed_budget_and_presumption(fault: PlantedBug) -> (u64, Option<Presumption>) {
         match fault {
             PlantedBug::VoteBeforeDisk
             | PlantedBug::CommitBeforeDisk
@@ -38,7 +38,7 @@ mod planted {
     #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
-            let (seeds, presumption) = bound(fault);
+            let (seeds, presumption) = seed_budget_and_presumption(fault);
             let plant = |options: &mut Options| {
                 options.fault = Some(fault);
                 options.presumption = presumption.unwrap_or(options.presumption);

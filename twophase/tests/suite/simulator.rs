@@ -13,16 +13,16 @@ use twophase::{Config, Message, Options, Record, Status, Timer, TwoPhase};
 
 /// `BROKEN`: its safety property fails after a few events.
 #[derive(Clone, Debug)]
-struct Plain<const BROKEN: bool> {
+struct MinimalAlgorithm<const BROKEN: bool> {
     protocol: TwoPhase,
     /// None until the first input.
     stepper: Option<Stepper<TwoPhase>>,
 }
 
 /// Forwards the effects of one protocol step to its own driver.
-struct Out<'a, const BROKEN: bool>(&'a mut Effects<Plain<BROKEN>>);
+struct ForwardingOutlet<'a, const BROKEN: bool>(&'a mut Effects<MinimalAlgorithm<BROKEN>>);
 
-impl<const BROKEN: bool> Outlet<Message, Event> for Out<'_, BROKEN> {
+impl<const BROKEN: bool> Outlet<Message, Event> for ForwardingOutlet<'_, BROKEN> {
     fn message(&mut self, to: NodeId, message: Message) {
         self.0.send(to, message);
     }
@@ -34,7 +34,7 @@ impl<const BROKEN: bool> Outlet<Message, Event> for Out<'_, BROKEN> {
     }
 }
 
-impl<const BROKEN: bool> Protocol for Plain<BROKEN> {
+impl<const BROKEN: bool> Protocol for MinimalAlgorithm<BROKEN> {
     type Config = Config;
     type Message = Message;
     type Record = Record;
@@ -66,7 +66,12 @@ impl<const BROKEN: bool> Protocol for Plain<BROKEN> {
         };
         let durable = effects.durable();
         let stepper = self.stepper.get_or_insert_with(|| Stepper::new(durable));
-        stepper.step(&mut self.protocol, now, [input], &mut Out(effects));
+        stepper.step(
+            &mut self.protocol,
+            now,
+            [input],
+            &mut ForwardingOutlet(effects),
+        );
         let (_, is_forced, records) = stepper.take_records();
         for record in records {
             match is_forced {
@@ -74,9 +79,9 @@ impl<const BROKEN: bool> Protocol for Plain<BROKEN> {
                 false => effects.persist_lazily(record),
             };
         }
-        for (timer, after) in stepper.take_timers() {
-            match after {
-                Some(after) => effects.set_timer(timer, after),
+        for (timer, delay) in stepper.take_timers() {
+            match delay {
+                Some(delay) => effects.set_timer(timer, delay),
                 None => effects.cancel_timer(timer),
             }
         }
@@ -90,9 +95,9 @@ impl<const BROKEN: bool> Protocol for Plain<BROKEN> {
 }
 
 #[derive(Clone)]
-struct FewEvents(u64);
+struct EventLimitInvariants(u64);
 
-impl<const BROKEN: bool> Invariants<Plain<BROKEN>> for FewEvents {
+impl<const BROKEN: bool> Invariants<MinimalAlgorithm<BROKEN>> for EventLimitInvariants {
     const PROPERTIES: &'static [&'static str] = &["few events"];
 
     fn new(_: &Config) -> Self {
@@ -114,7 +119,7 @@ impl<const BROKEN: bool> Invariants<Plain<BROKEN>> for FewEvents {
             }),
         }
     }
-    fn stepped(&mut self, _: NodeId, _: &Plain<BROKEN>) -> Result<(), Violation> {
+    fn stepped(&mut self, _: NodeId, _: &MinimalAlgorithm<BROKEN>) -> Result<(), Violation> {
         Ok(())
     }
     fn judged(&self) -> &[u64] {
@@ -123,12 +128,12 @@ impl<const BROKEN: bool> Invariants<Plain<BROKEN>> for FewEvents {
 }
 
 /// `needed` is left at its default, a majority.
-impl<const BROKEN: bool> Algorithm for Plain<BROKEN> {
+impl<const BROKEN: bool> Algorithm for MinimalAlgorithm<BROKEN> {
     const NAME: &'static str = "plain";
     const CONTRACT: Contract = Contract::AtomicCommit;
     type Options = Options;
     type Service = CommitService;
-    type Invariants = FewEvents;
+    type Invariants = EventLimitInvariants;
 
     fn config(options: &Options, members: &Members, node: NodeId) -> Result<Config, String> {
         TwoPhase::config(options, members, node)
@@ -155,44 +160,44 @@ fn an_algorithm_for_atomic_commit_may_leave_needed_at_its_default() {
         faults: Vec::new(),
         ..Settings::default()
     };
-    hold::<Plain<false>>(0..20, &no_faults, &|_| {});
+    hold::<MinimalAlgorithm<false>>(0..20, &no_faults, &|_| {});
 }
 
 #[test]
 fn a_minimised_run_has_no_fault_that_the_algorithm_does_not_tolerate() {
-    let is_outside = |kind: &FaultKind| [FaultKind::Cut, FaultKind::Pause].contains(kind);
+    let is_untolerated = |kind: &FaultKind| [FaultKind::Cut, FaultKind::Pause].contains(kind);
     for seed in 0..20 {
         let rerun = |settings: &Settings| {
             // The default fault list excludes these faults. Any other list may include them.
             let is_default = settings.faults == KINDS;
-            assert!(is_default || !settings.faults.iter().any(is_outside));
-            run::<Plain<true>>(seed, settings)
+            assert!(is_default || !settings.faults.iter().any(is_untolerated));
+            run::<MinimalAlgorithm<true>>(seed, settings)
         };
         let minimal = minimise(&Settings::default(), &rerun).expect("a bug is planted");
-        assert!(!minimal.outcome.faults.keys().any(is_outside));
+        assert!(!minimal.outcome.faults.keys().any(is_untolerated));
     }
 }
 
 /// The failure message of a test with these settings and option changes.
 fn failure_message(settings: &Settings, adjust: fn(&mut Options)) -> String {
-    let failed = catch_unwind(|| hold::<Plain<true>>(7..8, settings, &adjust));
-    let panic = failed.expect_err("a bug is planted");
+    let result = catch_unwind(|| hold::<MinimalAlgorithm<true>>(7..8, settings, &adjust));
+    let panic = result.expect_err("a bug is planted");
     *panic.downcast().expect("a text")
 }
 
 #[test]
 fn a_failing_seed_is_replayed_under_the_options_of_its_test() {
     let defaults = Settings::default();
-    let drawn = failure_message(&defaults, |_| {});
+    let default_message = failure_message(&defaults, |_| {});
     let command = "replay with: cargo xtask sim --algorithm plain --seed 7";
-    assert!(drawn.contains(command), "{drawn}");
-    let limited = Settings {
+    assert!(default_message.contains(command), "{default_message}");
+    let short_liveness_settings = Settings {
         liveness: Duration::from_secs(5),
         ..Settings::default()
     };
     for text in [
         failure_message(&defaults, |options| options.resend *= 2),
-        failure_message(&limited, |_| {}),
+        failure_message(&short_liveness_settings, |_| {}),
     ] {
         assert!(!text.contains("cargo xtask"), "{text}");
         assert!(text.contains("run_with::<"), "{text}");

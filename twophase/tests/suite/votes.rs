@@ -12,9 +12,9 @@ use twophase::{Ballot, Message, Options, Presumption, Timer};
 
 /// Node 3 votes no and its vote is lost, or it has not voted. Node 2 asks it for the outcome, and
 /// aborts. After a restart node 3 is asked to vote again.
-fn relies_on_a_no(refuses: bool, rewrites: bool) {
+fn assert_reported_abort_survives_restart(votes_no: bool, compacts_log: bool) {
     let mut cluster = cluster(3, &Options::default());
-    if refuses {
+    if votes_no {
         cluster.refusing = vec![3];
     } else {
         cluster.silent = vec![3];
@@ -30,9 +30,9 @@ fn relies_on_a_no(refuses: bool, rewrites: bool) {
     cluster.deliver_to(3);
     cluster.deliver_to(2);
     assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Abort));
-    if rewrites {
-        let last = cluster.node(3).last();
-        cluster.input(3, Input::Reclaim(last.next()));
+    if compacts_log {
+        let last_lsn = cluster.node(3).last();
+        cluster.input(3, Input::Reclaim(last_lsn.next()));
     }
     (cluster.refusing, cluster.silent) = (Vec::new(), Vec::new());
     cluster.crash(3);
@@ -45,14 +45,14 @@ fn relies_on_a_no(refuses: bool, rewrites: bool) {
 
 #[test]
 fn a_no_that_another_participant_relied_on_survives_a_restart() {
-    relies_on_a_no(true, false);
-    relies_on_a_no(false, false);
+    assert_reported_abort_survives_restart(true, false);
+    assert_reported_abort_survives_restart(false, false);
 }
 
 #[test]
 fn a_no_that_another_participant_relied_on_survives_log_compaction() {
-    relies_on_a_no(true, true);
-    relies_on_a_no(false, true);
+    assert_reported_abort_survives_restart(true, true);
+    assert_reported_abort_survives_restart(false, true);
 }
 
 /// A restarted coordinator has no record of a transaction that it delegated to the only
@@ -146,13 +146,13 @@ fn a_participant_asks_again_at_the_first_greeting_after_each_outage() {
             cluster.expire(2, Timer::Outcome(first(1)));
             cluster.settle_without(&[1, 3]);
         }
-        for inquiries in [1, 0, 0] {
+        for expected_inquiries in [1, 0, 0] {
             let (from, message) = (NodeId(1), Message::Greet {});
             cluster.input(2, Input::Receive { from, message });
             let sent = cluster.network.drain(..);
-            let inquires = |message: &Message| matches!(message, Message::Inquire { .. });
-            let sent = sent.filter(|(_, _, message)| inquires(message));
-            assert_eq!(sent.count(), inquiries);
+            let is_inquiry = |message: &Message| matches!(message, Message::Inquire { .. });
+            let sent = sent.filter(|(_, _, message)| is_inquiry(message));
+            assert_eq!(sent.count(), expected_inquiries);
         }
     }
 }
@@ -238,7 +238,7 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
         let token = Token(1);
         cluster.ask(node, Request::Begin { token, work });
     };
-    let aborted = |node| Transaction {
+    let aborted_transaction = |node| Transaction {
         coordinator: NodeId(node),
         ..first(1)
     };
@@ -246,7 +246,7 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
     for node in coordinators {
         begin(&mut cluster, node);
         cluster.settle_without(&[3]);
-        cluster.expire(node, Timer::Votes(aborted(node)));
+        cluster.expire(node, Timer::Votes(aborted_transaction(node)));
         cluster.settle_without(&[3]);
     }
     for node in coordinators {
@@ -256,7 +256,7 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
     }
     assert_eq!(cluster.node(3).protocol.status().parts, 6);
     for node in coordinators {
-        cluster.expire(node, Timer::Acknowledgements(aborted(node)));
+        cluster.expire(node, Timer::Acknowledgements(aborted_transaction(node)));
         cluster.settle();
         assert_eq!(cluster.node(node).protocol.status().live, 0, "node {node}");
     }
@@ -265,7 +265,7 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
 /// Once the coordinator has restarted, neither the in-doubt participant nor the transactions that
 /// wait for its locks have to wait for the next inquiry.
 #[test]
-fn a_coordinator_that_is_back_ends_doubts_immediately() {
+fn a_restarted_coordinator_resolves_in_doubt_transactions_immediately() {
     let mut cluster = cluster(3, &Options::default());
     cluster.begin(1, &[2, 3]);
     cluster.deliver_to(2);
@@ -277,7 +277,7 @@ fn a_coordinator_that_is_back_ends_doubts_immediately() {
 
 /// An inquiry does not identify the sender's incarnation.
 #[test]
-fn a_participant_that_inquired_is_not_taken_for_an_older_one() {
+fn an_inquiring_participant_is_not_mistaken_for_an_older_incarnation() {
     let mut cluster = cluster(3, &Options::default());
     cluster.silent = vec![3];
     cluster.begin(1, &[2, 3]);

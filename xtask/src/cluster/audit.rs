@@ -25,14 +25,14 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 /// How long to wait for in-doubt transactions if a fault may keep them from being resolved.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait if no fault does. Participants query each other several times per second, so
 /// this is enough even on a busy machine.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The account used by availability probes. It is not audited.
-const PROBES: u64 = u64::MAX;
+const PROBE_ACCOUNT: u64 = u64::MAX;
 
 /// One node's account balances, in transfers.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +40,7 @@ pub(super) struct Holdings {
     node: u16,
     /// For each account, the number of applied and of in-doubt transfers.
     transfers: BTreeMap<u64, (i64, i64)>,
-    prepared: usize,
+    prepared_count: usize,
 }
 
 /// The participants' final responses.
@@ -48,7 +48,7 @@ pub(super) struct Holdings {
 pub(super) struct Audit {
     holdings: Vec<Holdings>,
     /// Running participants that did not respond.
-    silent: Vec<NodeId>,
+    unresponsive_nodes: Vec<NodeId>,
     /// The time that transactions were given to finish. `None` if a fault may have blocked them.
     grace_period: Option<Duration>,
     /// The number of nodes that a transfer touches; `None` for all.
@@ -58,13 +58,13 @@ pub(super) struct Audit {
 impl Audit {
     fn is_settled(&self) -> bool {
         let mut holdings = self.holdings.iter();
-        self.silent.is_empty() && holdings.all(|holdings| holdings.prepared == 0)
+        self.unresponsive_nodes.is_empty() && holdings.all(|holdings| holdings.prepared_count == 0)
     }
 
     /// A warning if only one of `nodes` participants was left to query.
-    pub(super) fn uncompared(&self, nodes: u16) -> Option<String> {
+    pub(super) fn single_node_warning(&self, nodes: u16) -> Option<String> {
         match &self.holdings[..] {
-            [only_node] if nodes > 1 && self.silent.is_empty() => Some(format!(
+            [only_node] if nodes > 1 && self.unresponsive_nodes.is_empty() => Some(format!(
                 "unread: at the end only node {} was running of those with accounts, so these were \
                  compared with the clients' results, and with no other node",
                 only_node.node
@@ -77,22 +77,27 @@ impl Audit {
 /// Queries every running participant. Repeats until all respond and none is in doubt, or until the
 /// timeout.
 pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
-    let has_all = nodes.alive().len() >= usize::from(plan.processes());
-    let waited = (has_all && !outlasts(&plan.faults)).then(|| RESOLVE_TIMEOUT + nodes.slack());
-    let until = Instant::now() + waited.unwrap_or(TIMEOUT + nodes.slack());
+    let all_running = nodes.running_nodes().len() >= usize::from(plan.process_count());
+    let grace_period = (all_running && !has_permanent_network_fault(&plan.faults))
+        .then(|| RESOLVE_TIMEOUT + nodes.slack());
+    let deadline = Instant::now() + grace_period.unwrap_or(BLOCKED_TIMEOUT + nodes.slack());
     loop {
         let mut audit = Audit {
-            grace_period: waited,
+            grace_period,
             participants: plan.participants,
             ..Audit::default()
         };
-        for node in nodes.alive().into_iter().filter(|n| n.0 <= plan.nodes) {
+        for node in nodes
+            .running_nodes()
+            .into_iter()
+            .filter(|n| n.0 <= plan.nodes)
+        {
             match fetch_holdings(nodes, node).await {
                 Some(holdings) => audit.holdings.push(holdings),
-                None => audit.silent.push(node),
+                None => audit.unresponsive_nodes.push(node),
             }
         }
-        if audit.is_settled() || Instant::now() >= until {
+        if audit.is_settled() || Instant::now() >= deadline {
             return audit;
         }
         sleep(Duration::from_millis(100)).await;
@@ -100,7 +105,7 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
 }
 
 /// Whether a fault that impairs communication between nodes is still active after the run.
-pub(super) fn outlasts(faults: &Schedule) -> bool {
+pub(super) fn has_permanent_network_fault(faults: &Schedule) -> bool {
     let mut permanent = faults.faults.iter().filter(|spec| spec.lasting.is_none());
     permanent.any(|spec| {
         matches!(
@@ -119,24 +124,24 @@ pub(super) fn can_serve(
     running: usize,
     needed: impl FnOnce(u16) -> usize,
 ) -> bool {
-    let count = |is_such: fn(&Fault) -> bool| {
+    let count = |predicate: fn(&Fault) -> bool| {
         let specs = faults.faults.iter();
-        specs.filter(|spec| is_such(&spec.fault)).count()
+        specs.filter(|spec| predicate(&spec.fault)).count()
     };
     let joined = count(|fault| matches!(fault, Fault::Add(_)));
     let removed = count(|fault| matches!(fault, Fault::Remove(_)));
     let members = (usize::from(nodes) + joined).saturating_sub(removed);
     let needed = needed(u16::try_from(members).unwrap_or(u16::MAX));
-    running >= needed && !outlasts(faults)
+    running >= needed && !has_permanent_network_fault(faults)
 }
 
 /// How many of `members` nodes must be running for all written data to be readable.
-pub(super) fn needed(plan: &Plan, catalogue: Catalogue, members: u16) -> usize {
+pub(super) fn nodes_needed(plan: &Plan, catalogue: Catalogue, members: u16) -> usize {
     match plan.shards {
         // Each shard is a replicated log, so unlike transactions between nodes, a majority is
         // enough.
         Some(_) => majority(members.into()),
-        None => catalogue.needed(&plan.name, &plan.node_options(), members),
+        None => catalogue.nodes_needed(&plan.name, &plan.node_options(), members),
     }
 }
 
@@ -160,17 +165,20 @@ async fn fetch_holdings(nodes: &Nodes, node: NodeId) -> Option<Holdings> {
 }
 
 impl Holdings {
-    fn new<T>(node: NodeId, changed: &[Update], prepared: &[(T, Vec<Update>)]) -> Self {
+    fn new<T>(node: NodeId, changed: &[Update], prepared_count: &[(T, Vec<Update>)]) -> Self {
         let mut holdings = Self {
             node: node.0,
-            prepared: prepared.len(),
+            prepared_count: prepared_count.len(),
             ..Self::default()
         };
-        for update in changed.iter().filter(|update| update.account != PROBES) {
+        for update in changed
+            .iter()
+            .filter(|update| update.account != PROBE_ACCOUNT)
+        {
             holdings.transfers.entry(update.account).or_default().0 += update.delta;
         }
-        let open = prepared.iter().flat_map(|(_, updates)| updates);
-        for update in open.filter(|update| update.account != PROBES) {
+        let in_doubt_updates = prepared_count.iter().flat_map(|(_, updates)| updates);
+        for update in in_doubt_updates.filter(|update| update.account != PROBE_ACCOUNT) {
             holdings.transfers.entry(update.account).or_default().1 += update.delta;
         }
         holdings
@@ -178,33 +186,33 @@ impl Holdings {
 
     /// Converts money to transfers: the first participant pays as much as the others receive together.
     fn into_transfer_counts(mut self, participants: Participants) -> Result<Self, String> {
-        for (account, (done, open)) in &mut self.transfers {
+        for (account, (applied, in_doubt)) in &mut self.transfers {
             let Some(delta) = participants.delta(NodeId(self.node), *account) else {
                 return Err(format!(
                     "node {} has changed account {account}, which belongs to other nodes",
                     self.node
                 ));
             };
-            if *done % delta != 0 {
+            if *applied % delta != 0 {
                 return Err(format!(
-                    "account {account} of node {} holds {done}, which is not a multiple of {delta}",
+                    "account {account} of node {} holds {applied}, which is not a multiple of {delta}",
                     self.node
                 ));
             }
-            (*done, *open) = (*done / delta, *open / delta);
+            (*applied, *in_doubt) = (*applied / delta, *in_doubt / delta);
         }
         Ok(self)
     }
 
-    fn of(&self, account: u64) -> (i64, i64) {
+    fn transfers_on(&self, account: u64) -> (i64, i64) {
         self.transfers.get(&account).copied().unwrap_or_default()
     }
 }
 
 /// Compares the clients' outcomes with the nodes' accounts.
-pub(super) fn judge(nodes: u16, reported: &Transfers, audit: Audit) -> CheckReport {
-    let unfinished = unfinished(&audit);
-    let detail = match contradiction(
+pub(super) fn check_atomicity(nodes: u16, reported: &Transfers, audit: Audit) -> CheckReport {
+    let unfinished = describe_unfinished(&audit);
+    let detail = match check_balances(
         Participants::new(nodes, audit.participants),
         reported,
         audit.holdings,
@@ -221,81 +229,84 @@ pub(super) fn judge(nodes: u16, reported: &Transfers, audit: Audit) -> CheckRepo
 }
 
 /// Reports transactions that stay in doubt, or nodes that did not respond.
-fn unfinished(audit: &Audit) -> Option<String> {
+fn describe_unfinished(audit: &Audit) -> Option<String> {
     let Audit {
         holdings,
-        silent,
-        grace_period: had,
+        unresponsive_nodes,
+        grace_period: configured_grace_period,
         ..
     } = audit;
-    if !silent.is_empty() {
-        let silent: Vec<_> = silent.iter().map(ToString::to_string).collect();
+    if !unresponsive_nodes.is_empty() {
+        let unresponsive_nodes: Vec<_> =
+            unresponsive_nodes.iter().map(ToString::to_string).collect();
         return Some(format!(
             "unchecked: node {} runs, and does not report its accounts",
-            silent.join(" and node ")
+            unresponsive_nodes.join(" and node ")
         ));
     }
     if holdings.is_empty() {
         return Some("unchecked: no node reports its accounts".to_owned());
     }
-    let stuck = holdings.iter().find(|holdings| holdings.prepared > 0)?;
-    had.map(|waited| {
+    let stuck = holdings
+        .iter()
+        .find(|holdings| holdings.prepared_count > 0)?;
+    configured_grace_period.map(|grace_period| {
         format!(
             "{} transactions are still prepared at node {}, {} s after the load, although every node is healthy",
-            stuck.prepared,
+            stuck.prepared_count,
             stuck.node,
-            waited.as_secs()
+            grace_period.as_secs()
         )
     })
 }
 
-fn contradiction(
+fn check_balances(
     participants: Participants,
     reported: &Transfers,
     holdings: Vec<Holdings>,
 ) -> Result<(), String> {
-    let all = holdings
+    let all_holdings = holdings
         .into_iter()
         .map(|holdings| holdings.into_transfer_counts(participants))
         .collect::<Result<Vec<_>, _>>()?;
-    let stores = |node, account| participants.delta(NodeId(node), account).is_some();
-    for holdings in &all {
+    let stores_account = |node, account| participants.delta(NodeId(node), account).is_some();
+    for holdings in &all_holdings {
         let node = holdings.node;
         let accounts = reported.accounts.keys().chain(holdings.transfers.keys());
         // Check each account separately. Otherwise a transfer with an unknown outcome on another
         // account could hide a lost transfer, or one that committed although its client was told of
         // an abort.
         for account in accounts
-            .filter(|account| stores(node, **account))
+            .filter(|account| stores_account(node, **account))
             .collect::<BTreeSet<_>>()
         {
             let (committed, unknown) = reported.accounts.get(account).copied().unwrap_or_default();
-            let (done, open) = holdings.of(*account);
-            if done + open < count(committed) {
+            let (applied_count, in_doubt) = holdings.transfers_on(*account);
+            if applied_count + in_doubt < saturating_i64(committed) {
                 return Err(format!(
-                    "account {account}: clients were told of {committed} commits, node {node} holds {done} and {open} in doubt"
+                    "account {account}: clients were told of {committed} commits, node {node} holds {applied_count} and {in_doubt} in doubt"
                 ));
             }
-            if done > count(committed + unknown) {
+            if applied_count > saturating_i64(committed + unknown) {
                 return Err(format!(
                     "account {account}: clients were told of {committed} commits and not told the outcome of {unknown} \
-                     transfers, node {node} holds {done}"
+                     transfers, node {node} holds {applied_count}"
                 ));
             }
         }
     }
-    for ahead in &all {
+    for ahead in &all_holdings {
         for account in ahead.transfers.keys() {
-            let done = ahead.of(*account).0;
-            let behind = all.iter().find(|behind| {
-                let (applied, open) = behind.of(*account);
-                stores(behind.node, *account) && applied + open < done
+            let applied_count = ahead.transfers_on(*account).0;
+            let behind = all_holdings.iter().find(|behind| {
+                let (applied, in_doubt) = behind.transfers_on(*account);
+                stores_account(behind.node, *account) && applied + in_doubt < applied_count
             });
             if let Some(behind) = behind {
                 return Err(format!(
-                    "account {account}: {done} transfers at node {}, {:?} done and in doubt at node {}",
+                    "account {account}: {applied_count} transfers at node {}, {:?} done and in doubt at node {}",
                     ahead.node,
-                    behind.of(*account),
+                    behind.transfers_on(*account),
                     behind.node
                 ));
             }
@@ -304,34 +315,34 @@ fn contradiction(
     Ok(())
 }
 
-fn count(transfers: u64) -> i64 {
+fn saturating_i64(transfers: u64) -> i64 {
     i64::try_from(transfers).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::plan::plans, flags::ClusterFlags};
+    use crate::{cluster::plan::build_plans, flags::ClusterFlags};
     use bench::algorithms::Shipped;
 
-    /// One of two nodes, with `done` applied and `open` in-doubt transfers on account 7.
-    fn node_holdings(node: u16, done: i64, open: usize) -> Holdings {
+    /// One of two nodes, with `applied` applied and `in_doubt` in-doubt transfers on account 7.
+    fn node_holdings(node: u16, applied: i64, in_doubt: usize) -> Holdings {
         let sign = if node == 1 { -1 } else { 1 };
         let update = |delta| Update {
             node: NodeId(node),
             account: 7,
             delta,
         };
-        let prepared = vec![((), vec![update(sign)]); open];
-        Holdings::new(NodeId(node), &[update(sign * done)], &prepared)
+        let prepared = vec![((), vec![update(sign)]); in_doubt];
+        Holdings::new(NodeId(node), &[update(sign * applied)], &prepared)
     }
 
-    fn is_atomic(done: u64, open: u64, holdings: &[Holdings]) -> bool {
+    fn is_atomic(committed: u64, unknown: u64, holdings: &[Holdings]) -> bool {
         let audit = Audit {
             holdings: holdings.to_vec(),
             ..Audit::default()
         };
-        judge(2, &reported_transfers(done, open), audit).ok
+        check_atomicity(2, &reported_transfers(committed, unknown), audit).ok
     }
 
     /// On account 7, clients saw `done` transfers commit, and do not know the outcome of `open`
@@ -366,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_transfer_a_lost_one_and_one_too_many_are_not() {
+    fn partial_lost_and_extra_transfers_are_not_atomic() {
         assert!(
             !is_atomic(3, 1, &[node_holdings(1, 4, 0), node_holdings(2, 3, 0)]),
             "half"
@@ -383,7 +394,7 @@ mod tests {
     }
 
     /// A client timed out on a transfer on account 8. Both nodes hold `on_7` and `on_8` transfers.
-    fn is_atomic_beside_an_unknown_one(on_7: i64, on_8: i64) -> bool {
+    fn is_atomic_with_unknown_transfer(on_7: i64, on_8: i64) -> bool {
         let holdings_of = |node| {
             let mut holdings = node_holdings(node, on_7, 0);
             let delta = holdings.transfers[&7].0 / on_7;
@@ -394,40 +405,40 @@ mod tests {
             holdings: vec![holdings_of(1), holdings_of(2)],
             ..Audit::default()
         };
-        judge(2, &reported_on_accounts(&[(7, (4, 0)), (8, (0, 1))]), audit).ok
+        check_atomicity(2, &reported_on_accounts(&[(7, (4, 0)), (8, (0, 1))]), audit).ok
     }
 
     #[test]
     fn an_unknown_transfer_does_not_make_up_for_a_lost_one() {
-        assert!(is_atomic_beside_an_unknown_one(4, 1));
-        assert!(!is_atomic_beside_an_unknown_one(3, 1));
+        assert!(is_atomic_with_unknown_transfer(4, 1));
+        assert!(!is_atomic_with_unknown_transfer(3, 1));
     }
 
     /// The extra transfer was reported as aborted, or applied twice.
     #[test]
     fn an_unknown_transfer_does_not_excuse_one_too_many_on_another_account() {
-        assert!(is_atomic_beside_an_unknown_one(4, 0));
-        assert!(!is_atomic_beside_an_unknown_one(5, 0));
+        assert!(is_atomic_with_unknown_transfer(4, 0));
+        assert!(!is_atomic_with_unknown_transfer(5, 0));
         let audit = Audit {
             holdings: vec![node_holdings(1, 1, 0), node_holdings(2, 1, 0)],
             ..Audit::default()
         };
-        let check = judge(2, &reported_on_accounts(&[(8, (0, 1))]), audit);
+        let check = check_atomicity(2, &reported_on_accounts(&[(8, (0, 1))]), audit);
         assert!(!check.ok, "no client has used account 7");
     }
 
     /// The accounts are consistent, but one stays locked forever.
     #[test]
-    fn transactions_that_never_end_are_broken_only_where_they_can_end() {
+    fn unresolved_transactions_fail_the_check_only_in_a_healthy_cluster() {
         let mut audit = Audit {
             holdings: vec![node_holdings(1, 4, 0), node_holdings(2, 3, 1)],
-            silent: Vec::new(),
+            unresponsive_nodes: Vec::new(),
             ..Audit::default()
         };
         let reported = reported_transfers(3, 1);
-        assert!(judge(2, &reported, audit.clone()).ok);
+        assert!(check_atomicity(2, &reported, audit.clone()).ok);
         audit.grace_period = Some(RESOLVE_TIMEOUT);
-        let check = judge(2, &reported, audit);
+        let check = check_atomicity(2, &reported, audit);
         assert!(!check.ok && check.is_broken(), "{check:?}");
         assert!(
             check.detail.contains("prepared at node 2"),
@@ -440,11 +451,11 @@ mod tests {
     fn a_node_that_runs_and_is_silent_is_named() {
         let audit = Audit {
             holdings: vec![node_holdings(1, 3, 0)],
-            silent: vec![NodeId(2)],
+            unresponsive_nodes: vec![NodeId(2)],
             grace_period: Some(RESOLVE_TIMEOUT),
             ..Audit::default()
         };
-        let check = judge(2, &reported_transfers(3, 0), audit);
+        let check = check_atomicity(2, &reported_transfers(3, 0), audit);
         assert!(!check.ok && !check.is_broken(), "{check:?}");
         assert_eq!(
             check.detail,
@@ -454,13 +465,13 @@ mod tests {
 
     #[test]
     fn a_node_that_is_compared_with_no_other_is_named() {
-        let uncompared = |holdings: &[Holdings], silent: &[NodeId], nodes| {
+        let uncompared = |holdings: &[Holdings], unresponsive_nodes: &[NodeId], nodes| {
             let audit = Audit {
                 holdings: holdings.to_vec(),
-                silent: silent.to_vec(),
+                unresponsive_nodes: unresponsive_nodes.to_vec(),
                 ..Audit::default()
             };
-            audit.uncompared(nodes)
+            audit.single_node_warning(nodes)
         };
         let (node_1, node_2) = (node_holdings(1, 3, 0), node_holdings(2, 3, 0));
         let warning = uncompared(std::slice::from_ref(&node_2), &[], 2).expect("node 1 is gone");
@@ -511,21 +522,24 @@ mod tests {
     #[test]
     fn shards_need_a_majority_and_transfers_between_nodes_every_node() {
         for (line, expected) in [("", 3), ("--shards 4", 2)] {
-            let flags = ClusterFlags::of(line).expect("these are flags");
-            let plans = plans(&flags, &["twophase"], &[], &[], 7).expect("it can be run");
+            let flags = ClusterFlags::parse_line(line).expect("these are flags");
+            let plans = build_plans(&flags, &["twophase"], &[], &[], 7).expect("it can be run");
             let catalogue = Catalogue::of::<Shipped>();
-            assert_eq!(needed(&plans[0], catalogue, 3), expected, "{line}");
+            assert_eq!(nodes_needed(&plans[0], catalogue, 3), expected, "{line}");
         }
     }
 
     #[test]
     fn a_cluster_is_healthy_again_when_its_faults_end_with_the_run() {
         for fault in ["isolate:2@1s", "drop:50%@1s", "slow:2x50@1s"] {
-            assert!(outlasts(&schedule(fault)), "{fault}");
-            assert!(!outlasts(&schedule(&format!("{fault}+2s"))), "{fault}");
+            assert!(has_permanent_network_fault(&schedule(fault)), "{fault}");
+            assert!(
+                !has_permanent_network_fault(&schedule(&format!("{fault}+2s"))),
+                "{fault}"
+            );
         }
         assert!(
-            !outlasts(&schedule("pause:2@1s")),
+            !has_permanent_network_fault(&schedule("pause:2@1s")),
             "it goes on after the run"
         );
     }
@@ -540,14 +554,14 @@ mod tests {
                     .then_some((7, (balance, 0)))
                     .into_iter()
                     .collect(),
-                prepared: 0,
+                prepared_count: 0,
             });
             let audit = Audit {
                 holdings: holdings.collect(),
                 participants: Some(2),
                 ..Audit::default()
             };
-            judge(3, &reported_transfers(4, 1), audit).ok
+            check_atomicity(3, &reported_transfers(4, 1), audit).ok
         };
         assert!(is_atomic([0, -4, 4]) && is_atomic([0, -5, 5]));
         assert!(!is_atomic([0, -5, 4]) && !is_atomic([0, -3, 3]) && !is_atomic([4, -4, 4]));

@@ -1,10 +1,10 @@
 //! `cluster` command lines as a library call, for `study`.
 
 use super::{
-    environment_of,
+    clusters_dir, environment_of, execute_job,
     hosts::{Hosts, Spec},
     measure::Job,
-    measured, out, parent,
+    out,
     plan::{self, Plan},
     prediction,
 };
@@ -46,9 +46,9 @@ impl Batch {
                 "cargo xtask cluster {} --seed {seed}",
                 quoted_args.join(" ")
             ));
-            let flags = parse(arguments)?;
+            let flags = parse_flags(arguments)?;
             let variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
-            let mut planned = plan::plans(&flags, &variants, &[], hosts, seed)?;
+            let mut planned = plan::build_plans(&flags, &variants, &[], hosts, seed)?;
             plan::validate(&mut planned, &flags, catalogue)?;
             plans.extend(planned);
         }
@@ -70,8 +70,8 @@ impl Batch {
     /// # Errors
     /// A refusal if the regions are invalid.
     pub(crate) fn best_region_first(arguments: &[String]) -> anyhow::Result<Vec<String>> {
-        let flags = parse(arguments)?;
-        let plan = &plan::plans(&flags, &[raft::Raft::NAME], &[], &[], 0)?[0];
+        let flags = parse_flags(arguments)?;
+        let plan = &plan::build_plans(&flags, &[raft::Raft::NAME], &[], &[], 0)?[0];
         let names = plan.links.region_names();
         let mut items: Vec<_> = match &flags.nodes_at {
             Some(list) => list.split(',').map(str::to_owned).collect(),
@@ -89,11 +89,11 @@ impl Batch {
     /// # Errors
     /// A refusal that names the remedy.
     pub(crate) fn check_disk(hosts: &[Spec]) -> anyhow::Result<()> {
-        out::try_out(&parent(), hosts.is_empty())
+        out::check_storage(&clusters_dir(), hosts.is_empty())
     }
 
     /// The number of runs.
-    pub(crate) const fn runs(&self) -> usize {
+    pub(crate) const fn run_count(&self) -> usize {
         self.plans.len()
     }
 
@@ -102,23 +102,27 @@ impl Batch {
         self.plans.iter().map(|plan| plan.window.end()).sum()
     }
 
-    /// Executes the runs, and prints a line for each. `position` returns the prefix of that line.
-    pub(crate) async fn run(&self, hosts: &Hosts, mut position: impl FnMut() -> String) -> Report {
+    /// Executes the runs, and prints a line for each. `progress_prefix` returns the prefix of that line.
+    pub(crate) async fn run(
+        &self,
+        hosts: &Hosts,
+        mut progress_prefix: impl FnMut() -> String,
+    ) -> Report {
         let environment = environment_of(&self.plans, hosts);
-        let (parent, mut runs) = (parent(), Vec::new());
+        let (parent, mut runs) = (clusters_dir(), Vec::new());
         for plan in &self.plans {
             let job = Job {
                 plan,
                 catalogue: self.catalogue,
                 hosts,
-                parent: &parent,
+                parent_dir: &parent,
             };
-            let (run, error) = measured(&job).await;
+            let (run, error) = execute_job(&job).await;
             match error {
-                None => eshowln!("{} {}", position(), run.preview()),
+                None => eshowln!("{} {}", progress_prefix(), run.preview()),
                 Some(error) => eshowln!(
                     "{} error: {}: {}",
-                    position(),
+                    progress_prefix(),
                     plan.title(),
                     one_line(&error)
                 ),
@@ -129,7 +133,7 @@ impl Batch {
     }
 }
 
-fn parse(arguments: &[String]) -> anyhow::Result<ClusterFlags> {
+fn parse_flags(arguments: &[String]) -> anyhow::Result<ClusterFlags> {
     ClusterFlags::from_arguments(arguments.iter().map(String::as_str))
         .map_err(|error| refusal(error.to_string()))
 }

@@ -32,7 +32,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const START_TIMEOUTS_MAX: u32 = 90;
 
 /// The messages of a node to this process.
-type Output = Box<dyn AsyncBufRead + Send + Sync + Unpin>;
+type MessageReader = Box<dyn AsyncBufRead + Send + Sync + Unpin>;
 
 /// A node process. Dropping it kills the process.
 pub(crate) struct Child {
@@ -42,7 +42,7 @@ pub(crate) struct Child {
     host: Option<Arc<Host>>,
     pid: u32,
     stdin: ChildStdin,
-    stdout: Lines<Output>,
+    stdout: Lines<MessageReader>,
     log: PathBuf,
 }
 
@@ -68,7 +68,7 @@ impl Child {
             // shuts its children down.
             .process_group(0)
             .kill_on_drop(true);
-        Self::run(node, program, log)
+        Self::spawn(node, program, log)
     }
 
     /// Starts a node of the cluster `name` on a remote machine, which already has its
@@ -82,11 +82,11 @@ impl Child {
         name: &str,
         log: &Path,
     ) -> anyhow::Result<Self> {
-        let session = host.node(name, NodeId(node), log).await;
+        let session = host.start_node(name, NodeId(node), log).await;
         let session = session.with_context(|| format!("node {node} could not be started"))?;
         let (sender, messages) = duplex(4096);
         tokio::spawn(separate_log(session.stdout, sender, open_log(log)?));
-        let messages: Output = Box::new(BufReader::new(messages));
+        let messages: MessageReader = Box::new(BufReader::new(messages));
         Ok(Self {
             node,
             process: session.process,
@@ -98,18 +98,18 @@ impl Child {
         })
     }
 
-    fn run(node: u16, mut command: Command, log: &Path) -> anyhow::Result<Self> {
-        let errors = open_log(log)?;
+    fn spawn(node: u16, mut command: Command, log: &Path) -> anyhow::Result<Self> {
+        let log_file = open_log(log)?;
         let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(errors)
+            .stderr(log_file)
             .spawn()
             .with_context(|| format!("starting node {node}"))?;
         let pid = process.id().context("a child that runs has a number")?;
         let stdin = process.stdin.take().context("standard input is piped")?;
         let stdout = process.stdout.take().context("standard output is piped")?;
-        let stdout: Output = Box::new(BufReader::new(stdout));
+        let stdout: MessageReader = Box::new(BufReader::new(stdout));
         Ok(Self {
             node,
             process,
@@ -126,14 +126,17 @@ impl Child {
     /// # Errors
     /// If the node exits, or makes no progress for `timeout`. Includes the tail of its standard
     /// error.
-    pub(crate) async fn ready(&mut self, timeout: Duration) -> anyhow::Result<NodeAddress> {
-        let line = self.first_line(timeout).await?;
+    pub(crate) async fn wait_until_ready(
+        &mut self,
+        timeout: Duration,
+    ) -> anyhow::Result<NodeAddress> {
+        let line = self.read_first_line(timeout).await?;
         let Some(line) = line else {
             // The output closes shortly before the process exits.
             let status = time::timeout(Duration::from_secs(5), self.process.wait()).await;
             let exit_description = status.ok().and_then(Result::ok);
             let exit_description =
-                exit_description.map_or_else(|| "closed its output".to_owned(), describe);
+                exit_description.map_or_else(|| "closed its output".to_owned(), describe_exit);
             return Err(self.error_with_log(&exit_description));
         };
         let Ready { ready } = serde_json::from_str(&line)
@@ -146,18 +149,21 @@ impl Child {
 
     /// Waits for the first message. Many groups, a long log or a slow disk can take minutes, so the
     /// wait continues while the process uses CPU time.
-    async fn first_line(&mut self, timeout: Duration) -> anyhow::Result<Option<String>> {
+    async fn read_first_line(&mut self, timeout: Duration) -> anyhow::Result<Option<String>> {
         let mut cpu_before = Duration::ZERO;
         for periods in 1..=START_TIMEOUTS_MAX {
             if let Ok(line) = time::timeout(timeout, self.stdout.next_line()).await {
                 return Ok(line?);
             }
             match self.usage().await {
-                Ok(usage) if periods == 1 || usage.cpu > cpu_before => cpu_before = usage.cpu,
+                Ok(usage) if periods == 1 || usage.cpu_time > cpu_before => {
+                    cpu_before = usage.cpu_time
+                }
                 _ => {
                     let seconds = timeout.as_secs_f32();
-                    let stalled = format!("is not ready, and showed no progress for {seconds} s");
-                    return Err(self.error_with_log(&stalled));
+                    let description =
+                        format!("is not ready, and showed no progress for {seconds} s");
+                    return Err(self.error_with_log(&description));
                 }
             }
             let seconds = (periods * timeout).as_secs();
@@ -171,26 +177,30 @@ impl Child {
     ///
     /// # Errors
     /// If the node has exited.
-    pub(crate) async fn introduce(&mut self, peers: &[NodeAddress]) -> anyhow::Result<()> {
+    pub(crate) async fn send_peers(&mut self, peers: &[NodeAddress]) -> anyhow::Result<()> {
         let mut line = serde_json::to_string(&Peers {
             peers: peers.to_vec(),
         })?;
         line.push('\n');
-        let written = self.stdin.write_all(line.as_bytes()).await;
-        written.map_err(|_| self.error_with_log("exited before it received its peers"))
+        let write_result = self.stdin.write_all(line.as_bytes()).await;
+        write_result.map_err(|_| self.error_with_log("exited before it received its peers"))
     }
 
     /// Injects a fault into the node's disk. Returns whether the previous fault was still pending.
     ///
     /// # Errors
     /// If the node has exited, does not respond within `timeout`, or rejects the command.
-    pub(crate) async fn disk(&mut self, command: &str, timeout: Duration) -> anyhow::Result<bool> {
+    pub(crate) async fn send_disk_command(
+        &mut self,
+        command: &str,
+        timeout: Duration,
+    ) -> anyhow::Result<bool> {
         let mut line = serde_json::to_string(&DiskCommand {
             disk: command.to_owned(),
         })?;
         line.push('\n');
-        let written = self.stdin.write_all(line.as_bytes()).await;
-        written
+        let write_result = self.stdin.write_all(line.as_bytes()).await;
+        write_result
             .map_err(|_| self.error_with_log("exited before the disk fault could be injected"))?;
         let response = time::timeout(timeout, self.stdout.next_line()).await;
         let response =
@@ -240,7 +250,7 @@ impl Child {
 
     /// Describes how the process exited, if it has.
     pub(crate) fn exit_description(&mut self) -> Option<String> {
-        self.process.try_wait().ok().flatten().map(describe)
+        self.process.try_wait().ok().flatten().map(describe_exit)
     }
 
     /// Kills it, and waits until it is gone.
@@ -268,7 +278,7 @@ impl Child {
         let _ = self.signal(Signal::CONT);
         match time::timeout(timeout, self.process.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(self.error_with_log(&describe(status))),
+            Ok(Ok(status)) => Err(self.error_with_log(&describe_exit(status))),
             Ok(Err(error)) => Err(error).context("waiting for a node to exit"),
             Err(_) => {
                 self.kill().await;
@@ -313,7 +323,7 @@ async fn separate_log(
     }
 }
 
-fn describe(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt as _;
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with status {code}"),
@@ -352,14 +362,14 @@ mod tests {
                 match started {
                     // Another test forked while this file was being written, and has not called exec
                     // yet.
-                    Err(error) if is_busy(&error) => std::thread::yield_now(),
+                    Err(error) if is_executable_busy(&error) => std::thread::yield_now(),
                     started => return started.expect("it starts"),
                 }
             }
         }
     }
 
-    fn is_busy(error: &anyhow::Error) -> bool {
+    fn is_executable_busy(error: &anyhow::Error) -> bool {
         let kind = |cause: &(dyn std::error::Error + 'static)| {
             cause
                 .downcast_ref::<std::io::Error>()
@@ -371,12 +381,16 @@ mod tests {
     }
 
     const TIMEOUT: Duration = Duration::from_secs(20);
-    const READY: &str = r#"echo '{"ready":{"node":2,"address":"127.0.0.1:9"}}'"#;
+    const PRINT_READY_COMMAND: &str = r#"echo '{"ready":{"node":2,"address":"127.0.0.1:9"}}'"#;
 
     #[tokio::test]
     async fn error_quotes_the_output_of_a_node_that_exits_immediately() {
         let script = Script::new("ends", "echo 'error: no such key' >&2; exit 2");
-        let error = script.start().ready(TIMEOUT).await.expect_err("it ended");
+        let error = script
+            .start()
+            .wait_until_ready(TIMEOUT)
+            .await
+            .expect_err("it ended");
         assert_eq!(
             error.to_string(),
             "node 2 ended with status 2; it said: error: no such key"
@@ -388,7 +402,7 @@ mod tests {
         let script = Script::new("mute", "exec sleep 1000");
         let mut child = script.start();
         let error = child
-            .ready(Duration::from_millis(20))
+            .wait_until_ready(Duration::from_millis(20))
             .await
             .expect_err("it says nothing");
         assert_eq!(
@@ -401,11 +415,11 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_node_that_keeps_working_is_awaited_beyond_the_timeout() {
-        let body = format!("until [ -e \"$0.done\" ]; do :; done; {READY}");
+        let body = format!("until [ -e \"$0.done\" ]; do :; done; {PRINT_READY_COMMAND}");
         let script = Script::new("slow", &body);
         let mut child = script.start();
         let pid = child.pid().expect("it runs here");
-        let cpu = async || proc::usage(pid).await.expect("it runs").cpu;
+        let cpu = async || proc::usage(pid).await.expect("it runs").cpu_time;
         time::pause();
         let work = async {
             for _ in 0..5 {
@@ -418,7 +432,7 @@ mod tests {
             time::resume();
             fs::write(script.directory.path().join("program.done"), "").expect("it is writable");
         };
-        let (ready, ()) = tokio::join!(biased; child.ready(TIMEOUT), work);
+        let (ready, ()) = tokio::join!(biased; child.wait_until_ready(TIMEOUT), work);
         assert_eq!(ready.expect("it is ready in the end").node, 2);
     }
 
@@ -427,13 +441,13 @@ mod tests {
         let script = Script::new(
             "hears",
             &format!(
-                "trap 'exit 0' TERM; {READY}; read line; echo \"$line\" >&2; echo heard; \
+                "trap 'exit 0' TERM; {PRINT_READY_COMMAND}; read line; echo \"$line\" >&2; echo heard; \
                  while :; do sleep 0.01; done"
             ),
         );
         let mut child = script.start();
-        let address = child.ready(TIMEOUT).await.expect("it is ready");
-        child.introduce(&[address]).await.expect("it listens");
+        let address = child.wait_until_ready(TIMEOUT).await.expect("it is ready");
+        child.send_peers(&[address]).await.expect("it listens");
         assert_eq!(
             child
                 .stdout
@@ -454,9 +468,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_stopped_node_is_killed_too() {
-        let script = Script::new("stopped", &format!("{READY}; exec sleep 1000"));
+        let script = Script::new(
+            "stopped",
+            &format!("{PRINT_READY_COMMAND}; exec sleep 1000"),
+        );
         let mut child = script.start();
-        child.ready(TIMEOUT).await.expect("it is ready");
+        child.wait_until_ready(TIMEOUT).await.expect("it is ready");
         child.signal(Signal::STOP).expect("it runs");
         assert_eq!(child.exit_description(), None);
         child.kill().await;
@@ -467,10 +484,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropping_a_child_ends_it() {
-        let script = Script::new("dropped", &format!("{READY}; exec sleep 1000"));
+    async fn dropping_a_child_kills_its_process() {
+        let script = Script::new(
+            "dropped",
+            &format!("{PRINT_READY_COMMAND}; exec sleep 1000"),
+        );
         let mut child = script.start();
-        child.ready(TIMEOUT).await.expect("it is ready");
+        child.wait_until_ready(TIMEOUT).await.expect("it is ready");
         let pid = child.pid().expect("it runs here");
         drop(child);
         // The process is gone, or is a zombie until the runtime reaps it.

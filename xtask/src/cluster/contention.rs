@@ -27,12 +27,16 @@ impl Contention {
     ///
     /// Retries alone are not a livelock: with one hot key most transactions abort while another
     /// commits. Nor is a stall alone: nodes may be waiting for a slow disk. A livelock needs both,
-    /// with a stall of at least half the clients' `timeout` or half the `measured` time.
-    pub(super) fn livelock(&self, measured: Duration, timeout: Duration) -> Option<String> {
+    /// with a stall of at least half the clients' `timeout` or half the `measured_time` time.
+    pub(super) fn describe_livelock(
+        &self,
+        measured_time: Duration,
+        timeout: Duration,
+    ) -> Option<String> {
         let retries = self.retries?;
-        let is_busy = retries >= LIVELOCK_RETRIES * self.completed.max(1);
-        let is_stalled = self.longest_stall >= measured.min(timeout) / 2;
-        (is_busy && is_stalled).then(|| {
+        let has_many_retries = retries >= LIVELOCK_RETRIES * self.completed.max(1);
+        let is_stalled = self.longest_stall >= measured_time.min(timeout) / 2;
+        (has_many_retries && is_stalled).then(|| {
             format!(
                 "livelock: {retries} attempts were lost while {} operations completed, and none \
                  completed for {} ms",
@@ -56,7 +60,7 @@ mod tests {
                 longest_stall: Duration::from_millis(stall_ms),
             };
             let second = Duration::from_secs(1);
-            contention.livelock(3 * second, second).is_some()
+            contention.describe_livelock(3 * second, second).is_some()
         };
         assert!(is_livelock(0, Some(900), 3_000));
         assert!(is_livelock(5, Some(900), 800));

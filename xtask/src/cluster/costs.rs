@@ -17,12 +17,12 @@ pub(crate) struct Costs {
     /// Summed over all processes.
     pub(crate) usage: Usage,
     /// The data that is missing from these sums.
-    pub(crate) missing: Missing,
+    pub(crate) missing: MissingData,
 }
 
 /// The kinds of data that at least one process failed to report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Missing {
+pub(crate) struct MissingData {
     /// Node counters.
     pub(crate) counters: bool,
     /// Resource usage.
@@ -33,7 +33,7 @@ pub(crate) struct Missing {
 
 impl Costs {
     /// Adds a process's counters; `None` if it did not report them.
-    pub(crate) fn count(&mut self, node: NodeId, counters: Option<Counters>) {
+    pub(crate) fn add_counters(&mut self, node: NodeId, counters: Option<Counters>) {
         self.missing.counters |= counters.is_none();
         let sum = self.nodes.entry(node.0).or_default();
         for (name, count) in counters.into_iter().flatten() {
@@ -46,7 +46,7 @@ impl Costs {
         self.missing.usage |= usage.is_none();
         let usage = usage.unwrap_or_default();
         self.missing.memory |= usage.rss_bytes_max.is_none();
-        self.usage.cpu += usage.cpu;
+        self.usage.cpu_time += usage.cpu_time;
         self.usage.rss_bytes_max = self.usage.rss_bytes_max.max(usage.rss_bytes_max);
     }
 
@@ -61,11 +61,11 @@ impl Costs {
     }
 
     /// The increase since `older`, all nodes together.
-    fn since(&self, older: &Self) -> Counters {
+    fn deltas_since(&self, older: &Self) -> Counters {
         let mut sum = Counters::new();
         for (node, counters) in &self.nodes {
-            for (name, grown) in grown(counters, older.nodes.get(node)) {
-                *sum.entry(name.clone()).or_default() += grown;
+            for (name, delta) in counter_deltas(counters, older.nodes.get(node)) {
+                *sum.entry(name.clone()).or_default() += delta;
             }
         }
         sum
@@ -73,7 +73,10 @@ impl Costs {
 
     /// The ballots that all proposers have lost since `older`; none if they are not all known.
     pub(crate) fn lost_ballots(&self, older: &Self) -> Option<u64> {
-        let lost = self.since(older).get(Inspection::LOST_BALLOTS).copied();
+        let lost = self
+            .deltas_since(older)
+            .get(Inspection::LOST_BALLOTS)
+            .copied();
         lost.filter(|_| self.is_complete(older))
     }
 
@@ -83,7 +86,7 @@ impl Costs {
         if operations == 0 || !self.is_complete(older) {
             return PerOperation::default();
         }
-        let deltas = self.since(older);
+        let deltas = self.deltas_since(older);
         let per_operation = |name: &str| {
             let count = deltas.get(name).copied().unwrap_or_default();
             count as f64 / operations as f64
@@ -94,7 +97,7 @@ impl Costs {
         }
         // A process that did work has used CPU time, so zero means that the kernel does not report
         // it.
-        let cpu = self.usage.cpu.saturating_sub(older.usage.cpu);
+        let cpu = self.usage.cpu_time.saturating_sub(older.usage.cpu_time);
         let cpu_us = match cpu.is_zero() || self.missing.usage || older.missing.usage {
             true => f64::NAN,
             false => cpu.as_secs_f64() * 1e6 / operations as f64,
@@ -113,14 +116,14 @@ impl Costs {
             // The busiest node may be missing, or its counters would include the warm-up.
             return Stages::default();
         }
-        let of_node = |(node, counters): (&u16, &Counters)| -> Counters {
-            let grown = grown(counters, older.nodes.get(node));
-            grown.map(|(name, grown)| (name.clone(), grown)).collect()
+        let node_deltas = |(node, counters): (&u16, &Counters)| -> Counters {
+            let delta = counter_deltas(counters, older.nodes.get(node));
+            delta.map(|(name, delta)| (name.clone(), delta)).collect()
         };
         let busiest = self
             .nodes
             .iter()
-            .map(of_node)
+            .map(node_deltas)
             .max_by_key(|deltas| deltas.get("total_count").copied().unwrap_or_default());
         busiest.map_or_else(Stages::default, |deltas| stages(&deltas))
     }
@@ -129,10 +132,10 @@ impl Costs {
 impl Nodes {
     /// The node and kernel counters, including those of processes that have exited.
     pub(crate) async fn costs(&self) -> Costs {
-        let mut costs = self.retired().clone();
-        for node in self.alive() {
+        let mut costs = self.retired_costs().clone();
+        for node in self.running_nodes() {
             costs.add_usage(self.usage(node).await);
-            costs.count(node, self.counters(node).await);
+            costs.add_counters(node, self.counters(node).await);
         }
         costs
     }
@@ -140,7 +143,7 @@ impl Nodes {
 
 /// The increase of each counter since `older`. A restarted node counts from zero again, but the sum includes
 /// its earlier processes. A counter that still seems to shrink counts as unchanged.
-fn grown<'a>(
+fn counter_deltas<'a>(
     counters: &'a Counters,
     older: Option<&'a Counters>,
 ) -> impl Iterator<Item = (&'a String, u64)> {
@@ -153,20 +156,20 @@ fn grown<'a>(
 fn stages(counters: &Counters) -> Stages {
     let count = |name: &str| counters.get(name).copied().unwrap_or_default();
     let mean = |stage: &str| {
-        let times = count(&format!("{stage}_count"));
-        if times == 0 {
+        let samples = count(&format!("{stage}_count"));
+        if samples == 0 {
             return 0.0;
         }
-        count(&format!("{stage}_ns")) as f64 / times as f64 / 1000.0
+        count(&format!("{stage}_ns")) as f64 / samples as f64 / 1000.0
     };
     let (queue, sync, apply) = (mean("queue"), mean("sync"), mean("apply"));
-    let rest = mean("total") - queue - sync - apply;
+    let remainder = mean("total") - queue - sync - apply;
     Stages {
         queue,
         sync,
         // An operation can commit before this node's own sync finishes. The remainder is then not
         // network time.
-        network: if rest < 0.0 { f64::NAN } else { rest },
+        network: if remainder < 0.0 { f64::NAN } else { remainder },
         apply,
     }
 }
@@ -186,10 +189,10 @@ mod tests {
         Costs {
             nodes: nodes.iter().map(|(node, c)| (*node, counters(c))).collect(),
             usage: Usage {
-                cpu: Duration::from_millis(cpu_ms),
+                cpu_time: Duration::from_millis(cpu_ms),
                 rss_bytes_max: None,
             },
-            missing: Missing::default(),
+            missing: MissingData::default(),
         }
     }
 
@@ -224,22 +227,22 @@ mod tests {
 
     #[test]
     fn costs_are_unknown_if_a_node_did_not_report() {
-        let both = costs(&[(1, &[("messages", 10)]), (2, &[("messages", 5)])], 100);
+        let both_nodes = costs(&[(1, &[("messages", 10)]), (2, &[("messages", 5)])], 100);
         let single_node = costs(&[(2, &[("messages", 25)])], 120);
         assert_eq!(
-            single_node.per_operation(&both, 10),
+            single_node.per_operation(&both_nodes, 10),
             PerOperation::default()
         );
         // Without a first sample, node 1's totals are not the increase during the run.
         let mut before = single_node.clone();
-        before.count(NodeId(1), None);
+        before.add_counters(NodeId(1), None);
         let after = costs(&[(1, &[("messages", 90)]), (2, &[("messages", 45)])], 140);
         assert_eq!(after.per_operation(&before, 10), PerOperation::default());
         // A node that joins does not invalidate the costs.
         assert_eq!(after.per_operation(&single_node, 10).messages, 11.0);
-        let mut unused = after.clone();
-        unused.add_usage(None);
-        let per_operation = unused.per_operation(&single_node, 10);
+        let mut without_usage = after.clone();
+        without_usage.add_usage(None);
+        let per_operation = without_usage.per_operation(&single_node, 10);
         assert!(per_operation.cpu_us.is_nan() && per_operation.messages == 11.0);
     }
 
@@ -290,7 +293,10 @@ mod tests {
         let mut costs = Costs::default();
         for rss_bytes_max in [None, Some(7)] {
             let cpu = Duration::from_secs(1);
-            costs.add_usage(Some(Usage { cpu, rss_bytes_max }));
+            costs.add_usage(Some(Usage {
+                cpu_time: cpu,
+                rss_bytes_max,
+            }));
         }
         assert!(costs.missing.memory && !costs.missing.usage);
     }

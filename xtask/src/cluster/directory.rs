@@ -9,16 +9,16 @@ use std::{
 };
 
 /// The `statfs` magic numbers of in-memory file systems: tmpfs and ramfs.
-const IN_MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
+const MEMORY_FS_MAGICS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Whether a directory is in memory, where `fdatasync` costs nothing.
 pub(crate) fn is_in_memory(directory: &Path) -> bool {
-    statfs(directory).is_ok_and(|system| is_memory(system.f_type as u64))
+    statfs(directory).is_ok_and(|stats| is_memory_fs_type(stats.f_type as u64))
 }
 
 /// Whether this magic number is that of an in-memory file system.
-pub(crate) fn is_memory(system: u64) -> bool {
-    IN_MEMORY.contains(&system)
+pub(crate) fn is_memory_fs_type(fs_type: u64) -> bool {
+    MEMORY_FS_MAGICS.contains(&fs_type)
 }
 
 /// A directory that is removed together with the cluster.
@@ -68,7 +68,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_directory_is_private_and_goes_when_dropped() {
+    fn a_directory_is_private_and_removed_on_drop() {
         let directory = TempDir::new(&std::env::temp_dir(), "xtask-folder").expect("a directory");
         let path = directory.path().to_owned();
         let mode = fs::metadata(&path).expect("it exists").permissions().mode();
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_in_memory_is_known() {
+    fn an_in_memory_directory_is_detected() {
         let mounts = fs::read_to_string("/proc/self/mounts").expect("this is Linux");
         let is_mounted = mounts.lines().any(|line| line.contains(" /dev/shm tmpfs "));
         assert!(!is_mounted || is_in_memory("/dev/shm".as_ref()));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn two_directories_of_one_name_are_two_directories() {
+    fn directories_with_the_same_name_get_distinct_paths() {
         let parent = std::env::temp_dir();
         let first = TempDir::new(&parent, "xtask-twin").expect("a directory");
         let other = TempDir::new(&parent, "xtask-twin").expect("another");

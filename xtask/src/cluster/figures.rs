@@ -20,9 +20,9 @@ pub(super) struct Observations {
     /// The contract of the nodes.
     pub(super) contract: Contract,
     /// The most common reason for which nodes rejected operations.
-    pub(super) refused: Option<String>,
+    pub(super) top_rejection_reason: Option<String>,
     /// Faults that were configured and never took effect.
-    pub(super) missed: Vec<String>,
+    pub(super) missed_faults: Vec<String>,
     /// Result of the history's checker.
     pub(super) check: Option<model::CheckReport>,
     /// Faults that were injected.
@@ -30,21 +30,21 @@ pub(super) struct Observations {
     /// Election rounds while measuring, in a run without faults; none where they are unknown.
     pub(super) elections: Option<u64>,
     /// A warning if the leader was not on the same node as in other runs.
-    pub(super) misplaced: Option<String>,
+    pub(super) misplaced_leader_warning: Option<String>,
     /// How many cores the nodes used together once they were idle.
     pub(super) idle_cores: Option<f64>,
 }
 
 impl Observations {
     /// Reasons why the run did not measure the requested scenario.
-    fn unmeasured(
+    fn invalidity_reasons(
         &self,
         plan: &Plan,
         records: &ClientRecords,
         counts: &Counts,
         is_livelocked: bool,
     ) -> Vec<String> {
-        let mut reasons = self.missed.clone();
+        let mut reasons = self.missed_faults.clone();
         if let Some(check) = self
             .check
             .as_ref()
@@ -66,7 +66,7 @@ impl Observations {
         if is_livelocked {
             // The lack of progress is the result.
         } else if let Some(reason) = nothing_done(counts) {
-            reasons.push(match &self.refused {
+            reasons.push(match &self.top_rejection_reason {
                 Some(cause) => format!("{reason}; most often: {cause}"),
                 None => reason,
             });
@@ -79,25 +79,25 @@ impl Observations {
 }
 
 /// Builds the report of a run.
-pub(super) fn figures(
+pub(super) fn build_run_report(
     plan: &Plan,
     records: &ClientRecords,
     observations: Observations,
-    before: &Costs,
-    after: &Costs,
+    costs_before: &Costs,
+    costs_after: &Costs,
 ) -> model::Run {
     let measured = records.recorder().measured();
     let seconds = plan.window.measured.as_secs_f64();
     let mut evidence = Evidence::of(&measured, plan.clients, plan.rate);
-    let missed = plan.rate.and_then(|_| missed_rate(&measured, seconds));
+    let rate_shortfall = plan.rate.and_then(|_| missed_rate(&measured, seconds));
     // With faults, operations pile up during the outage.
     let is_fault_free = plan.faults.faults.is_empty();
-    evidence.rate = missed.filter(|_| is_fault_free);
+    evidence.rate = rate_shortfall.filter(|_| is_fault_free);
     let counts = measured.counts;
     // Nodes on other machines do not share the cores of this one.
     evidence.load = plan
         .is_local()
-        .then(|| (u32::from(plan.processes()) + 1, cores()));
+        .then(|| (u32::from(plan.process_count()) + 1, cores()));
     evidence.check.clone_from(&observations.check);
     let mut verdict = judge(&evidence);
     let completed = (measured.throughput_ops * seconds).round() as u64;
@@ -105,16 +105,16 @@ pub(super) fn figures(
         completed,
         retries: match observations.contract {
             Contract::Register if Baseline::named(&plan.name).is_none() => {
-                after.lost_ballots(before)
+                costs_after.lost_ballots(costs_before)
             }
             // A log has no ballots for single operations; its elections are reported separately.
             _ => Some(counts.aborted + records.retries()),
         },
         longest_stall: records.breakdown().longest_stall(),
     };
-    let livelock = contention.livelock(plan.window.measured, plan.window.timeout);
+    let livelock = contention.describe_livelock(plan.window.measured, plan.window.timeout);
     let livelock = livelock.filter(|_| is_fault_free);
-    for reason in observations.unmeasured(plan, records, &counts, livelock.is_some()) {
+    for reason in observations.invalidity_reasons(plan, records, &counts, livelock.is_some()) {
         verdict.refuse(reason);
     }
     let livelocked = livelock.is_some();
@@ -138,7 +138,9 @@ pub(super) fn figures(
         ),
         None => {}
     }
-    verdict.reasons.extend(observations.misplaced.clone());
+    verdict
+        .reasons
+        .extend(observations.misplaced_leader_warning.clone());
     let timed_out = Counts {
         failed: 0,
         ..counts
@@ -150,7 +152,7 @@ pub(super) fn figures(
             counts.done
         ));
     }
-    if let Some((target_rate, achieved_rate)) = missed.filter(|_| !is_fault_free) {
+    if let Some((target_rate, achieved_rate)) = rate_shortfall.filter(|_| !is_fault_free) {
         verdict.reasons.push(format!(
             "rate: {achieved_rate:.0} of {target_rate:.0} operations per second finished, because of the faults or an overloaded system"
         ));
@@ -169,22 +171,22 @@ pub(super) fn figures(
             "delayed: operations wait {delay:?} to be batched with those of other clients"
         ));
     }
-    let mut run = without_figures(plan, observations.contract, verdict);
+    let mut run = settings_only_run(plan, observations.contract, verdict);
     run.set_figures(measured);
-    run.faults = planned(plan, observations.faults);
+    run.faults = with_planned_times(plan, observations.faults);
     run.check = observations.check;
     if !run.is_safe() {
-        verify::withhold(&mut run);
+        verify::withhold_figures(&mut run);
         return run;
     }
-    run.stages_us = after.stages(before);
-    run.per_operation = after.per_operation(before, completed);
+    run.stages_us = costs_after.stages(costs_before);
+    run.per_operation = costs_after.per_operation(costs_before, completed);
     run.per_operation
         .set_retries(contention.retries_per_operation());
     // Zero means unknown: the process that did not report may have been the largest.
-    run.rss_bytes_max = match after.missing.memory {
+    run.rss_bytes_max = match costs_after.missing.memory {
         true => 0,
-        false => after.usage.rss_bytes_max.unwrap_or(0),
+        false => costs_after.usage.rss_bytes_max.unwrap_or(0),
     };
     run.idle_cores = observations
         .idle_cores
@@ -195,7 +197,7 @@ pub(super) fn figures(
     run.fairness = fairness.filter(|_| plan.rate.is_none());
     run.livelocked = livelocked;
     records.breakdown().fill(&mut run.sites);
-    if observations.misplaced.is_none() {
+    if observations.misplaced_leader_warning.is_none() {
         add_predictions(plan, &mut run.sites);
         run.best_leader = super::prediction::best_leader(plan);
     }
@@ -204,22 +206,22 @@ pub(super) fn figures(
         progress.step_ms = Breakdown::STEP.as_millis() as u32;
         progress.operations = records.breakdown().progress().to_vec();
     }
-    let too_few = too_few_clients(&run);
-    run.verdict.reasons.extend(too_few);
+    let client_warning = too_few_clients_warning(&run);
+    run.verdict.reasons.extend(client_warning);
     run.add_caveats(plan.workload.read_ratio);
     run
 }
 
 /// A warning if the rate of an open loop keeps nearly all clients busy, so that operations wait for
 /// a client instead of the nodes.
-pub(super) fn too_few_clients(run: &model::Run) -> Option<String> {
+pub(super) fn too_few_clients_warning(run: &model::Run) -> Option<String> {
     /// Random arrivals begin to queue at about this utilization.
-    const BUSY: f64 = 0.8;
+    const QUEUEING_UTILIZATION: f64 = 0.8;
     // Little's law. A stall of the nodes occupies all clients too, but does not move the median.
-    let needed = run.rate? * run.service_us.p50 as f64 / 1e6;
+    let needed_clients = run.rate? * run.service_us.p50 as f64 / 1e6;
     let is_served = run.operations > run.failed + run.timeouts;
-    (is_served && needed >= BUSY * f64::from(run.clients)).then(|| {
-        format!("clients: this rate needs about {needed:.0} operations in flight, and --clients allows {}; raise it", run.clients)
+    (is_served && needed_clients >= QUEUEING_UTILIZATION * f64::from(run.clients)).then(|| {
+        format!("clients: this rate needs about {needed_clients:.0} operations in flight, and --clients allows {}; raise it", run.clients)
     })
 }
 
@@ -240,7 +242,7 @@ fn has_elections(plan: &Plan, contract: Contract) -> bool {
 
 /// Adds each fault's scheduled time, by which it is matched across runs. The actual time is later
 /// if the fault had to wait for the previous one.
-fn planned(plan: &Plan, mut faults: Vec<model::FaultReport>) -> Vec<model::FaultReport> {
+fn with_planned_times(plan: &Plan, mut faults: Vec<model::FaultReport>) -> Vec<model::FaultReport> {
     let planned = plan.faults.reports();
     // In a completed run all faults have begun, and both lists are in command-line order.
     if planned.len() == faults.len() {
@@ -258,14 +260,14 @@ pub(super) fn aborted_run(plan: &Plan, contract: Contract, reason: &str) -> mode
         valid: false,
         reasons: vec![format!("broke off: {reason}")],
     };
-    without_figures(plan, contract, verdict)
+    settings_only_run(plan, contract, verdict)
 }
 
 /// A report with only the settings of a run.
-fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> model::Run {
+fn settings_only_run(plan: &Plan, contract: Contract, verdict: model::Verdict) -> model::Run {
     let mut run = model::Run::default();
     run.algorithm = plan.name.clone();
-    run.nodes = plan.processes().into();
+    run.nodes = plan.process_count().into();
     run.coordinator = match plan.coordinator {
         flags::Coordinator::Together => None,
         other => Some(placed::Coordinator::from(other).word().to_owned()),
@@ -278,12 +280,12 @@ fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> 
         flags::Durability::Fsync => model::Durability::Fsync,
         flags::Durability::Memory => model::Durability::Memory,
     };
-    run.link = plan.link.clone();
+    run.link = plan.link_spec.clone();
     run.seed = plan.workload.seed;
     run.repetition = plan.repetition;
     run.keys = plan.workload.keys;
     run.zipf = plan.workload.zipf;
-    run.preloaded = plan.preloads;
+    run.preloaded = plan.preloads_keys;
     run.load.participants = plan.participants;
     run.load.site_keys = Some(plan.site_keys).filter(|share| *share > 0.0);
     // Transfers between nodes read nothing, whatever `--read-ratio` says.
@@ -295,11 +297,11 @@ fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> 
     run.placement = plan.placement.clone();
     run.split = plan.split();
     run.seconds = plan.window.measured.as_secs_f64();
-    run.faults = planned(plan, plan.faults.reports());
+    run.faults = with_planned_times(plan, plan.faults.reports());
     run.verdict = verdict;
     run.options.clone_from(&plan.options);
     run.regions = plan.links.region_names().to_vec();
-    run.swept.clone_from(&plan.swept);
+    run.swept.clone_from(&plan.swept_settings);
     for (index, planned) in plan.sites.iter().enumerate() {
         let mut site = model::Site::default();
         site.name.clone_from(&planned.name);
@@ -312,7 +314,7 @@ fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::plan::plans, flags::ClusterFlags};
+    use crate::{cluster::plan::build_plans, flags::ClusterFlags};
     use bench::{
         load::{Begun, RecordShards},
         recorder::{Kind, Outcome},
@@ -320,8 +322,8 @@ mod tests {
     use std::time::Duration;
 
     fn plan(line: &str) -> Plan {
-        let flags = ClusterFlags::of(line).expect("these are flags");
-        let mut plans = plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
+        let flags = ClusterFlags::parse_line(line).expect("these are flags");
+        let mut plans = build_plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
         plans.remove(0)
     }
 
@@ -376,20 +378,20 @@ mod tests {
         }
         let observations = Observations {
             contract: Contract::ReplicatedLog,
-            refused: None,
-            missed: Vec::new(),
+            top_rejection_reason: None,
+            missed_faults: Vec::new(),
             check: None,
             faults: Vec::new(),
             elections: elections.into(),
-            misplaced: None,
+            misplaced_leader_warning: None,
             idle_cores: None,
         };
         let costs = Costs::default();
-        figures(plan, &records.close(), observations, &costs, &costs)
+        build_run_report(plan, &records.close(), observations, &costs, &costs)
     }
 
     #[test]
-    fn an_open_loop_that_gives_up_most_operations_is_invalid_unless_a_fault_explains_it() {
+    fn an_open_loop_with_mostly_timeouts_is_invalid_without_a_fault() {
         let line = "--rate 1000 --warmup 0 --duration 1";
         let is_overloaded = |line: &str| {
             let run = overloaded_run(&plan(line), 0);
@@ -434,8 +436,8 @@ mod tests {
             ),
             (Some(1_000.0), None)
         );
-        let broken = run(Outcome::Failed);
-        assert!(!broken.verdict.valid && !broken.livelocked);
+        let failed_run = run(Outcome::Failed);
+        assert!(!failed_run.verdict.valid && !failed_run.livelocked);
     }
 
     #[test]
@@ -455,12 +457,12 @@ mod tests {
         let mut injected = plan.faults.reports();
         injected[1].at_s = 3.7;
         let times = |faults: Vec<model::FaultReport>| -> Vec<_> {
-            let faults = planned(&plan, faults).into_iter();
+            let faults = with_planned_times(&plan, faults).into_iter();
             faults.map(|fault| (fault.at_s, fault.planned_s)).collect()
         };
         assert_eq!(times(injected), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
-        let broken = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
-        assert_eq!(broken.faults[1].planned_s, Some(3.0));
+        let failed_run = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
+        assert_eq!(failed_run.faults[1].planned_s, Some(3.0));
     }
 
     /// `compare` needs the settings to match it with a completed run.

@@ -5,7 +5,7 @@ use bench::report::model::Report;
 use std::{env, path::Path};
 
 /// Whether the command was given without any flag, and `parent` has no report yet.
-pub(super) fn is_due(parent: &Path) -> bool {
+pub(super) fn should_show(parent: &Path) -> bool {
     env::args_os().skip(1).eq(["cluster"]) && !has_report(parent)
 }
 
@@ -28,7 +28,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_report_makes_the_first_look_superfluous() {
+    fn only_a_finished_report_suppresses_the_preview() {
         let parent = tempfile::tempdir().expect("a directory");
         let report = parent.path().join("2026-12-24T10-00-00Z");
         fs::create_dir(&report).expect("the directory of an unfinished report");

@@ -24,7 +24,7 @@ use std::{
 
 /// The value of a key that was never written, in the history of one key. Knossos takes a read of
 /// `nil` for one with an unknown result, and would accept it after a lost write.
-const ABSENT: &str = "-1";
+const ABSENT_VALUE: &str = "-1";
 
 /// Enables the check of every plan that has a history, and gives it a file. With several such plans,
 /// the file names get the number and the algorithm of the run: `history-000-raft.edn`. If `file`
@@ -32,7 +32,7 @@ const ABSENT: &str = "-1";
 ///
 /// # Errors
 /// When no plan has a history, or `file` cannot be created.
-pub(super) fn assign(
+pub(super) fn assign_files(
     plans: &mut [Plan],
     file: &Path,
     contract: impl Fn(&str) -> Contract,
@@ -67,18 +67,18 @@ pub(super) fn assign(
     }
     for (number, plan) in plans.iter_mut().enumerate() {
         if has_history(plan) {
-            plan.check = true;
+            plan.checks_history = true;
             let file = match count {
                 1 => file.to_owned(),
                 _ if is_per_key => file.join(format!("{number:03}-{}/", plan.name)),
-                _ => numbered(file, number, &plan.name),
+                _ => numbered_path(file, number, &plan.name),
             };
             if !is_per_key {
-                probe(&file)
+                check_writable(&file)
                     .with_context(|| format!("--history: cannot write {}", file.display()))
                     .map_err(refused)?;
             }
-            plan.history = Some(file);
+            plan.history_file = Some(file);
         } else if Baseline::named(&plan.name).is_none() && plan.repetition == 0 {
             crate::output::eshowln!("--history: {} has no history to export", plan.title());
         }
@@ -98,11 +98,11 @@ fn prepare_directory(directory: &Path) -> anyhow::Result<()> {
         fs::read_dir(directory)?.next().is_none(),
         "the directory is not empty; name a new one"
     );
-    Ok(probe(&directory.join("key-0.edn"))?)
+    Ok(check_writable(&directory.join("key-0.edn"))?)
 }
 
 /// Finds an unwritable file before a long run does, and leaves an existing file unchanged.
-fn probe(file: &Path) -> io::Result<()> {
+fn check_writable(file: &Path) -> io::Result<()> {
     match fs::metadata(file) {
         // Opening and closing a pipe would end its reader.
         Ok(existing) if !existing.is_file() => Ok(()),
@@ -111,7 +111,7 @@ fn probe(file: &Path) -> io::Result<()> {
     }
 }
 
-fn numbered(file: &Path, number: usize, algorithm: &str) -> PathBuf {
+fn numbered_path(file: &Path, number: usize, algorithm: &str) -> PathBuf {
     let mut name = file.file_stem().unwrap_or_default().to_owned();
     name.push(format!("-{number:03}-{algorithm}"));
     if let Some(extension) = file.extension() {
@@ -126,19 +126,19 @@ fn numbered(file: &Path, number: usize, algorithm: &str) -> PathBuf {
 /// # Errors
 /// When the file cannot be written.
 pub(super) fn export(plan: &Plan, records: &ClientRecords) -> anyhow::Result<()> {
-    let Some(file) = &plan.history else {
+    let Some(file) = &plan.history_file else {
         return Ok(());
     };
     let history = records.history().unwrap_or_default();
-    let written = match plan.shards {
+    let write_result = match plan.shards {
         Some(_) => write_file(
-            &transactions(records.transactions().unwrap_or_default()),
+            &transaction_calls(records.transactions().unwrap_or_default()),
             file,
         ),
         None if is_directory(file) => write_per_key(history, file),
-        None => write_file(&registers(history), file),
+        None => write_file(&register_calls(history), file),
     };
-    let operations = written
+    let operations = write_result
         .with_context(|| format!("cannot write the history to {}", file.display()))
         .map_err(refused)?;
     crate::output::eshowln!("history: {} ({operations} operations)", file.display());
@@ -147,29 +147,29 @@ pub(super) fn export(plan: &Plan, records: &ClientRecords) -> anyhow::Result<()>
 
 /// Returns the number of operations.
 fn write_file(calls: &[Call], file: &Path) -> io::Result<usize> {
-    write(calls, &mut BufWriter::new(File::create(file)?))?;
+    write_edn(calls, &mut BufWriter::new(File::create(file)?))?;
     Ok(calls.len())
 }
 
 /// Writes each key's history as that of one register. Returns the number of operations.
 fn write_per_key(history: &[Entry], directory: &Path) -> io::Result<usize> {
-    let plain =
-        |_, value: Option<usize>| value.map_or(ABSENT.to_owned(), |value| value.to_string());
+    let format_plain_value =
+        |_, value: Option<usize>| value.map_or(ABSENT_VALUE.to_owned(), |value| value.to_string());
     let initial_write = || Call {
         client: u32::MAX,
         function: "write",
-        invoked: Time::from_nanos(0),
-        argument: ABSENT.to_owned(),
-        completion: Some((Time::from_nanos(0), ABSENT.to_owned())),
+        invoked_at: Time::from_nanos(0),
+        argument: ABSENT_VALUE.to_owned(),
+        completion: Some((Time::from_nanos(0), ABSENT_VALUE.to_owned())),
     };
     // At equal times, an operation would be concurrent with the initial write.
     let just_after = |time: Time| Time::from_nanos(time.as_nanos() + 1);
     let mut keys = BTreeMap::new();
-    for (key, mut call) in calls_by_key(history, plain) {
+    for (key, mut call) in calls_by_key(history, format_plain_value) {
         if call.function == "read" {
             "nil".clone_into(&mut call.argument);
         }
-        call.invoked = just_after(call.invoked);
+        call.invoked_at = just_after(call.invoked_at);
         call.completion = call
             .completion
             .map(|(time, value)| (just_after(time), value));
@@ -187,7 +187,7 @@ fn write_per_key(history: &[Entry], directory: &Path) -> io::Result<usize> {
 struct Call {
     client: u32,
     function: &'static str,
-    invoked: Time,
+    invoked_at: Time,
     argument: String,
     /// The time and value of the response. None: the outcome is unknown.
     completion: Option<(Time, String)>,
@@ -195,16 +195,16 @@ struct Call {
 
 /// Replaces byte strings by numbers from 0, in the order of first use.
 #[derive(Default)]
-struct Numbers<'a>(BTreeMap<&'a [u8], usize>);
+struct Interner<'a>(BTreeMap<&'a [u8], usize>);
 
-impl<'a> Numbers<'a> {
-    fn of(&mut self, bytes: &'a [u8]) -> usize {
+impl<'a> Interner<'a> {
+    fn intern(&mut self, bytes: &'a [u8]) -> usize {
         let next = self.0.len();
         *self.0.entry(bytes).or_insert(next)
     }
 }
 
-fn registers(history: &[Entry]) -> Vec<Call> {
+fn register_calls(history: &[Entry]) -> Vec<Call> {
     let calls = calls_by_key(history, |key, value| match value {
         Some(value) => format!("[{key} {value}]"),
         None => format!("[{key} nil]"),
@@ -214,25 +214,27 @@ fn registers(history: &[Entry]) -> Vec<Call> {
 
 /// Each operation with the number of its key. `edn` formats the numbers of a key and a value.
 fn calls_by_key(history: &[Entry], edn: fn(usize, Option<usize>) -> String) -> Vec<(usize, Call)> {
-    let (mut keys, mut values) = (Numbers::default(), Numbers::default());
+    let (mut keys, mut values) = (Interner::default(), Interner::default());
     let mut calls = Vec::with_capacity(history.len());
     for entry in history {
-        let (function, key, written) = match &entry.operation {
-            kv::Operation::Get { key } => ("read", keys.of(key), None),
-            kv::Operation::Put { key, value } => ("write", keys.of(key), Some(values.of(value))),
+        let (function, key, written_value) = match &entry.operation {
+            kv::Operation::Get { key } => ("read", keys.intern(key), None),
+            kv::Operation::Put { key, value } => {
+                ("write", keys.intern(key), Some(values.intern(value)))
+            }
             other => unreachable!("the load only reads and writes: {other:?}"),
         };
         let result = entry.outcome.as_ref().map(|outcome| match outcome {
             kv::Outcome::Value { version, value, .. } if *version != Version::ZERO => {
-                edn(key, Some(values.of(value)))
+                edn(key, Some(values.intern(value)))
             }
-            _ => edn(key, written),
+            _ => edn(key, written_value),
         });
         let call = Call {
             client: entry.client,
             function,
-            invoked: entry.invoked,
-            argument: edn(key, written),
+            invoked_at: entry.invoked,
+            argument: edn(key, written_value),
             completion: entry.returned.zip(result),
         };
         calls.push((key, call));
@@ -240,21 +242,21 @@ fn calls_by_key(history: &[Entry], edn: fn(usize, Option<usize>) -> String) -> V
     calls
 }
 
-fn transactions(history: &[serializable::Entry]) -> Vec<Call> {
+fn transaction_calls(history: &[serializable::Entry]) -> Vec<Call> {
     let call = |entry: &serializable::Entry| {
         let steps = |has_results: bool| {
             let reads = entry.read.iter().map(|(key, list)| match has_results {
-                true => format!("[:r {key} {}]", vector(list.iter().map(u64::to_string))),
+                true => format!("[:r {key} {}]", edn_vector(list.iter().map(u64::to_string))),
                 false => format!("[:r {key} nil]"),
             });
             let appends = entry.appended.iter();
-            vector(reads.chain(appends.map(|key| format!("[:append {key} {}]", entry.element))))
+            edn_vector(reads.chain(appends.map(|key| format!("[:append {key} {}]", entry.element))))
         };
         Call {
             // The upper half of an element is the number of its client.
             client: (entry.element >> 32) as u32,
             function: "txn",
-            invoked: entry.invoked,
+            invoked_at: entry.invoked,
             argument: steps(false),
             completion: entry.returned.map(|returned| (returned, steps(true))),
         }
@@ -262,49 +264,49 @@ fn transactions(history: &[serializable::Entry]) -> Vec<Call> {
     history.iter().map(call).collect()
 }
 
-fn vector(elements: impl Iterator<Item = String>) -> String {
+fn edn_vector(elements: impl Iterator<Item = String>) -> String {
     format!("[{}]", elements.collect::<Vec<_>>().join(" "))
 }
 
-fn write(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
+fn write_edn(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
     let end = calls
         .iter()
         .map(|call| {
             call.completion
                 .as_ref()
-                .map_or(call.invoked, |(completed_at, _)| *completed_at)
+                .map_or(call.invoked_at, |(completed_at, _)| *completed_at)
         })
         .max()
         .unwrap_or(Time::from_nanos(0));
     // At equal times invocations come first: our checker also treats such operations as concurrent.
     // An operation with an unknown outcome may take effect at any later time, so its `:info` is last.
     let mut events = Vec::with_capacity(2 * calls.len());
-    for (number, call) in calls.iter().enumerate() {
-        events.push((call.invoked, Event::Invoke, number));
+    for (call_index, call) in calls.iter().enumerate() {
+        events.push((call.invoked_at, Event::Invoke, call_index));
         events.push(match &call.completion {
-            Some((returned, _)) => (*returned, Event::Ok, number),
-            None => (end, Event::Info, number),
+            Some((returned, _)) => (*returned, Event::Ok, call_index),
+            None => (end, Event::Info, call_index),
         });
     }
     events.sort_unstable();
     // A Jepsen process has one operation in flight, and none after an `:info`. A client whose
     // process is still busy continues as a new process.
-    let mut idle: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    let mut idle_processes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     let mut process_of = vec![0; calls.len()];
-    let mut processes = 0;
-    for (index, (time, event, number)) in events.into_iter().enumerate() {
-        let call = &calls[number];
-        let idle = idle.entry(call.client).or_default();
+    let mut process_count = 0;
+    for (index, (time, event, call_index)) in events.into_iter().enumerate() {
+        let call = &calls[call_index];
+        let idle_processes = idle_processes.entry(call.client).or_default();
         let (kind, value) = match (event, &call.completion) {
             (Event::Invoke, _) => {
-                process_of[number] = idle.pop().unwrap_or_else(|| {
-                    processes += 1;
-                    processes - 1
+                process_of[call_index] = idle_processes.pop().unwrap_or_else(|| {
+                    process_count += 1;
+                    process_count - 1
                 });
                 ("invoke", &call.argument)
             }
             (_, Some((_, result))) => {
-                idle.push(process_of[number]);
+                idle_processes.push(process_of[call_index]);
                 ("ok", result)
             }
             (_, None) => ("info", &call.argument),
@@ -313,7 +315,7 @@ fn write(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
             out,
             "{{:index {index}, :time {}, :type :{kind}, :process {}, :f :{}, :value {value}}}",
             time.as_nanos(),
-            process_of[number],
+            process_of[call_index],
             call.function,
         )?;
     }
@@ -334,7 +336,7 @@ mod tests {
 
     fn lines(calls: &[Call]) -> Vec<String> {
         let mut text = Vec::new();
-        write(calls, &mut text).expect("writing to memory succeeds");
+        write_edn(calls, &mut text).expect("writing to memory succeeds");
         let text = String::from_utf8(text).expect("EDN is text");
         text.lines().map(str::to_owned).collect()
     }
@@ -365,7 +367,7 @@ mod tests {
         };
         let history = [read(5, 1, value), timed_out, read(1, 0, Bytes::new())];
         assert_eq!(
-            lines(&registers(&history)),
+            lines(&register_calls(&history)),
             [
                 "{:index 0, :time 1, :type :invoke, :process 0, :f :read, :value [0 nil]}",
                 "{:index 1, :time 2, :type :ok, :process 0, :f :read, :value [0 nil]}",
@@ -424,14 +426,14 @@ mod tests {
             appended: vec![4],
             read: vec![(4, vec![7, 8])],
         };
-        let lines = lines(&transactions(&[entry]));
+        let lines = lines(&transaction_calls(&[entry]));
         assert!(lines[0].ends_with(":f :txn, :value [[:r 4 nil] [:append 4 9]]}"));
         assert!(lines[1].ends_with(":f :txn, :value [[:r 4 [7 8]] [:append 4 9]]}"));
     }
 
     #[test]
     fn several_runs_get_numbered_files() {
-        let file = numbered(Path::new("out/history.edn"), 2, "raft");
+        let file = numbered_path(Path::new("out/history.edn"), 2, "raft");
         assert_eq!(file, Path::new("out/history-002-raft.edn"));
     }
 }

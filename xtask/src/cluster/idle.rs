@@ -9,17 +9,21 @@ use tokio::time::sleep;
 /// Nodes keep exchanging messages after the last operation. A group quiesces within ten heartbeats.
 const SETTLE_TIME: Duration = Duration::from_millis(750);
 /// Three liveness probe intervals.
-const MEASURED: Duration = Duration::from_millis(750);
+const MEASUREMENT_WINDOW: Duration = Duration::from_millis(750);
 
 /// The number of cores that all nodes use together. `None` if a node is remote, or the kernel has
 /// no per-thread accounting.
-pub(super) async fn cores(nodes: &Nodes) -> Option<f64> {
-    let pids = nodes.pids_here()?;
-    let read = || -> Option<Vec<_>> { pids.iter().map(|pid| proc::threads(*pid).ok()).collect() };
+pub(super) async fn measure_cores(nodes: &Nodes) -> Option<f64> {
+    let pids = nodes.local_pids()?;
+    let read_thread_times = || -> Option<Vec<_>> {
+        pids.iter()
+            .map(|pid| proc::thread_cpu_times(*pid).ok())
+            .collect()
+    };
     sleep(SETTLE_TIME).await;
-    let (started_at, before) = (Instant::now(), read()?);
-    sleep(MEASURED).await;
-    let (elapsed, after) = (started_at.elapsed(), read()?);
+    let (started_at, before) = (Instant::now(), read_thread_times()?);
+    sleep(MEASUREMENT_WINDOW).await;
+    let (elapsed, after) = (started_at.elapsed(), read_thread_times()?);
     if after
         .iter()
         .flat_map(SortedMap::values)
@@ -28,12 +32,12 @@ pub(super) async fn cores(nodes: &Nodes) -> Option<f64> {
         // The nodes have done work, so the kernel is not accounting for it.
         return None;
     }
-    let mut used = Duration::ZERO;
+    let mut cpu_time = Duration::ZERO;
     for (before, after) in before.iter().zip(after) {
         for (thread, time) in after {
             // Threads that have exited meanwhile are skipped.
-            used += time.saturating_sub(before.get(&thread).copied().unwrap_or_default());
+            cpu_time += time.saturating_sub(before.get(&thread).copied().unwrap_or_default());
         }
     }
-    Some(used.as_secs_f64() / elapsed.as_secs_f64())
+    Some(cpu_time.as_secs_f64() / elapsed.as_secs_f64())
 }

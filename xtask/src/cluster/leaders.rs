@@ -7,17 +7,20 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 /// Time limit for one transfer of leadership, without the slack of the links.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Nodes {
     /// The leader or coordinator, from the first node that knows it. With several groups: the node that leads most.
     pub(crate) async fn leader(&self) -> Option<NodeId> {
         let leaders = self.leaders().await;
-        let mut groups = BTreeMap::<_, usize>::new();
+        let mut groups_led = BTreeMap::<_, usize>::new();
         for leader in leaders.into_values() {
-            *groups.entry(leader).or_default() += 1;
+            *groups_led.entry(leader).or_default() += 1;
         }
-        let busiest = groups.into_iter().rev().max_by_key(|(_, groups)| *groups);
+        let busiest = groups_led
+            .into_iter()
+            .rev()
+            .max_by_key(|(_, groups_led)| *groups_led);
         busiest.map(|(leader, _)| leader)
     }
 
@@ -25,7 +28,7 @@ impl Nodes {
     pub(crate) async fn leaders(&self) -> BTreeMap<u32, NodeId> {
         let mut leaders = BTreeMap::new();
         // Skip paused nodes: they do not respond, which would delay the next fault.
-        let (mut responsive, stopped) = (self.alive(), self.stopped());
+        let (mut responsive, stopped) = (self.running_nodes(), self.paused_nodes());
         responsive.retain(|node| !stopped.contains(node));
         for node in responsive {
             let Some(inspection) = self.inspect(node).await else {
@@ -47,30 +50,31 @@ impl Nodes {
     /// The highest election round that any node knows, per group. Omits groups that do not report
     /// one: those without elections, and shards.
     pub(crate) async fn election_rounds(&self, groups: u32) -> ElectionRounds {
-        if groups > COUNTED_MAX {
+        if groups > COUNTED_GROUPS_MAX {
             return ElectionRounds::new();
         }
         let mut requests = JoinSet::new();
-        for node in self.alive() {
+        for node in self.running_nodes() {
             let operator = Arc::clone(self.operator());
             requests.spawn(async move {
                 let mut rounds = Vec::new();
                 for group in group_ids(groups) {
                     // A slow leader may not respond, but the other nodes know the rounds.
-                    let Ok(text) = operator.group(group).inspect(node, TIMEOUT).await else {
+                    let Ok(text) = operator.group(group).inspect(node, TRANSFER_TIMEOUT).await
+                    else {
                         break;
                     };
-                    rounds.extend(round(&text).map(|round| (group, round)));
+                    rounds.extend(parse_election_round(&text).map(|round| (group, round)));
                 }
                 rounds
             });
         }
-        let mut highest = ElectionRounds::new();
+        let mut highest_rounds = ElectionRounds::new();
         for (group, round) in requests.join_all().await.into_iter().flatten() {
-            let highest_round = highest.entry(group).or_default();
+            let highest_round = highest_rounds.entry(group).or_default();
             *highest_round = round.max(*highest_round);
         }
-        highest
+        highest_rounds
     }
 
     /// Moves each group's leadership to the same node in every run. A single group is led by node
@@ -82,17 +86,23 @@ impl Nodes {
         let mut transfers = JoinSet::new();
         for group in group_ids(groups) {
             let operator = self.operator().group(group);
-            let (to, timeout) = (preferred_leader(group, &nodes), TIMEOUT + self.slack());
+            let (target, timeout) = (
+                preferred_leader(group, &nodes),
+                TRANSFER_TIMEOUT + self.slack(),
+            );
             // A failed transfer is harmless: the group still has a leader.
-            transfers.spawn(async move { operator.transfer_leadership(to, timeout).await.is_ok() });
+            transfers
+                .spawn(async move { operator.transfer_leadership(target, timeout).await.is_ok() });
         }
         transfers.join_all().await;
         if groups == 1 {
             // A Multi-Paxos node that has granted a lease rejects a transfer to itself as busy. Only
             // the leader can end that lease early.
             if let Some(leader) = self.leader().await.filter(|leader| *leader != nodes[0]) {
-                let (transfer, timeout) =
-                    (Manage::Transfer(Some(nodes[0])), TIMEOUT + self.slack());
+                let (transfer, timeout) = (
+                    Manage::Transfer(Some(nodes[0])),
+                    TRANSFER_TIMEOUT + self.slack(),
+                );
                 let _ = self.operator().manage_at(leader, transfer, timeout).await;
             }
             return;
@@ -108,14 +118,14 @@ impl Nodes {
 }
 
 /// With more groups, elections are not counted: the queries would cost more than the operations.
-const COUNTED_MAX: u32 = 100;
+const COUNTED_GROUPS_MAX: u32 = 100;
 
 /// The round of the last election in each group.
 pub(crate) type ElectionRounds = BTreeMap<GroupId, u64>;
 
 /// The number of elections in all groups between two samples. `None` if either lacks a group's
 /// round.
-pub(crate) fn elections(
+pub(crate) fn count_elections(
     groups: u32,
     before: &ElectionRounds,
     after: &ElectionRounds,
@@ -125,7 +135,7 @@ pub(crate) fn elections(
 }
 
 /// A warning if a single group's leader is not node 1, as in other runs.
-pub(crate) fn misplaced(leader: Option<NodeId>) -> Option<String> {
+pub(crate) fn misplaced_leader_warning(leader: Option<NodeId>) -> Option<String> {
     let leader_text = match leader {
         Some(NodeId(1)) => return None,
         Some(leader) => format!("node {leader} led"),
@@ -137,7 +147,7 @@ pub(crate) fn misplaced(leader: Option<NodeId>) -> Option<String> {
 }
 
 /// The round in the epoch of a node's log: a term of Raft, or the first number of a ballot.
-fn round(inspection: &str) -> Option<u64> {
+fn parse_election_round(inspection: &str) -> Option<u64> {
     let status: serde_json::Value = serde_json::from_str(inspection).ok()?;
     let epoch = status["log"]["epoch"].as_str()?;
     let digits = epoch
@@ -151,29 +161,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_round_is_that_of_a_term_or_of_a_ballot() {
+    fn election_round_is_parsed_from_a_term_or_ballot() {
         for (epoch, expected) in [("12", Some(12)), ("7.2", Some(7)), ("7.2.3", Some(7))] {
             let text = serde_json::json!({ "log": { "epoch": epoch } }).to_string();
-            assert_eq!(round(&text), expected, "{epoch}");
+            assert_eq!(parse_election_round(&text), expected, "{epoch}");
         }
-        assert_eq!(round(r#"{ "log": null }"#), None);
+        assert_eq!(parse_election_round(r#"{ "log": null }"#), None);
     }
 
     #[test]
     fn the_elections_of_all_groups_are_counted_or_none() {
         let rounds = |rounds: [u64; 3]| group_ids(3).zip(rounds).collect::<ElectionRounds>();
         let (before, mut after) = (rounds([1, 4, 2]), rounds([1, 5, 4]));
-        assert_eq!(elections(3, &before, &after), Some(3));
+        assert_eq!(count_elections(3, &before, &after), Some(3));
         after.remove(&GroupId(2));
-        assert_eq!(elections(3, &before, &after), None);
+        assert_eq!(count_elections(3, &before, &after), None);
         let unknown = ElectionRounds::new();
-        assert_eq!(elections(1, &unknown, &unknown), None);
+        assert_eq!(count_elections(1, &unknown, &unknown), None);
     }
 
     #[test]
-    fn a_leader_elsewhere_than_in_other_runs_is_named() {
-        assert_eq!(misplaced(Some(NodeId(1))), None);
-        let message_for = |leader| misplaced(leader).expect("it is elsewhere");
+    fn misplaced_leader_is_named_in_the_warning() {
+        assert_eq!(misplaced_leader_warning(Some(NodeId(1))), None);
+        let message_for = |leader| misplaced_leader_warning(leader).expect("it is elsewhere");
         assert!(message_for(Some(NodeId(3))).starts_with("leader: node 3 led when"));
         assert!(message_for(None).starts_with("leader: the leader was unknown"));
     }

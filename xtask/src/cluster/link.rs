@@ -7,7 +7,7 @@ use net_quic::LinkControl;
 use std::time::Duration;
 
 /// Keys before `=`.
-const KEYS: [&str; 7] = [
+const LINK_KEYS: [&str; 7] = [
     "delay",
     "jitter",
     "loss",
@@ -17,7 +17,7 @@ const KEYS: [&str; 7] = [
     "mtu",
 ];
 /// Loopback carries larger packets than a real network, which would multiply the throughput under loss.
-pub(super) const DEFAULT_MTU: &str = "mtu 1500";
+pub(super) const DEFAULT_MTU_COMMAND: &str = "mtu 1500";
 /// The [`slack`] of a link in round trips.
 pub(super) const SLACK_ROUND_TRIPS: u32 = 10;
 
@@ -53,22 +53,22 @@ impl Links {
                 }
                 add_delays(&mut links, regions.insert(Regions::aws5()))
                     .map_err(|reason| invalid(format!("planet aws5 {reason}")))?;
-            } else if KEYS.contains(&key) {
+            } else if LINK_KEYS.contains(&key) {
                 for commands in &mut links {
                     commands.push(format!("{key} {value}"));
                 }
             } else {
                 return Err(invalid(format!(
                     "`{part}` is not one of {}, planet=aws5",
-                    KEYS.map(|key| format!("{key}=")).join(", ")
+                    LINK_KEYS.map(|key| format!("{key}=")).join(", ")
                 )));
             }
         }
         add_default_mtu(&mut links);
         // Validate durations and rates with the emulator's own parser.
-        let trial = LinkControl::new(0);
+        let validator = LinkControl::new(0);
         for command in links.iter().flatten() {
-            trial
+            validator
                 .command(command)
                 .map_err(|error| invalid(error.reason))?;
         }
@@ -82,7 +82,7 @@ impl Links {
     ///
     /// # Errors
     /// A refusal if there are too few regions, or `--link` sets delays too.
-    pub(crate) fn in_regions(mut self, regions: &Regions) -> anyhow::Result<Self> {
+    pub(crate) fn with_regions(mut self, regions: &Regions) -> anyhow::Result<Self> {
         let mut commands = self.commands.iter().flatten();
         if self.regions.is_some() || commands.any(|command| command.starts_with("delay ")) {
             return Err(refusal(
@@ -97,7 +97,7 @@ impl Links {
     }
 
     /// The number of initial nodes.
-    pub(crate) const fn nodes(&self) -> usize {
+    pub(crate) const fn node_count(&self) -> usize {
         self.commands.len()
     }
 
@@ -109,12 +109,12 @@ impl Links {
     /// The names of the nodes' regions, starting with node 1. Empty without regions.
     pub(crate) fn region_names(&self) -> &[String] {
         let regions = self.regions.as_ref();
-        regions.map_or(&[], |regions| &regions.names()[..self.nodes()])
+        regions.map_or(&[], |regions| &regions.names()[..self.node_count()])
     }
 
     /// The round-trip time, without jitter, between two locations: indices of nodes or regions.
     pub(crate) fn round_trip(&self, a: usize, b: usize) -> Duration {
-        if a == b || a.max(b) >= self.nodes() {
+        if a == b || a.max(b) >= self.node_count() {
             let regions = self.regions.as_ref();
             return regions.map_or(Duration::ZERO, |regions| regions.round_trip(a, b));
         }
@@ -137,13 +137,13 @@ impl Links {
     }
 
     /// The commands for a node when it starts; none for a node that joins later.
-    pub(crate) fn of(&self, node: NodeId) -> &[String] {
+    pub(crate) fn commands_for(&self, node: NodeId) -> &[String] {
         let links = self.commands.get(usize::from(node.0) - 1);
         links.map_or(&[], Vec::as_slice)
     }
 
     /// Whether no link is emulated.
-    pub(crate) fn are_bare(&self) -> bool {
+    pub(crate) fn is_unemulated(&self) -> bool {
         self.commands.iter().all(Vec::is_empty)
     }
 
@@ -178,7 +178,7 @@ pub(super) fn slack(round_trip: Duration) -> Duration {
 fn add_default_mtu(links: &mut [Vec<String>]) {
     for commands in links.iter_mut().filter(|commands| !commands.is_empty()) {
         if !commands.iter().any(|command| command.starts_with("mtu ")) {
-            commands.push(DEFAULT_MTU.to_owned());
+            commands.push(DEFAULT_MTU_COMMAND.to_owned());
         }
     }
 }
@@ -217,7 +217,7 @@ mod tests {
         let links = Links::new(Some("delay=20ms,jitter=2ms,loss=0.1%"), 3).expect("it is good");
         for node in 1..=3 {
             assert_eq!(
-                links.of(NodeId(node)),
+                links.commands_for(NodeId(node)),
                 ["delay 20ms", "jitter 2ms", "loss 0.1%", "mtu 1500"]
             );
         }
@@ -226,18 +226,21 @@ mod tests {
             assert_eq!(links.delay_max(), Duration::from_millis(22), "{spec}");
         }
         let jumbo = Links::new(Some("mtu=9000,bandwidth=1Gbit"), 3).expect("it is good");
-        assert_eq!(jumbo.of(NodeId(1)), ["mtu 9000", "bandwidth 1Gbit"]);
-        assert!(Links::new(None, 3).expect("none is good").are_bare());
+        assert_eq!(
+            jumbo.commands_for(NodeId(1)),
+            ["mtu 9000", "bandwidth 1Gbit"]
+        );
+        assert!(Links::new(None, 3).expect("none is good").is_unemulated());
     }
 
     #[test]
     fn planet_gives_each_direction_half_the_round_trip() {
         let links = Links::new(Some("planet=aws5,loss=1%"), 3).expect("it is good");
         assert_eq!(
-            links.of(NodeId(1)),
+            links.commands_for(NodeId(1)),
             ["delay 2 68000us", "delay 3 88000us", "loss 1%", "mtu 1500"]
         );
-        assert_eq!(links.of(NodeId(3))[0], "delay 1 88000us");
+        assert_eq!(links.commands_for(NodeId(3))[0], "delay 1 88000us");
         assert_eq!(links.delay_max(), Duration::from_millis(88));
     }
 

@@ -20,44 +20,45 @@ use std::{
 };
 
 /// Pause between timed syncs, long enough not to disturb the run.
-const PAUSE: Duration = Duration::from_millis(20);
+const SYNC_INTERVAL: Duration = Duration::from_millis(20);
 /// Bytes of one write: one block.
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 /// Number of blocks that are written in turn.
-const BLOCKS: usize = 256;
+const BLOCK_COUNT: usize = 256;
 /// Bytes of one write for the bandwidth: the largest write of a log.
-const LARGE_WRITE: usize = 4 << 20;
+const LARGE_WRITE_BYTES: usize = 4 << 20;
 /// The number of those after which a file is written from its start again.
-const LARGE_WRITES: usize = 64;
-const PANICKED: &str = "the probe of the disk panicked";
+const LARGE_WRITES_PER_FILE: usize = 64;
+const PANIC_MESSAGE: &str = "the probe of the disk panicked";
 /// Larger values do not fit in one packet. The echo baseline returns them in full and a node does
 /// not, so its round trip is no longer a lower bound.
-const PACKET: u32 = 1024;
+const SINGLE_PACKET_PAYLOAD_MAX: u32 = 1024;
 
 /// A client's median round trip to a node that only echoes, in microseconds, from a run of the baseline
 /// `echo`. A round trip between two nodes of the same machine is assumed to take as long. None without a
 /// valid run.
-pub(crate) fn round_trip(runs: &[Run]) -> Option<f64> {
+pub(crate) fn echo_round_trip_us(runs: &[Run]) -> Option<f64> {
     let echo = runs
         .iter()
         .find(|run| run.algorithm == Baseline::Echo.name() && run.verdict.valid)?;
     Some(echo.latency_us.p50 as f64)
 }
 
-/// The lower bound of a run with one client, during which a sync took `sync`: the client's round trip, and
+/// The lower bound of a run with one client, during which a sync took `sync_time`: the client's round trip, and
 /// the round trips and writes in sequence from the cost sheet. None for a baseline, for values of more
 /// than a packet, and without writes: reads cost less than a commit.
 ///
 /// # Errors
 /// When the cost cannot be counted.
-pub(crate) fn of(
+pub(crate) fn for_run(
     catalogue: Catalogue,
     run: &Run,
     round_trip_us: f64,
-    sync: Duration,
+    sync_time: Duration,
 ) -> Result<Option<Floor>, String> {
-    let replicated = run.coordinator.as_deref() == Some(Coordinator::Replicated.word());
-    if replicated || matches!(run.split, Split::Shards(_)) {
+    let has_replicated_coordinator =
+        run.coordinator.as_deref() == Some(Coordinator::Replicated.word());
+    if has_replicated_coordinator || matches!(run.split, Split::Shards(_)) {
         // The cost sheet counts plain two-phase commit.
         return Ok(None);
     }
@@ -65,7 +66,7 @@ pub(crate) fn of(
         // The cost sheet counts the default options.
         return Ok(None);
     }
-    if run.payload > PACKET {
+    if run.payload > SINGLE_PACKET_PAYLOAD_MAX {
         return Ok(None);
     }
     let Some(writes) = run.writes_us else {
@@ -79,7 +80,7 @@ pub(crate) fn of(
         Durability::Fsync => cost.sequential_writes,
         Durability::Memory => 0,
     };
-    let (round_trips, sync_us) = (1 + cost.delays / 2, sync.as_secs_f64() * 1e6);
+    let (round_trips, sync_us) = (1 + cost.delays / 2, sync_time.as_secs_f64() * 1e6);
     let min_us = round_trips as f64 * round_trip_us + syncs as f64 * sync_us;
     Ok(Some(Floor {
         round_trips,
@@ -93,28 +94,28 @@ pub(crate) fn of(
 
 /// Times its own syncs throughout a run, so that they see the same disk load as the run.
 pub(crate) struct SyncProbe {
-    stop: mpsc::Sender<()>,
+    stop_tx: mpsc::Sender<()>,
     worker: JoinHandle<io::Result<Vec<Duration>>>,
 }
 
 impl SyncProbe {
     /// Starts timing, with a file of its own in `directory`.
     pub(crate) fn start(directory: &Path) -> Self {
-        let (stop, stopped) = mpsc::channel();
+        let (stop_tx, stop_rx) = mpsc::channel();
         let path = directory.join(format!("floor-{}", std::process::id()));
-        let worker = std::thread::spawn(move || time_syncs(&path, &stopped));
-        Self { stop, worker }
+        let worker = std::thread::spawn(move || time_syncs(&path, &stop_rx));
+        Self { stop_tx, worker }
     }
 
     /// Stops, and returns the median.
     ///
     /// # Errors
     /// If a write or sync fails.
-    pub(crate) fn median(self) -> io::Result<Duration> {
+    pub(crate) fn into_median(self) -> io::Result<Duration> {
         // If the disk failed, the worker has already exited and its result holds the error.
-        let _ = self.stop.send(());
+        let _ = self.stop_tx.send(());
         let times = self.worker.join();
-        let mut times = times.map_err(|_| io::Error::other(PANICKED))??;
+        let mut times = times.map_err(|_| io::Error::other(PANIC_MESSAGE))??;
         times.sort_unstable();
         Ok(times[times.len() / 2])
     }
@@ -123,53 +124,58 @@ impl SyncProbe {
 /// A file that is written as a log is, and that has no name.
 struct ProbeFile {
     file: Box<dyn LogFile>,
-    direct: Option<Box<dyn LogFile>>,
-    memory: Vec<u8>,
+    direct_file: Option<Box<dyn LogFile>>,
+    buffer: Vec<u8>,
 }
 
 impl ProbeFile {
     /// Creates a file for writes of `bytes` each.
     fn create(path: &Path, bytes: usize) -> io::Result<Self> {
         let file = RealFileSystem.create(path)?;
-        let direct = RealFileSystem.open_direct(path);
+        let direct_file = RealFileSystem.open_direct(path);
         // Unlink the open file, so that it disappears with the process, even after Ctrl-C.
         std::fs::remove_file(path)?;
-        let mut memory = vec![0; bytes + BLOCK];
+        let mut buffer = vec![0; bytes + BLOCK_BYTES];
         // Some file systems compress.
-        rand::fill(&mut memory[..]);
+        rand::fill(&mut buffer[..]);
         Ok(Self {
             file,
-            direct,
-            memory,
+            direct_file,
+            buffer,
         })
     }
 
     /// Writes at the position with this number. Returns the number of bytes written.
-    fn write(&self, number: usize) -> io::Result<usize> {
-        let bytes = self.memory.len() - BLOCK;
+    fn write(&self, block_index: usize) -> io::Result<usize> {
+        let bytes = self.buffer.len() - BLOCK_BYTES;
         // Direct writes need that alignment.
-        let aligned = &self.memory[self.memory.as_ptr().addr().wrapping_neg() % BLOCK..][..bytes];
-        let file = self.direct.as_ref().unwrap_or(&self.file);
-        file.write_at(aligned, (number * bytes) as u64)
+        let aligned =
+            &self.buffer[self.buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES..][..bytes];
+        let file = self.direct_file.as_ref().unwrap_or(&self.file);
+        file.write_at(aligned, (block_index * bytes) as u64)
     }
 }
 
-/// The bytes per second that `logs` files in `directory` take together, if each is written and
-/// synced in large pieces for `span`.
+/// The bytes per second that `log_count` files in `directory` take together, if each is written and
+/// synced in large pieces for `duration`.
 ///
 /// # Errors
 /// If a write or sync fails.
-pub(crate) fn disk_bandwidth(directory: &Path, logs: usize, span: Duration) -> io::Result<f64> {
+pub(crate) fn disk_bandwidth(
+    directory: &Path,
+    log_count: usize,
+    duration: Duration,
+) -> io::Result<f64> {
     let path = |log| directory.join(format!("bandwidth-{}-{log}", std::process::id()));
-    let files = (0..logs).map(|log| ProbeFile::create(&path(log), LARGE_WRITE));
+    let files = (0..log_count).map(|log| ProbeFile::create(&path(log), LARGE_WRITE_BYTES));
     let files = files.collect::<io::Result<Vec<_>>>()?;
     let started_at = Instant::now();
     let fill = |probe: ProbeFile| {
         let mut bytes = 0;
-        for number in (0..LARGE_WRITES).cycle() {
-            bytes += probe.write(number)?;
+        for block_index in (0..LARGE_WRITES_PER_FILE).cycle() {
+            bytes += probe.write(block_index)?;
             probe.file.sync()?;
-            if started_at.elapsed() >= span {
+            if started_at.elapsed() >= duration {
                 break;
             }
         }
@@ -181,19 +187,21 @@ pub(crate) fn disk_bandwidth(directory: &Path, logs: usize, span: Duration) -> i
         let writers: Vec<_> = files.into_iter().map(spawn).collect();
         let results = writers.into_iter().map(|writer| writer.join());
         results
-            .map(|result| result.map_err(|_| io::Error::other(PANICKED))?)
+            .map(|result| result.map_err(|_| io::Error::other(PANIC_MESSAGE))?)
             .collect()
     });
     let (bytes, times): (Vec<usize>, Vec<Duration>) = written?.into_iter().unzip();
-    let elapsed = times.into_iter().max().unwrap_or(span);
+    let elapsed = times.into_iter().max().unwrap_or(duration);
     Ok(bytes.into_iter().sum::<usize>() as f64 / elapsed.as_secs_f64())
 }
 
 /// Writes a block into preallocated space and syncs it, as a log does, until it is stopped; at least once.
-fn time_syncs(path: &Path, stopped: &mpsc::Receiver<()>) -> io::Result<Vec<Duration>> {
-    let probe = ProbeFile::create(path, BLOCK)?;
-    let (file, write) = (&probe.file, |number| probe.write(number % BLOCKS));
-    (0..BLOCKS).try_for_each(|number| write(number).map(drop))?;
+fn time_syncs(path: &Path, stop_rx: &mpsc::Receiver<()>) -> io::Result<Vec<Duration>> {
+    let probe = ProbeFile::create(path, BLOCK_BYTES)?;
+    let (file, write) = (&probe.file, |block_index| {
+        probe.write(block_index % BLOCK_COUNT)
+    });
+    (0..BLOCK_COUNT).try_for_each(|block_index| write(block_index).map(drop))?;
     file.sync()?;
     let mut times = Vec::new();
     loop {
@@ -201,7 +209,7 @@ fn time_syncs(path: &Path, stopped: &mpsc::Receiver<()>) -> io::Result<Vec<Durat
         write(times.len())?;
         file.sync()?;
         times.push(started_at.elapsed());
-        match stopped.recv_timeout(PAUSE) {
+        match stop_rx.recv_timeout(SYNC_INTERVAL) {
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             Ok(()) | Err(mpsc::RecvTimeoutError::Disconnected) => return Ok(times),
         }
@@ -222,8 +230,8 @@ mod tests {
         // Most of its operations are reads, which are faster.
         (writes.p50, run.latency_us.p50) = (900, 100);
         let floor = |run: &Run| {
-            let sync = Duration::from_micros(90);
-            of(Catalogue::of::<Shipped>(), run, 60.0, sync).expect("it can be counted")
+            let sync_time = Duration::from_micros(90);
+            for_run(Catalogue::of::<Shipped>(), run, 60.0, sync_time).expect("it can be counted")
         };
         for (algorithm, min) in [("raft", 210.0), ("paxos", 360.0), ("twophase", 300.0)] {
             run.algorithm = algorithm.to_owned();
@@ -252,10 +260,10 @@ mod tests {
 
     #[test]
     fn probes_measure_the_disk_and_leave_no_file() {
-        let temporary = tempfile::tempdir().expect("a temporary directory");
-        let directory = temporary.path().join("floor");
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let directory = temp_dir.path().join("floor");
         std::fs::create_dir_all(&directory).expect("a directory");
-        let median = SyncProbe::start(&directory).median();
+        let median = SyncProbe::start(&directory).into_median();
         assert!(median.expect("it syncs") > Duration::ZERO);
         let bandwidth = disk_bandwidth(&directory, 3, Duration::ZERO);
         assert!(bandwidth.expect("it writes") > 0.0);

@@ -5,14 +5,14 @@ use super::{
     costs::Costs,
     directory::is_in_memory,
     fault::{FaultEvent, FaultInjector},
-    figures::{Observations, figures},
+    figures::{Observations, build_run_report},
     hosts::Hosts,
     idle, leaders,
     load::{self, ClientRecords, Connections, Load, LoadSpec, remote::Generators},
     neighbours,
     nodes::Nodes,
     plan::Plan,
-    recovery::{Recoveries, Watcher},
+    recovery::{Recoveries, RecoveryWatcher},
     verify,
 };
 use crate::{algorithms::Catalogue, flags::Durability, interrupt, progress::Progress};
@@ -41,7 +41,7 @@ pub(crate) struct Job<'a> {
     /// The machines of its nodes.
     pub(crate) hosts: &'a Hosts,
     /// Parent of the clusters' directories.
-    pub(crate) parent: &'a Path,
+    pub(crate) parent_dir: &'a Path,
 }
 
 /// Executes one run.
@@ -51,30 +51,30 @@ pub(crate) struct Job<'a> {
 pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let contract = job.catalogue.contract(&job.plan.name);
     let launched_at = Instant::now();
-    let mut nodes = Nodes::start(job.plan, job.parent, job.hosts).await?;
-    let start_time = launched_at.elapsed();
+    let mut nodes = Nodes::start(job.plan, job.parent_dir, job.hosts).await?;
+    let startup_duration = launched_at.elapsed();
     // The round-trip times to remote machines are known only now.
     let plan = &job.plan.with_slack(nodes.slack());
     let job = &Job { plan, ..*job };
-    let spec = LoadSpec::of(plan, contract, nodes.slack());
-    let load = Arc::new(spec.build(|link| nodes.client_behind(link))?);
-    nodes.connected(plan).await?;
+    let spec = LoadSpec::from_plan(plan, contract, nodes.slack());
+    let load = Arc::new(spec.build(|link| nodes.client_with_link(link))?);
+    nodes.wait_until_connected(plan).await?;
     // Bootstrapping syncs for each group, as opening did, so a slow disk prolongs both.
-    let timeout = plan.startup_timeout(nodes.slack()) + 4 * start_time;
-    serve(&load, &mut nodes, timeout).await?;
+    let timeout = plan.startup_timeout(nodes.slack()) + 4 * startup_duration;
+    wait_until_serving(&load, &mut nodes, timeout).await?;
     if contract == Contract::ReplicatedLog {
         nodes.spread_leaders(plan.groups, plan.nodes).await;
     }
     load::trial(&load).await?;
     // An echo server keeps nothing that could be read.
-    if (plan.preloads || load::is_needed(&load))
+    if (plan.preloads_keys || load::is_needed(&load))
         && Baseline::named(&plan.name) != Some(Baseline::Echo)
     {
-        let filled = fill(&load, &plan.title()).await;
+        let preload_result = preload_keys(&load, &plan.title()).await;
         // A crashed node's error is more informative than those of its clients.
-        filled.map_err(|error| nodes.unexpected_exit().unwrap_or(error))?;
+        preload_result.map_err(|error| nodes.unexpected_exit().unwrap_or(error))?;
     }
-    let had_neighbours = neighbours::are_there();
+    let had_neighbours = neighbours::any_running();
     let (clients, mut generators) = if plan.has_remote_clients() {
         (Vec::new(), Generators::prepare(plan, &spec, &nodes).await?)
     } else {
@@ -87,123 +87,130 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     load.began = Instant::now();
     let load = Arc::new(load);
     let mut clients = load::start(&load, clients)?;
-    if plan.check && plan.shards.is_some() {
+    if plan.checks_history && plan.shards.is_some() {
         clients.spawn(load::observe(Arc::clone(&load), load.observer()?));
     }
     let injector = FaultInjector::new(plan, plan.links.clone(), job.catalogue);
     let WindowResults {
         mut injector,
         recoveries,
-        before,
-        after,
+        costs_before,
+        costs_after,
         elections,
-        misplaced,
-    } = drive(plan, &load, &mut nodes, injector).await?;
+        leader_warning,
+    } = run_window(plan, &load, &mut nodes, injector).await?;
     drain(&mut clients, &mut nodes, &injector).await?;
     generators.collect(&load).await?;
     load.backlog.check()?;
-    let is_shared = had_neighbours || neighbours::are_there();
-    let disconnection = nodes.lost_each_other(plan).await;
+    let is_machine_shared = had_neighbours || neighbours::any_running();
+    let disconnection = nodes.unexpected_disconnection(plan).await;
     end_faults(plan, &load, &mut nodes, &mut injector).await?;
-    injector.settle(&mut nodes).await?;
-    let missed = injector.missed().to_vec();
-    let refused = load.refusals.most_common();
-    let (unchecked, unread) = read_again(job, contract, &load, &nodes).await?;
+    injector.verify_after_run(&mut nodes).await?;
+    let missed_faults = injector.missed_faults().to_vec();
+    let rejection_reason = load.refusals.most_common();
+    let (unchecked_reason, unread_warning) = read_back(job, contract, &load, &nodes).await?;
     let outages = Arc::clone(&load.outages);
     let load = Arc::into_inner(load).context("every client has ended")?;
     let records = load.records.close();
     let CheckedRecords {
         records,
         check,
-        uncompared,
-    } = judge(plan, contract, &nodes, records, unchecked).await?;
+        uncompared_warning,
+    } = check_records(plan, contract, &nodes, records, unchecked_reason).await?;
     let faults = injector.reports(&outages, &recoveries, &plan.sites);
     // Connected clients would send liveness probes to the idle nodes.
     drop(load.caller);
-    let has_idled =
+    let measures_idle =
         plan.measures_idle && faults.is_empty() && Baseline::named(&plan.name).is_none();
-    let idle_cores = match has_idled {
-        true => idle::cores(&nodes).await,
+    let idle_cores = match measures_idle {
+        true => idle::measure_cores(&nodes).await,
         false => None,
     };
     nodes.stop().await?;
     super::history::export(plan, &records)?;
     let observations = Observations {
         contract,
-        refused,
-        missed,
+        top_rejection_reason: rejection_reason,
+        missed_faults,
         check,
         faults,
         elections,
-        misplaced,
+        misplaced_leader_warning: leader_warning,
         idle_cores,
     };
-    let mut run = figures(plan, &records, observations, &before, &after);
+    let mut run = build_run_report(plan, &records, observations, &costs_before, &costs_after);
     if let Some(disconnection) = disconnection {
         run.verdict.refuse(disconnection);
     }
-    run.verdict.reasons.extend(unread.or(uncompared));
-    run.verdict.reasons.extend(free_syncs(job).await);
-    let shared = is_shared.then(|| neighbours::WARNING.to_owned());
-    run.verdict.reasons.extend(shared);
+    run.verdict
+        .reasons
+        .extend(unread_warning.or(uncompared_warning));
+    run.verdict.reasons.extend(memory_fs_warning(job).await);
+    let shared_machine_warning = is_machine_shared.then(|| neighbours::WARNING.to_owned());
+    run.verdict.reasons.extend(shared_machine_warning);
     Ok(run)
 }
 
 /// Reads back the written keys if the history is checked. Returns a reason why the history cannot
 /// be checked, such as keys that are unreadable although enough nodes are running, and a warning if
 /// faults explain the unreadable keys.
-async fn read_again(
+async fn read_back(
     job: &Job<'_>,
     contract: Contract,
     load: &Arc<Load<Connections>>,
     nodes: &Nodes,
 ) -> anyhow::Result<(Option<String>, Option<String>)> {
     let plan = job.plan;
-    if !plan.check || (contract == Contract::AtomicCommit && plan.shards.is_none()) {
+    if !plan.checks_history || (contract == Contract::AtomicCommit && plan.shards.is_none()) {
         return Ok((None, None));
     }
     // Evaluate this before the reads below, which show the order of the changes but not when each
     // took effect.
-    let unobserved = load::unobserved(load);
+    let unobserved_reason = load::unobserved(load);
     // A minority may be unresponsive, and each such node costs a timeout.
-    let silent = u32::from(plan.nodes) / 2 * plan.window.timeout;
-    let elections = 3 * plan.election_timeout.unwrap_or_default();
-    let timeout = READ_BACK_TIMEOUT + load.slack + elections + silent;
+    let unresponsive_allowance = u32::from(plan.nodes) / 2 * plan.window.timeout;
+    let election_allowance = 3 * plan.election_timeout.unwrap_or_default();
+    let timeout = READ_BACK_TIMEOUT + load.slack + election_allowance + unresponsive_allowance;
     let unread = read_written(load, &plan.title(), timeout).await?;
     let Some(unread) = unread.map(|keys| format!("{keys} could not be read at the end")) else {
-        return Ok((unobserved, None));
+        return Ok((unobserved_reason, None));
     };
-    let needed = |members| audit::needed(plan, job.catalogue, members);
+    let required_nodes = |members| audit::nodes_needed(plan, job.catalogue, members);
     Ok(
-        match audit::can_serve(&plan.faults, plan.nodes, nodes.alive().len(), needed) {
+        match audit::can_serve(
+            &plan.faults,
+            plan.nodes,
+            nodes.running_nodes().len(),
+            required_nodes,
+        ) {
             true => (Some(format!("unchecked: {unread}")), None),
             false => {
                 let warning = format!(
                     "unread: {unread}, because of the faults; the loss of their last writes would go undetected"
                 );
-                (unobserved, Some(warning))
+                (unobserved_reason, Some(warning))
             }
         },
     )
 }
 
 /// A warning if the nodes' directory is in memory, where syncs are free and distort the figures.
-async fn free_syncs(job: &Job<'_>) -> Option<String> {
+async fn memory_fs_warning(job: &Job<'_>) -> Option<String> {
     if job.plan.durability != Durability::Fsync {
         return None;
     }
-    if let Some((host, directory)) = job.hosts.in_memory().await {
+    if let Some((host, directory)) = job.hosts.find_in_memory_directory().await {
         return Some(format!(
             "memory: {directory} on host {host} is on an in-memory file system, where a sync costs \
              nothing; choose a directory on a disk with folder=PATH"
         ));
     }
-    in_memory(job.parent).filter(|_| job.hosts.is_here())
+    local_memory_fs_warning(job.parent_dir).filter(|_| job.hosts.is_local())
 }
 
-/// Like [`free_syncs`], for local nodes with their files under `parent`.
-pub(super) fn in_memory(parent: &Path) -> Option<String> {
-    is_in_memory(parent).then(|| {
+/// Like [`memory_fs_warning`], for local nodes with their files under `parent_dir`.
+pub(super) fn local_memory_fs_warning(parent_dir: &Path) -> Option<String> {
+    is_in_memory(parent_dir).then(|| {
         "memory: the nodes' directory is on an in-memory file system, where a sync costs nothing; \
          set CARGO_TARGET_DIR to a directory on a disk"
             .to_owned()
@@ -215,49 +222,50 @@ struct CheckedRecords {
     records: ClientRecords,
     check: Option<model::CheckReport>,
     /// A warning that nodes were not compared with each other.
-    uncompared: Option<String>,
+    uncompared_warning: Option<String>,
 }
 
 /// Checks the clients' history or the nodes' accounts, if the plan says so.
-async fn judge(
+async fn check_records(
     plan: &Plan,
     contract: Contract,
     nodes: &Nodes,
     records: ClientRecords,
-    unchecked: Option<String>,
+    unchecked_reason: Option<String>,
 ) -> anyhow::Result<CheckedRecords> {
     let is_sharded = plan.shards.is_some();
     if contract == Contract::AtomicCommit && !is_sharded {
-        let audit = match plan.check {
+        let audit = match plan.checks_history {
             true => Some(audit::audit(nodes, plan).await),
             false => None,
         };
-        let uncompared = audit
+        let uncompared_warning = audit
             .as_ref()
-            .and_then(|audit| audit.uncompared(plan.nodes));
-        let check = audit.map(|audit| audit::judge(plan.nodes, records.transfers(), audit));
+            .and_then(|audit| audit.single_node_warning(plan.nodes));
+        let check =
+            audit.map(|audit| audit::check_atomicity(plan.nodes, records.transfers(), audit));
         return Ok(CheckedRecords {
             records,
             check,
-            uncompared,
+            uncompared_warning,
         });
     }
     let verdict = interrupt::computed(move || {
         let check = match is_sharded {
-            true => verify::serializable(&records, unchecked),
-            false => verify::judge(&records, unchecked),
+            true => verify::check_serializable(&records, unchecked_reason),
+            false => verify::check_linearizable(&records, unchecked_reason),
         };
         CheckedRecords {
             records,
             check,
-            uncompared: None,
+            uncompared_warning: None,
         }
     });
     verdict.await
 }
 
 /// Preloads the keys, and shows progress.
-async fn fill(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
+async fn preload_keys(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
     let keys = load.workload.keys;
     let mut progress = Progress::new(format!("{title}, preloading keys"), keys, "keys");
     let started_at = Instant::now();
@@ -298,17 +306,17 @@ async fn read_written(
 }
 
 /// Waits until the cluster serves.
-async fn serve(
+async fn wait_until_serving(
     load: &Arc<Load<Connections>>,
     nodes: &mut Nodes,
     timeout: Duration,
 ) -> anyhow::Result<()> {
-    let until = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     while !load::serves(load).await {
         if let Some(unexpected_exit) = nodes.unexpected_exit() {
             return Err(unexpected_exit);
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(anyhow!(
                 "the cluster did not start serving within {} s; {}",
                 timeout.as_secs(),
@@ -324,45 +332,47 @@ async fn serve(
 struct WindowResults {
     injector: FaultInjector,
     recoveries: Recoveries,
-    before: Costs,
-    after: Costs,
+    costs_before: Costs,
+    costs_after: Costs,
     /// Election rounds within the window; `None` if they are unknown or explained by faults.
     elections: Option<u64>,
     /// A warning if the leader was not on the same node as in other runs.
-    misplaced: Option<String>,
+    leader_warning: Option<String>,
 }
 
 /// Runs for the whole window: reads the counters at its edges, and injects faults in between.
-async fn drive(
+async fn run_window(
     plan: &Plan,
     load: &Arc<Load<Connections>>,
     nodes: &mut Nodes,
     mut injector: FaultInjector,
 ) -> anyhow::Result<WindowResults> {
     let window_start = load.began + plan.window.warmup;
-    let end = load.began + plan.window.end();
+    let window_end = load.began + plan.window.end();
     let mut progress = Progress::new(
         plan.title(),
         plan.window.end().as_millis().try_into().unwrap_or(u64::MAX),
         "ms",
     );
-    watch(load, nodes, &injector, &mut progress, window_start).await?;
+    monitor_until(load, nodes, &injector, &mut progress, window_start).await?;
     let before = nodes.costs().await;
     let is_fault_free = plan.faults.faults.is_empty();
-    let rounds = match is_fault_free {
+    let rounds_before = match is_fault_free {
         true => Some(nodes.election_rounds(plan.groups).await),
         false => None,
     };
-    let misplaced = match load.contract {
-        Contract::ReplicatedLog if plan.groups == 1 => leaders::misplaced(nodes.leader().await),
+    let leader_warning = match load.contract {
+        Contract::ReplicatedLog if plan.groups == 1 => {
+            leaders::misplaced_leader_warning(nodes.leader().await)
+        }
         _ => None,
     };
     let mut probes = JoinSet::new();
     let (operator, outages) = (Arc::clone(nodes.operator()), Arc::clone(&load.outages));
-    let mut watcher = Watcher::new(operator, plan.processes(), outages, load.began);
+    let mut watcher = RecoveryWatcher::new(operator, plan.process_count(), outages, load.began);
     let is_in_window = |moment: &FaultEvent| moment.at <= plan.window.measured;
     for moment in injector.events().into_iter().filter(is_in_window) {
-        watch(
+        monitor_until(
             load,
             nodes,
             &injector,
@@ -379,55 +389,56 @@ async fn drive(
         let preferred_node = load
             .current_node()
             .filter(|_| load.contract == Contract::Register);
-        let since = |moment: Duration| moment.saturating_sub(plan.window.warmup);
-        let mut targets = match is_injection && !injector.is_late(since(load.now())) {
-            true => {
-                injector
-                    .select_targets(moment.fault, nodes, preferred_node)
-                    .await?
-            }
-            false => Vec::new(),
-        };
+        let since_warmup = |moment: Duration| moment.saturating_sub(plan.window.warmup);
+        let mut targets =
+            match is_injection && !injector.is_after_measurement(since_warmup(load.now())) {
+                true => {
+                    injector
+                        .select_targets(moment.fault_index, nodes, preferred_node)
+                        .await?
+                }
+                false => Vec::new(),
+            };
         let started_at = load.now();
         // Selecting the targets may have waited for an election.
-        if injector.is_late(since(started_at)) {
+        if injector.is_after_measurement(since_warmup(started_at)) {
             targets.clear();
         }
         // A fault without targets has no outage, and does not end the previous fault's.
         let is_injection = !targets.is_empty();
-        let has_delayed_effect = is_injection && injector.has_delayed_effect(moment.fault);
+        let has_delayed_effect = is_injection && injector.has_delayed_effect(moment.fault_index);
         if has_delayed_effect {
-            load.outages.begins(moment.fault, started_at);
-            watcher.on_fault(moment.fault, started_at, targets.clone(), &leaders);
+            load.outages.begins(moment.fault_index, started_at);
+            watcher.on_fault(moment.fault_index, started_at, targets.clone(), &leaders);
         }
         injector
-            .act(moment, since(started_at), targets.clone(), nodes)
+            .apply_event(moment, since_warmup(started_at), targets.clone(), nodes)
             .await?;
         load.reach(nodes.addresses());
         if is_injection {
             // Operations that began during the injection may not be affected.
             let injected_at = load.now();
-            load.outages.struck(moment.fault, injected_at);
+            load.outages.struck(moment.fault_index, injected_at);
             if !has_delayed_effect {
                 if load.contract == Contract::AtomicCommit && plan.shards.is_none() {
-                    let mut survivors = nodes.alive();
+                    let mut survivors = nodes.running_nodes();
                     survivors.retain(|node| node.0 <= plan.nodes && !targets.contains(node));
-                    watcher.watch_in_doubt(moment.fault, injected_at, survivors);
+                    watcher.watch_in_doubt(moment.fault_index, injected_at, survivors);
                 }
-                watcher.on_fault(moment.fault, injected_at, targets, &leaders);
+                watcher.on_fault(moment.fault_index, injected_at, targets, &leaders);
             }
-            probes.spawn(load::probe(Arc::clone(load), moment.fault));
+            probes.spawn(load::probe(Arc::clone(load), moment.fault_index));
         }
-        if injector.brings_back(moment) {
-            watcher.returned(moment.fault);
+        if injector.returns_targets_to_service(moment) {
+            watcher.on_targets_returned(moment.fault_index);
         }
     }
-    watch(load, nodes, &injector, &mut progress, end).await?;
+    monitor_until(load, nodes, &injector, &mut progress, window_end).await?;
     let after = nodes.costs().await;
-    let elections = match rounds {
+    let elections = match rounds_before {
         Some(before) => {
             let after = nodes.election_rounds(plan.groups).await;
-            leaders::elections(plan.groups, &before, &after)
+            leaders::count_elections(plan.groups, &before, &after)
         }
         None => None,
     };
@@ -435,11 +446,11 @@ async fn drive(
     progress.end("measured");
     Ok(WindowResults {
         injector,
-        recoveries: watcher.end(),
-        before,
-        after,
+        recoveries: watcher.finish(),
+        costs_before: before,
+        costs_after: after,
         elections,
-        misplaced,
+        leader_warning,
     })
 }
 
@@ -450,24 +461,26 @@ async fn end_faults(
     nodes: &mut Nodes,
     injector: &mut FaultInjector,
 ) -> anyhow::Result<()> {
-    let is_after_window = |moment: &FaultEvent| moment.at > plan.window.measured;
-    for moment in injector.events().into_iter().filter(is_after_window) {
-        injector.act(moment, moment.at, Vec::new(), nodes).await?;
+    let is_after_window = |event: &FaultEvent| event.at > plan.window.measured;
+    for event in injector.events().into_iter().filter(is_after_window) {
+        injector
+            .apply_event(event, event.at, Vec::new(), nodes)
+            .await?;
         load.reach(nodes.addresses());
     }
     Ok(())
 }
 
 /// Sleeps until a moment, and checks the processes meanwhile.
-async fn watch(
+async fn monitor_until(
     load: &Arc<Load<Connections>>,
     nodes: &mut Nodes,
     injector: &FaultInjector,
     progress: &mut Progress,
-    until: Instant,
+    deadline: Instant,
 ) -> anyhow::Result<()> {
-    while Instant::now() < until {
-        sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+    while Instant::now() < deadline {
+        sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
         check_processes(nodes, injector)?;
         load.backlog.check()?;
         let elapsed = load.now().as_millis();

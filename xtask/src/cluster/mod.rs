@@ -51,7 +51,8 @@ use bench::{
 };
 pub(crate) use load::remote::command as generate_load;
 pub(crate) use out::{
-    command as seeded_command, command_line, make, parent, root, target, tree_in_use,
+    clusters_dir, command_line, command_line_with_seed as seeded_command, create_dir, root_dir,
+    source_tree_in_use, target_dir,
 };
 
 pub(crate) use hosts::{Hosts, OpenShells, Spec as HostSpec, read as read_hosts};
@@ -64,61 +65,62 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use unfinished::Unfinished;
+use unfinished::PartialReport;
 
 /// Runs `cluster`.
 pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
     // Keep the seed short enough to retype.
     let seed = flags.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let mut variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
-    let chosen = algorithms::of_variants(&variants);
-    let specs = flags.hosts.as_deref().map(hosts::read);
-    let specs = specs.transpose()?.unwrap_or_default();
-    let algorithms = plan::that_split(flags, &chosen, |name| catalogue.contract(name))?;
+    let selected_algorithms = algorithms::distinct_algorithms(&variants);
+    let host_specs = flags.hosts.as_deref().map(hosts::read);
+    let host_specs = host_specs.transpose()?.unwrap_or_default();
+    let algorithms =
+        plan::splittable_algorithms(flags, &selected_algorithms, |name| catalogue.contract(name))?;
     variants.retain(|variant| algorithms.contains(&variant.algorithm));
-    let mut plans = plan::plans(flags, &variants, &baselines(), &specs, seed)?;
+    let mut plans = plan::build_plans(flags, &variants, &baselines(), &host_specs, seed)?;
     plan::validate(&mut plans, flags, catalogue)?;
     if rounds::is_default(&command_line()) {
         plans = rounds::split(plans, |name| catalogue.contract(name));
     }
     if let Some(file) = &flags.history {
-        history::assign(&mut plans, file, |name| catalogue.contract(name))?;
+        history::assign_files(&mut plans, file, |name| catalogue.contract(name))?;
     }
     // Nodes on other machines keep their logs there.
-    let keeps_logs = specs.is_empty() && flags.durability == Durability::Fsync;
+    let keeps_logs = host_specs.is_empty() && flags.durability == Durability::Fsync;
     let signals = interrupt::Handler::install()?;
-    out::try_out(&parent(), keeps_logs)?;
+    out::check_storage(&clusters_dir(), keeps_logs)?;
     let directory = match &flags.out {
         Some(requested) => ReportDir::from_flag(requested)?,
         None => ReportDir::new()?,
     };
     crate::output::eshowln!("seed {seed}");
-    let left_out: Vec<_> = chosen
+    let skipped_algorithms: Vec<_> = selected_algorithms
         .into_iter()
         .filter(|n| !algorithms.contains(n))
         .collect();
-    if !left_out.is_empty() {
-        let names = left_out.join(", ");
+    if !skipped_algorithms.is_empty() {
+        let names = skipped_algorithms.join(", ");
         crate::output::eshowln!("without {names}, which cannot be split like this");
     }
     let regions = plans.iter().map(|plan| plan.links.region_names());
     if let Some(names @ [_, ..]) = regions.max_by_key(|names| names.len()) {
-        let placed = (1..).zip(names);
-        let placed: Vec<_> = placed
+        let placements = (1..).zip(names);
+        let placements: Vec<_> = placements
             .map(|(n, name)| format!("node {n} in {name}"))
             .collect();
-        crate::output::eshowln!("regions: {}", placed.join(", "));
+        crate::output::eshowln!("regions: {}", placements.join(", "));
     }
     let shells = OpenShells::default();
     let work = async {
-        let hosts = Hosts::open(&specs, &flags.ssh, &shells).await?;
+        let hosts = Hosts::open(&host_specs, &flags.ssh, &shells).await?;
         let run_set = RunSet {
             flags,
             catalogue,
             plans: &plans,
             hosts: &hosts,
         };
-        all(&run_set, seed, &directory.path).await
+        run_all(&run_set, seed, &directory.path).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
     signals.run_then(work, shells.clone().wait_for_exit())
@@ -129,27 +131,27 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
 ///
 /// # Errors
 /// When the flags are wrong.
-pub(crate) async fn runs(
+pub(crate) async fn run_without_report(
     line: &str,
     with_baseline: bool,
     catalogue: Catalogue,
 ) -> anyhow::Result<Vec<Run>> {
-    let flags = ClusterFlags::of(line)?;
-    let algorithms = catalogue.chosen(&flags.algorithm)?;
+    let flags = ClusterFlags::parse_line(line)?;
+    let algorithms = catalogue.parse_list(&flags.algorithm)?;
     let baseline = with_baseline.then_some((Baseline::UnreplicatedSync.name(), Durability::Fsync));
     let seed = rand::random::<u32>().into();
-    let mut plans = plan::plans(&flags, &algorithms, baseline.as_slice(), &[], seed)?;
+    let mut plans = plan::build_plans(&flags, &algorithms, baseline.as_slice(), &[], seed)?;
     plans.iter_mut().for_each(|plan| plan.measures_idle = false);
-    let parent = parent();
+    let parent = clusters_dir();
     let mut runs = Vec::new();
     for plan in &plans {
         let job = Job {
             plan,
             catalogue,
             hosts: &Hosts::default(),
-            parent: &parent,
+            parent_dir: &parent,
         };
-        runs.push(measured(&job).await.0);
+        runs.push(execute_job(&job).await.0);
     }
     Ok(runs)
 }
@@ -164,8 +166,9 @@ pub(crate) struct ReportDir {
 impl ReportDir {
     /// Creates a directory named after the current time.
     pub(crate) fn new() -> anyhow::Result<Self> {
-        let directory = parent().join(out::utc_now());
-        let created = out::make_new(&directory).with_context(|| cannot_make(&directory));
+        let directory = clusters_dir().join(out::utc_now());
+        let created =
+            out::create_unique_dir(&directory).with_context(|| create_error_message(&directory));
         Ok(Self {
             path: created.map_err(refused)?,
             is_new: true,
@@ -177,10 +180,10 @@ impl ReportDir {
     /// # Errors
     /// A refusal when it cannot be made.
     pub(crate) fn from_flag(requested: &Path) -> anyhow::Result<Self> {
-        let path = out::directory(requested)?.to_owned();
+        let path = out::validate_out_dir(requested)?.to_owned();
         let is_new = !path.exists();
         std::fs::create_dir_all(&path)
-            .with_context(|| cannot_make(&path))
+            .with_context(|| create_error_message(&path))
             .map_err(refused)?;
         if path.join("report.json").exists() {
             crate::output::eshowln!(
@@ -202,7 +205,7 @@ impl Drop for ReportDir {
     }
 }
 
-fn cannot_make(directory: &Path) -> String {
+fn create_error_message(directory: &Path) -> String {
     format!("cannot create the report directory {}", directory.display())
 }
 
@@ -220,13 +223,13 @@ impl<'a> RunSet<'a> {
             plan,
             catalogue: self.catalogue,
             hosts: self.hosts,
-            parent,
+            parent_dir: parent,
         }
     }
 }
 
 /// Runs all plans, one after another, and reports.
-async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u8> {
+async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u8> {
     let RunSet {
         flags,
         catalogue,
@@ -234,23 +237,23 @@ async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Resul
         hosts,
         ..
     } = *run_set;
-    let parent = parent();
+    let parent = clusters_dir();
     // Capture this first: the source tree may change during the runs.
     let environment = environment_of(plans, hosts);
     let report = |runs, searches| {
-        let mut report = Report::new(out::command(seed), environment.clone(), runs);
+        let mut report = Report::new(out::command_line_with_seed(seed), environment.clone(), runs);
         report.searches = searches;
         report
     };
-    let mut needs_first_look = first_look::is_due(&parent);
+    let mut needs_first_look = first_look::should_show(&parent);
     let mut status = DONE;
-    let (mut runs, mut syncs, mut searches) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut runs, mut sync_times, mut searches) = (Vec::new(), Vec::new(), Vec::new());
     // With one client nothing queues, so latency above the lower bound is the cost of our code.
-    let has_floors = flags.clients[..] == [1]
+    let has_lower_bounds = flags.clients[..] == [1]
         && flags.payload.len() == 1
-        && plans.iter().all(|plan| plan.link.is_none())
-        && hosts.is_here();
-    let mut unfinished = Unfinished::new(directory);
+        && plans.iter().all(|plan| plan.link_spec.is_none())
+        && hosts.is_local();
+    let mut unfinished = PartialReport::new(directory);
     for plan in plans {
         if !runs.is_empty() {
             unfinished.save(&report(runs.clone(), searches.clone()));
@@ -259,9 +262,9 @@ async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Resul
             first_look::show(&report(runs.clone(), Vec::new()));
             needs_first_look = false;
         }
-        let probe = has_floors.then(|| SyncProbe::start(&parent));
+        let probe = has_lower_bounds.then(|| SyncProbe::start(&parent));
         let job = run_set.job(plan, &parent);
-        let (result, error) = match flags.search {
+        let (plan_runs, error) = match flags.search {
             // No rate is searched for a baseline.
             Some(bound) if Baseline::named(&plan.name).is_none() => {
                 let SearchOutcome {
@@ -273,17 +276,17 @@ async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Resul
                 (runs, error)
             }
             _ => {
-                let (run, error) = measured(&job).await;
+                let (run, error) = execute_job(&job).await;
                 (vec![run], error)
             }
         };
         let sync = probe.and_then(sync_time);
-        if result.iter().any(has_failed) {
+        if plan_runs.iter().any(has_failed) {
             status = FAILED;
         }
         // If there is an error, the last run was aborted.
-        let complete = result.len() - usize::from(error.is_some());
-        for run in &result[..complete] {
+        let completed_count = plan_runs.len() - usize::from(error.is_some());
+        for run in &plan_runs[..completed_count] {
             if !flags.json {
                 crate::output::eshowln!("{}", run.preview());
             } else if has_failed(run) {
@@ -295,19 +298,19 @@ async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Resul
         if let Some(error) = error {
             crate::output::eshowln!("error: {}: {}", plan.title(), one_line(&error));
         }
-        syncs.extend(result.iter().map(|_| sync));
-        runs.extend(result);
+        sync_times.extend(plan_runs.iter().map(|_| sync));
+        runs.extend(plan_runs);
     }
-    add_lower_bounds(catalogue, &mut runs, &syncs);
+    add_lower_bounds(catalogue, &mut runs, &sync_times);
     let report = report(runs, searches);
     // Print the results even if the disk is full, because they are then the only record.
-    let written = report.write(directory);
+    let write_result = report.write(directory);
     if flags.json {
         crate::output::show!("{}", report.to_json());
     } else {
         crate::output::show!("{}", report.to_text());
     }
-    written?;
+    write_result?;
     unfinished.remove();
     crate::output::eshowln!("report: {}", directory.join("report.html").display());
     Ok(status)
@@ -322,8 +325,8 @@ pub(crate) fn has_failed(run: &Run) -> bool {
 
 /// The environment of these runs, including the machines of their nodes.
 fn environment_of(plans: &[Plan], hosts: &Hosts) -> Environment {
-    let largest = plans.iter().map(Plan::processes).max();
-    let local_nodes = largest.filter(|_| hosts.is_here()).unwrap_or(0);
+    let max_processes = plans.iter().map(Plan::process_count).max();
+    let local_nodes = max_processes.filter(|_| hosts.is_local()).unwrap_or(0);
     // The load generator is busy too.
     let mut environment = environment(u32::from(local_nodes) + 1);
     environment.hosts = hosts.machines();
@@ -332,21 +335,21 @@ fn environment_of(plans: &[Plan], hosts: &Hosts) -> Environment {
 
 /// Warnings about this machine, for runs of other systems. Runs of our own nodes already include
 /// them.
-pub(crate) fn warnings() -> Vec<String> {
-    let shared = neighbours::are_there().then(|| neighbours::WARNING.to_owned());
-    measure::in_memory(&parent())
+pub(crate) fn machine_warnings() -> Vec<String> {
+    let shared_machine_warning = neighbours::any_running().then(|| neighbours::WARNING.to_owned());
+    measure::local_memory_fs_warning(&clusters_dir())
         .into_iter()
-        .chain(shared)
+        .chain(shared_machine_warning)
         .collect()
 }
 
 /// The measurement's environment. The commit is unknown if the source tree is gone, since the
 /// current directory may be in any repository, or if the source has changed since the build.
-pub(crate) fn environment(busy: u32) -> Environment {
-    let mut environment = Environment::here(&root(), busy);
-    let is_built_from = |source| program::is_fetched(source) || program::is_current();
-    let is_known = out::source().is_some_and(is_built_from);
-    if !is_known {
+pub(crate) fn environment(busy_processes: u32) -> Environment {
+    let mut environment = Environment::here(&root_dir(), busy_processes);
+    let is_built_from = |source| program::is_cargo_checkout(source) || program::is_current();
+    let is_commit_known = out::source_root().is_some_and(is_built_from);
+    if !is_commit_known {
         environment.git = UNKNOWN.to_owned();
     }
     environment
@@ -354,7 +357,7 @@ pub(crate) fn environment(busy: u32) -> Environment {
 
 /// Executes one run. An aborted run is returned as invalid, together with its error, so that the
 /// others are not ranked as if it had never been requested.
-async fn measured(job: &Job<'_>) -> (Run, Option<anyhow::Error>) {
+async fn execute_job(job: &Job<'_>) -> (Run, Option<anyhow::Error>) {
     match measure::run(job).await {
         Ok(run) => (run, None),
         Err(error) => {
@@ -367,20 +370,20 @@ async fn measured(job: &Job<'_>) -> (Run, Option<anyhow::Error>) {
 
 /// The median of a probe's syncs. On failure the run lacks only its lower bound.
 fn sync_time(probe: SyncProbe) -> Option<Duration> {
-    let median = probe.median();
+    let median = probe.into_median();
     let sync_time = median
         .inspect_err(|error| crate::output::eshowln!("warning: no floor for the latency: {error}"));
     sync_time.ok()
 }
 
 /// Adds the lower bound to every run whose syncs were timed.
-fn add_lower_bounds(catalogue: Catalogue, runs: &mut [Run], syncs: &[Option<Duration>]) {
-    let Some(round_trip) = lower_bound::round_trip(runs) else {
+fn add_lower_bounds(catalogue: Catalogue, runs: &mut [Run], sync_times: &[Option<Duration>]) {
+    let Some(round_trip) = lower_bound::echo_round_trip_us(runs) else {
         return;
     };
-    for (run, sync) in runs.iter_mut().zip(syncs) {
+    for (run, sync) in runs.iter_mut().zip(sync_times) {
         if let (true, Some(sync)) = (run.verdict.valid, sync) {
-            match lower_bound::of(catalogue, run, round_trip, *sync) {
+            match lower_bound::for_run(catalogue, run, round_trip, *sync) {
                 Ok(floor) => run.floor = floor,
                 Err(error) => {
                     crate::output::eshowln!("warning: no floor for {}: {error}", run.algorithm)
@@ -406,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_directory_without_a_report_goes_again() {
+    fn new_directory_without_a_report_is_removed() {
         let parent = tempfile::tempdir().expect("a directory");
         let path = parent.path().join("out");
         let create = || ReportDir::from_flag(&path).expect("the parent is ours");
@@ -424,9 +427,9 @@ mod tests {
 
     /// The disk is full, or the directory is gone. Completed runs are still reported.
     #[test]
-    fn a_disk_that_cannot_be_timed_gives_no_floor_and_ends_nothing() {
-        let temporary = tempfile::tempdir().expect("a temporary directory");
-        let missing = temporary.path().join("gone");
+    fn failed_sync_probe_only_omits_the_lower_bound() {
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let missing = temp_dir.path().join("gone");
         assert_eq!(sync_time(SyncProbe::start(&missing)), None);
     }
 }

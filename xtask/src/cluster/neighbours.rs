@@ -8,17 +8,17 @@ pub(super) const WARNING: &str =
     "shared: another measurement ran on this machine meanwhile, and each slowed the other down";
 
 /// Whether nodes of another command run here.
-pub(super) fn are_there() -> bool {
-    let is_foreign = |line: &String| command_of(line).is_some_and(|id| id != process::id());
-    from_proc()
-        .or_else(from_ps)
+pub(super) fn any_running() -> bool {
+    let is_foreign = |line: &String| supervisor_pid(line).is_some_and(|id| id != process::id());
+    command_lines_from_proc()
+        .or_else(command_lines_from_ps)
         .unwrap_or_default()
         .iter()
         .any(is_foreign)
 }
 
 /// The command lines of all processes, with spaces between their words. `None` without `/proc`.
-fn from_proc() -> Option<Vec<String>> {
+fn command_lines_from_proc() -> Option<Vec<String>> {
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let lines = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
     Some(
@@ -29,7 +29,7 @@ fn from_proc() -> Option<Vec<String>> {
 }
 
 /// The same from `ps`, for macOS.
-fn from_ps() -> Option<Vec<String>> {
+fn command_lines_from_ps() -> Option<Vec<String>> {
     let output = process::Command::new("ps")
         .args(["-A", "-ww", "-o", "args="])
         .output()
@@ -40,13 +40,13 @@ fn from_ps() -> Option<Vec<String>> {
 
 /// The process ID of the command that has started a node for a measurement, from the node's command
 /// line. The line ends with the node's file, in a directory such as `raft-4711-0`.
-fn command_of(line: &str) -> Option<u32> {
+fn supervisor_pid(line: &str) -> Option<u32> {
     let (_, path) = line.split_once(" node --config ")?;
     let (directory, file) = path.trim_end().rsplit_once('/')?;
     let mut parts = directory.rsplit('/').next()?.rsplit('-');
     let is_node = file.starts_with("node-") && parts.next()?.parse::<u32>().is_ok();
-    let command = parts.next()?.parse().ok()?;
-    is_node.then_some(command)
+    let pid = parts.next()?.parse().ok()?;
+    is_node.then_some(pid)
 }
 
 #[cfg(test)]
@@ -56,16 +56,16 @@ mod tests {
 
     #[test]
     fn nodes_of_another_command_are_found() {
-        for (file, command) in [
+        for (file, pid) in [
             ("/target/cluster/raft-4711-0/node-1.toml", Some(4711)),
             ("/target/unreplicated-sync-7-12/node-1.toml", Some(7)),
             ("/etc/consensus/node-1.toml", None),
             ("node-1.toml", None),
         ] {
             let line = format!("/bin/xtask node --config {file} ");
-            assert_eq!(command_of(&line), command, "{file}");
+            assert_eq!(supervisor_pid(&line), pid, "{file}");
         }
-        assert_eq!(command_of("cat raft-4711-0/node-1.toml"), None);
+        assert_eq!(supervisor_pid("cat raft-4711-0/node-1.toml"), None);
         // A process that blocks on its input, with a node's arguments on its command line.
         let mut node = Command::new("sh")
             .args(["-c", "read line", "node"])
@@ -73,13 +73,13 @@ mod tests {
             .stdin(Stdio::piped())
             .spawn()
             .expect("there is a shell");
-        let are_found = are_there();
-        let processes = from_ps();
+        let are_found = any_running();
+        let processes = command_lines_from_ps();
         drop(node.stdin.take());
         node.wait().expect("it ends");
         assert!(are_found);
         match processes {
-            Some(lines) => assert!(lines.iter().any(|line| command_of(line) == Some(1))),
+            Some(lines) => assert!(lines.iter().any(|line| supervisor_pid(line) == Some(1))),
             None => crate::output::showln!("skipped: ps is not installed"),
         }
     }

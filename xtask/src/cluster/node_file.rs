@@ -15,11 +15,11 @@ use std::{
 };
 
 /// The configuration of an initial member of the cluster in this directory.
-pub(super) fn config(
+pub(super) fn initial_member_config(
     plan: &Plan,
     directory: &Path,
     node: NodeId,
-    links: Option<&[String]>,
+    link_commands: Option<&[String]>,
 ) -> Config {
     Config {
         algorithm: plan.name.clone(),
@@ -28,7 +28,7 @@ pub(super) fn config(
         shards: plan.shards,
         node: node.0,
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
-        data: data(directory, node),
+        data: data_dir(directory, node),
         durability: plan.durability,
         snapshot_bytes: plan.snapshot_bytes,
         election_timeout: plan.election_timeout.map(Into::into),
@@ -46,14 +46,14 @@ pub(super) fn config(
         disk: None,
         options: plan.node_options(),
         identity: Files::of(Role::Node(node), directory).into(),
-        link: links.map(|commands| Link {
+        link: link_commands.map(|commands| Link {
             seed: plan.workload.seed.wrapping_add(node.0.into()),
             commands: commands.to_vec(),
         }),
         supervisor: Some(Supervisor {
             process: std::process::id(),
-            nodes: plan.processes(),
-            breaks_disk: plan.faults.break_disks(),
+            nodes: plan.process_count(),
+            breaks_disk: plan.faults.has_disk_faults(),
         }),
         peers: Vec::new(),
     }
@@ -63,7 +63,7 @@ pub(super) fn config(
 ///
 /// # Errors
 /// When the directory cannot be written.
-pub(super) fn write(config: &Config, directory: &Path) -> anyhow::Result<PathBuf> {
+pub(super) fn write_config(config: &Config, directory: &Path) -> anyhow::Result<PathBuf> {
     let file = directory.join(format!("node-{}.toml", config.node));
     fs::write(&file, toml::to_string(config)?)
         .with_context(|| format!("writing {}", file.display()))?;
@@ -97,6 +97,6 @@ pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<Stri
 }
 
 /// The data directory of a node.
-pub(super) fn data(directory: &Path, node: NodeId) -> PathBuf {
+pub(super) fn data_dir(directory: &Path, node: NodeId) -> PathBuf {
     directory.join(format!("data-{node}"))
 }

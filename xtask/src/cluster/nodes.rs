@@ -12,7 +12,7 @@ use super::{
     costs::{Costs, Counters},
     directory::TempDir,
     hosts::{Host, Hosts},
-    node_file::{adapt_to_machine, config, data, write},
+    node_file::{adapt_to_machine, data_dir, initial_member_config, write_config},
     plan::Plan,
     program,
 };
@@ -43,7 +43,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// pause its round-trip estimates are inflated, and it also syncs its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Certificates are valid for this long in addition to twice the run's duration.
-const VALIDITY: Duration = Duration::from_secs(3600);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(3600);
 
 /// A running cluster. Dropping it kills every process and removes its directory.
 pub(crate) struct Nodes {
@@ -53,18 +53,18 @@ pub(crate) struct Nodes {
     /// None until all nodes listen.
     operator: Option<Arc<Client>>,
     /// Resource usage and counters of processes that have exited.
-    retired: Costs,
+    retired_costs: Costs,
     /// The last counters of processes that are about to be paused or stopped, and cannot be queried
     /// then.
     last_counters: BTreeMap<NodeId, Counters>,
     /// Nodes that exited unexpectedly, with the tail of their standard error.
     crashed: BTreeMap<NodeId, String>,
     /// Paused processes, with the link commands to send when they resume.
-    stopped: BTreeMap<NodeId, Vec<String>>,
+    paused: BTreeMap<NodeId, Vec<String>>,
     directory: TempDir,
     /// Machines on which the nodes run, and the name of this cluster there.
     hosts: Hosts,
-    name: String,
+    cluster_name: String,
     slack: Duration,
     /// The longest round trip from this machine to a node on another one.
     max_client_rtt: Duration,
@@ -77,8 +77,8 @@ pub(crate) struct ListeningNode {
 }
 
 impl ListeningNode {
-    async fn of(mut child: Child) -> anyhow::Result<Self> {
-        let address = child.ready(READY_TIMEOUT).await?;
+    async fn wait_until_ready(mut child: Child) -> anyhow::Result<Self> {
+        let address = child.wait_until_ready(READY_TIMEOUT).await?;
         Ok(Self { child, address })
     }
 }
@@ -91,50 +91,50 @@ impl Nodes {
     pub(crate) async fn start(plan: &Plan, parent: &Path, hosts: &Hosts) -> anyhow::Result<Self> {
         crate::proc::raise_open_files_limit();
         let directory = TempDir::new(parent, &plan.name)?;
-        let name = format!("{}-{:x}", plan.name, rand::random::<u32>());
-        let validity = VALIDITY + 2 * plan.window.end();
+        let cluster_name = format!("{}-{:x}", plan.name, rand::random::<u32>());
+        let validity = CERTIFICATE_VALIDITY + 2 * plan.window.end();
         let cluster = ClusterId(rand::random());
-        let max_nodes = plan.processes().max(plan.faults.last_added());
+        let max_nodes = plan.process_count().max(plan.faults.highest_added_node());
         certs::write(directory.path(), cluster, max_nodes, validity)?;
         let links = &plan.links;
-        let emulated = !links.are_bare() || plan.faults.need_links();
+        let emulates_links = !links.is_unemulated() || plan.faults.needs_emulated_links();
         let mut nodes = Self {
             children: BTreeMap::new(),
             addresses: BTreeMap::new(),
             operator: None,
-            retired: Costs::default(),
+            retired_costs: Costs::default(),
             last_counters: BTreeMap::new(),
             crashed: BTreeMap::new(),
-            stopped: BTreeMap::new(),
+            paused: BTreeMap::new(),
             directory,
             hosts: hosts.clone(),
-            name,
+            cluster_name,
             slack: plan.slack(),
             max_client_rtt: Duration::ZERO,
         };
-        for node in (1..=plan.processes()).map(NodeId) {
-            let links = emulated.then(|| links.of(node));
-            let config = config(plan, nodes.directory.path(), node, links);
-            let child = nodes.begin(config, Some(cluster)).await?;
+        for node in (1..=plan.process_count()).map(NodeId) {
+            let links = emulates_links.then(|| links.commands_for(node));
+            let config = initial_member_config(plan, nodes.directory.path(), node, links);
+            let child = nodes.spawn_node(config, Some(cluster)).await?;
             nodes.children.insert(node, child);
         }
-        nodes.introduce().await?;
-        if !hosts.is_here() {
+        nodes.distribute_addresses().await?;
+        if !hosts.is_local() {
             nodes.check_reachable().await?;
-            nodes.measure_distances().await;
+            nodes.measure_rtts().await;
         }
         Ok(nodes)
     }
 
     /// Waits until all nodes listen, and sends each the addresses of the others.
-    async fn introduce(&mut self) -> anyhow::Result<()> {
+    async fn distribute_addresses(&mut self) -> anyhow::Result<()> {
         let children = &mut self.children;
         let mut node_addresses = Vec::new();
         for child in children.values_mut() {
-            node_addresses.push(child.ready(READY_TIMEOUT).await?);
+            node_addresses.push(child.wait_until_ready(READY_TIMEOUT).await?);
         }
         for child in children.values_mut() {
-            child.introduce(&node_addresses).await?;
+            child.send_peers(&node_addresses).await?;
         }
         let addresses: BTreeMap<_, _> = node_addresses
             .iter()
@@ -150,24 +150,29 @@ impl Nodes {
         Ok(())
     }
 
-    /// Starts a node's process on its machine. With `format` its disk is formatted first.
-    async fn begin(&self, mut config: Config, format: Option<ClusterId>) -> anyhow::Result<Child> {
+    /// Starts a node's process on its machine. With `format_for_cluster` its disk is formatted first.
+    async fn spawn_node(
+        &self,
+        mut config: Config,
+        format_for_cluster: Option<ClusterId>,
+    ) -> anyhow::Result<Child> {
         let (directory, node) = (self.directory.path(), NodeId(config.node));
         let log = directory.join(format!("node-{node}.log"));
-        let Some(host) = self.hosts.of(node) else {
-            if let Some(cluster) = format {
+        let Some(host) = self.hosts.host_of(node) else {
+            if let Some(cluster) = format_for_cluster {
                 crate::node::format(&config, cluster)?;
             }
-            let file = write(&config, directory)?;
+            let file = write_config(&config, directory)?;
             return Child::start(node.0, program::self_command()?, &file, &log);
         };
         let files = adapt_to_machine(&mut config, host.address());
-        write(&config, directory)?;
-        host.send(&self.name, directory, &files).await?;
-        if format.is_some() {
-            host.format(&self.name, node).await?;
+        write_config(&config, directory)?;
+        host.upload_files(&self.cluster_name, directory, &files)
+            .await?;
+        if format_for_cluster.is_some() {
+            host.format_disk(&self.cluster_name, node).await?;
         }
-        Child::start_at(node.0, host, &self.name, &log).await
+        Child::start_at(node.0, host, &self.cluster_name, &log).await
     }
 
     /// A new connection for a client.
@@ -175,14 +180,14 @@ impl Nodes {
     /// # Errors
     /// When no socket can be opened.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
-        self.client_behind(None)
+        self.client_with_link(None)
     }
 
     /// A new connection for a client, behind emulated links if `link` is given.
     ///
     /// # Errors
     /// When no socket can be opened.
-    pub(crate) fn client_behind(&self, link: Option<&LinkControl>) -> anyhow::Result<Client> {
+    pub(crate) fn client_with_link(&self, link: Option<&LinkControl>) -> anyhow::Result<Client> {
         client(
             Role::Client,
             self.directory.path(),
@@ -194,8 +199,8 @@ impl Nodes {
     /// The machine of a node, or none for this one; the name of the cluster there; and the local
     /// directory with its certificates.
     pub(super) fn location(&self, node: NodeId) -> (Option<&Host>, &str, &Path) {
-        let host = self.hosts.of(node).map(Arc::as_ref);
-        (host, &self.name, self.directory.path())
+        let host = self.hosts.host_of(node).map(Arc::as_ref);
+        (host, &self.cluster_name, self.directory.path())
     }
 
     /// How much longer an election or a transaction may take because of the links.
@@ -230,19 +235,19 @@ impl Nodes {
     }
 
     /// The running nodes.
-    pub(crate) fn alive(&self) -> Vec<NodeId> {
+    pub(crate) fn running_nodes(&self) -> Vec<NodeId> {
         self.children.keys().copied().collect()
     }
 
     /// The IDs of all running processes; `None` if any is remote.
-    pub(super) fn pids_here(&self) -> Option<Vec<u32>> {
+    pub(super) fn local_pids(&self) -> Option<Vec<u32>> {
         let children = self.children.values();
         children.map(Child::pid).collect()
     }
 
     /// Resource usage and counters of processes that have exited.
-    pub(super) const fn retired(&self) -> &Costs {
-        &self.retired
+    pub(super) const fn retired_costs(&self) -> &Costs {
+        &self.retired_costs
     }
 
     /// The resource usage of a node's current process.
@@ -260,7 +265,7 @@ impl Nodes {
 
     /// Reads the counters of nodes that are about to stop, skipping any node that does not respond
     /// in time.
-    pub(super) async fn keep_counters(&mut self, nodes: &[NodeId]) {
+    pub(super) async fn save_counters(&mut self, nodes: &[NodeId]) {
         let time_limit = COUNTERS_TIMEOUT + 2 * self.max_client_rtt;
         for node in nodes {
             if let Ok(Some(inspection)) = timeout(time_limit, self.inspect(*node)).await {
@@ -290,7 +295,7 @@ impl Nodes {
     ///
     /// # Errors
     /// If it is not running, or exits with an error.
-    pub(crate) async fn halt(&mut self, node: NodeId) -> anyhow::Result<()> {
+    pub(crate) async fn stop_node(&mut self, node: NodeId) -> anyhow::Result<()> {
         let timeout = STOP_TIMEOUT + self.slack;
         self.retire(node).await?.stop(timeout).await
     }
@@ -306,24 +311,24 @@ impl Nodes {
         nodes: &[NodeId],
         simultaneously: bool,
     ) -> anyhow::Result<Vec<NodeId>> {
-        let (mut running, mut hit) = (Vec::new(), Vec::new());
+        let (mut running, mut crashed_nodes) = (Vec::new(), Vec::new());
         for node in nodes {
             running.push((*node, self.retire(*node).await?));
         }
-        let mut until = Instant::now() + CRASH_TIMEOUT + self.slack;
+        let mut deadline = Instant::now() + CRASH_TIMEOUT + self.slack;
         loop {
-            let is_first = hit.is_empty();
+            let had_no_crash = crashed_nodes.is_empty();
             running.retain_mut(|(node, child)| {
-                let has_ended = child.exit_description().is_some();
-                hit.extend(has_ended.then_some(*node));
-                !has_ended
+                let has_exited = child.exit_description().is_some();
+                crashed_nodes.extend(has_exited.then_some(*node));
+                !has_exited
             });
-            if simultaneously && is_first && !hit.is_empty() {
+            if simultaneously && had_no_crash && !crashed_nodes.is_empty() {
                 // The others may be waiting for that node, and write nothing until they elect
                 // another leader.
-                until = until.min(Instant::now() + CRASH_TIMEOUT);
+                deadline = deadline.min(Instant::now() + CRASH_TIMEOUT);
             }
-            if running.is_empty() || Instant::now() >= until {
+            if running.is_empty() || Instant::now() >= deadline {
                 break;
             }
             sleep(Duration::from_millis(1)).await;
@@ -331,7 +336,7 @@ impl Nodes {
         for (_, mut child) in running {
             child.kill().await;
         }
-        Ok(hit)
+        Ok(crashed_nodes)
     }
 
     /// Injects a disk fault into a node that was started with fault injection. Returns whether the
@@ -339,18 +344,22 @@ impl Nodes {
     ///
     /// # Errors
     /// If the node is not running, or rejects the command.
-    pub(crate) async fn disk(&mut self, node: NodeId, command: &str) -> anyhow::Result<bool> {
-        let (is_stopped, timeout) = (self.stopped.contains_key(&node), self.inspect_timeout());
+    pub(crate) async fn send_disk_command(
+        &mut self,
+        node: NodeId,
+        command: &str,
+    ) -> anyhow::Result<bool> {
+        let (is_paused, timeout) = (self.paused.contains_key(&node), self.inspect_timeout());
         let child = self.children.get_mut(&node);
         let child = child.ok_or_else(|| anyhow!("node {node} does not run"))?;
-        if !is_stopped {
-            return child.disk(command, timeout).await;
+        if !is_paused {
+            return child.send_disk_command(command, timeout).await;
         }
         // Resume the process just long enough to respond, or until this fault kills it.
         child.signal(Signal::CONT)?;
-        let response = child.disk(command, timeout).await;
+        let response = child.send_disk_command(command, timeout).await;
         match command.starts_with("torn") || command.starts_with("lost") {
-            true => drop(self.stopped.remove(&node)),
+            true => drop(self.paused.remove(&node)),
             false => child.signal(Signal::STOP)?,
         }
         response
@@ -358,16 +367,16 @@ impl Nodes {
 
     /// Records the nodes that have exited unexpectedly.
     pub(crate) fn reap(&mut self) {
-        let (crashed, retired) = (&mut self.crashed, &mut self.retired);
-        let stopped = &mut self.stopped;
+        let (crashed, retired_costs) = (&mut self.crashed, &mut self.retired_costs);
+        let paused = &mut self.paused;
         self.children
             .retain(|node, child| match child.exit_description() {
                 None => true,
                 Some(exit_description) => {
                     crashed.insert(*node, child.error_with_log(&exit_description).to_string());
-                    stopped.remove(node);
-                    retired.count(*node, None);
-                    retired.add_usage(None);
+                    paused.remove(node);
+                    retired_costs.add_counters(*node, None);
+                    retired_costs.add_usage(None);
                     false
                 }
             });
@@ -386,16 +395,16 @@ impl Nodes {
     /// Removes a process, and adds its usage and counters to the totals.
     async fn retire(&mut self, node: NodeId) -> anyhow::Result<Child> {
         if !self.last_counters.contains_key(&node) {
-            self.keep_counters(&[node]).await;
+            self.save_counters(&[node]).await;
         }
         let counters = self.last_counters.remove(&node);
         let child = self
             .children
             .remove(&node)
             .ok_or_else(|| anyhow!("node {node} does not run"))?;
-        self.stopped.remove(&node);
-        self.retired.count(node, counters);
-        self.retired.add_usage(child.usage().await.ok());
+        self.paused.remove(&node);
+        self.retired_costs.add_counters(node, counters);
+        self.retired_costs.add_usage(child.usage().await.ok());
         Ok(child)
     }
 
@@ -420,12 +429,14 @@ impl Nodes {
         if self.children.contains_key(&node) {
             return Err(anyhow!("node {node} runs already"));
         }
-        let mut config = self.config(node)?;
+        let mut config = self.read_config(node)?;
         config.listen = self.addresses[&node];
-        Ok(ListeningNode::of(self.begin(config, None).await?))
+        Ok(ListeningNode::wait_until_ready(
+            self.spawn_node(config, None).await?,
+        ))
     }
 
-    fn config(&self, node: NodeId) -> anyhow::Result<Config> {
+    fn read_config(&self, node: NodeId) -> anyhow::Result<Config> {
         let file = self.directory.path().join(format!("node-{node}.toml"));
         Ok(toml::from_str(&fs::read_to_string(&file)?)?)
     }
@@ -435,13 +446,15 @@ impl Nodes {
     /// # Errors
     /// When the directory of the cluster cannot be read.
     pub(crate) fn groups(&self) -> anyhow::Result<Vec<GroupId>> {
-        Ok(self.config(NodeId(1))?.group_ids().collect())
+        Ok(self.read_config(NodeId(1))?.group_ids().collect())
     }
 
     /// Starts a node while others run.
     async fn launch(&mut self, config: &Config) -> anyhow::Result<()> {
-        let child = self.begin(config.clone(), None).await?;
-        self.admit(ListeningNode::of(child).await?).await.map(drop)
+        let child = self.spawn_node(config.clone(), None).await?;
+        self.admit(ListeningNode::wait_until_ready(child).await?)
+            .await
+            .map(drop)
     }
 
     /// Sends a node the addresses of the others, and returns its ID.
@@ -452,12 +465,12 @@ impl Nodes {
         &mut self,
         ListeningNode {
             mut child,
-            address: place,
+            address: node_address,
         }: ListeningNode,
     ) -> anyhow::Result<NodeId> {
-        let node = NodeId(place.node);
-        self.addresses.insert(node, place.address);
-        self.operator().set_address(node, place.address);
+        let node = NodeId(node_address.node);
+        self.addresses.insert(node, node_address.address);
+        self.operator().set_address(node, node_address.address);
         let addresses: Vec<_> = self
             .addresses
             .iter()
@@ -466,7 +479,7 @@ impl Nodes {
                 address: *address,
             })
             .collect();
-        child.introduce(&addresses).await?;
+        child.send_peers(&addresses).await?;
         self.children.insert(node, child);
         Ok(node)
     }
@@ -543,8 +556,8 @@ impl Nodes {
     }
 
     /// The data directory of a node.
-    pub(crate) fn data(&self, node: NodeId) -> PathBuf {
-        data(self.directory.path(), node)
+    pub(crate) fn data_dir(&self, node: NodeId) -> PathBuf {
+        data_dir(self.directory.path(), node)
     }
 
     /// The end of the nodes' standard error, for an error message.
@@ -563,27 +576,27 @@ impl Nodes {
 impl Nodes {
     /// A cluster with only node 1, which runs `program`. Querying it panics, because no operator is
     /// connected.
-    pub(crate) fn of(program: tokio::process::Command, slack: Duration) -> Self {
+    pub(crate) fn with_single_process(program: tokio::process::Command, slack: Duration) -> Self {
         let mut nodes = Self {
             children: BTreeMap::new(),
             addresses: BTreeMap::new(),
             operator: None,
-            retired: Costs::default(),
+            retired_costs: Costs::default(),
             last_counters: BTreeMap::new(),
             crashed: BTreeMap::new(),
-            stopped: BTreeMap::new(),
+            paused: BTreeMap::new(),
             directory: TempDir::new(&std::env::temp_dir(), "xtask-alone").expect("a directory"),
             hosts: Hosts::default(),
-            name: "alone".to_owned(),
+            cluster_name: "alone".to_owned(),
             slack,
             max_client_rtt: Duration::ZERO,
         };
-        nodes.and(NodeId(1), program);
+        nodes.add_process(NodeId(1), program);
         nodes
     }
 
     /// Adds another such node.
-    fn and(&mut self, node: NodeId, program: tokio::process::Command) {
+    fn add_process(&mut self, node: NodeId, program: tokio::process::Command) {
         let [config, log] = ["no-configuration", "/dev/null"].map(Path::new);
         let child = Child::start(node.0, program, config, log).expect("it can be run");
         self.children.insert(node, child);
@@ -593,6 +606,6 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        self.hosts.forget(&self.name);
+        self.hosts.remove_cluster(&self.cluster_name);
     }
 }

@@ -17,41 +17,45 @@ use std::{
 };
 
 /// The root of this source tree; none when the tree has moved since the build.
-pub(super) fn source() -> Option<&'static Path> {
-    let built = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
-    built.filter(|root| root.join("Cargo.toml").exists())
+pub(super) fn source_root() -> Option<&'static Path> {
+    let build_root = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
+    build_root.filter(|root| root.join("Cargo.toml").exists())
 }
 
 /// The root of this source tree, or else the current directory.
-pub(crate) fn root() -> PathBuf {
-    source().unwrap_or(Path::new(".")).to_owned()
+pub(crate) fn root_dir() -> PathBuf {
+    source_root().unwrap_or(Path::new(".")).to_owned()
 }
 
 /// The environment variable that sets cargo's build directory.
-const TARGET: &str = "CARGO_TARGET_DIR";
+const TARGET_DIR_VARIABLE: &str = "CARGO_TARGET_DIR";
 
 /// The directory for all build output, measurements and charts.
-pub(crate) fn target() -> PathBuf {
-    let (current_dir, tree) = here_and_tree();
-    target_in(&current_dir, &tree, env::var_os(TARGET))
+pub(crate) fn target_dir() -> PathBuf {
+    let (current_dir, tree) = current_dir_and_source_tree();
+    resolve_target_dir(&current_dir, &tree, env::var_os(TARGET_DIR_VARIABLE))
 }
 
 /// The source tree, if the tool is used there. An installed tool must not write into the source from which it was built.
-pub(crate) fn tree_in_use() -> Option<PathBuf> {
-    let (current_dir, tree) = here_and_tree();
-    source().and(current_dir.starts_with(&tree).then_some(tree))
+pub(crate) fn source_tree_in_use() -> Option<PathBuf> {
+    let (current_dir, tree) = current_dir_and_source_tree();
+    source_root().and(current_dir.starts_with(&tree).then_some(tree))
 }
 
-fn here_and_tree() -> (PathBuf, PathBuf) {
+fn current_dir_and_source_tree() -> (PathBuf, PathBuf) {
     let current_dir = env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-    let tree = root();
+    let tree = root_dir();
     (current_dir, tree.canonicalize().unwrap_or(tree))
 }
 
-/// The `configured` directory, if any. Otherwise `target` in the source tree if the tool is
+/// The `configured_dir` directory, if any. Otherwise `target` in the source tree if the tool is
 /// [used there](tree_in_use), or else in the current directory.
-fn target_in(current_dir: &Path, tree: &Path, configured: Option<OsString>) -> PathBuf {
-    match configured.filter(|directory| !directory.is_empty()) {
+fn resolve_target_dir(
+    current_dir: &Path,
+    tree: &Path,
+    configured_dir: Option<OsString>,
+) -> PathBuf {
+    match configured_dir.filter(|directory| !directory.is_empty()) {
         Some(directory) => current_dir.join(directory),
         None if current_dir.starts_with(tree) => tree.join("target"),
         None => current_dir.join("target"),
@@ -60,15 +64,15 @@ fn target_in(current_dir: &Path, tree: &Path, configured: Option<OsString>) -> P
 
 /// The directory of reports, and of clusters while they run. It is beside the build, not under
 /// `/tmp`, which may be in memory.
-pub(crate) fn parent() -> PathBuf {
-    target().join("cluster")
+pub(crate) fn clusters_dir() -> PathBuf {
+    target_dir().join("cluster")
 }
 
-/// Makes a directory in [`target`].
+/// Makes a directory in [`target_dir`].
 ///
 /// # Errors
 /// A refusal that names the remedy, because the source tree may be read-only.
-pub(crate) fn make(directory: &Path) -> anyhow::Result<()> {
+pub(crate) fn create_dir(directory: &Path) -> anyhow::Result<()> {
     let created = fs::create_dir_all(directory);
     created.map_err(|error| {
         unsuitable_directory(format!("cannot create {}: {error}", directory.display()))
@@ -79,8 +83,8 @@ pub(crate) fn make(directory: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// A refusal that names the remedy.
-pub(super) fn try_out(parent: &Path, durable: bool) -> anyhow::Result<()> {
-    make(parent)?;
+pub(super) fn check_storage(parent: &Path, durable: bool) -> anyhow::Result<()> {
+    create_dir(parent)?;
     let probe = TempDir::new(parent, "try").and_then(|directory| {
         check_mode_preserved(directory.path())?;
         match durable {
@@ -108,7 +112,7 @@ fn check_mode_preserved(directory: &Path) -> anyhow::Result<()> {
 
 fn unsuitable_directory(problem: String) -> anyhow::Error {
     refusal(format!(
-        "{problem}; set {TARGET} to a directory on a local disk"
+        "{problem}; set {TARGET_DIR_VARIABLE} to a directory on a local disk"
     ))
 }
 
@@ -117,7 +121,7 @@ fn unsuitable_directory(problem: String) -> anyhow::Error {
 ///
 /// # Errors
 /// When it cannot be made.
-pub(super) fn make_new(directory: &Path) -> io::Result<PathBuf> {
+pub(super) fn create_unique_dir(directory: &Path) -> io::Result<PathBuf> {
     let mut candidate = directory.to_owned();
     for number in 2.. {
         match fs::create_dir(&candidate) {
@@ -136,7 +140,7 @@ pub(super) fn make_new(directory: &Path) -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// A refusal for a leading `~`, which shells do not expand in `--out=~/reports`.
-pub(super) fn directory(requested: &Path) -> anyhow::Result<&Path> {
+pub(super) fn validate_out_dir(requested: &Path) -> anyhow::Result<&Path> {
     match requested.to_string_lossy().starts_with('~') {
         true => Err(refusal(format!(
             "--out {}: `~` is not expanded: write the full path",
@@ -147,21 +151,21 @@ pub(super) fn directory(requested: &Path) -> anyhow::Result<&Path> {
 }
 
 /// The command line, with the seed even when it was chosen at random.
-pub(crate) fn command(seed: u64) -> String {
-    command_of(env::args_os().skip(1), seed)
+pub(crate) fn command_line_with_seed(seed: u64) -> String {
+    format_seeded_command(env::args_os().skip(1), seed)
 }
 
 /// The command line as it was given.
 pub(crate) fn command_line() -> String {
-    line_of(&texts(env::args_os().skip(1)))
+    format_command_line(&to_lossy_strings(env::args_os().skip(1)))
 }
 
 /// Converts lossily, because a path need not be valid UTF-8.
-fn texts(args: impl Iterator<Item = OsString>) -> Vec<String> {
+fn to_lossy_strings(args: impl Iterator<Item = OsString>) -> Vec<String> {
     args.map(|arg| arg.to_string_lossy().into_owned()).collect()
 }
 
-fn line_of(args: &[String]) -> String {
+fn format_command_line(args: &[String]) -> String {
     let mut line = "cargo xtask".to_owned();
     for arg in args {
         line.push(' ');
@@ -170,9 +174,9 @@ fn line_of(args: &[String]) -> String {
     line
 }
 
-fn command_of(args: impl Iterator<Item = OsString>, seed: u64) -> String {
-    let args = texts(args);
-    let mut line = line_of(&args);
+fn format_seeded_command(args: impl Iterator<Item = OsString>, seed: u64) -> String {
+    let args = to_lossy_strings(args);
+    let mut line = format_command_line(&args);
     if !args
         .iter()
         .any(|arg| arg == "--seed" || arg.starts_with("--seed="))
@@ -185,12 +189,12 @@ fn command_of(args: impl Iterator<Item = OsString>, seed: u64) -> String {
 /// The current time as the name of a directory: `2026-11-25T03-14-15Z`.
 pub(crate) fn utc_now() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    utc(now.map_or(0, |since| since.as_secs()))
+    format_utc(now.map_or(0, |since_epoch| since_epoch.as_secs()))
 }
 
 /// A time in seconds since 1970.
-fn utc(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400, seconds % 86_400);
+fn format_utc(seconds: u64) -> String {
+    let (days, second_of_day) = (seconds / 86_400, seconds % 86_400);
     // Years of 365.2425 days in eras of 400, counted from the first of March, so that the leap day is the
     // last day of a year.
     let days = days + 719_468;
@@ -207,9 +211,9 @@ fn utc(seconds: u64) -> String {
     format!(
         "{:04}-{month:02}-{day:02}T{:02}-{:02}-{:02}Z",
         era * 400 + year + carry,
-        rest / 3600,
-        rest / 60 % 60,
-        rest % 60
+        second_of_day / 3600,
+        second_of_day / 60 % 60,
+        second_of_day % 60
     )
 }
 
@@ -218,12 +222,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_installed_tool_writes_where_it_is_used() {
-        let target = |current_dir: &str, configured: Option<&str>| {
-            let target = target_in(
+    fn installed_tool_writes_under_the_current_directory() {
+        let target = |current_dir: &str, configured_dir: Option<&str>| {
+            let target = resolve_target_dir(
                 current_dir.as_ref(),
                 "/src/tree".as_ref(),
-                configured.map(Into::into),
+                configured_dir.map(Into::into),
             );
             target.to_str().expect("it is text").to_owned()
         };
@@ -237,51 +241,54 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_others_can_read_holds_no_keys() {
+    fn world_readable_directory_is_rejected() {
         let directory = TempDir::new(&env::temp_dir(), "xtask-rights").expect("a directory");
         check_mode_preserved(directory.path()).expect("it is for its owner");
-        let fixed = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(directory.path(), fixed).expect("it has rights");
+        let world_readable = fs::Permissions::from_mode(0o755);
+        fs::set_permissions(directory.path(), world_readable).expect("it has rights");
         let error = check_mode_preserved(directory.path()).expect_err("as on FAT");
         assert!(error.to_string().ends_with("its mode is 755"), "{error}");
     }
 
     #[test]
-    fn measurements_that_begin_in_the_same_second_have_directories_of_their_own() {
+    fn measurements_in_the_same_second_get_distinct_directories() {
         let parent = tempfile::tempdir().expect("a directory");
         let directory = parent.path().join("2026-12-24T21-11-05Z");
-        for end in ["", "-2", "-3"] {
-            let created = make_new(&directory).expect("the parent is ours");
-            let name = format!("2026-12-24T21-11-05Z{end}");
+        for suffix in ["", "-2", "-3"] {
+            let created = create_unique_dir(&directory).expect("the parent is ours");
+            let name = format!("2026-12-24T21-11-05Z{suffix}");
             assert_eq!(created, parent.path().join(name));
             assert!(created.is_dir());
         }
-        assert!(make_new(&directory.join("no/parent")).is_err());
+        assert!(create_unique_dir(&directory.join("no/parent")).is_err());
     }
 
     #[test]
     fn unexpanded_tilde_is_rejected() {
         for requested in ["~/reports", "~", "~me/x"] {
-            let error = directory(requested.as_ref())
+            let error = validate_out_dir(requested.as_ref())
                 .expect_err(requested)
                 .to_string();
             assert!(error.ends_with("write the full path"), "{error}");
         }
         let requested = Path::new("./~");
-        assert_eq!(directory(requested).expect("it says where"), requested);
+        assert_eq!(
+            validate_out_dir(requested).expect("it says where"),
+            requested
+        );
     }
 
     #[test]
-    fn a_shell_reads_the_reported_command_as_it_was() {
+    fn reported_command_is_shell_quoted() {
         let args = ["cluster", "--ssh", "ssh -F conf"].map(OsString::from);
         assert_eq!(
-            command_of(args.into_iter(), 7),
+            format_seeded_command(args.into_iter(), 7),
             "cargo xtask cluster --ssh 'ssh -F conf' --seed 7"
         );
     }
 
     #[test]
-    fn a_command_is_reported_also_with_a_path_that_is_no_text() {
+    fn command_with_a_non_utf8_path_is_reported() {
         use std::os::unix::ffi::OsStringExt as _;
         let args = [
             b"cluster".to_vec(),
@@ -290,13 +297,13 @@ mod tests {
         ];
         let args = args.into_iter().map(OsString::from_vec);
         assert_eq!(
-            command_of(args, 7),
+            format_seeded_command(args, 7),
             "cargo xtask cluster --out '\u{fffd}t\u{fffd}' --seed 7"
         );
     }
 
     #[test]
-    fn moments_are_dates() {
+    fn unix_times_are_formatted_as_utc() {
         for (seconds, date) in [
             (0, "1970-01-01T00-00-00Z"),
             (951_782_399, "2000-02-28T23-59-59Z"),
@@ -304,7 +311,7 @@ mod tests {
             (1_798_761_599, "2026-12-31T23-59-59Z"),
             (4_107_542_400, "2100-03-01T00-00-00Z"),
         ] {
-            assert_eq!(utc(seconds), date);
+            assert_eq!(format_utc(seconds), date);
         }
     }
 }

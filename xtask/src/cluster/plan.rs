@@ -6,7 +6,7 @@ use super::{
     link::{self, Links},
     regions::Table,
     sites::{self, Site},
-    sweep::{self, Point},
+    sweep::{self, SweepPoint},
 };
 use crate::{
     algorithms::{self, Catalogue},
@@ -31,16 +31,16 @@ use std::time::Duration;
 /// elections.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The default client timeout, excluding the slack of the links.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const DEFAULT_CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of nodes without `--nodes` and `--regions`.
-const NODES: u16 = 3;
+const DEFAULT_NODES: u16 = 3;
 /// A lease needs an election timeout of this many round trips, so that it is renewed before it
 /// expires.
 const LEASE_ROUND_TRIPS: u32 = 4;
 /// A baseline measures for no longer than this, because its figures are steady.
-const BASELINE_MEASURED: Duration = Duration::from_secs(2);
+const BASELINE_DURATION_MAX: Duration = Duration::from_secs(2);
 /// Its warm-up is no longer than this.
-const BASELINE_WARMUP: Duration = Duration::from_millis(500);
+const BASELINE_WARMUP_MAX: Duration = Duration::from_millis(500);
 
 /// One run of one algorithm or baseline.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub(crate) struct Plan {
     /// The locations over which they are spread; empty if they have none.
     pub(crate) sites: Vec<Site>,
     /// The settings that this command sweeps over.
-    pub(crate) swept: Vec<Setting>,
+    pub(crate) swept_settings: Vec<Setting>,
     /// Operations per second of an open loop.
     pub(crate) rate: Option<f64>,
     /// The operation mix.
@@ -77,11 +77,11 @@ pub(crate) struct Plan {
     /// Warm-up, measurement time and client timeout.
     pub(crate) window: Window,
     /// Whether the client timeout scales with the links, which it does without `--timeout`.
-    pub(crate) waits_for_links: bool,
+    pub(crate) scales_timeout_with_links: bool,
     /// Whether an acknowledged operation is on disk.
     pub(crate) durability: Durability,
     /// Emulated links, as given.
-    pub(crate) link: Option<String>,
+    pub(crate) link_spec: Option<String>,
     /// The link commands for each node, including regions.
     pub(crate) links: Links,
     /// Bytes of commands between two snapshots.
@@ -99,21 +99,21 @@ pub(crate) struct Plan {
     /// The faults and their schedule.
     pub(crate) faults: Schedule,
     /// Whether the history is recorded and checked.
-    pub(crate) check: bool,
+    pub(crate) checks_history: bool,
     /// The file to which the history is exported.
-    pub(crate) history: Option<std::path::PathBuf>,
+    pub(crate) history_file: Option<std::path::PathBuf>,
     /// Where clients and nodes run.
     pub(crate) placement: String,
     /// Whether the nodes are also measured when they are idle.
     pub(crate) measures_idle: bool,
     /// Whether every key is written before the run, even if none is read.
-    pub(crate) preloads: bool,
+    pub(crate) preloads_keys: bool,
 }
 
 impl Plan {
     /// Node processes.
-    pub(crate) fn processes(&self) -> u16 {
-        processes(self.nodes, self.coordinator)
+    pub(crate) fn process_count(&self) -> u16 {
+        process_count(self.nodes, self.coordinator)
     }
 
     /// Whether the nodes run on this machine.
@@ -128,20 +128,20 @@ impl Plan {
 
     /// The options that concern the nodes.
     pub(crate) fn node_options(&self) -> Options {
-        variant::of_nodes(&self.name, &self.options)
+        variant::node_options(&self.name, &self.options)
     }
 
     /// The algorithm with its options, as `--algorithm` accepts it.
     pub(crate) fn variant(&self) -> String {
-        variant::name(&self.name, &self.options)
+        variant::canonical_name(&self.name, &self.options)
     }
 
     /// How much longer an operation may take because of the emulated links of nodes and clients.
     pub(crate) fn slack(&self) -> Duration {
-        let of_sites = self.sites.iter().map(Site::round_trip_max).max();
+        let site_rtt_max = self.sites.iter().map(Site::round_trip_max).max();
         self.links
             .slack()
-            .max(link::slack(of_sites.unwrap_or_default()))
+            .max(link::slack(site_rtt_max.unwrap_or_default()))
     }
 
     /// The number of clients at the site with this index.
@@ -153,7 +153,7 @@ impl Plan {
     /// more threads than cores would only add wake-ups.
     pub(crate) fn workers(&self) -> usize {
         if self.workers == 0 && self.is_local() {
-            return (cores() as usize / usize::from(self.processes())).max(1);
+            return (cores() as usize / usize::from(self.process_count())).max(1);
         }
         self.workers
     }
@@ -161,8 +161,8 @@ impl Plan {
     /// The same plan for nodes whose links have this slack.
     pub(crate) fn with_slack(&self, slack: Duration) -> Self {
         let mut plan = self.clone();
-        if plan.waits_for_links {
-            plan.window.timeout = TIMEOUT + slack;
+        if plan.scales_timeout_with_links {
+            plan.window.timeout = DEFAULT_CLIENT_TIMEOUT + slack;
         }
         plan
     }
@@ -171,8 +171,8 @@ impl Plan {
     pub(crate) fn startup_timeout(&self, slack: Duration) -> Duration {
         // Nodes wait up to twice the minimum timeout for a leader, and as long again after a split
         // vote.
-        let elections = 4 * self.election_timeout.unwrap_or_default();
-        STARTUP_TIMEOUT + slack + elections
+        let election_allowance = 4 * self.election_timeout.unwrap_or_default();
+        STARTUP_TIMEOUT + slack + election_allowance
     }
 
     /// How the data is split.
@@ -190,7 +190,7 @@ impl Plan {
             Split::Whole => self.variant(),
             split => format!("{}, {split}", self.variant()),
         };
-        for setting in &self.swept {
+        for setting in &self.swept_settings {
             let value = match setting {
                 Setting::Nodes => self.nodes.to_string(),
                 Setting::Proposers => self.sites.len().to_string(),
@@ -217,19 +217,19 @@ impl Plan {
 ///
 /// # Errors
 /// A refusal if an explicitly named algorithm does not.
-pub(crate) fn that_split(
+pub(crate) fn splittable_algorithms(
     flags: &ClusterFlags,
     algorithms: &[&'static str],
     contract: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let chosen = (&*flags.algorithm, algorithms);
+    let selection = (&*flags.algorithm, algorithms);
     match (flags.shards, flags.groups) {
         (Some(shards), _) => {
             let rule = format!("--shards {shards} is for {SHARDED}");
-            algorithms::fitting(&rule, chosen, |name| name == SHARDED)
+            algorithms::filter_supported(&rule, selection, |name| name == SHARDED)
         }
         (None, 1) => Ok(algorithms.to_vec()),
-        (None, groups) => algorithms::with_groups(groups, chosen, contract),
+        (None, groups) => algorithms::filter_supporting_groups(groups, selection, contract),
     }
 }
 
@@ -237,7 +237,7 @@ pub(crate) fn that_split(
 ///
 /// # Errors
 /// A refusal when another algorithm is in the list; `contract` returns an algorithm's contract.
-pub(crate) fn members_can_change(
+pub(crate) fn check_membership_faults(
     plans: &[Plan],
     contract: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<()> {
@@ -268,9 +268,9 @@ pub(crate) fn validate(
     flags: &ClusterFlags,
     catalogue: Catalogue,
 ) -> anyhow::Result<()> {
-    members_can_change(plans, |name| catalogue.contract(name))?;
+    check_membership_faults(plans, |name| catalogue.contract(name))?;
     for plan in plans.iter() {
-        catalogue.validate(&plan.name, &plan.node_options(), plan.processes())?;
+        catalogue.validate(&plan.name, &plan.node_options(), plan.process_count())?;
     }
     let has_transactions = |plan: &Plan| catalogue.contract(&plan.name) == Contract::AtomicCommit;
     if flags.participants.is_some() && !plans.iter().any(has_transactions) {
@@ -280,15 +280,15 @@ pub(crate) fn validate(
     }
     // Transfers between nodes read nothing, so one read ratio stands for all.
     plans.retain(|plan| {
-        let reads =
+        let has_reads =
             catalogue.contract(&plan.name) != Contract::AtomicCommit || plan.shards.is_some();
-        reads || plan.workload.read_ratio == flags.read_ratio[0]
+        has_reads || plan.workload.read_ratio == flags.read_ratio[0]
     });
     Ok(())
 }
 
 /// Number of nodes, including those that only coordinate.
-pub(crate) fn processes(nodes: u16, coordinator: Coordinator) -> u16 {
+pub(crate) fn process_count(nodes: u16, coordinator: Coordinator) -> u16 {
     nodes + placed::Coordinator::from(coordinator).nodes()
 }
 
@@ -297,7 +297,7 @@ pub(crate) fn processes(nodes: u16, coordinator: Coordinator) -> u16 {
 ///
 /// # Errors
 /// A refusal when the flags contradict each other or the machine.
-pub(crate) fn plans(
+pub(crate) fn build_plans(
     flags: &ClusterFlags,
     variants: &[impl Clone + Into<Variant>],
     baselines: &[(&str, Durability)],
@@ -309,15 +309,15 @@ pub(crate) fn plans(
     let regions = Table::read(flags)?;
     let nodes = match (&flags.nodes, &regions) {
         (Some(nodes), _) => nodes.to_vec(),
-        (None, None) => vec![NODES],
-        (None, Some(regions)) => vec![one_node_each(regions, flags.coordinator)?],
+        (None, None) => vec![DEFAULT_NODES],
+        (None, Some(regions)) => vec![node_count_for_regions(regions, flags.coordinator)?],
     };
-    let mut round = Vec::new();
+    let mut round_plans = Vec::new();
     let mut templates = Vec::new();
     for point in sweep::points(flags, &nodes) {
-        let template = template(flags, point, regions.as_ref(), hosts, seed)?;
+        let template = build_template(flags, point, regions.as_ref(), hosts, seed)?;
         // Algorithms are compared under the same load, so these runs are close to each other.
-        round.extend(variants.iter().map(|variant| template.of_variant(variant)));
+        round_plans.extend(variants.iter().map(|variant| template.for_variant(variant)));
         templates.push(template);
     }
     // Of all swept settings, only the payload and the number of clients matter to a baseline.
@@ -328,20 +328,21 @@ pub(crate) fn plans(
         };
         if let Some(template) = templates.iter().find(matches) {
             let planned = baselines.iter();
-            round.extend(planned.map(|(name, durability)| template.of_baseline(name, *durability)));
+            round_plans
+                .extend(planned.map(|(name, durability)| template.for_baseline(name, *durability)));
         }
     }
     let repeated = (0..flags.repeat).flat_map(|repetition| {
-        let plans = round.iter().cloned();
+        let plans = round_plans.iter().cloned();
         plans.map(move |plan| Plan { repetition, ..plan })
     });
     Ok(repeated.collect())
 }
 
 /// The `--nodes` that put one process into each region.
-fn one_node_each(regions: &Table, coordinator: Coordinator) -> anyhow::Result<u16> {
+fn node_count_for_regions(regions: &Table, coordinator: Coordinator) -> anyhow::Result<u16> {
     match u16::try_from(regions.nodes_max()) {
-        Ok(count @ ..=31) => Ok(count.saturating_sub(processes(0, coordinator)).max(1)),
+        Ok(count @ ..=31) => Ok(count.saturating_sub(process_count(0, coordinator)).max(1)),
         _ => Err(refusal(
             "--regions has more regions than a cluster can have nodes; choose some with --nodes-at",
         )),
@@ -355,16 +356,16 @@ fn has_election_timeout(name: &str, shards: Option<u16>) -> bool {
 
 /// Rejects flags that contradict each other.
 fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()> {
-    let algorithms = algorithms::of_variants(variants);
+    let algorithms = algorithms::distinct_algorithms(variants);
     let coordinator = flags.coordinator;
     if flags.shards.is_some() && coordinator != Coordinator::Together {
         return Err(refusal(
             "--coordinator cannot be used with --shards: there each transaction is coordinated by a shard",
         ));
     }
-    let other = |name: &&&str| **name != "twophase";
+    let is_not_twophase = |name: &&&str| **name != "twophase";
     if coordinator != Coordinator::Together
-        && let Some(name) = algorithms.iter().find(other)
+        && let Some(name) = algorithms.iter().find(is_not_twophase)
     {
         return Err(refusal(format!(
             "--coordinator is for twophase; {name} has no coordinator that could be elsewhere"
@@ -376,7 +377,7 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
     {
         if flags.shards.is_some()
             || (coordinator == Coordinator::Replicated
-                && !variant::of_nodes(variant.algorithm, &variant.options).is_empty())
+                && !variant::node_options(variant.algorithm, &variant.options).is_empty())
         {
             return Err(refusal(format!(
                 "{variant}: options cannot be combined with --shards or --coordinator replicated"
@@ -405,7 +406,7 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
             "--clients: several numbers are for a closed loop; with --rate or --search give one",
         ));
     }
-    if let Some(setting) = sweep::swept(flags)
+    if let Some(setting) = sweep::swept_settings(flags)
         .first()
         .filter(|_| flags.search.is_some())
     {
@@ -418,7 +419,11 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
 }
 
 /// Checks `--participants` and `--site-keys` against one point of the sweep.
-fn check_data_placement(flags: &ClusterFlags, point: Point, sites: usize) -> anyhow::Result<()> {
+fn check_data_placement(
+    flags: &ClusterFlags,
+    point: SweepPoint,
+    site_count: usize,
+) -> anyhow::Result<()> {
     if let Some(count) = flags.participants
         && count > point.nodes
         && flags.shards.is_none()
@@ -428,52 +433,52 @@ fn check_data_placement(flags: &ClusterFlags, point: Point, sites: usize) -> any
             point.nodes
         )));
     }
-    if flags.site_keys > 0.0 && sites == 0 {
+    if flags.site_keys > 0.0 && site_count == 0 {
         return Err(refusal(
             "--site-keys needs sites; add --clients-at, --proposers or --regions",
         ));
     }
-    if flags.site_keys > 0.0 && point.keys < sites as u64 {
+    if flags.site_keys > 0.0 && point.keys < site_count as u64 {
         return Err(refusal(format!(
-            "--site-keys needs a key for each of the {sites} sites; raise --keys"
+            "--site-keys needs a key for each of the {site_count} sites; raise --keys"
         )));
     }
     Ok(())
 }
 
 /// The plan at one point of the sweep, without an algorithm.
-fn template(
+fn build_template(
     flags: &ClusterFlags,
-    point: Point,
+    point: SweepPoint,
     regions: Option<&Table>,
     hosts: &[Spec],
     seed: u64,
 ) -> anyhow::Result<Plan> {
     let measured = Duration::from_secs_f64(flags.duration);
-    let processes = processes(point.nodes, flags.coordinator);
+    let processes = process_count(point.nodes, flags.coordinator);
     let faults = Schedule::new(&flags.fault, processes, measured)?;
-    if flags.durability == Durability::Memory && faults.restart_nodes() {
+    if flags.durability == Durability::Memory && faults.restarts_nodes() {
         return Err(refusal(
             "--durability memory keeps nothing: a restarted node would have lost its promises, so nothing can be restarted",
         ));
     }
-    if flags.durability == Durability::Memory && faults.need_disks() {
+    if flags.durability == Durability::Memory && faults.needs_disks() {
         return Err(refusal(
             "--durability memory keeps nothing: there is no disk to inject faults into",
         ));
     }
-    Hosts::allow(hosts, &faults)?;
+    Hosts::validate_faults(hosts, &faults)?;
     let mut links = Links::new(flags.link.as_deref(), processes)?;
     if let Some(regions) = regions {
-        if faults.last_added() > 0 {
+        if faults.highest_added_node() > 0 {
             return Err(refusal(
                 "--fault add cannot be combined with --regions: the new node would have no region",
             ));
         }
-        links = links.in_regions(&regions.select(processes, flags.clients_at.as_deref())?)?;
+        links = links.with_regions(&regions.select(processes, flags.clients_at.as_deref())?)?;
     }
     let sites = match (point.proposers, flags.clients_at.as_deref()) {
-        (Some(count), _) => sites::first(count, &links)?,
+        (Some(count), _) => sites::at_first_nodes(count, &links)?,
         (None, Some(list)) => sites::parse(list, &links)?,
         (None, None) if regions.is_some() => sites::parse("all", &links)?,
         (None, None) => Vec::new(),
@@ -509,7 +514,7 @@ fn template(
         shards: flags.shards,
         clients: point.clients,
         sites,
-        swept: sweep::swept(flags),
+        swept_settings: sweep::swept_settings(flags),
         rate: flags.rate,
         workload,
         participants: flags.participants.filter(|count| *count != point.nodes),
@@ -517,11 +522,13 @@ fn template(
         window: Window {
             warmup: Duration::from_secs_f64(flags.warmup),
             measured,
-            timeout: flags.timeout.map_or(TIMEOUT, Duration::from_millis),
+            timeout: flags
+                .timeout
+                .map_or(DEFAULT_CLIENT_TIMEOUT, Duration::from_millis),
         },
-        waits_for_links: flags.timeout.is_none(),
+        scales_timeout_with_links: flags.timeout.is_none(),
         durability: flags.durability,
-        link: (!link.is_empty()).then(|| link.join(",")),
+        link_spec: (!link.is_empty()).then(|| link.join(",")),
         links,
         snapshot_bytes: flags.snapshot,
         election_timeout: flags.election_timeout,
@@ -529,14 +536,14 @@ fn template(
         idle_poll: flags.idle_poll,
         apply_apart: flags.apply_apart,
         commit_delay: flags.commit_delay,
-        check: flags.check || !faults.faults.is_empty(),
-        history: None,
+        checks_history: flags.check || !faults.faults.is_empty(),
+        history_file: None,
         faults,
         placement: Hosts::placement(hosts),
         measures_idle: true,
-        preloads: false,
+        preloads_keys: false,
     };
-    if plan.has_remote_clients() && (plan.check || flags.history.is_some()) {
+    if plan.has_remote_clients() && (plan.checks_history || flags.history.is_some()) {
         return Err(refusal(
             "--check, --history and --fault need all clients on this machine, where one clock orders their operations; \
              with --hosts, remove --clients-at, --proposers and --regions",
@@ -547,14 +554,16 @@ fn template(
 
 impl Plan {
     /// This template for one variant.
-    fn of_variant(&self, variant: &Variant) -> Self {
+    fn for_variant(&self, variant: &Variant) -> Self {
         let elects_leader = has_election_timeout(variant.algorithm, self.shards);
         // Default timeouts stretch with the round trip, but a lease does not: on long links it would
         // expire before it is granted, and the run would measure ordinary reads.
-        let for_lease = LEASE_ROUND_TRIPS * self.links.round_trip_max();
-        let is_needed = variant::uses_lease(&variant.options)
-            && for_lease > *raft::Options::default().election_timeout.start();
-        let election_timeout = self.election_timeout.or(is_needed.then_some(for_lease));
+        let lease_election_timeout = LEASE_ROUND_TRIPS * self.links.round_trip_max();
+        let needs_longer_timeout = variant::uses_lease(&variant.options)
+            && lease_election_timeout > *raft::Options::default().election_timeout.start();
+        let election_timeout = self
+            .election_timeout
+            .or(needs_longer_timeout.then_some(lease_election_timeout));
         Self {
             name: variant.algorithm.to_owned(),
             options: variant.options.clone(),
@@ -564,9 +573,9 @@ impl Plan {
     }
 
     /// The same load on a baseline: one node, without faults and emulated links.
-    fn of_baseline(&self, name: &str, durability: Durability) -> Self {
-        let mut swept = self.swept.clone();
-        swept.retain(|setting| *setting == Setting::Payload);
+    fn for_baseline(&self, name: &str, durability: Durability) -> Self {
+        let mut swept_settings = self.swept_settings.clone();
+        swept_settings.retain(|setting| *setting == Setting::Payload);
         Self {
             name: name.to_owned(),
             nodes: 1,
@@ -574,16 +583,16 @@ impl Plan {
             groups: 1,
             shards: None,
             sites: Vec::new(),
-            swept,
+            swept_settings,
             election_timeout: None,
             durability,
-            link: None,
+            link_spec: None,
             links: Links::default(),
             faults: Schedule::default(),
-            check: false,
+            checks_history: false,
             window: Window {
-                warmup: self.window.warmup.min(BASELINE_WARMUP),
-                measured: self.window.measured.min(BASELINE_MEASURED),
+                warmup: self.window.warmup.min(BASELINE_WARMUP_MAX),
+                measured: self.window.measured.min(BASELINE_DURATION_MAX),
                 ..self.window
             },
             ..self.clone()

@@ -59,10 +59,10 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
     let option = |name: &str| plan.options.get(name).map(String::as_str);
     // A thrifty proposer does not choose its quorum by distance, and the phases of a sticky one
     // depend on which node wrote the key last.
-    let is_covered = plan.groups == 1
+    let is_modelled = plan.groups == 1
         && plan.faults.faults.is_empty()
         && option("thrifty").or(option("sticky")).is_none();
-    if !is_covered || site.round_trip_max().is_zero() || !plan.is_local() {
+    if !is_modelled || site.round_trip_max().is_zero() || !plan.is_local() {
         return None;
     }
     let round_trip = |a: NodeId, b: NodeId| match a == b {
@@ -71,37 +71,37 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
             .links
             .round_trip(usize::from(a.0) - 1, usize::from(b.0) - 1),
     };
-    let quorum = |node: NodeId, phase: &str, confirmed: Option<NodeId>| {
+    let quorum_rtt = |node: NodeId, phase: &str, confirmed_peer: Option<NodeId>| {
         let size = option(phase).and_then(|size| size.parse().ok());
         let size: usize = size.unwrap_or_else(|| majority(plan.nodes.into()));
-        let wait = |peer| match confirmed == Some(peer) {
+        let ack_delay = |peer| match confirmed_peer == Some(peer) {
             true => Duration::ZERO,
             false => round_trip(node, peer),
         };
-        let mut times: Vec<_> = (1..=plan.nodes).map(NodeId).map(wait).collect();
+        let mut times: Vec<_> = (1..=plan.nodes).map(NodeId).map(ack_delay).collect();
         times.sort_unstable();
         times.get(size.checked_sub(1)?).copied()
     };
-    let nearest = site.nearest();
+    let nearest = site.nearest_node();
     match plan.name.as_str() {
         paxos::Paxos::NAME => {
-            let read = site.round_trip(nearest) + quorum(nearest, "phase1", None)?;
-            let write = read + quorum(nearest, "phase2", None)?;
+            let read = site.round_trip(nearest) + quorum_rtt(nearest, "phase1", None)?;
+            let write = read + quorum_rtt(nearest, "phase2", None)?;
             Some(Prediction { read, write })
         }
         raft::Raft::NAME | multipaxos::MultiPaxos::NAME => {
-            let commit = quorum(leader, "phase2", None)?;
+            let commit_latency = quorum_rtt(leader, "phase2", None)?;
             // A follower's request counts towards the quorum that confirms its read.
             let reader = (option("reads") == Some("follower")).then_some(nearest);
-            let to_leader = match option("reads") {
+            let leader_rtt = match option("reads") {
                 Some("follower") => site.round_trip(nearest) + round_trip(nearest, leader),
                 _ => site.round_trip(leader),
             };
             let read = match variant::uses_lease(&plan.options) {
-                true => to_leader,
-                false => to_leader + quorum(leader, "phase2", reader)?,
+                true => leader_rtt,
+                false => leader_rtt + quorum_rtt(leader, "phase2", reader)?,
             };
-            let write = site.round_trip(leader) + commit;
+            let write = site.round_trip(leader) + commit_latency;
             Some(Prediction { read, write })
         }
         _ => None,
@@ -111,13 +111,14 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::plan::plans, flags::ClusterFlags, variant::Defaults};
+    use crate::{cluster::plan::build_plans, flags::ClusterFlags, variant::Defaults};
 
     #[test]
     fn the_best_leader_depends_on_the_clients_and_not_on_the_order_of_regions() {
         let best = |algorithm: &'static str, line: &str| {
-            let flags = ClusterFlags::of(&format!("--regions aws5 {line}")).expect(line);
-            let best = best_leader(&plans(&flags, &[algorithm], &[], &[], 7).expect(line)[0])?;
+            let flags = ClusterFlags::parse_line(&format!("--regions aws5 {line}")).expect(line);
+            let best =
+                best_leader(&build_plans(&flags, &[algorithm], &[], &[], 7).expect(line)[0])?;
             Some((best.region, best.write_us, best.current_write_us))
         };
         assert_eq!(best("raft", ""), Some(("canada".into(), 175_200, 249_000)));
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn predictions_for_singapore_follow_from_the_matrix() {
-        let flags = ClusterFlags::of("--regions aws5 --clients-at singapore").expect("flags");
+        let flags =
+            ClusterFlags::parse_line("--regions aws5 --clients-at singapore").expect("flags");
         // Singapore is 176 ms from Ireland. Its majority is 176 ms away, Ireland's 136 ms.
         for (variant, expected) in [
             ("paxos", Some((176, 352))),
@@ -147,7 +149,7 @@ mod tests {
             ("twophase", None),
         ] {
             let variants = variant::parse(variant, bench::algorithms::NAMES, Defaults::Drop);
-            let plans = plans(&flags, &variants.expect(variant), &[], &[], 7).expect(variant);
+            let plans = build_plans(&flags, &variants.expect(variant), &[], &[], 7).expect(variant);
             let predicted = predict(&plans[0], &plans[0].sites[0]);
             let ms = predicted.map(|p| (p.read.as_millis(), p.write.as_millis()));
             assert_eq!(ms, expected, "{variant}");

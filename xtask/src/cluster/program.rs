@@ -10,26 +10,26 @@ use std::{
 use tokio::process::Command;
 
 /// Identifies one build of a program: its inode and its modification time.
-type Build = (u64, i64, i64);
+type BuildId = (u64, i64, i64);
 
 /// A path to the running program. One measurement must never mix two builds.
 ///
 /// # Errors
 /// If the program was rebuilt, on a system that keeps no path to the old file.
 pub(super) fn path() -> anyhow::Result<PathBuf> {
-    static FIRST: OnceLock<Build> = OnceLock::new();
+    static FIRST_BUILD: OnceLock<BuildId> = OnceLock::new();
     match cfg!(target_os = "linux") {
         true => Ok("/proc/self/exe".into()),
-        false => unchanged(env::current_exe()?, &FIRST),
+        false => ensure_unchanged(env::current_exe()?, &FIRST_BUILD),
     }
 }
 
 /// Returns `program` if it is the same file as at the first call.
-fn unchanged(program: PathBuf, first: &OnceLock<Build>) -> anyhow::Result<PathBuf> {
-    let file = fs::metadata(&program)?;
-    let build = (file.ino(), file.mtime(), file.mtime_nsec());
+fn ensure_unchanged(program: PathBuf, first_build: &OnceLock<BuildId>) -> anyhow::Result<PathBuf> {
+    let metadata = fs::metadata(&program)?;
+    let build = (metadata.ino(), metadata.mtime(), metadata.mtime_nsec());
     ensure!(
-        *first.get_or_init(|| build) == build,
+        *first_build.get_or_init(|| build) == build,
         "{} was rebuilt during the measurement; run the command again",
         program.display()
     );
@@ -49,35 +49,35 @@ pub(super) fn self_command() -> anyhow::Result<Command> {
 /// Whether the program was built from the current state of the source tree.
 pub(super) fn is_current() -> bool {
     // `cargo xtask` has just built the program that it starts.
-    let package = env::var_os("CARGO_MANIFEST_DIR");
-    package.is_some_and(|package| package == env!("CARGO_MANIFEST_DIR"))
-        || env::current_exe().is_ok_and(|program| is_newest(&program))
+    let manifest_dir = env::var_os("CARGO_MANIFEST_DIR");
+    manifest_dir.is_some_and(|manifest_dir| manifest_dir == env!("CARGO_MANIFEST_DIR"))
+        || env::current_exe().is_ok_and(|program| is_newer_than_sources(&program))
 }
 
 /// Whether cargo's dependency file is next to the program, which is not true of a copy, and no
 /// source in it is newer than the program.
-fn is_newest(program: &Path) -> bool {
-    let mut list = program.as_os_str().to_owned();
-    list.push(".d");
+fn is_newer_than_sources(program: &Path) -> bool {
+    let mut dep_file = program.as_os_str().to_owned();
+    dep_file.push(".d");
     // `PROGRAM: SOURCE SOURCE…`, with `\ ` for a space in a name.
-    let list = fs::read_to_string(list).unwrap_or_default();
-    let Some((_, sources)) = list.trim_end().split_once(": ") else {
+    let dep_file = fs::read_to_string(dep_file).unwrap_or_default();
+    let Some((_, sources)) = dep_file.trim_end().split_once(": ") else {
         return false;
     };
     let sources = sources.replace("\\ ", "\0");
-    let changed = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
-    let built = changed(program);
+    let modified_at = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+    let built_at = modified_at(program);
     sources.split(' ').all(|source| {
-        let source = changed(Path::new(&source.replace('\0', " ")));
-        source.is_some() && source <= built
+        let source = modified_at(Path::new(&source.replace('\0', " ")));
+        source.is_some() && source <= built_at
     })
 }
 
 /// Whether this is one of cargo's git checkouts, which stay at one commit.
-pub(super) fn is_fetched(source: &Path) -> bool {
+pub(super) fn is_cargo_checkout(source: &Path) -> bool {
     // `git/checkouts/REPOSITORY/COMMIT`
-    let all = source.ancestors().nth(2);
-    all.is_some_and(|all| all.ends_with("git/checkouts"))
+    let checkouts_dir = source.ancestors().nth(2);
+    checkouts_dir.is_some_and(|checkouts_dir| checkouts_dir.ends_with("git/checkouts"))
 }
 
 #[cfg(test)]
@@ -90,26 +90,26 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let names = ["program", "program.old", "a source.rs"];
         let [program, copy, source] = &names.map(|name| directory.path().join(name));
-        let date = |file: &Path, seconds| {
+        let set_mtime = |file: &Path, seconds| {
             let file = fs::File::create(file).expect("the test directory is writable");
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
             file.set_modified(time).expect("the file is ours");
         };
         let escaped = source.to_str().expect("it is text").replace(' ', "\\ ");
-        let list = format!("program: {escaped}\n");
-        fs::write(directory.path().join("program.d"), list)
+        let dep_file = format!("program: {escaped}\n");
+        fs::write(directory.path().join("program.d"), dep_file)
             .expect("the test directory is writable");
-        date(source, 10);
-        date(program, 20);
-        date(copy, 20);
-        assert!(is_newest(program) && !is_newest(copy));
-        date(source, 30);
-        assert!(!is_newest(program));
+        set_mtime(source, 10);
+        set_mtime(program, 20);
+        set_mtime(copy, 20);
+        assert!(is_newer_than_sources(program) && !is_newer_than_sources(copy));
+        set_mtime(source, 30);
+        assert!(!is_newer_than_sources(program));
     }
 
     #[test]
     fn only_a_cargo_git_checkout_is_pinned_to_one_commit() {
-        let is_fetched = |source: &str| is_fetched(Path::new(source));
+        let is_fetched = |source: &str| is_cargo_checkout(Path::new(source));
         assert!(is_fetched("/home/me/.cargo/git/checkouts/repo-1f/2e3d4c5"));
         assert!(!is_fetched("/home/me/git/repo"));
     }
@@ -120,12 +120,12 @@ mod tests {
         let [program, rebuilt] = ["program", "rebuilt"].map(|name| directory.path().join(name));
         fs::write(&program, "old").expect("the test directory is writable");
         fs::write(&rebuilt, "new").expect("the test directory is writable");
-        let first = OnceLock::new();
+        let first_build = OnceLock::new();
         for _ in 0..2 {
-            unchanged(program.clone(), &first).expect("it is the same file");
+            ensure_unchanged(program.clone(), &first_build).expect("it is the same file");
         }
         fs::rename(rebuilt, &program).expect("the test directory is writable");
-        let error = unchanged(program, &first).expect_err("it is another file");
+        let error = ensure_unchanged(program, &first_build).expect_err("it is another file");
         assert!(error.to_string().contains("was rebuilt"), "{error}");
     }
 }

@@ -27,16 +27,16 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// One node's view of a group, and its arrival time since the start of the run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Sample {
-    pub(crate) at: Duration,
+    pub(crate) received_at: Duration,
     pub(crate) node: NodeId,
     pub(crate) leader: Option<u16>,
     pub(crate) applied: u64,
 }
 
 impl Sample {
-    fn of(node: NodeId, time: Duration, group: GroupInspection) -> Self {
+    fn new(node: NodeId, time: Duration, group: GroupInspection) -> Self {
         Self {
-            at: time,
+            received_at: time,
             node,
             leader: group.leader,
             applied: group.applied.unwrap_or_default(),
@@ -50,49 +50,52 @@ struct Timeline {
     injected_at: Duration,
     targets: Vec<NodeId>,
     /// The leader before the fault.
-    before: Option<u16>,
+    previous_leader: Option<u16>,
     /// Survivors that were seen to follow it.
     followers: SortedSet<NodeId>,
     /// When a survivor first reported a different leader, or none.
-    detected: Option<Duration>,
+    detected_at: Option<Duration>,
     /// When a survivor became leader.
-    elected: Option<Duration>,
+    elected_at: Option<Duration>,
     /// When the targets came back, and the index that the others had applied by then.
-    returned: Option<(Duration, Option<u64>)>,
+    catch_up_start: Option<(Duration, Option<u64>)>,
     /// Targets that have not caught up yet.
-    behind: Vec<NodeId>,
-    caught_up: Option<Duration>,
+    lagging_targets: Vec<NodeId>,
+    caught_up_at: Option<Duration>,
 }
 
 impl Timeline {
     /// Processes one node's response.
     fn record_sample(&mut self, sample: Sample) {
-        let survivor = !self.targets.contains(&sample.node);
-        if survivor && self.before.is_some() {
+        let is_survivor = !self.targets.contains(&sample.node);
+        if is_survivor && self.previous_leader.is_some() {
             let leader = sample.leader;
-            if leader == self.before {
+            if leader == self.previous_leader {
                 self.followers.insert(sample.node);
             }
             // A freshly restarted node knows no leader, but has not lost one.
             let has_lost_leader = leader.is_some() || self.followers.contains(&sample.node);
-            if self.detected.is_none() && leader != self.before && has_lost_leader {
-                self.detected = Some(sample.at);
+            if self.detected_at.is_none() && leader != self.previous_leader && has_lost_leader {
+                self.detected_at = Some(sample.received_at);
             }
-            if self.elected.is_none() && leader == Some(sample.node.0) && leader != self.before {
-                self.elected = Some(sample.at);
+            if self.elected_at.is_none()
+                && leader == Some(sample.node.0)
+                && leader != self.previous_leader
+            {
+                self.elected_at = Some(sample.received_at);
             }
         }
-        let Some((_, target)) = &mut self.returned else {
+        let Some((_, target_index)) = &mut self.catch_up_start else {
             return;
         };
-        match target {
+        match target_index {
             // A service without log entries reports zero, so catching up cannot be observed.
-            None if survivor && sample.applied == 0 => self.returned = None,
-            None if survivor => *target = Some(sample.applied),
-            Some(target) if sample.applied >= *target => {
-                self.behind.retain(|node| *node != sample.node);
-                if self.behind.is_empty() && self.caught_up.is_none() {
-                    self.caught_up = Some(sample.at);
+            None if is_survivor && sample.applied == 0 => self.catch_up_start = None,
+            None if is_survivor => *target_index = Some(sample.applied),
+            Some(target_index) if sample.applied >= *target_index => {
+                self.lagging_targets.retain(|node| *node != sample.node);
+                if self.lagging_targets.is_empty() && self.caught_up_at.is_none() {
+                    self.caught_up_at = Some(sample.received_at);
                 }
             }
             _ => {}
@@ -100,18 +103,18 @@ impl Timeline {
     }
 
     /// Combines the observations of all groups: a phase ends when it has ended in every group.
-    fn of_all<'a>(timelines: impl Iterator<Item = &'a Self>) -> Option<Self> {
+    fn merge<'a>(timelines: impl Iterator<Item = &'a Self>) -> Option<Self> {
         let timelines: Vec<_> = timelines.collect();
         // Groups whose leader was not hit are unaffected.
-        let hit = |timeline: &&&Self| {
+        let affected = |timeline: &&&Self| {
             let is_target = |leader| timeline.targets.contains(&NodeId(leader));
-            timeline.before.is_some_and(is_target) || timeline.detected.is_some()
+            timeline.previous_leader.is_some_and(is_target) || timeline.detected_at.is_some()
         };
-        let hit: Vec<_> = timelines.iter().filter(hit).copied().collect();
+        let affected: Vec<_> = timelines.iter().filter(affected).copied().collect();
         Some(Self {
-            detected: last(&hit, |timeline| timeline.detected),
-            elected: last(&hit, |timeline| timeline.elected),
-            caught_up: last(&timelines, |timeline| timeline.caught_up),
+            detected_at: latest_time(&affected, |timeline| timeline.detected_at),
+            elected_at: latest_time(&affected, |timeline| timeline.elected_at),
+            caught_up_at: latest_time(&timelines, |timeline| timeline.caught_up_at),
             ..(*timelines.first()?).clone()
         })
     }
@@ -124,18 +127,19 @@ impl Timeline {
             let time = time?.max(self.injected_at);
             Some(recovered_at.map_or(time, |recovered_at| time.min(recovered_at)))
         };
-        let (detected, elected) = (clamp(self.detected), clamp(self.elected));
-        let since = |from: Duration, to: Option<Duration>| to.map(|to| ms(to.saturating_sub(from)));
+        let (detected_at, elected_at) = (clamp(self.detected_at), clamp(self.elected_at));
+        let ms_between =
+            |from: Duration, to: Option<Duration>| to.map(|to| ms(to.saturating_sub(from)));
         let recovery = Recovery {
-            detect_ms: since(self.injected_at, detected),
-            elect_ms: detected.and_then(|detected| since(detected, elected)),
-            commit_ms: since(
-                elected.or(detected).unwrap_or(self.injected_at),
+            detect_ms: ms_between(self.injected_at, detected_at),
+            elect_ms: detected_at.and_then(|detected_at| ms_between(detected_at, elected_at)),
+            commit_ms: ms_between(
+                elected_at.or(detected_at).unwrap_or(self.injected_at),
                 recovered_at,
             ),
             catch_up_ms: self
-                .returned
-                .and_then(|(returned, _)| since(returned, self.caught_up)),
+                .catch_up_start
+                .and_then(|(catch_up_start, _)| ms_between(catch_up_start, self.caught_up_at)),
             resolution_ms: ms(resolution),
         };
         let is_observed = recovery.detect_ms.or(recovery.catch_up_ms).is_some();
@@ -144,44 +148,47 @@ impl Timeline {
 }
 
 /// The latest of these times, or `None` if any is still missing.
-fn last(timelines: &[&Timeline], select: fn(&Timeline) -> Option<Duration>) -> Option<Duration> {
+fn latest_time(
+    timelines: &[&Timeline],
+    select: fn(&Timeline) -> Option<Duration>,
+) -> Option<Duration> {
     let times: Option<Vec<_>> = timelines.iter().map(|timeline| select(timeline)).collect();
     times?.into_iter().max()
 }
 
 /// All observations, shared with the tasks that poll the nodes.
 #[derive(Debug, Default)]
-struct State {
+struct WatcherState {
     /// For each fault and group.
     timelines: BTreeMap<(usize, u32), Timeline>,
     /// For each fault.
-    in_doubt: BTreeMap<usize, in_doubt::Undecided>,
+    in_doubt: BTreeMap<usize, in_doubt::InDoubtTracker>,
     /// The longest gap between two responses of a node.
-    gap: Duration,
+    max_poll_gap: Duration,
 }
 
-impl State {
+impl WatcherState {
     /// Whether any phase is still open.
-    fn is_waiting(&self, outages: &Outages) -> bool {
+    fn has_open_phase(&self, outages: &Outages) -> bool {
         self.timelines.iter().any(|((fault, _), timeline)| {
             !outages.is_back(*fault)
-                || (timeline.returned.is_some() && timeline.caught_up.is_none())
+                || (timeline.catch_up_start.is_some() && timeline.caught_up_at.is_none())
         })
     }
 }
 
 /// Polls the nodes from a fault until recovery is complete. Dropping it stops the polling.
-pub(crate) struct Watcher {
+pub(crate) struct RecoveryWatcher {
     operator: Arc<Client>,
     nodes: Vec<NodeId>,
     outages: Arc<Outages>,
     started_at: Instant,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<WatcherState>>,
     poll_task: Option<JoinHandle<()>>,
-    audits: JoinSet<()>,
+    in_doubt_tasks: JoinSet<()>,
 }
 
-impl Watcher {
+impl RecoveryWatcher {
     /// A watcher that does not poll yet. `started_at` is the start of the run.
     pub(crate) fn new(
         operator: Arc<Client>,
@@ -196,7 +203,7 @@ impl Watcher {
             started_at,
             state: Arc::default(),
             poll_task: None,
-            audits: JoinSet::new(),
+            in_doubt_tasks: JoinSet::new(),
         }
     }
 
@@ -221,7 +228,7 @@ impl Watcher {
         let leaderless = before.is_empty().then_some((0, None));
         let timelines = leaders.chain(leaderless).map(|(group, before)| {
             let timeline = Timeline {
-                before,
+                previous_leader: before,
                 ..timeline.clone()
             };
             ((fault, group), timeline)
@@ -240,7 +247,7 @@ impl Watcher {
         let injected_at = self.started_at + injected_at;
         for node in survivors {
             let state = Arc::clone(&self.state);
-            self.audits.spawn(in_doubt::poll(
+            self.in_doubt_tasks.spawn(in_doubt::poll(
                 Arc::clone(&self.operator),
                 node,
                 move |transactions, locks| {
@@ -253,20 +260,20 @@ impl Watcher {
     }
 
     /// Records that a fault's targets are back.
-    pub(crate) fn returned(&mut self, fault: usize) {
+    pub(crate) fn on_targets_returned(&mut self, fault: usize) {
         let time = self.started_at.elapsed();
         let mut state = lock(&self.state);
         let timelines = state.timelines.range_mut((fault, 0)..(fault + 1, 0));
         for (_, timeline) in timelines.filter(|(_, timeline)| !timeline.targets.is_empty()) {
-            timeline.returned = Some((time, None));
-            timeline.behind.clone_from(&timeline.targets);
+            timeline.catch_up_start = Some((time, None));
+            timeline.lagging_targets.clone_from(&timeline.targets);
         }
         drop(state);
         self.start_polling();
     }
 
     /// Stops polling, and returns the observations.
-    pub(crate) fn end(self) -> Recoveries {
+    pub(crate) fn finish(self) -> Recoveries {
         Recoveries(Arc::clone(&self.state))
     }
 
@@ -276,19 +283,19 @@ impl Watcher {
             let (outages, state) = (Arc::clone(&self.outages), Arc::clone(&self.state));
             let started_at = self.started_at;
             self.poll_task = Some(tokio::spawn(async move {
-                let mut rounds = JoinSet::new();
+                let mut pollers = JoinSet::new();
                 for node in nodes {
                     let (operator, outages) = (Arc::clone(&operator), Arc::clone(&outages));
                     let state = Arc::clone(&state);
-                    rounds.spawn(poll_node(operator, node, outages, state, started_at));
+                    pollers.spawn(poll_node(operator, node, outages, state, started_at));
                 }
-                rounds.join_all().await;
+                pollers.join_all().await;
             }));
         }
     }
 }
 
-impl Drop for Watcher {
+impl Drop for RecoveryWatcher {
     /// Also runs if the run is aborted, when its nodes are gone and another run begins.
     fn drop(&mut self) {
         if let Some(poll_task) = &self.poll_task {
@@ -302,23 +309,23 @@ async fn poll_node(
     operator: Arc<Client>,
     node: NodeId,
     outages: Arc<Outages>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<WatcherState>>,
     started_at: Instant,
 ) {
     let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last = None::<Duration>;
+    let mut last_response_at = None::<Duration>;
     let mut is_idle = false;
     loop {
         ticks.tick().await;
-        let is_waiting = lock(&state).is_waiting(&outages);
-        if !is_waiting && is_idle {
-            last = None;
+        let has_open_phase = lock(&state).has_open_phase(&outages);
+        if !has_open_phase && is_idle {
+            last_response_at = None;
             continue;
         }
         // Poll once more at the end: the last response may predate the events that completed the
         // recovery.
-        is_idle = !is_waiting;
+        is_idle = !has_open_phase;
         let text = operator.inspect(node, RESPONSE_TIMEOUT).await;
         let time = started_at.elapsed();
         let inspection = text
@@ -326,14 +333,16 @@ async fn poll_node(
             .and_then(|text| serde_json::from_str::<Inspection>(&text).ok());
         let mut state = lock(&state);
         match inspection {
-            None => last = None,
+            None => last_response_at = None,
             Some(inspection) => {
-                if let Some(last) = last.replace(time) {
-                    state.gap = state.gap.max(time.saturating_sub(last));
+                if let Some(last_response_at) = last_response_at.replace(time) {
+                    state.max_poll_gap = state
+                        .max_poll_gap
+                        .max(time.saturating_sub(last_response_at));
                 }
                 let groups = inspection.groups().into_iter();
                 let samples: BTreeMap<_, _> = groups
-                    .map(|group| (group.group, Sample::of(node, time, group)))
+                    .map(|group| (group.group, Sample::new(node, time, group)))
                     .collect();
                 for ((_, group), timeline) in &mut state.timelines {
                     if let Some(sample) = samples.get(group) {
@@ -347,7 +356,7 @@ async fn poll_node(
 
 /// Observations of all faults.
 #[derive(Debug)]
-pub(crate) struct Recoveries(Arc<Mutex<State>>);
+pub(crate) struct Recoveries(Arc<Mutex<WatcherState>>);
 
 impl Recoveries {
     /// The transactions that a fault left in doubt; `None` if no participant reported them.
@@ -355,18 +364,18 @@ impl Recoveries {
         Some(lock(&self.0).in_doubt.get(&fault)?.report())
     }
 
-    /// The recovery from a fault; `gap` is the outage that it caused.
-    pub(crate) fn of(&self, fault: usize, gap: Option<Away>) -> Option<Recovery> {
+    /// The recovery from a fault; `outage` is the outage that it caused.
+    pub(crate) fn for_fault(&self, fault: usize, outage: Option<Away>) -> Option<Recovery> {
         let state = lock(&self.0);
         let timelines = state.timelines.range((fault, 0)..(fault + 1, 0));
-        let mut timeline = Timeline::of_all(timelines.map(|(_, timeline)| timeline))?;
+        let mut timeline = Timeline::merge(timelines.map(|(_, timeline)| timeline))?;
         // A restart or membership change interrupts service only after a delay.
-        timeline.injected_at = gap.map_or(timeline.injected_at, |gap| gap.since);
-        timeline.recovery(gap.map(|gap| gap.lasted), state.gap)
+        timeline.injected_at = outage.map_or(timeline.injected_at, |outage| outage.since);
+        timeline.recovery(outage.map(|outage| outage.lasted), state.max_poll_gap)
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<WatcherState>) -> MutexGuard<'_, WatcherState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -380,25 +389,25 @@ mod tests {
 
     const fn sample(time: u64, node: u16, leader: Option<u16>, applied: u64) -> Sample {
         Sample {
-            at: ms(time),
+            received_at: ms(time),
             node: NodeId(node),
             leader,
             applied,
         }
     }
 
-    fn after_fault() -> Timeline {
+    fn timeline_after_fault() -> Timeline {
         Timeline {
             injected_at: ms(100),
             targets: vec![NodeId(1)],
-            before: Some(1),
+            previous_leader: Some(1),
             ..Timeline::default()
         }
     }
 
     #[test]
     fn an_outage_is_the_sum_of_its_parts() {
-        let mut timeline = after_fault();
+        let mut timeline = timeline_after_fault();
         for observation in [
             // A response from the target itself does not count.
             sample(105, 1, None, 0),
@@ -421,7 +430,7 @@ mod tests {
 
     #[test]
     fn node_that_served_an_operation_was_leader_by_then() {
-        let mut timeline = after_fault();
+        let mut timeline = timeline_after_fault();
         timeline.record_sample(sample(150, 3, Some(3), 7));
         let recovery = timeline.recovery(Some(ms(40)), ms(5)).expect("it was seen");
         let parts = (recovery.detect_ms, recovery.elect_ms, recovery.commit_ms);
@@ -430,15 +439,15 @@ mod tests {
 
     #[test]
     fn returned_node_catches_up_to_the_index_of_the_others_at_its_return() {
-        let mut timeline = after_fault();
+        let mut timeline = timeline_after_fault();
         timeline.record_sample(sample(150, 3, Some(3), 500));
-        timeline.returned = Some((ms(1_000), None));
-        timeline.behind = vec![NodeId(1)];
+        timeline.catch_up_start = Some((ms(1_000), None));
+        timeline.lagging_targets = vec![NodeId(1)];
         // The target's own response does not show the progress of the others.
         timeline.record_sample(sample(1_001, 1, None, 0));
         timeline.record_sample(sample(1_002, 2, Some(3), 900));
         timeline.record_sample(sample(1_010, 1, Some(3), 899));
-        assert_eq!(timeline.caught_up, None);
+        assert_eq!(timeline.caught_up_at, None);
         timeline.record_sample(sample(1_020, 1, Some(3), 950));
         let recovery = timeline.recovery(Some(ms(90)), ms(5)).expect("it was seen");
         assert_eq!(recovery.catch_up_ms, Some(20.0));
@@ -447,33 +456,47 @@ mod tests {
     /// Nodes of paxos, twophase and threephase count no applied entries.
     #[test]
     fn catch_up_is_absent_without_an_applied_count() {
-        let mut timeline = after_fault();
-        timeline.returned = Some((ms(1_000), None));
-        timeline.behind = vec![NodeId(1)];
+        let mut timeline = timeline_after_fault();
+        timeline.catch_up_start = Some((ms(1_000), None));
+        timeline.lagging_targets = vec![NodeId(1)];
         timeline.record_sample(sample(1_001, 2, Some(3), 0));
         timeline.record_sample(sample(1_010, 1, Some(3), 0));
-        assert_eq!((timeline.caught_up, timeline.returned), (None, None));
+        assert_eq!(
+            (timeline.caught_up_at, timeline.catch_up_start),
+            (None, None)
+        );
     }
 
     #[test]
     fn a_phase_ends_when_it_has_ended_in_every_group_that_was_hit() {
-        let other = Timeline {
-            before: Some(2),
-            ..after_fault()
+        let unaffected_timeline = Timeline {
+            previous_leader: Some(2),
+            ..timeline_after_fault()
         };
-        let mut timelines = [after_fault(), after_fault(), other];
+        let mut timelines = [
+            timeline_after_fault(),
+            timeline_after_fault(),
+            unaffected_timeline,
+        ];
         timelines[0].record_sample(sample(150, 3, Some(3), 7));
         let timeline =
-            |timelines: &[Timeline]| Timeline::of_all(timelines.iter()).expect("there are some");
-        assert_eq!(timeline(&timelines).elected, None, "one has no leader yet");
+            |timelines: &[Timeline]| Timeline::merge(timelines.iter()).expect("there are some");
+        assert_eq!(
+            timeline(&timelines).elected_at,
+            None,
+            "one has no leader yet"
+        );
         timelines[1].record_sample(sample(170, 2, Some(2), 7));
         timelines[2].record_sample(sample(180, 2, Some(2), 7));
-        let all = timeline(&timelines);
-        assert_eq!((all.detected, all.elected), (Some(ms(170)), Some(ms(170))));
+        let merged = timeline(&timelines);
+        assert_eq!(
+            (merged.detected_at, merged.elected_at),
+            (Some(ms(170)), Some(ms(170)))
+        );
     }
 
     #[test]
     fn unobserved_recovery_is_not_reported() {
-        assert_eq!(after_fault().recovery(Some(ms(5)), ms(5)), None);
+        assert_eq!(timeline_after_fault().recovery(Some(ms(5)), ms(5)), None);
     }
 }

@@ -7,8 +7,8 @@ use consensus_core::Contract;
 use std::time::Duration;
 
 const ROUNDS: u32 = 5;
-const WARMUP: Duration = Duration::from_millis(250);
-const MEASURED: Duration = Duration::from_millis(1_500);
+const ROUND_WARMUP: Duration = Duration::from_millis(250);
+const ROUND_DURATION: Duration = Duration::from_millis(1_500);
 /// Any other flag may need longer runs: a fault has its time, and a slow link few operations.
 const NEUTRAL_FLAGS: [&str; 4] = ["--algorithm", "--json", "--out", "--seed"];
 
@@ -22,18 +22,18 @@ pub(super) fn is_default(command: &str) -> bool {
 /// Splits single runs into rounds. Baselines are not ranked, so they run only once, at the end.
 pub(super) fn split(mut plans: Vec<Plan>, contract: impl Fn(&str) -> Contract) -> Vec<Plan> {
     for plan in &mut plans {
-        (plan.window.warmup, plan.window.measured) = (WARMUP, MEASURED);
+        (plan.window.warmup, plan.window.measured) = (ROUND_WARMUP, ROUND_DURATION);
         // The warm-up is too short to touch every key, and Paxos pays more for an unknown one.
-        plan.preloads = contract(&plan.name) != Contract::AtomicCommit;
+        plan.preloads_keys = contract(&plan.name) != Contract::AtomicCommit;
     }
     let (baselines, algorithms): (Vec<_>, Vec<_>) = plans
         .into_iter()
         .partition(|plan| Baseline::named(&plan.name).is_some());
     let rounds = (0..ROUNDS).flat_map(|repetition| {
-        let idles = repetition == ROUNDS - 1;
+        let is_last_round = repetition == ROUNDS - 1;
         algorithms.iter().map(move |plan| Plan {
             repetition,
-            measures_idle: idles,
+            measures_idle: is_last_round,
             ..plan.clone()
         })
     });
@@ -44,7 +44,7 @@ pub(super) fn split(mut plans: Vec<Plan>, contract: impl Fn(&str) -> Contract) -
 mod tests {
     use super::*;
     use crate::{
-        cluster::{baselines, plan::plans},
+        cluster::{baselines, plan::build_plans},
         flags::ClusterFlags,
     };
 
@@ -66,16 +66,18 @@ mod tests {
 
     #[test]
     fn rounds_are_interleaved_and_take_no_more_load_time_than_single_runs() {
-        let flags = ClusterFlags::of("").expect("no flags");
-        let single = plans(&flags, &["paxos", "raft"], &baselines(), &[], 7).expect("valid flags");
-        let rounds = split(single.clone(), |_| Contract::Register);
+        let flags = ClusterFlags::parse_line("").expect("no flags");
+        let single_runs =
+            build_plans(&flags, &["paxos", "raft"], &baselines(), &[], 7).expect("valid flags");
+        let rounds = split(single_runs.clone(), |_| Contract::Register);
         let order = rounds
             .iter()
             .map(|plan| (plan.name.as_str(), plan.repetition));
         let expected = (0..5).flat_map(|round| [("paxos", round), ("raft", round)]);
         assert!(order.eq(expected.chain(baselines().map(|(name, _)| (name, 0)))));
-        assert!(rounds.iter().all(|plan| plan.preloads));
-        let time = |plans: &[Plan]| plans.iter().map(|plan| plan.window.end()).sum::<Duration>();
-        assert!(time(&rounds) <= time(&single));
+        assert!(rounds.iter().all(|plan| plan.preloads_keys));
+        let total_duration =
+            |plans: &[Plan]| plans.iter().map(|plan| plan.window.end()).sum::<Duration>();
+        assert!(total_duration(&rounds) <= total_duration(&single_runs));
     }
 }

@@ -2,7 +2,7 @@
 //! then measures the latency at fractions of that rate.
 
 use super::{
-    figures::{aborted_run, too_few_clients},
+    figures::{aborted_run, too_few_clients_warning},
     measure::{self, Job},
     plan::Plan,
 };
@@ -14,45 +14,45 @@ use bench::{
 use consensus_core::Contract;
 use std::time::Duration;
 
-/// Longest measured time of a step, after a warm-up of no more than [`STEP_WARMUP`]. The final rate is
+/// Longest measured time of a step, after a warm-up of no more than [`STEP_WARMUP_MAX`]. The final rate is
 /// measured again for the full time.
-const STEP: Duration = Duration::from_secs(3);
-const STEP_WARMUP: Duration = Duration::from_secs(1);
+const STEP_DURATION_MAX: Duration = Duration::from_secs(3);
+const STEP_WARMUP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of rates that are tried.
-const STEPS: usize = 9;
+const STEPS_MAX: usize = 9;
 /// The search ends when the ratio between a rate that holds and one that does not is below this.
-const CLOSE: f64 = 1.06;
+const CONVERGENCE_RATIO: f64 = 1.06;
 /// The result is verified with a full-length run. If it fails, the rate is lowered by this factor.
-const LOWER: f64 = 1.05;
+const INITIAL_SHRINK_FACTOR: f64 = 1.05;
 /// A rate does not hold if a larger fraction of its transactions abort.
-const ABORTED: f64 = 0.02;
+const ABORT_FRACTION_MAX: f64 = 0.02;
 /// Percentages of the found rate at which latency is measured.
-const SHARES: [u32; 3] = [90, 70, 50];
+const RATE_PERCENTAGES: [u32; 3] = [90, 70, 50];
 
 /// Chooses the next rate from the results so far.
 #[derive(Clone, PartialEq, Debug)]
 struct Bisection {
-    begin: f64,
+    initial_rate: f64,
     highest_sustained: Option<f64>,
     lowest_failed: Option<f64>,
     remaining_steps: usize,
     /// The factor by which the rate grows while every rate holds.
-    up: f64,
+    growth_factor: f64,
     /// The factor by which the rate shrinks while no rate holds. It is squared after each step
     /// below the first, up to 2.
-    down: f64,
+    shrink_factor: f64,
 }
 
 impl Bisection {
     /// Begins at half of the throughput of a closed loop.
-    fn below(ceiling: f64) -> Self {
+    fn below_ceiling(ceiling: f64) -> Self {
         Self {
-            begin: (ceiling / 2.0).max(1.0),
+            initial_rate: (ceiling / 2.0).max(1.0),
             highest_sustained: None,
             lowest_failed: None,
-            remaining_steps: STEPS,
-            up: 1.5,
-            down: 2.0,
+            remaining_steps: STEPS_MAX,
+            growth_factor: 1.5,
+            shrink_factor: 2.0,
         }
     }
 
@@ -60,27 +60,31 @@ impl Bisection {
     /// so it descends in growing steps and then bisects. Finds a rate if any holds.
     fn at_full_length(max_rate: f64) -> Self {
         Self {
-            begin: max_rate,
+            initial_rate: max_rate,
             highest_sustained: None,
             lowest_failed: None,
             remaining_steps: usize::MAX,
-            up: 1.0,
-            down: LOWER,
+            growth_factor: 1.0,
+            shrink_factor: INITIAL_SHRINK_FACTOR,
         }
     }
 
-    fn next(&self) -> Option<f64> {
+    fn next_rate(&self) -> Option<f64> {
         let rate = match (self.highest_sustained, self.lowest_failed) {
             _ if self.remaining_steps == 0 => return None,
-            (None, None) => self.begin,
-            (Some(sustained), None) => sustained * self.up,
+            (None, None) => self.initial_rate,
+            (Some(sustained), None) => sustained * self.growth_factor,
             // Low rates are rounded to whole numbers, so a slightly lower one may be equal.
-            (None, Some(failed)) if rounded(failed / self.down) < failed => failed / self.down,
+            (None, Some(failed)) if round_rate(failed / self.shrink_factor) < failed => {
+                failed / self.shrink_factor
+            }
             (None, Some(failed)) => failed / 2.0,
-            (Some(sustained), Some(failed)) if failed / sustained <= CLOSE => return None,
+            (Some(sustained), Some(failed)) if failed / sustained <= CONVERGENCE_RATIO => {
+                return None;
+            }
             (Some(sustained), Some(failed)) => (sustained * failed).sqrt(),
         };
-        let rate = rounded(rate);
+        let rate = round_rate(rate);
         let is_tested = [self.highest_sustained, self.lowest_failed].contains(&Some(rate));
         (!is_tested && rate >= 1.0).then_some(rate)
     }
@@ -94,7 +98,7 @@ impl Bisection {
             );
         } else if let Some(failed) = self.lowest_failed {
             self.lowest_failed = Some(failed.min(rate));
-            self.down = (self.down * self.down).min(2.0);
+            self.shrink_factor = (self.shrink_factor * self.shrink_factor).min(2.0);
         } else {
             self.lowest_failed = Some(rate);
         }
@@ -102,7 +106,7 @@ impl Bisection {
 }
 
 /// Rounds to three significant digits, the precision of the search.
-fn rounded(rate: f64) -> f64 {
+fn round_rate(rate: f64) -> f64 {
     let unit = 10f64.powf((rate.max(1.0).log10().floor() - 2.0).max(0.0));
     (rate / unit).round() * unit
 }
@@ -122,12 +126,12 @@ pub(crate) struct SearchOutcome {
 struct AbortedRun {
     rate: Option<f64>,
     window: Window,
-    share: Option<u32>,
+    rate_percent: Option<u32>,
     error: anyhow::Error,
 }
 
 /// Searches for one algorithm.
-pub(crate) async fn run(job: &Job<'_>, bound: Duration) -> SearchOutcome {
+pub(crate) async fn run(job: &Job<'_>, p99_bound: Duration) -> SearchOutcome {
     let measure = async |plan: Plan| {
         measure::run(&Job {
             plan: &plan,
@@ -136,35 +140,35 @@ pub(crate) async fn run(job: &Job<'_>, bound: Duration) -> SearchOutcome {
         .await
     };
     let contract = job.catalogue.contract(&job.plan.name);
-    search(job.plan, contract, bound, measure).await
+    search(job.plan, contract, p99_bound, measure).await
 }
 
 /// Like [`run`], with a custom function to measure a plan.
 async fn search(
     plan: &Plan,
     contract: Contract,
-    bound: Duration,
+    p99_bound: Duration,
     measure: impl AsyncFn(Plan) -> anyhow::Result<Run>,
 ) -> SearchOutcome {
-    let mut searched = SearchOutcome {
+    let mut outcome = SearchOutcome {
         runs: Vec::new(),
         search: Search {
             algorithm: plan.variant(),
             repetition: plan.repetition,
-            bound_us: u64::try_from(bound.as_micros()).unwrap_or(u64::MAX),
+            bound_us: u64::try_from(p99_bound.as_micros()).unwrap_or(u64::MAX),
             rate: None,
             steps: Vec::new(),
         },
         error: None,
     };
-    let SearchOutcome { runs, search, .. } = &mut searched;
-    if let Err(broken) = measure_all(plan, runs, search, measure).await {
+    let SearchOutcome { runs, search, .. } = &mut outcome;
+    if let Err(aborted) = measure_all(plan, runs, search, measure).await {
         let AbortedRun {
             rate,
             window,
-            share,
+            rate_percent,
             error,
-        } = broken;
+        } = aborted;
         let plan = Plan {
             rate,
             window,
@@ -172,20 +176,20 @@ async fn search(
         };
         let run = aborted_run(&plan, contract, &one_line(&error));
         // A share is measured after the search has its result.
-        if let (Some(rate), None) = (rate, share) {
+        if let (Some(rate), None) = (rate, rate_percent) {
             search
                 .steps
                 .push(evaluate_step(&run, rate, search.bound_us));
         }
-        runs.push(at_share(run, share));
-        searched.error = Some(error);
+        runs.push(with_rate_percent(run, rate_percent));
+        outcome.error = Some(error);
     }
-    searched
+    outcome
 }
 
 /// Marks a run with its percentage of the searched rate.
-fn at_share(mut run: Run, share: Option<u32>) -> Run {
-    run.share = share;
+fn with_rate_percent(mut run: Run, rate_percent: Option<u32>) -> Run {
+    run.share = rate_percent;
     run
 }
 
@@ -196,33 +200,33 @@ async fn measure_all(
     search: &mut Search,
     measure: impl AsyncFn(Plan) -> anyhow::Result<Run>,
 ) -> Result<(), AbortedRun> {
-    let measure_at = async |rate, window, share| {
+    let measure_at = async |rate, window, rate_percent| {
         let plan = Plan {
             rate,
             window,
             ..plan.clone()
         };
         let run = measure(plan).await;
-        let run = run.map(|run| at_share(run, share));
+        let run = run.map(|run| with_rate_percent(run, rate_percent));
         run.map_err(|error| AbortedRun {
             rate,
             window,
-            share,
+            rate_percent,
             error,
         })
     };
-    let closed = measure_at(None, plan.window, None).await?;
-    let is_serving = closed.is_safe() && closed.operations > 0;
-    let mut bisection = Bisection::below(closed.throughput_ops);
-    runs.push(closed);
+    let closed_loop_run = measure_at(None, plan.window, None).await?;
+    let is_serving = closed_loop_run.is_safe() && closed_loop_run.operations > 0;
+    let mut bisection = Bisection::below_ceiling(closed_loop_run.throughput_ops);
+    runs.push(closed_loop_run);
     if !is_serving {
         // The closed loop did nothing, so there is no rate to search.
         return Ok(());
     }
-    while let Some(rate) = bisection.next() {
+    while let Some(rate) = bisection.next_rate() {
         // Two attempts for each rate: other programs use this machine too.
         for _ in 0..2 {
-            let run = measure_at(Some(rate), short(plan.window), None).await?;
+            let run = measure_at(Some(rate), step_window(plan.window), None).await?;
             search
                 .steps
                 .push(evaluate_step(&run, rate, search.bound_us));
@@ -241,7 +245,7 @@ async fn measure_all(
         return Ok(());
     };
     let mut bisection = Bisection::at_full_length(max_rate);
-    while let Some(rate) = bisection.next() {
+    while let Some(rate) = bisection.next_rate() {
         let run = measure_at(Some(rate), plan.window, None).await?;
         let step = evaluate_step(&run, rate, search.bound_us);
         bisection.record_step(rate, step.held);
@@ -258,23 +262,23 @@ async fn measure_all(
             search.rate = Some(rate);
             // Replace the run at a lower rate, if there was one.
             runs.truncate(1);
-            let share = Some(100);
-            runs.push(at_share(run, share));
+            let rate_percent = Some(100);
+            runs.push(with_rate_percent(run, rate_percent));
         }
     }
     if let Some(rate) = search.rate {
-        for share in SHARES {
-            let part = rate * f64::from(share) / 100.0;
-            runs.push(measure_at(Some(part), plan.window, Some(share)).await?);
+        for rate_percent in RATE_PERCENTAGES {
+            let partial_rate = rate * f64::from(rate_percent) / 100.0;
+            runs.push(measure_at(Some(partial_rate), plan.window, Some(rate_percent)).await?);
         }
     }
     Ok(())
 }
 
-fn short(window: Window) -> Window {
+fn step_window(window: Window) -> Window {
     Window {
-        warmup: window.warmup.min(STEP_WARMUP),
-        measured: window.measured.min(STEP),
+        warmup: window.warmup.min(STEP_WARMUP_MAX),
+        measured: window.measured.min(STEP_DURATION_MAX),
         ..window
     }
 }
@@ -283,10 +287,10 @@ fn short(window: Window) -> Window {
 fn evaluate_step(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
     let p99_us = run.latency_us.p99;
     let reason = if !run.verdict.valid {
-        deciding(run)
+        main_invalid_reason(run)
     } else if run.failed + run.timeouts > 0 {
         format!("{} operations were not done", run.failed + run.timeouts)
-    } else if run.aborted as f64 > ABORTED * (run.operations + run.aborted) as f64 {
+    } else if run.aborted as f64 > ABORT_FRACTION_MAX * (run.operations + run.aborted) as f64 {
         format!("{} transactions were aborted", run.aborted)
     } else if p99_us > bound_us {
         format!("p99 is {p99_us} µs")
@@ -294,7 +298,7 @@ fn evaluate_step(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
         String::new()
     };
     // If the nodes respond well within the bound, they might hold this rate with more in flight.
-    let reason = match too_few_clients(run) {
+    let reason = match too_few_clients_warning(run) {
         Some(too_few) if !reason.is_empty() && 2 * run.service_us.p50 <= bound_us => too_few,
         _ => reason,
     };
@@ -319,7 +323,7 @@ const REASON_PRIORITY: [&str; 6] = [
 ];
 
 /// The main reason why a run is invalid.
-fn deciding(run: &Run) -> String {
+fn main_invalid_reason(run: &Run) -> String {
     let reasons = || run.verdict.reasons.iter();
     let find = |cause: &&str| reasons().find(|reason| reason.starts_with(*cause));
     let cause = REASON_PRIORITY
@@ -332,7 +336,7 @@ fn deciding(run: &Run) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::plan::plans, flags::ClusterFlags};
+    use crate::{cluster::plan::build_plans, flags::ClusterFlags};
     use bench::report::model::Report;
     use std::cell::Cell;
 
@@ -347,9 +351,9 @@ mod tests {
 
     /// All rates that are tried for a system that holds up to `limit`, and the result.
     fn bisect(ceiling: f64, limit: f64) -> (Vec<f64>, Option<f64>) {
-        let mut bisection = Bisection::below(ceiling);
+        let mut bisection = Bisection::below_ceiling(ceiling);
         let mut rates = Vec::new();
-        while let Some(rate) = bisection.next() {
+        while let Some(rate) = bisection.next_rate() {
             rates.push(rate);
             bisection.record_step(rate, rate <= limit);
         }
@@ -361,9 +365,9 @@ mod tests {
         for limit in [1_000.0, 7_000.0, 9_990.0, 14_000.0, 31_000.0] {
             let (rates, max_rate) = bisect(20_000.0, limit);
             let max_rate = max_rate.expect("it was found");
-            assert!(rates.len() <= STEPS, "{rates:?}");
+            assert!(rates.len() <= STEPS_MAX, "{rates:?}");
             assert!(
-                max_rate <= limit && max_rate * CLOSE * 1.02 >= limit,
+                max_rate <= limit && max_rate * CONVERGENCE_RATIO * 1.02 >= limit,
                 "{max_rate} of {limit}"
             );
         }
@@ -372,46 +376,46 @@ mod tests {
     #[test]
     fn search_gives_up_if_no_rate_holds() {
         let (rates, max_rate) = bisect(20_000.0, 0.0);
-        assert_eq!((rates.len(), max_rate), (STEPS, None));
+        assert_eq!((rates.len(), max_rate), (STEPS_MAX, None));
         let (rates, max_rate) = bisect(3.0, 0.0);
         assert!(rates.iter().all(|rate| *rate >= 1.0) && max_rate.is_none());
     }
 
     #[test]
     fn rates_have_three_digits() {
-        assert_eq!(rounded(12_345.6), 12_300.0);
-        assert_eq!(rounded(987.6), 988.0);
-        assert_eq!(rounded(7.4), 7.0);
+        assert_eq!(round_rate(12_345.6), 12_300.0);
+        assert_eq!(round_rate(987.6), 988.0);
+        assert_eq!(round_rate(7.4), 7.0);
     }
 
     /// Runs a search that uses `measure` to measure each plan.
-    async fn searched_by(measure: impl AsyncFn(Plan) -> anyhow::Result<Run>) -> SearchOutcome {
-        let flags = ClusterFlags::of("").expect("these are flags");
-        let plans = plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
-        let (contract, bound) = (Contract::ReplicatedLog, Duration::from_millis(10));
-        search(&plans[0], contract, bound, measure).await
+    async fn search_with(measure: impl AsyncFn(Plan) -> anyhow::Result<Run>) -> SearchOutcome {
+        let flags = ClusterFlags::parse_line("").expect("these are flags");
+        let plans = build_plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
+        let (contract, p99_bound) = (Contract::ReplicatedLog, Duration::from_millis(10));
+        search(&plans[0], contract, p99_bound, measure).await
     }
 
     /// The runs of a search, with their rates, in which the run number `unsafe_at` breaks a safety property.
-    async fn searched(unsafe_at: usize) -> (Vec<Run>, usize) {
-        let measured = Cell::new(0);
+    async fn search_with_violation(unsafe_at: usize) -> (Vec<Run>, usize) {
+        let run_count = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
-            if measured.replace(measured.get() + 1) == unsafe_at {
+            if run_count.replace(run_count.get() + 1) == unsafe_at {
                 let check = run.check.as_mut().expect("it was checked");
                 check.ok = false;
                 run.throughput_ops = f64::NAN;
             }
             Ok(run)
         };
-        (searched_by(measure).await.runs, measured.get())
+        (search_with(measure).await.runs, run_count.get())
     }
 
-    fn render(searched: SearchOutcome) -> String {
+    fn render(outcome: SearchOutcome) -> String {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
-        (report.runs, report.searches) = (searched.runs, vec![searched.search]);
+        (report.runs, report.searches) = (outcome.runs, vec![outcome.search]);
         report.to_text()
     }
 
@@ -430,7 +434,7 @@ mod tests {
                 }
                 Ok(run)
             };
-            render(searched_by(measure).await)
+            render(search_with(measure).await)
         };
         let reason = "/s could not be measured: starved: free clients sent late\n";
         let always_starved = starved_above(0.0).await;
@@ -439,20 +443,20 @@ mod tests {
             "{always_starved}"
         );
         assert!(!always_starved.contains("none held"), "{always_starved}");
-        let above = starved_above(7_000.0).await;
+        let partly_starved = starved_above(7_000.0).await;
         assert!(
-            above.contains("at least ") && above.contains(reason),
-            "{above}"
+            partly_starved.contains("at least ") && partly_starved.contains(reason),
+            "{partly_starved}"
         );
     }
 
     #[tokio::test]
     async fn aborted_search_keeps_its_measurements() {
-        let broken_at = async |number: usize| {
-            let measured = Cell::new(0);
-            searched_by(async |plan: Plan| {
-                measured.set(measured.get() + 1);
-                if measured.get() == number {
+        let search_aborted_at = async |number: usize| {
+            let run_count = Cell::new(0);
+            search_with(async |plan: Plan| {
+                run_count.set(run_count.get() + 1);
+                if run_count.get() == number {
                     anyhow::bail!("node 2 has ended");
                 }
                 let mut run = valid_run();
@@ -461,45 +465,48 @@ mod tests {
             })
             .await
         };
-        let searched = broken_at(3).await;
-        let rates: Vec<_> = searched.runs.iter().map(|run| run.rate).collect();
-        let steps = &searched.search.steps;
+        let outcome = search_aborted_at(3).await;
+        let rates: Vec<_> = outcome.runs.iter().map(|run| run.rate).collect();
+        let steps = &outcome.search.steps;
         assert_eq!(rates, [None, Some(steps[1].rate)]);
-        assert!(searched.runs[0].verdict.valid && !searched.runs[1].verdict.valid);
+        assert!(outcome.runs[0].verdict.valid && !outcome.runs[1].verdict.valid);
         assert_eq!(steps.len(), 2);
         assert!(steps[0].held && steps[1].why == "broke off: node 2 has ended");
-        assert!(searched.error.is_some());
-        assert!(render(searched).contains("not measured"));
+        assert!(outcome.error.is_some());
+        assert!(render(outcome).contains("not measured"));
 
         // After all steps and the run at the rate that was found.
-        let searched = broken_at(1 + STEPS + 1 + 1).await;
-        let shares: Vec<_> = searched.runs.iter().map(|run| run.share).collect();
+        let outcome = search_aborted_at(1 + STEPS_MAX + 1 + 1).await;
+        let shares: Vec<_> = outcome.runs.iter().map(|run| run.share).collect();
         assert_eq!(shares, [None, Some(100), Some(90)]);
-        assert!(searched.search.rate.is_some(), "it had been found");
+        assert!(outcome.search.rate.is_some(), "it had been found");
     }
 
     /// Searches a system that holds up to `limit` in full-length runs, and any rate in short runs.
     /// Also returns the number of full-length runs.
-    async fn holding_below(limit: f64) -> (SearchOutcome, usize) {
-        let long = Cell::new(0);
+    async fn search_with_rate_limit(limit: f64) -> (SearchOutcome, usize) {
+        let full_length_runs = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
-            if let Some(rate) = plan.rate.filter(|_| plan.window.measured > STEP) {
+            if let Some(rate) = plan
+                .rate
+                .filter(|_| plan.window.measured > STEP_DURATION_MAX)
+            {
                 run.timeouts = u64::from(rate > limit);
-                long.set(long.get() + 1);
+                full_length_runs.set(full_length_runs.get() + 1);
             }
             Ok(run)
         };
-        let searched = searched_by(measure).await;
-        (searched, long.get())
+        let outcome = search_with(measure).await;
+        (outcome, full_length_runs.get())
     }
 
     /// A long run has a few timeouts that a short run misses.
     #[tokio::test]
     async fn highest_rate_is_found_with_few_full_length_runs() {
-        let (searched, _) = holding_below(f64::MAX).await;
-        let max_rate = searched.search.rate.expect("every rate holds");
+        let (outcome, _) = search_with_rate_limit(f64::MAX).await;
+        let max_rate = outcome.search.rate.expect("every rate holds");
         for (share, max_steps) in [
             (0.97, 2),
             (0.9, 4),
@@ -509,74 +516,80 @@ mod tests {
             (0.01, 15),
         ] {
             let limit = max_rate * share;
-            let (searched, long) = holding_below(limit).await;
-            let rate = searched.search.rate.expect("lower rates hold");
+            let (outcome, full_length_runs) = search_with_rate_limit(limit).await;
+            let rate = outcome.search.rate.expect("lower rates hold");
             assert!(
-                rate <= limit && rate * CLOSE * 1.02 >= limit,
+                rate <= limit && rate * CONVERGENCE_RATIO * 1.02 >= limit,
                 "{rate} of {limit}"
             );
-            assert!(long <= max_steps + SHARES.len(), "{share}: {long} runs");
-            let shares: Vec<_> = searched.runs.iter().map(|run| run.share).collect();
+            assert!(
+                full_length_runs <= max_steps + RATE_PERCENTAGES.len(),
+                "{share}: {full_length_runs} runs"
+            );
+            let shares: Vec<_> = outcome.runs.iter().map(|run| run.share).collect();
             assert_eq!(shares, [None, Some(100), Some(90), Some(70), Some(50)]);
-            assert_eq!(searched.runs[1].rate, Some(rate));
+            assert_eq!(outcome.runs[1].rate, Some(rate));
         }
-        let search = holding_below(0.0).await.0.search;
+        let search = search_with_rate_limit(0.0).await.0.search;
         let last = search.steps.last().expect("there were some");
         assert_eq!((search.rate, last.rate), (None, 1.0));
     }
 
     #[tokio::test]
     async fn aborted_search_reports_the_rate_that_held_as_a_lower_bound() {
-        let long = Cell::new(0);
+        let full_length_runs = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
-            if plan.rate.is_some() && plan.window.measured > STEP {
-                long.set(long.get() + 1);
-                run.timeouts = u64::from(long.get() < 3);
+            if plan.rate.is_some() && plan.window.measured > STEP_DURATION_MAX {
+                full_length_runs.set(full_length_runs.get() + 1);
+                run.timeouts = u64::from(full_length_runs.get() < 3);
             }
-            anyhow::ensure!(long.get() < 4, "node 2 has ended");
+            anyhow::ensure!(full_length_runs.get() < 4, "node 2 has ended");
             Ok(run)
         };
-        let searched = searched_by(measure).await;
-        let shares: Vec<_> = searched.runs.iter().map(|run| run.share).collect();
+        let outcome = search_with(measure).await;
+        let shares: Vec<_> = outcome.runs.iter().map(|run| run.share).collect();
         assert_eq!(shares, [None, Some(100), None]);
-        assert_eq!(searched.search.rate, searched.runs[1].rate);
-        let table = render(searched);
+        assert_eq!(outcome.search.rate, outcome.runs[1].rate);
+        let table = render(outcome);
         assert!(table.contains("at least "), "{table}");
     }
 
     #[tokio::test]
     async fn a_run_that_breaks_a_safety_property_ends_the_search_and_is_reported() {
         // The second of the short steps, and the first run at the rate that was found.
-        for unsafe_at in [2, 1 + STEPS] {
-            let (runs, measured) = searched(unsafe_at).await;
-            assert_eq!(measured, unsafe_at + 1);
+        for unsafe_at in [2, 1 + STEPS_MAX] {
+            let (runs, run_count) = search_with_violation(unsafe_at).await;
+            assert_eq!(run_count, unsafe_at + 1);
             let safe: Vec<_> = runs.iter().map(Run::is_safe).collect();
             assert_eq!(safe, [true, false]);
         }
-        let (runs, _) = searched(usize::MAX).await;
-        assert_eq!(runs.len(), 2 + SHARES.len());
+        let (runs, _) = search_with_violation(usize::MAX).await;
+        assert_eq!(runs.len(), 2 + RATE_PERCENTAGES.len());
     }
 
     /// The search has gone down to a rate that holds, and goes up again.
     #[tokio::test]
     async fn safety_violation_at_a_higher_rate_invalidates_lower_rates() {
-        let measured = Cell::new(0_usize);
+        let run_count = Cell::new(0_usize);
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
-            match measured.replace(measured.get() + 1).checked_sub(1 + STEPS) {
+            match run_count
+                .replace(run_count.get() + 1)
+                .checked_sub(1 + STEPS_MAX)
+            {
                 Some(0 | 1) => run.latency_us.p99 = 90_000,
                 Some(3) => run.check.as_mut().expect("it was checked").ok = false,
                 _ => {}
             }
             Ok(run)
         };
-        let searched = searched_by(measure).await;
-        assert_eq!(measured.get(), STEPS + 5);
-        assert_eq!(searched.search.rate, None);
-        let safe: Vec<_> = searched.runs.iter().map(Run::is_safe).collect();
+        let outcome = search_with(measure).await;
+        assert_eq!(run_count.get(), STEPS_MAX + 5);
+        assert_eq!(outcome.search.rate, None);
+        let safe: Vec<_> = outcome.runs.iter().map(Run::is_safe).collect();
         assert_eq!(safe, [true, false]);
     }
 
@@ -610,7 +623,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rate_that_the_clients_limit_is_a_lower_bound() {
+    async fn client_limited_rate_is_reported_as_a_lower_bound() {
         // The bound is 10 ms. At 4 ms, 64 clients complete 16,000 operations per second.
         for (service_us, limit, is_capped) in [
             (4_000, 16_000.0, true),
@@ -629,7 +642,7 @@ mod tests {
                 };
                 Ok(run)
             };
-            let text = render(searched_by(measure).await);
+            let text = render(search_with(measure).await);
             assert_eq!(
                 text.contains("raft at least ") && text.contains("--clients"),
                 is_capped,

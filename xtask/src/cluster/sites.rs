@@ -20,23 +20,23 @@ pub(crate) struct Site {
 
 impl Site {
     /// The site in the region with this index, or beside the node with this index.
-    fn at(index: usize, links: &Links) -> Self {
-        let nodes = 0..links.nodes();
+    fn at_index(index: usize, links: &Links) -> Self {
+        let nodes = 0..links.node_count();
         let name = match links.regions() {
             Some(regions) => regions.names()[index].clone(),
             None => format!("node {}", index + 1),
         };
         let round_trips: Vec<_> = nodes.clone().map(|n| links.round_trip(index, n)).collect();
-        let nearest = nodes.min_by_key(|node| (*node != index, round_trips[*node]));
+        let nearest_node = nodes.min_by_key(|node| (*node != index, round_trips[*node]));
         Self {
             name,
-            nearest: nearest.unwrap_or_default() as u16 + 1,
+            nearest: nearest_node.unwrap_or_default() as u16 + 1,
             round_trips,
         }
     }
 
     /// The node that its clients call first.
-    pub(crate) const fn nearest(&self) -> NodeId {
+    pub(crate) const fn nearest_node(&self) -> NodeId {
         NodeId(self.nearest)
     }
 
@@ -62,7 +62,7 @@ impl Site {
             return Ok(None);
         }
         let link = LinkControl::new(0);
-        link.command(super::link::DEFAULT_MTU)?;
+        link.command(super::link::DEFAULT_MTU_COMMAND)?;
         for (node, round_trip) in (1..).zip(&self.round_trips) {
             link.command(&format!("delay {node} {}us", round_trip.as_micros()))?;
         }
@@ -74,15 +74,15 @@ impl Site {
 ///
 /// # Errors
 /// A refusal if there are fewer nodes.
-pub(super) fn first(count: u16, links: &Links) -> anyhow::Result<Vec<Site>> {
-    let nodes = links.nodes();
+pub(super) fn at_first_nodes(count: u16, links: &Links) -> anyhow::Result<Vec<Site>> {
+    let nodes = links.node_count();
     if usize::from(count) > nodes {
         return Err(refusal(format!(
             "--proposers {count} needs as many nodes, but there are {nodes}; raise --nodes"
         )));
     }
     Ok((0..count.into())
-        .map(|index| Site::at(index, links))
+        .map(|index| Site::at_index(index, links))
         .collect())
 }
 
@@ -92,26 +92,26 @@ pub(super) fn first(count: u16, links: &Links) -> anyhow::Result<Vec<Site>> {
 /// A refusal that lists the known locations.
 pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
     if list.trim().eq_ignore_ascii_case("all") {
-        return Ok((0..links.nodes())
-            .map(|position| Site::at(position, links))
+        return Ok((0..links.node_count())
+            .map(|position| Site::at_index(position, links))
             .collect());
     }
     let invalid = |reason: String| refusal(format!("invalid --clients-at '{list}': {reason}"));
-    let region = |word: &str| links.regions()?.find(word);
-    let node = |word: &str| {
+    let find_region = |word: &str| links.regions()?.find(word);
+    let find_node = |word: &str| {
         let number: usize = word.trim_start_matches("node").trim().parse().ok()?;
         number
             .checked_sub(1)
-            .filter(|position| *position < links.nodes())
+            .filter(|position| *position < links.node_count())
     };
     let mut indices = Vec::new();
     for word in list.split(',').map(str::trim) {
-        let Some(index) = region(word).or_else(|| node(word)) else {
-            let numbers = format!("a node from 1 to {}", links.nodes());
+        let Some(index) = find_region(word).or_else(|| find_node(word)) else {
+            let node_range = format!("a node from 1 to {}", links.node_count());
             return Err(invalid(match links.regions() {
-                None => format!("`{word}` is neither all nor {numbers}; names need --regions"),
+                None => format!("`{word}` is neither all nor {node_range}; names need --regions"),
                 Some(regions) => format!(
-                    "`{word}` is neither {numbers} nor one of {}{}",
+                    "`{word}` is neither {node_range} nor one of {}{}",
                     regions.names().join(", "),
                     meant(word, regions.names().iter().map(String::as_str))
                 ),
@@ -124,7 +124,7 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
     }
     Ok(indices
         .into_iter()
-        .map(|position| Site::at(position, links))
+        .map(|position| Site::at_index(position, links))
         .collect())
 }
 
@@ -132,7 +132,10 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
 mod tests {
     use super::*;
 
-    fn sites(list: &str, link: Option<&str>) -> Result<Vec<(String, u16, Vec<u128>)>, String> {
+    fn parse_sites(
+        list: &str,
+        link: Option<&str>,
+    ) -> Result<Vec<(String, u16, Vec<u128>)>, String> {
         let links = Links::new(link, 3).expect("it is valid");
         let sites = parse(list, &links).map_err(|error| error.to_string())?;
         let describe = |site: Site| {
@@ -143,12 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn a_client_pays_the_links_of_its_node() {
-        let all = sites("all", Some("delay=5ms,jitter=1ms")).expect("it is valid");
-        assert_eq!(all.len(), 3);
-        assert_eq!(all[1], ("node 2".to_owned(), 2, vec![10, 0, 10]));
-        let bare = sites("3", None).expect("it is valid");
-        assert_eq!(bare, [("node 3".to_owned(), 3, vec![0, 0, 0])]);
+    fn client_has_the_link_delays_of_its_node() {
+        let all_sites = parse_sites("all", Some("delay=5ms,jitter=1ms")).expect("it is valid");
+        assert_eq!(all_sites.len(), 3);
+        assert_eq!(all_sites[1], ("node 2".to_owned(), 2, vec![10, 0, 10]));
+        let undelayed_sites = parse_sites("3", None).expect("it is valid");
+        assert_eq!(undelayed_sites, [("node 3".to_owned(), 3, vec![0, 0, 0])]);
     }
 
     #[test]
@@ -157,8 +160,8 @@ mod tests {
             ("são paulo".to_owned(), 2, vec![181, 173, 321]),
             ("singapore".to_owned(), 3, vec![176, 173, 0]),
         ];
-        let listed = sites("São Paulo, 3", Some("planet=aws5"));
-        assert_eq!(listed.expect("it is valid"), expected);
+        let listed_sites = parse_sites("São Paulo, 3", Some("planet=aws5"));
+        assert_eq!(listed_sites.expect("it is valid"), expected);
     }
 
     #[test]
@@ -169,7 +172,7 @@ mod tests {
             ("irland", Some("planet=aws5"), "did you mean ireland?"),
             ("ireland,1", Some("planet=aws5"), "`1` is listed twice"),
         ] {
-            let error = sites(list, link).expect_err(list);
+            let error = parse_sites(list, link).expect_err(list);
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -5,7 +5,7 @@ use bench::report::model::Setting;
 
 /// One combination of settings.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub(super) struct Point {
+pub(super) struct SweepPoint {
     pub(super) nodes: u16,
     /// None without `--proposers`.
     pub(super) proposers: Option<u16>,
@@ -17,8 +17,8 @@ pub(super) struct Point {
 }
 
 /// Every combination, in the order of the lists. The number of clients changes fastest.
-pub(super) fn points(flags: &ClusterFlags, nodes: &[u16]) -> Vec<Point> {
-    fn expand<T: Copy>(points: &mut Vec<Point>, values: &[T], set: fn(&mut Point, T)) {
+pub(super) fn points(flags: &ClusterFlags, nodes: &[u16]) -> Vec<SweepPoint> {
+    fn expand<T: Copy>(points: &mut Vec<SweepPoint>, values: &[T], set: fn(&mut SweepPoint, T)) {
         let mut expanded = Vec::new();
         for mut point in points.iter().copied() {
             for value in values {
@@ -28,7 +28,7 @@ pub(super) fn points(flags: &ClusterFlags, nodes: &[u16]) -> Vec<Point> {
         }
         *points = expanded;
     }
-    let mut points = vec![Point::default()];
+    let mut points = vec![SweepPoint::default()];
     expand(&mut points, nodes, |p, v| p.nodes = v);
     if let Some(proposers) = &flags.proposers {
         expand(&mut points, proposers, |p, v| p.proposers = Some(v));
@@ -43,11 +43,11 @@ pub(super) fn points(flags: &ClusterFlags, nodes: &[u16]) -> Vec<Point> {
 
 /// The settings that have several values. The one with the most values is first: it makes the best
 /// axis for a chart.
-pub(super) fn swept(flags: &ClusterFlags) -> Vec<Setting> {
-    let optional = |list: &Option<Box<[u16]>>| list.as_ref().map_or(0, |list| list.len());
+pub(super) fn swept_settings(flags: &ClusterFlags) -> Vec<Setting> {
+    let optional_len = |list: &Option<Box<[u16]>>| list.as_ref().map_or(0, |list| list.len());
     let mut lengths = vec![
-        (Setting::Nodes, optional(&flags.nodes)),
-        (Setting::Proposers, optional(&flags.proposers)),
+        (Setting::Nodes, optional_len(&flags.nodes)),
+        (Setting::Proposers, optional_len(&flags.proposers)),
         (Setting::Keys, flags.keys.len()),
         (Setting::Zipf, flags.zipf.len()),
         (Setting::Payload, flags.payload.len()),

@@ -9,32 +9,35 @@ use std::{
 };
 
 /// Not `report.json`, which may hold an earlier report and which scripts assume to be complete.
-const FILE: &str = "unfinished.json";
+const FILE_NAME: &str = "unfinished.json";
 
 /// A report of the completed runs. Prints its location when dropped.
-pub(super) struct Unfinished {
+pub(super) struct PartialReport {
     path: PathBuf,
     /// How many runs the file has.
-    runs: usize,
+    saved_runs: usize,
 }
 
-impl Unfinished {
+impl PartialReport {
     pub(super) fn new(directory: &Path) -> Self {
-        let path = directory.join(FILE);
-        Self { path, runs: 0 }
+        let path = directory.join(FILE_NAME);
+        Self {
+            path,
+            saved_runs: 0,
+        }
     }
 
     /// Replaces the file. A failure does not stop the measurement.
     pub(super) fn save(&mut self, report: &Report) {
         match report::write(&self.path, &report.to_json()) {
-            Ok(()) => self.runs = report.runs.len(),
+            Ok(()) => self.saved_runs = report.runs.len(),
             Err(error) => eshowln!("warning: {}", one_line(&error.into())),
         }
     }
 
     /// Removes the file once the full report is written.
     pub(super) fn remove(mut self) {
-        self.runs = 0;
+        self.saved_runs = 0;
         // Also remove the page that `report` may have built from it.
         for file in [&self.path, &self.path.with_extension("html")] {
             let _ = fs::remove_file(file);
@@ -42,12 +45,12 @@ impl Unfinished {
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for PartialReport {
     fn drop(&mut self) {
-        let summary = match self.runs {
+        let summary = match self.saved_runs {
             0 => return,
             1 => "the run that had ended is kept".to_owned(),
-            runs => format!("the {runs} runs that had ended are kept"),
+            saved_runs => format!("the {saved_runs} runs that had ended are kept"),
         };
         let path = self.path.to_string_lossy();
         eshowln!("{summary}: cargo xtask report {}", quoted(&path));

@@ -4,9 +4,12 @@ use super::load::ClientRecords;
 use bench::report::model::{CheckReport, Latency, PerOperation, Run, Stages};
 use consensus_core::check::{linearizable, serializable};
 
-/// Checks a history of key-value operations. None when none was recorded. `unchecked` says which reads are missing from
+/// Checks a history of key-value operations. None when none was recorded. `unchecked_reason` says which reads are missing from
 /// it, if any are.
-pub(crate) fn judge(records: &ClientRecords, unchecked: Option<String>) -> Option<CheckReport> {
+pub(crate) fn check_linearizable(
+    records: &ClientRecords,
+    unchecked_reason: Option<String>,
+) -> Option<CheckReport> {
     let history = records.history()?;
     let verdict = match records.unreadable() {
         Some(unreadable) => Err(unreadable),
@@ -15,9 +18,9 @@ pub(crate) fn judge(records: &ClientRecords, unchecked: Option<String>) -> Optio
             .and_then(|report| linearizable::check_versions(history).map(|()| report))
             .map_err(|error| error.to_string()),
     };
-    let (operations, ok, detail) = match (verdict, unchecked) {
-        (Err(broken), _) => (history.len(), false, broken),
-        (Ok(report), Some(unchecked)) => (report.operations, false, unchecked),
+    let (operations, ok, detail) = match (verdict, unchecked_reason) {
+        (Err(violation), _) => (history.len(), false, violation),
+        (Ok(report), Some(unchecked_reason)) => (report.operations, false, unchecked_reason),
         (Ok(report), None) => (report.operations, true, String::new()),
     };
     Some(CheckReport {
@@ -28,15 +31,17 @@ pub(crate) fn judge(records: &ClientRecords, unchecked: Option<String>) -> Optio
     })
 }
 
-/// Checks a history of transactions on shards for strict serializability. None when none was recorded. `unchecked` says
+/// Checks a history of transactions on shards for strict serializability. None when none was recorded. `unchecked_reason` says
 /// which reads are missing from it, if any are.
-pub(crate) fn serializable(
+pub(crate) fn check_serializable(
     records: &ClientRecords,
-    unchecked: Option<String>,
+    unchecked_reason: Option<String>,
 ) -> Option<CheckReport> {
     let history = records.transactions()?;
-    let broken = serializable::check(history).err();
-    let detail = broken.map(|broken| broken.to_string()).or(unchecked);
+    let violation = serializable::check(history).err();
+    let detail = violation
+        .map(|violation| violation.to_string())
+        .or(unchecked_reason);
     Some(CheckReport {
         kind: "strictly serializable".to_owned(),
         operations: history.len() as u64,
@@ -47,7 +52,7 @@ pub(crate) fn serializable(
 
 /// Removes the figures of a run that violated its guarantee, because the speed of wrong results is
 /// meaningless. They become null in the report, not zero.
-pub(crate) fn withhold(run: &mut Run) {
+pub(crate) fn withhold_figures(run: &mut Run) {
     run.throughput_ops = f64::NAN;
     run.latency_us = Latency::default();
     run.service_us = Latency::default();
@@ -85,7 +90,7 @@ mod tests {
             catch_up_ms: None,
             resolution_ms: 4.0,
         });
-        withhold(run);
+        withhold_figures(run);
         let run = serde_json::to_value(run).expect("it has a form");
         for name in [
             "throughput_ops",

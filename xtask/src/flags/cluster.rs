@@ -240,7 +240,7 @@ impl ClusterFlags {
     ///
     /// # Errors
     /// Clap's error.
-    pub(crate) fn of(line: &str) -> Result<Self, clap::Error> {
+    pub(crate) fn parse_line(line: &str) -> Result<Self, clap::Error> {
         Self::from_arguments(line.split_whitespace())
     }
 

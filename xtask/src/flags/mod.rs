@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_flag_is_one_line_that_names_it() {
+    fn invalid_flag_is_named_in_a_one_line_error() {
         for (line, expected_flag) in [
             ("cluster --nodes 0", "--nodes"),
             ("cluster --nodes three", "--nodes"),
@@ -254,8 +254,8 @@ mod tests {
             ("compare a b --fail-above=-1", "--fail-above"),
             ("brew", "brew"),
         ] {
-            let (text, error) = parse(line).expect_err(line);
-            assert!(error, "{line}");
+            let (text, is_error) = parse(line).expect_err(line);
+            assert!(is_error, "{line}");
             assert_eq!(text.lines().count(), 1, "{line}: {text}");
             assert!(text.starts_with("error: "), "{line}: {text}");
             assert!(text.contains(expected_flag), "{line}: {text}");
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn every_number_may_have_a_unit_of_its_own() {
+    fn numeric_flags_accept_unit_suffixes() {
         let line = "cluster --duration 500ms --warmup 1s --timeout 3s --payload 64KiB --keys 10k \
                     --read-ratio 95% --rate 5k/s --snapshot 1MiB --clients 1k --durability Memory";
         let Ok(Arguments {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_the_published_ones() {
+    fn defaults_match_the_documentation() {
         let Ok(Arguments {
             command: Command::Cluster(flags),
         }) = parse("cluster")
@@ -311,9 +311,9 @@ mod tests {
 
     #[test]
     fn help_lists_exactly_the_built_commands() {
-        let (text, error) = parse("--help").expect_err("help is not a command");
-        assert!(!error);
-        let listed: Vec<_> = text
+        let (text, is_error) = parse("--help").expect_err("help is not a command");
+        assert!(!is_error);
+        let listed_commands: Vec<_> = text
             .lines()
             .skip_while(|line| *line != "Commands:")
             .skip(1)
@@ -334,7 +334,7 @@ mod tests {
             "peers",
         ];
         let expected = ["cluster", "study"].into_iter().chain(server).chain(others);
-        assert_eq!(listed, expected.collect::<Vec<_>>());
+        assert_eq!(listed_commands, expected.collect::<Vec<_>>());
         assert!(text.contains("found"), "{text}");
     }
 

@@ -22,8 +22,8 @@ pub(crate) fn run(baseline: Baseline, config: &Config, identity: Identity) -> an
 }
 
 async fn serve(baseline: Baseline, config: &Config, identity: Identity) -> anyhow::Result<u8> {
-    let terminated = terminated()?;
-    let floor = baseline::gateway(baseline, &config.data).map_err(refused)?;
+    let termination = terminated()?;
+    let gateway = baseline::gateway(baseline, &config.data).map_err(refused)?;
     let endpoint = Endpoint::bind(EndpointConfig {
         node: NodeId(config.node),
         boot: Boot(1),
@@ -36,7 +36,7 @@ async fn serve(baseline: Baseline, config: &Config, identity: Identity) -> anyho
         link: None,
     })
     .map_err(refused)?;
-    baseline::serve(&endpoint, floor);
+    baseline::serve(&endpoint, gateway);
     if config.supervisor.is_some() {
         // It has no peers, but reports its address like any other node.
         meet(config, endpoint.local_address()?).await?;
@@ -46,7 +46,7 @@ async fn serve(baseline: Baseline, config: &Config, identity: Identity) -> anyho
             Err("a baseline does not support disk faults".to_owned())
         })?;
     }
-    terminated.await;
+    termination.await;
     endpoint.close().await;
     Ok(DONE)
 }

@@ -10,14 +10,14 @@ use crate::{
     program::{FaultyDisk, Harness},
 };
 use bench::baseline::Baseline;
-use disk::BreakableFiles;
+use disk::FaultInjectingFiles;
 use net_quic::Identity;
 use std::sync::Arc;
 
 /// The harness of `cargo xtask`.
-pub(crate) struct Benchmarks;
+pub(crate) struct BenchmarkHarness;
 
-impl Harness for Benchmarks {
+impl Harness for BenchmarkHarness {
     fn is_baseline(&self, algorithm: &str) -> bool {
         Baseline::named(algorithm).is_some()
     }
@@ -30,12 +30,12 @@ impl Harness for Benchmarks {
     }
 
     fn faulty_disk(&self) -> Arc<dyn FaultyDisk> {
-        Arc::new(BreakableFiles::default())
+        Arc::new(FaultInjectingFiles::default())
     }
 }
 
-impl FaultyDisk for BreakableFiles {
+impl FaultyDisk for FaultInjectingFiles {
     fn inject(&self, command: &str) -> Result<bool, String> {
-        self.command(command)
+        self.apply_command(command)
     }
 }

@@ -1,6 +1,6 @@
 //! etcd. Besides its log, it keeps a versioned store on disk.
 
-use super::servers::{Addresses, Role, System, exchange};
+use super::servers::{Addresses, Role, System, send_request};
 use anyhow::anyhow;
 use std::{io, net::SocketAddr, path::Path, process::Command};
 
@@ -10,11 +10,11 @@ pub(super) static ETCD: System = System {
     command,
     role,
     warmup_s: 0,
-    bytes_max: 1 << 20,
+    value_bytes_max: 1 << 20,
 };
 
-fn command(index: usize, members: &[Addresses], data: &Path) -> io::Result<Command> {
-    let cluster: Vec<_> = (0..)
+fn command(index: usize, members: &[Addresses], data_dir: &Path) -> io::Result<Command> {
+    let initial_cluster: Vec<_> = (0..)
         .zip(members)
         .map(|(index, member)| format!("m{index}=http://{}", member.peer))
         .collect();
@@ -26,19 +26,19 @@ fn command(index: usize, members: &[Addresses], data: &Path) -> io::Result<Comma
         .args(["--name", &format!("m{index}"), "--log-level", "error"])
         .arg("--data-dir")
         // Some versions insist on the permissions with which they create it.
-        .arg(data.join("etcd"))
+        .arg(data_dir.join("etcd"))
         .args(["--listen-client-urls", &client])
         .args(["--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer])
         .args(["--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &cluster.join(",")])
+        .args(["--initial-cluster", &initial_cluster.join(",")])
         .args(["--initial-cluster-state", "new"]);
     Ok(command)
 }
 
 fn role(address: SocketAddr) -> Option<Role> {
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n");
-    let metrics = exchange(address, &request).ok()?;
+    let metrics = send_request(address, &request).ok()?;
     metrics.lines().find_map(|line| match line {
         "etcd_server_is_leader 1" => Some(Role::Leader),
         "etcd_server_is_leader 0" => Some(Role::Follower),

@@ -9,7 +9,7 @@ mod zookeeper;
 
 use crate::{
     algorithms::Catalogue,
-    cluster::{ReportDir, root, target},
+    cluster::{ReportDir, root_dir, target_dir},
     exit_status::{DONE, FAILED, refusal},
     flags::PeersFlags,
     interrupt::Handler,
@@ -24,11 +24,11 @@ use std::{
 
 /// Runs `peers`.
 pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
-    let (protoc, etcd) = (is_installed("protoc"), is_installed("etcd"));
-    let zookeeper = Path::new(zookeeper::JAR).exists() && is_installed("java");
+    let (has_protoc, has_etcd) = (is_installed("protoc"), is_installed("etcd"));
+    let has_zookeeper = Path::new(zookeeper::JAR).exists() && is_installed("java");
     let mut systems = Vec::new();
-    systems.extend((protoc && etcd).then_some(&etcd::ETCD));
-    systems.extend(zookeeper.then_some(&zookeeper::ZOOKEEPER));
+    systems.extend((has_protoc && has_etcd).then_some(&etcd::ETCD));
+    systems.extend(has_zookeeper.then_some(&zookeeper::ZOOKEEPER));
     let mut signals = Handler::install()?;
     let directory = match &flags.out {
         Some(_) if systems.is_empty() => {
@@ -39,69 +39,75 @@ pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8
         }
         out => out.as_deref().map(ReportDir::from_flag).transpose()?,
     };
-    if !protoc {
+    if !has_protoc {
         crate::output::eshowln!(
             "left out: raft-rs and etcd, whose clients need `protoc` to be built (Debian: protobuf-compiler)"
         );
     }
     let status = signals.step(async {
-        let mut cargo = tokio::process::Command::from(libraries(protoc));
+        let mut cargo = tokio::process::Command::from(library_benchmark_command(has_protoc));
         let status = cargo.kill_on_drop(true).status().await;
-        let is_done = status.context("starting cargo")?.success();
-        Ok(if is_done { DONE } else { FAILED })
+        let succeeded = status.context("starting cargo")?.success();
+        Ok(if succeeded { DONE } else { FAILED })
     })?;
     if status != DONE {
         return Ok(status);
     }
-    if !etcd {
+    if !has_etcd {
         crate::output::eshowln!(
             "left out: etcd on real nodes, which is not installed (Debian: etcd-server)"
         );
     }
-    if !zookeeper {
+    if !has_zookeeper {
         crate::output::eshowln!("left out: ZooKeeper, which is not installed (Debian: zookeeper)");
     }
     if !systems.is_empty() {
         let directory = directory.as_ref().map(|directory| &*directory.path);
-        return real::show(signals, catalogue, &systems, &program(protoc)?, directory);
+        return real::run_comparison(
+            signals,
+            catalogue,
+            &systems,
+            &load_generator_path(has_protoc)?,
+            directory,
+        );
     }
     Ok(DONE)
 }
 
 /// Builds and runs the program that drives the other libraries.
-fn libraries(protoc: bool) -> Command {
-    cargo("run", protoc)
+fn library_benchmark_command(has_protoc: bool) -> Command {
+    cargo_command("run", has_protoc)
 }
 
 /// A cargo command for that program. It shares this workspace's target directory, so that common
 /// dependencies are built once.
-fn cargo(command: &str, protoc: bool) -> Command {
+fn cargo_command(command: &str, has_protoc: bool) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
         .args([command, "--release", "--locked", "--manifest-path"])
-        .arg(root().join("bench/peers/Cargo.toml"))
-        .env("CARGO_TARGET_DIR", target());
-    if !protoc {
+        .arg(root_dir().join("bench/peers/Cargo.toml"))
+        .env("CARGO_TARGET_DIR", target_dir());
+    if !has_protoc {
         cargo.arg("--no-default-features");
     }
     cargo
 }
 
-/// The path of the program built by [`libraries`]. Cargo has to be asked, because `build.target`
+/// The path of the program built by [`library_benchmark_command`]. Cargo has to be asked, because `build.target`
 /// changes the directory.
-fn program(protoc: bool) -> anyhow::Result<PathBuf> {
-    let output = cargo("build", protoc)
+fn load_generator_path(has_protoc: bool) -> anyhow::Result<PathBuf> {
+    let output = cargo_command("build", has_protoc)
         .args(["--quiet", "--message-format=json-render-diagnostics"])
         .stderr(Stdio::inherit())
         .output()
         .context("starting cargo")?;
-    let program = executable(&String::from_utf8_lossy(&output.stdout));
+    let program = parse_executable_path(&String::from_utf8_lossy(&output.stdout));
     program.context("cargo did not report the path of the load generator")
 }
 
 /// Extracts the executable's path from cargo's `--message-format=json` output.
-fn executable(printed: &str) -> Option<PathBuf> {
-    printed.lines().find_map(|line| {
+fn parse_executable_path(cargo_output: &str) -> Option<PathBuf> {
+    cargo_output.lines().find_map(|line| {
         let message: Value = serde_json::from_str(line).ok()?;
         message["executable"].as_str().map(PathBuf::from)
     })
@@ -122,12 +128,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_load_of_etcd_is_where_cargo_has_built_it() {
-        let printed = r#"{"reason":"compiler-artifact","target":{"name":"bench"},"executable":null}
+    fn load_generator_path_is_parsed_from_cargo_output() {
+        let cargo_output = r#"{"reason":"compiler-artifact","target":{"name":"bench"},"executable":null}
 {"reason":"compiler-artifact","target":{"name":"peers"},"executable":"/t/TRIPLE/release/peers"}
 {"reason":"build-finished","success":true}"#;
-        let program = executable(printed);
+        let program = parse_executable_path(cargo_output);
         assert_eq!(program, Some("/t/TRIPLE/release/peers".into()));
-        assert_eq!(executable("{}"), None);
+        assert_eq!(parse_executable_path("{}"), None);
     }
 }

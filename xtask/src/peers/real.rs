@@ -2,7 +2,7 @@
 
 use super::{
     servers::{Servers, System},
-    table::{Line, Row, figures, of_turns, table},
+    table::{Row, SystemResult, figures_of, median_of_repetitions, render_table},
 };
 use crate::{algorithms::Catalogue, cluster, exit_status::DONE, interrupt};
 use anyhow::{Context as _, bail};
@@ -15,47 +15,47 @@ use tokio::process::Command;
 
 /// The workloads: few to many closed-loop clients, a typical fixed rate, and large values.
 pub(super) const LOADS: [Load; 8] = [
-    Load::closed(1),
-    Load::closed(16),
-    Load::closed(128),
-    Load::closed(512),
+    Load::closed_loop(1),
+    Load::closed_loop(16),
+    Load::closed_loop(128),
+    Load::closed_loop(512),
     Load {
         rate: 1_000,
-        ..Load::closed(64)
+        ..Load::closed_loop(64)
     },
     Load {
-        bytes: 4 << 10,
-        ..Load::closed(64)
+        value_bytes: 4 << 10,
+        ..Load::closed_loop(64)
     },
     Load {
-        bytes: 64 << 10,
-        ..Load::closed(64)
+        value_bytes: 64 << 10,
+        ..Load::closed_loop(64)
     },
     Load {
-        bytes: 1 << 20,
-        ..Load::closed(8)
+        value_bytes: 1 << 20,
+        ..Load::closed_loop(8)
     },
 ];
-/// The titles of the runs of [`ours`].
-const OURS: [&str; 4] = [
+/// The titles of the runs of [`run_our_nodes`].
+const OUR_RUN_TITLES: [&str; 4] = [
     "multipaxos, TLS",
     "raft, TLS",
     "raft, TLS, --apply-apart",
     "floor: one node",
 ];
 /// The load that warms a JVM up.
-const WARMUP_LOAD: Load = Load::closed(128);
+const WARMUP_LOAD: Load = Load::closed_loop(128);
 /// Repetitions per system and workload. The median is reported.
-const TURNS: u32 = 5;
+const REPETITIONS: u32 = 5;
 /// The logs that share the disk.
-const LOGS: usize = 3;
+const LOG_COUNT: usize = 3;
 /// The disk's bandwidth is measured for values of at least this size. With shorter ones, the CPU
 /// is the limit.
 const DISK_BOUND_BYTES: u32 = 4 << 10;
 /// Measured seconds per repetition.
-const SECONDS: u64 = 2;
+const RUN_SECONDS: u64 = 2;
 /// Busy processes: the nodes of one system, and the clients.
-pub(super) const BUSY: u32 = 4;
+pub(super) const BUSY_PROCESSES: u32 = 4;
 
 /// A client workload.
 #[derive(Clone, Copy, Debug)]
@@ -64,16 +64,16 @@ pub(super) struct Load {
     /// Total operations per second. Zero means a closed loop.
     rate: u32,
     /// Value size.
-    pub(super) bytes: u32,
+    pub(super) value_bytes: u32,
 }
 
 impl Load {
     /// A closed loop: each client sends its next operation when the previous one completes.
-    const fn closed(clients: u32) -> Self {
+    const fn closed_loop(clients: u32) -> Self {
         Self {
             clients,
             rate: 0,
-            bytes: 256,
+            value_bytes: 256,
         }
     }
 
@@ -85,54 +85,56 @@ impl Load {
         if self.rate > 0 {
             title.push_str(&format!(", {} /s", self.rate));
         }
-        match self.bytes {
-            bytes if bytes < 1 << 10 => title.push_str(&format!(", {bytes} B")),
-            bytes if bytes < 1 << 20 => title.push_str(&format!(", {} KiB", bytes >> 10)),
-            bytes => title.push_str(&format!(", {} MiB", bytes >> 20)),
+        match self.value_bytes {
+            value_bytes if value_bytes < 1 << 10 => title.push_str(&format!(", {value_bytes} B")),
+            value_bytes if value_bytes < 1 << 20 => {
+                title.push_str(&format!(", {} KiB", value_bytes >> 10))
+            }
+            value_bytes => title.push_str(&format!(", {} MiB", value_bytes >> 20)),
         }
         title
     }
 }
 
 /// Runs the comparison, prints the table, writes a report to `directory`, and returns the exit status.
-/// `program` is their load generator. After an interruption or error, the table has the
+/// `load_generator` is their load generator. After an interruption or error, the table has the
 /// completed workloads and the report all completed runs.
 ///
 /// # Errors
 /// If another system does not start or serve.
-pub(super) fn show(
+pub(super) fn run_comparison(
     signals: interrupt::Handler,
     catalogue: Catalogue,
     systems: &[&'static System],
-    program: &Path,
+    load_generator: &Path,
     directory: Option<&Path>,
 ) -> anyhow::Result<u8> {
     // Capture this first: the tree may be at another commit when the runs end.
-    let environment = cluster::environment(BUSY);
+    let environment = cluster::environment(BUSY_PROCESSES);
     let (mut rows, mut runs) = (Vec::new(), Vec::new());
     let result = signals.run(async {
-        measure(catalogue, program, systems, &mut rows, &mut runs).await?;
+        measure(catalogue, load_generator, systems, &mut rows, &mut runs).await?;
         Ok(DONE)
     });
     if !rows.is_empty() {
         let profile = environment.profile.as_deref().unwrap_or("unknown");
-        crate::output::show!("{}", table(&rows, profile));
+        crate::output::show!("{}", render_table(&rows, profile));
     }
     if let Some(directory) = directory.filter(|_| !runs.is_empty()) {
-        report(environment, runs).write(directory)?;
+        build_report(environment, runs).write(directory)?;
         crate::output::eshowln!("report: {}", directory.join("report.html").display());
     }
     result
 }
 
-pub(super) fn report(environment: Environment, runs: Vec<Run>) -> Report {
+pub(super) fn build_report(environment: Environment, runs: Vec<Run>) -> Report {
     Report::new(cluster::command_line(), environment, runs)
 }
 
 /// Appends each run, and a row per workload, as soon as it is measured.
 async fn measure(
     catalogue: Catalogue,
-    program: &Path,
+    load_generator: &Path,
     systems: &[&'static System],
     rows: &mut Vec<Row>,
     runs: &mut Vec<Run>,
@@ -141,82 +143,91 @@ async fn measure(
         let mut peers = Vec::new();
         for system in systems
             .iter()
-            .filter(|system| load.bytes <= system.bytes_max)
+            .filter(|system| load.value_bytes <= system.value_bytes_max)
         {
-            peers.push(Peer::new(system, program).await?);
+            peers.push(PeerSystem::new(system, load_generator).await?);
         }
         if peers.is_empty() {
             continue;
         }
-        let (mut rounds, mut bandwidths) = (vec![Vec::new(); peers.len() + OURS.len()], Vec::new());
-        for turn in 0..TURNS {
-            crate::output::eshowln!("real nodes, {}, turn {} of {TURNS}", load.title(), turn + 1);
-            let mut measured = Vec::new();
+        let (mut rounds, mut bandwidths) = (
+            vec![Vec::new(); peers.len() + OUR_RUN_TITLES.len()],
+            Vec::new(),
+        );
+        for repetition in 0..REPETITIONS {
+            crate::output::eshowln!(
+                "real nodes, {}, turn {} of {REPETITIONS}",
+                load.title(),
+                repetition + 1
+            );
+            let mut round_runs = Vec::new();
             for peer in &mut peers {
-                measured.push(peer.run(program, load).await?);
+                round_runs.push(peer.run(load_generator, load).await?);
             }
-            measured.extend(ours(catalogue, load).await?);
-            for (rounds, mut run) in rounds.iter_mut().zip(measured) {
-                rounds.push(figures(&run));
-                run.repetition = turn;
+            round_runs.extend(run_our_nodes(catalogue, load).await?);
+            for (rounds, mut run) in rounds.iter_mut().zip(round_runs) {
+                rounds.push(figures_of(&run));
+                run.repetition = repetition;
                 runs.push(run);
             }
-            if load.bytes >= DISK_BOUND_BYTES {
-                bandwidths.push(bandwidth().await?);
+            if load.value_bytes >= DISK_BOUND_BYTES {
+                bandwidths.push(bandwidth_per_log().await?);
             }
         }
         let titles = peers.iter().map(|peer| peer.title.clone());
-        let titles = titles.chain(OURS.map(str::to_owned));
-        let mut lines: Vec<Line> = titles.zip(rounds.into_iter().map(of_turns)).collect();
+        let titles = titles.chain(OUR_RUN_TITLES.map(str::to_owned));
+        let mut lines: Vec<SystemResult> = titles
+            .zip(rounds.into_iter().map(median_of_repetitions))
+            .collect();
         rows.push(Row {
             load,
-            ours: lines.split_off(peers.len()),
-            peers: lines,
-            disk_ops: median(&bandwidths).map(|bytes| bytes / f64::from(load.bytes)),
+            our_results: lines.split_off(peers.len()),
+            peer_results: lines,
+            disk_ops: median(&bandwidths).map(|bytes| bytes / f64::from(load.value_bytes)),
         });
     }
     Ok(())
 }
 
 /// The bytes per second that the disk takes for each of the logs.
-async fn bandwidth() -> anyhow::Result<f64> {
-    let (parent, span) = (cluster::parent(), Duration::from_secs(SECONDS));
-    let measure = move || cluster::disk_bandwidth(&parent, LOGS, span);
-    let measured = tokio::task::spawn_blocking(measure).await?;
-    Ok(measured.context("measuring the disk's bandwidth")? / LOGS as f64)
+async fn bandwidth_per_log() -> anyhow::Result<f64> {
+    let (parent, duration) = (cluster::clusters_dir(), Duration::from_secs(RUN_SECONDS));
+    let measure = move || cluster::disk_bandwidth(&parent, LOG_COUNT, duration);
+    let total_bandwidth = tokio::task::spawn_blocking(measure).await?;
+    Ok(total_bandwidth.context("measuring the disk's bandwidth")? / LOG_COUNT as f64)
 }
 
 /// Another system, during the repetitions of one workload.
-struct Peer {
+struct PeerSystem {
     system: &'static System,
     title: String,
     /// Servers that need a warm-up stay idle between their runs. Others start anew for each.
-    warm: Option<Servers>,
+    warm_servers: Option<Servers>,
 }
 
-impl Peer {
-    async fn new(system: &'static System, program: &Path) -> anyhow::Result<Self> {
-        let (title, mut warm) = ((system.version)()? + ", no TLS", None);
+impl PeerSystem {
+    async fn new(system: &'static System, load_generator: &Path) -> anyhow::Result<Self> {
+        let (title, mut warm_servers) = ((system.version)()? + ", no TLS", None);
         if system.warmup_s > 0 {
             crate::output::eshowln!("warming {} up for {} s", system.name, system.warmup_s);
-            let servers = warm.insert(Servers::start(system, &cluster::parent())?);
-            generate(program, servers, WARMUP_LOAD, system.warmup_s).await?;
+            let servers = warm_servers.insert(Servers::start(system, &cluster::clusters_dir())?);
+            generate_load(load_generator, servers, WARMUP_LOAD, system.warmup_s).await?;
         }
         Ok(Self {
             system,
             title,
-            warm,
+            warm_servers,
         })
     }
 
     /// Runs one repetition.
-    async fn run(&mut self, program: &Path, load: Load) -> anyhow::Result<Run> {
-        let servers = match &mut self.warm {
-            Some(warm) => warm,
-            None => &mut Servers::start(self.system, &cluster::parent())?,
+    async fn run(&mut self, load_generator: &Path, load: Load) -> anyhow::Result<Run> {
+        let servers = match &mut self.warm_servers {
+            Some(warm_servers) => warm_servers,
+            None => &mut Servers::start(self.system, &cluster::clusters_dir())?,
         };
-        let mut run = generate(program, servers, load, SECONDS).await?;
-        run.verdict.reasons.extend(cluster::warnings());
+        let mut run = generate_load(load_generator, servers, load, RUN_SECONDS).await?;
+        run.verdict.reasons.extend(cluster::machine_warnings());
         run.system = Some(self.title.clone());
         let (prefix, title) = (Verdict::ANOTHER_SYSTEM, &self.title);
         run.verdict.reasons.push(format!(
@@ -227,17 +238,17 @@ impl Peer {
 }
 
 /// Runs the load generator against the leader.
-async fn generate(
-    program: &Path,
+async fn generate_load(
+    load_generator: &Path,
     servers: &mut Servers,
     load: Load,
     seconds: u64,
 ) -> anyhow::Result<Run> {
-    let (name, leader) = (servers.system.name, servers.leader().await?);
-    let output = Command::new(program)
+    let (name, leader) = (servers.system.name, servers.wait_for_leader().await?);
+    let output = Command::new(load_generator)
         .args([name, &leader.to_string(), &seconds.to_string()])
-        .args([load.bytes, load.clients, load.rate].map(|number| number.to_string()))
-        .args(servers.processes().map(|process| process.to_string()))
+        .args([load.value_bytes, load.clients, load.rate].map(|number| number.to_string()))
+        .args(servers.pids().map(|process| process.to_string()))
         .kill_on_drop(true)
         .output()
         .await
@@ -254,19 +265,19 @@ async fn generate(
     Ok(run)
 }
 
-/// One run for each of [`OURS`].
-async fn ours(catalogue: Catalogue, load: Load) -> anyhow::Result<Vec<Run>> {
+/// One run for each of [`OUR_RUN_TITLES`].
+async fn run_our_nodes(catalogue: Catalogue, load: Load) -> anyhow::Result<Vec<Run>> {
     let mut line = format!(
-        "--clients {} --duration {SECONDS} --warmup 0.7 --payload {}",
-        load.clients, load.bytes
+        "--clients {} --duration {RUN_SECONDS} --warmup 0.7 --payload {}",
+        load.clients, load.value_bytes
     );
     if load.rate > 0 {
         line.push_str(&format!(" --rate {}", load.rate));
     }
-    let inline = format!("{line} --algorithm multipaxos,raft");
-    let mut runs = cluster::runs(&inline, true, catalogue).await?;
-    let apply_apart = format!("{line} --algorithm raft --apply-apart");
-    for mut run in cluster::runs(&apply_apart, false, catalogue).await? {
+    let inline_flags = format!("{line} --algorithm multipaxos,raft");
+    let mut runs = cluster::run_without_report(&inline_flags, true, catalogue).await?;
+    let apply_apart_flags = format!("{line} --algorithm raft --apply-apart");
+    for mut run in cluster::run_without_report(&apply_apart_flags, false, catalogue).await? {
         // A report would otherwise take it for a repetition of the other Raft.
         run.options.insert("apply".to_owned(), "apart".to_owned());
         runs.insert(runs.len() - 1, run);

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const MEMBERS: usize = 3;
+const MEMBER_COUNT: usize = 3;
 /// Three members on an idle machine take a few seconds to elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a response from a running member.
@@ -30,7 +30,7 @@ pub(super) struct System {
     /// Seconds under load that a new process needs to reach its full speed.
     pub(super) warmup_s: u64,
     /// The largest value with which it is measured.
-    pub(super) bytes_max: u32,
+    pub(super) value_bytes_max: u32,
 }
 
 /// The role of a member that serves.
@@ -67,11 +67,12 @@ impl Servers {
             addresses: free_addresses()?,
             directory: parent.join(format!("{}-{}", system.name, std::process::id())),
         };
-        for index in 0..MEMBERS {
-            let data = servers.directory.join(format!("m{index}"));
-            fs::create_dir_all(&data).with_context(|| format!("creating {}", data.display()))?;
-            let log = File::create(data.with_extension("log"))?;
-            let member = (system.command)(index, &servers.addresses, &data)?
+        for index in 0..MEMBER_COUNT {
+            let data_dir = servers.directory.join(format!("m{index}"));
+            fs::create_dir_all(&data_dir)
+                .with_context(|| format!("creating {}", data_dir.display()))?;
+            let log = File::create(data_dir.with_extension("log"))?;
+            let member = (system.command)(index, &servers.addresses, &data_dir)?
                 .stdin(Stdio::null())
                 .stdout(log.try_clone()?)
                 .stderr(log)
@@ -83,7 +84,7 @@ impl Servers {
     }
 
     /// The members' process IDs.
-    pub(super) fn processes(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn pids(&self) -> impl Iterator<Item = u32> {
         self.members.iter().map(Child::id)
     }
 
@@ -92,8 +93,8 @@ impl Servers {
     ///
     /// # Errors
     /// If they do not. The error includes a failed member's last output line.
-    pub(super) async fn leader(&mut self) -> anyhow::Result<SocketAddr> {
-        let (name, until) = (self.system.name, Instant::now() + STARTUP_TIMEOUT);
+    pub(super) async fn wait_for_leader(&mut self) -> anyhow::Result<SocketAddr> {
+        let (name, deadline) = (self.system.name, Instant::now() + STARTUP_TIMEOUT);
         loop {
             let clients = self.addresses.iter().map(|addresses| addresses.client);
             let roles: Option<Vec<_>> = clients.map(self.system.role).collect();
@@ -108,11 +109,11 @@ impl Servers {
                 if let Some(status) = member.try_wait()? {
                     let log = self.directory.join(format!("m{index}.log"));
                     let log = fs::read_to_string(log).unwrap_or_default();
-                    let last = log.lines().last().unwrap_or_default();
-                    bail!("member {index} of {name} ended with {status}: {last}");
+                    let last_line = log.lines().last().unwrap_or_default();
+                    bail!("member {index} of {name} ended with {status}: {last_line}");
                 }
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 bail!(
                     "{name} did not serve within {} s",
                     STARTUP_TIMEOUT.as_secs()
@@ -138,7 +139,7 @@ impl Drop for Servers {
 fn free_addresses() -> io::Result<Vec<Addresses>> {
     // The listeners stay open until all ports are chosen, so that the ports differ.
     let mut listeners = Vec::new();
-    let mut next = || {
+    let mut next_address = || {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let address = listener.local_addr();
         listeners.push(listener);
@@ -146,16 +147,16 @@ fn free_addresses() -> io::Result<Vec<Addresses>> {
     };
     let member = |_| {
         Ok(Addresses {
-            client: next()?,
-            peer: next()?,
-            election: next()?,
+            client: next_address()?,
+            peer: next_address()?,
+            election: next_address()?,
         })
     };
-    (0..MEMBERS).map(member).collect()
+    (0..MEMBER_COUNT).map(member).collect()
 }
 
 /// Sends a request, and reads until the server closes the connection.
-pub(super) fn exchange(address: SocketAddr, request: &str) -> io::Result<String> {
+pub(super) fn send_request(address: SocketAddr, request: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(request.as_bytes())?;

@@ -8,14 +8,14 @@ use bench::{
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
 /// The fully optimised Cargo profile.
-const MEASURE: &str = "measure";
+const MEASURE_PROFILE: &str = "measure";
 /// The width of the terminal that the table must fit.
-const COLUMNS: u16 = 120;
+const TERMINAL_WIDTH: u16 = 120;
 
 /// The result of one repetition.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Figures {
-    ops: f64,
+    ops_per_second: f64,
     p50_us: f64,
     p99_us: f64,
     /// CPU time of all three nodes per operation. `NaN` if a node did not report it.
@@ -27,17 +27,17 @@ pub(super) struct Figures {
 impl Figures {
     fn median(rounds: &[Self]) -> Self {
         let median_of = |part: fn(&Self) -> f64| {
-            let parts: Vec<f64> = rounds.iter().map(part).collect();
+            let values: Vec<f64> = rounds.iter().map(part).collect();
             // Skipping unknown values would bias the result.
-            let are_known = parts.iter().all(|part| !part.is_nan());
-            median(&parts).filter(|_| are_known).unwrap_or(f64::NAN)
+            let are_known = values.iter().all(|part| !part.is_nan());
+            median(&values).filter(|_| are_known).unwrap_or(f64::NAN)
         };
         Self {
-            ops: median_of(|turn| turn.ops),
-            p50_us: median_of(|turn| turn.p50_us),
-            p99_us: median_of(|turn| turn.p99_us),
-            cpu_us: median_of(|turn| turn.cpu_us),
-            rss_mib: median_of(|turn| turn.rss_mib),
+            ops_per_second: median_of(|repetition| repetition.ops_per_second),
+            p50_us: median_of(|repetition| repetition.p50_us),
+            p99_us: median_of(|repetition| repetition.p99_us),
+            cpu_us: median_of(|repetition| repetition.cpu_us),
+            rss_mib: median_of(|repetition| repetition.rss_mib),
         }
     }
 
@@ -53,7 +53,7 @@ impl Figures {
             format_number(select(self), 0) + &ratio.unwrap_or_default()
         };
         [
-            cell(|figures| figures.ops, f64::max),
+            cell(|figures| figures.ops_per_second, f64::max),
             cell(|figures| figures.p50_us, f64::min),
             cell(|figures| figures.p99_us, f64::min),
             cell(|figures| figures.cpu_us, f64::min),
@@ -67,31 +67,31 @@ type Cell = Result<Figures, String>;
 
 /// The medians of the repetitions. One invalid repetition invalidates the cell, because skipping it
 /// would bias the result.
-pub(super) fn of_turns(rounds: Vec<Cell>) -> Cell {
+pub(super) fn median_of_repetitions(rounds: Vec<Cell>) -> Cell {
     let valid: Result<Vec<_>, _> = rounds.into_iter().collect();
     valid.map(|rounds| Figures::median(&rounds))
 }
 
 /// The title of a system, and its result.
-pub(super) type Line = (String, Cell);
+pub(super) type SystemResult = (String, Cell);
 
 /// All systems under one load.
 pub(super) struct Row {
     pub(super) load: Load,
-    pub(super) peers: Vec<Line>,
+    pub(super) peer_results: Vec<SystemResult>,
     /// The baseline is last.
-    pub(super) ours: Vec<Line>,
+    pub(super) our_results: Vec<SystemResult>,
     /// The most operations per second that the disk can log for three nodes, if that was measured.
     pub(super) disk_ops: Option<f64>,
 }
 
 /// Formats the table, the reasons for invalid cells, and the Cargo profile of our nodes and
 /// clients.
-pub(super) fn table(rows: &[Row], profile: &str) -> String {
+pub(super) fn render_table(rows: &[Row], profile: &str) -> String {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_width(COLUMNS);
+    table.set_width(TERMINAL_WIDTH);
     table.set_header([
         "3 real nodes",
         "operations/s",
@@ -105,10 +105,14 @@ pub(super) fn table(rows: &[Row], profile: &str) -> String {
         let title = row.load.title();
         table.add_row([&title]);
         // An invalid peer may have been the best one, so then there are no ratios.
-        let peers: Result<Vec<_>, _> = row.peers.iter().map(|(_, cell)| cell.clone()).collect();
+        let peers: Result<Vec<_>, _> = row
+            .peer_results
+            .iter()
+            .map(|(_, cell)| cell.clone())
+            .collect();
         for (lines, peers) in [
-            (&row.peers, Vec::new()),
-            (&row.ours, peers.unwrap_or_default()),
+            (&row.peer_results, Vec::new()),
+            (&row.our_results, peers.unwrap_or_default()),
         ] {
             for (name, cell) in lines {
                 let mut cells = vec![format!("  {name}")];
@@ -138,15 +142,15 @@ pub(super) fn table(rows: &[Row], profile: &str) -> String {
     notes.push_str(&format!(
         "ours is built with the Cargo profile `{profile}`, the others as their makers deliver them\n"
     ));
-    if profile != MEASURE {
+    if profile != MEASURE_PROFILE {
         notes.push_str(&format!(
-            "for figures to publish: cargo run --profile {MEASURE} --package xtask -- peers\n"
+            "for figures to publish: cargo run --profile {MEASURE_PROFILE} --package xtask -- peers\n"
         ));
     }
     format!("{table}\n{notes}")
 }
 
-pub(super) fn figures(run: &Run) -> Cell {
+pub(super) fn figures_of(run: &Run) -> Cell {
     if !run.verdict.valid {
         // Reasons for invalidity come before warnings.
         let reason = run.verdict.reasons.first();
@@ -155,7 +159,7 @@ pub(super) fn figures(run: &Run) -> Cell {
     // All costs are zero if any is missing.
     let is_reported = run.per_operation != PerOperation::default();
     Ok(Figures {
-        ops: run.throughput_ops,
+        ops_per_second: run.throughput_ops,
         p50_us: run.latency_us.p50 as f64,
         p99_us: run.latency_us.p99 as f64,
         cpu_us: match is_reported {
@@ -172,7 +176,7 @@ pub(super) fn figures(run: &Run) -> Cell {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::real::{BUSY, LOADS, report},
+        super::real::{BUSY_PROCESSES, LOADS, build_report},
         *,
     };
     use bench::report::model::{Environment, Report};
@@ -189,8 +193,8 @@ mod tests {
         let mut lines: Vec<_> = names.map(str::to_owned).into_iter().zip(cells).collect();
         Row {
             load: LOADS[load],
-            ours: lines.split_off(1),
-            peers: lines,
+            our_results: lines.split_off(1),
+            peer_results: lines,
             disk_ops: None,
         }
     }
@@ -198,7 +202,7 @@ mod tests {
     #[test]
     fn the_widest_row_fits_the_terminal_unwrapped_and_shows_the_floors() {
         let figures_with = |ops, figure| Figures {
-            ops,
+            ops_per_second: ops,
             p50_us: figure,
             p99_us: figure,
             cpu_us: figure,
@@ -215,8 +219,8 @@ mod tests {
             ],
         );
         row.disk_ops = Some(69.0);
-        let text = table(&[row], "release");
-        let fits = |line: &str| line.chars().count() <= COLUMNS.into();
+        let text = render_table(&[row], "release");
+        let fits = |line: &str| line.chars().count() <= TERMINAL_WIDTH.into();
         assert!(text.lines().all(fits), "{text}");
         assert_eq!(text.matches("999999 (1.00×)").count(), 9, "{text}");
         assert!(
@@ -227,7 +231,7 @@ mod tests {
     }
 
     /// A line of output from the etcd load generator.
-    const ANSWER: &str = r#"{"algorithm":"etcd","nodes":3,"clients":16,"loop":"closed","rate":null,"payload":256,
+    const ETCD_RUN_JSON: &str = r#"{"algorithm":"etcd","nodes":3,"clients":16,"loop":"closed","rate":null,"payload":256,
         "durability":"fsync","link":null,"seed":7,"repetition":0,"keys":10000,"zipf":0.0,"read_ratio":0.0,
         "warmup_s":0.7,"placement":"same host","seconds":2.0,"operations":9000,"failed":0,"aborted":0,"timeouts":0,
         "throughput_ops":4500.5,
@@ -242,38 +246,45 @@ mod tests {
 
     #[test]
     fn the_report_ranks_etcd_beside_our_nodes_and_omits_its_unreported_costs() {
-        let etcd: Run = serde_json::from_str(ANSWER).expect("it is a run");
-        let measured = figures(&etcd).expect("it is valid");
-        assert_eq!((measured.ops, measured.cpu_us), (4500.5, 310.5));
+        let etcd: Run = serde_json::from_str(ETCD_RUN_JSON).expect("it is a run");
+        let measured = figures_of(&etcd).expect("it is valid");
+        assert_eq!((measured.ops_per_second, measured.cpu_us), (4500.5, 310.5));
         let mut raft = etcd.clone();
         (raft.algorithm, raft.throughput_ops) = ("raft".to_owned(), 9_000.0);
         raft.per_operation.messages = 4.25;
-        let report = report(Environment::here(Path::new("/"), BUSY), vec![etcd, raft]);
+        let report = build_report(
+            Environment::here(Path::new("/"), BUSY_PROCESSES),
+            vec![etcd, raft],
+        );
         let text = report.to_text();
         for (name, rank) in [(" etcd ", "#2"), (" raft ", "#1")] {
             let mut rows = text.lines().filter(|line| line.starts_with('│'));
             let row = rows.find(|line| line.contains(name));
             assert!(row.is_some_and(|row| row.contains(rank)), "{text}");
         }
-        let written = report.to_json();
-        let value: Value = serde_json::from_str(&written).expect("it is JSON");
+        let json = report.to_json();
+        let value: Value = serde_json::from_str(&json).expect("it is JSON");
         let costs = &value["runs"][0]["per_operation"];
         assert!(costs["messages"].is_null() && costs["syncs"].is_null());
         assert_eq!(costs["cpu_us"], 310.5);
-        assert!(serde_json::from_str::<Report>(&written).is_ok());
+        assert!(serde_json::from_str::<Report>(&json).is_ok());
     }
 
     #[test]
     fn ratios_are_taken_of_medians_and_of_the_best_peer_for_each_figure() {
-        let turn = |ops, p50_us| Figures {
-            ops,
+        let figures_with = |ops, p50_us| Figures {
+            ops_per_second: ops,
             p50_us,
             p99_us: 3.0 * p50_us,
             cpu_us: 2.0 * p50_us,
             rss_mib: 80.0,
         };
-        let ours = Figures::median(&[turn(900.0, 50.0), turn(1_000.0, 40.0), turn(10.0, 90.0)]);
-        let theirs = [turn(300.0, 200.0), turn(100.0, 100.0)];
+        let ours = Figures::median(&[
+            figures_with(900.0, 50.0),
+            figures_with(1_000.0, 40.0),
+            figures_with(10.0, 90.0),
+        ]);
+        let theirs = [figures_with(300.0, 200.0), figures_with(100.0, 100.0)];
         assert_eq!(
             ours.cells(&theirs),
             [
@@ -290,10 +301,10 @@ mod tests {
     fn unreported_costs_are_unknown_and_not_zero() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
-        let measured = figures(&report.runs[0]).expect("it is valid");
+        let measured = figures_of(&report.runs[0]).expect("it is valid");
         report.runs[0].per_operation = PerOperation::default();
         report.runs[0].rss_bytes_max = 0;
-        let unknown = figures(&report.runs[0]).expect("it is valid");
+        let unknown = figures_of(&report.runs[0]).expect("it is valid");
         for figures in [unknown, Figures::median(&[measured, unknown, measured])] {
             assert_eq!(figures.cells(&[measured])[3..], ["– (–×)", "– (–×)"]);
         }
@@ -308,7 +319,8 @@ mod tests {
         let mut starved = valid.clone();
         starved.verdict.valid = false;
         starved.verdict.reasons = vec!["starved: free clients sent late".to_owned()];
-        let median_with = |last: &Run| of_turns([&valid, &valid, last].map(figures).to_vec());
+        let median_with =
+            |last: &Run| median_of_repetitions([&valid, &valid, last].map(figures_of).to_vec());
         let rows = [1, 4].map(|load| {
             let multipaxos = median_with(if load == 4 { &starved } else { &valid });
             row(
@@ -316,7 +328,7 @@ mod tests {
                 vec![median_with(&valid), multipaxos, median_with(&valid)],
             )
         });
-        let text = table(&rows, MEASURE);
+        let text = render_table(&rows, MEASURE_PROFILE);
         assert_eq!(text.matches(" 5003 ").count(), 5, "{text}");
         let reason =
             "invalid: multipaxos, 64 clients, 1000 /s, 256 B: starved: free clients sent late\n";
@@ -330,18 +342,27 @@ mod tests {
                 median_with(&valid),
             ],
         )];
-        let text = table(&rows, MEASURE);
+        let text = render_table(&rows, MEASURE_PROFILE);
         assert!(text.contains(" 10000 ") && !text.contains('×'), "{text}");
     }
 
     /// Etcd is fully optimised, whereas `cargo xtask` favours build speed.
     #[test]
-    fn the_table_says_how_our_nodes_were_built_and_how_to_build_them_for_a_comparison() {
-        let quick = table(&[], "release");
-        assert!(quick.contains("profile `release`"), "{quick}");
-        assert!(quick.contains("--profile measure"), "{quick}");
-        let full = table(&[], "measure");
-        assert!(full.contains("profile `measure`"), "{full}");
-        assert!(!full.contains("--profile"), "{full}");
+    fn table_names_the_build_profile_and_recommends_measure() {
+        let release_table = render_table(&[], "release");
+        assert!(
+            release_table.contains("profile `release`"),
+            "{release_table}"
+        );
+        assert!(
+            release_table.contains("--profile measure"),
+            "{release_table}"
+        );
+        let measure_table = render_table(&[], "measure");
+        assert!(
+            measure_table.contains("profile `measure`"),
+            "{measure_table}"
+        );
+        assert!(!measure_table.contains("--profile"), "{measure_table}");
     }
 }

@@ -1,6 +1,6 @@
 //! Debian's ZooKeeper. Like our store, it keeps its state in memory, with a log and snapshots.
 
-use super::servers::{Addresses, Role, System, exchange};
+use super::servers::{Addresses, Role, System, send_request};
 use anyhow::Context as _;
 use std::{fs, io, net::SocketAddr, path::Path, process::Command};
 
@@ -15,16 +15,16 @@ pub(super) static ZOOKEEPER: System = System {
     // The JVM compiles the request path only under load.
     warmup_s: 30,
     // It is meant for small values, and rejects those of 1 MiB.
-    bytes_max: 4 << 10,
+    value_bytes_max: 4 << 10,
 };
 
-fn java(class: &str) -> Command {
+fn java_command(class: &str) -> Command {
     let mut java = Command::new("java");
     java.args(["-cp", JAR, &format!("org.apache.zookeeper.{class}")]);
     java
 }
 
-fn command(index: usize, members: &[Addresses], data: &Path) -> io::Result<Command> {
+fn command(index: usize, members: &[Addresses], data_dir: &Path) -> io::Result<Command> {
     // ZooKeeper 3.8 crashes on a path of one character.
     let mut config = "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=./.\nmaxClientCnxns=0\n\
                       admin.enableServer=false\n"
@@ -33,15 +33,15 @@ fn command(index: usize, members: &[Addresses], data: &Path) -> io::Result<Comma
         let (peer, election, client) = (member.peer, member.election.port(), member.client);
         config.push_str(&format!("server.{id}={peer}:{election};{client}\n"));
     }
-    fs::write(data.join("zoo.cfg"), config)?;
-    fs::write(data.join("myid"), (index + 1).to_string())?;
-    let mut command = java("server.quorum.QuorumPeerMain");
-    command.arg("./zoo.cfg").current_dir(data);
+    fs::write(data_dir.join("zoo.cfg"), config)?;
+    fs::write(data_dir.join("myid"), (index + 1).to_string())?;
+    let mut command = java_command("server.quorum.QuorumPeerMain");
+    command.arg("./zoo.cfg").current_dir(data_dir);
     Ok(command)
 }
 
 fn role(address: SocketAddr) -> Option<Role> {
-    let status = exchange(address, "srvr").ok()?;
+    let status = send_request(address, "srvr").ok()?;
     status.lines().find_map(|line| match line {
         "Mode: leader" => Some(Role::Leader),
         "Mode: follower" => Some(Role::Follower),
@@ -50,7 +50,7 @@ fn role(address: SocketAddr) -> Option<Role> {
 }
 
 fn version() -> anyhow::Result<String> {
-    let output = java("Version").arg("--short").output()?;
+    let output = java_command("Version").arg("--short").output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.split_whitespace().next();
     let version = version.with_context(|| format!("{JAR} reports no version; reinstall it"))?;

@@ -1,6 +1,6 @@
 //! Messages, delays and writes of atomic commit.
 
-use super::{consensus::by_nodes, measure::Measured};
+use super::{consensus::for_each_cluster_size, measure::RowMeasurement};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, NodeId,
@@ -15,9 +15,9 @@ use threephase::ThreePhase;
 use twophase::{Presumption, TwoPhase};
 
 /// One-way delay.
-const DELAY: Duration = Duration::from_millis(1);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(1);
 /// Too short to change the order of any events.
-const SYNC: Duration = Duration::from_micros(1);
+const SYNC_LATENCY: Duration = Duration::from_micros(1);
 
 fn transaction_cost<A>(
     options: A::Options,
@@ -27,26 +27,29 @@ fn transaction_cost<A>(
 where
     A: Algorithm<Request = Request, Event = Event>,
 {
-    let first = if has_separate_coordinator { 2 } else { 1 };
-    let votes: Vec<_> = (first..).map(NodeId).zip(votes.iter().cloned()).collect();
+    let first_participant = if has_separate_coordinator { 2 } else { 1 };
+    let votes: Vec<_> = (first_participant..)
+        .map(NodeId)
+        .zip(votes.iter().cloned())
+        .collect();
     let laboratory = Laboratory {
         nodes: votes.len() + usize::from(has_separate_coordinator),
         options,
-        delay: DELAY,
-        sync: SYNC,
-        settle: 50 * DELAY,
+        delay: ONE_WAY_DELAY,
+        sync: SYNC_LATENCY,
+        settle: 50 * ONE_WAY_DELAY,
         ..Laboratory::default()
     };
     laboratory.transact::<A>(&votes)
 }
 
-fn yes() -> Vote {
+fn yes_vote() -> Vote {
     Vote::Yes { redo: Bytes::new() }
 }
 
 /// `apart|among decides|known|messages|all|writes`.
-pub(super) fn transaction(protocol: &str, args: &[&str]) -> Measured {
-    let delays = |time: Duration| (time.as_nanos() / DELAY.as_nanos()) as f64;
+pub(super) fn measure_transaction(protocol: &str, args: &[&str]) -> RowMeasurement {
+    let delays = |time: Duration| (time.as_nanos() / ONE_WAY_DELAY.as_nanos()) as f64;
     let [placement @ ("apart" | "among"), metric] = args else {
         return None;
     };
@@ -59,8 +62,9 @@ pub(super) fn transaction(protocol: &str, args: &[&str]) -> Measured {
         _ => None,
     };
     figure(&Bill::default())?;
-    Some(by_nodes(|nodes| {
-        let (has_separate_coordinator, votes) = (*placement == "apart", vec![yes(); nodes.into()]);
+    Some(for_each_cluster_size(|nodes| {
+        let (has_separate_coordinator, votes) =
+            (*placement == "apart", vec![yes_vote(); nodes.into()]);
         let cost = if protocol == "twophase" {
             transaction_cost::<TwoPhase>(
                 twophase::Options::default(),
@@ -80,41 +84,42 @@ pub(super) fn transaction(protocol: &str, args: &[&str]) -> Measured {
 
 /// The coordinator's records, forced writes and messages per participant (of three), then the same
 /// counts for one participant.
-pub(super) fn presumption(presumed: &str, args: &[&str]) -> Measured {
+pub(super) fn measure_presumption(presumed: &str, args: &[&str]) -> RowMeasurement {
     let presumption = match presumed {
         "nothing" => Presumption::Nothing,
         "abort" => Presumption::Abort,
         _ => Presumption::Commit,
     };
-    let last = match args {
-        ["commit"] => yes(),
+    let last_vote = match args {
+        ["commit"] => yes_vote(),
         ["abort"] => Vote::No {
             reason: Bytes::new(),
         },
         ["read"] => Vote::ReadOnly,
         _ => return None,
     };
-    let first = if args == ["read"] {
-        last.clone()
+    let first_vote = if args == ["read"] {
+        last_vote.clone()
     } else {
-        yes()
+        yes_vote()
     };
     let options = twophase::Options {
         presumption,
         ..twophase::Options::default()
     };
-    let cost = transaction_cost::<TwoPhase>(options, true, &[first.clone(), first, last]);
+    let cost =
+        transaction_cost::<TwoPhase>(options, true, &[first_vote.clone(), first_vote, last_vote]);
     Some(cost.map(|cost| {
         let (coordinator, participant) = (cost.counts[0], cost.counts[1]);
         // A participant that votes no gets the request, but not the outcome.
-        let sent = (coordinator.messages as f64 / 3.0).ceil();
+        let messages_per_participant = (coordinator.messages as f64 / 3.0).ceil();
         let Counts {
             records, forced, ..
         } = coordinator;
         [
             records as f64,
             forced as f64,
-            sent,
+            messages_per_participant,
             participant.records as f64,
             participant.forced as f64,
             participant.messages as f64,

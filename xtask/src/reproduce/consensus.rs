@@ -1,6 +1,6 @@
 //! Messages, delays and writes for agreeing on one command.
 
-use super::measure::Measured;
+use super::measure::RowMeasurement;
 use bench::{
     cost::{self, Cost, NODES},
     harness::{
@@ -21,14 +21,16 @@ use raft::Raft;
 use std::time::Duration;
 
 /// Commands per stream. Enough that the extra commit message after the last one is negligible.
-const STREAM: u32 = 2_000;
+const STREAM_COMMANDS: u32 = 2_000;
 
 /// One figure for each number of nodes.
-pub(super) fn by_nodes(figure: impl Fn(u16) -> Result<f64, String>) -> Result<Vec<f64>, String> {
+pub(super) fn for_each_cluster_size(
+    figure: impl Fn(u16) -> Result<f64, String>,
+) -> Result<Vec<f64>, String> {
     NODES.into_iter().map(figure).collect()
 }
 
-fn decree(nodes: u16, thrifty: bool) -> Result<Decision, String> {
+fn run_single_decree(nodes: u16, thrifty: bool) -> Result<Decision, String> {
     let laboratory = Laboratory {
         nodes: nodes.into(),
         options: paxos::Options {
@@ -37,11 +39,11 @@ fn decree(nodes: u16, thrifty: bool) -> Result<Decision, String> {
         },
         ..Laboratory::default()
     };
-    let chosen = |event: &Event| matches!(event, Event::Chosen { .. });
-    laboratory.decide::<Paxos>(NodeId(1), &duel_request(NodeId(1)), &chosen)
+    let is_chosen = |event: &Event| matches!(event, Event::Chosen { .. });
+    laboratory.decide::<Paxos>(NodeId(1), &duel_request(NodeId(1)), &is_chosen)
 }
 
-pub(super) fn paxos(args: &[&str]) -> Measured {
+pub(super) fn measure_paxos(args: &[&str]) -> RowMeasurement {
     let figure: fn(Decision) -> u64 = match args {
         ["delays"] => |decision| decision.asked.latency.as_millis() as u64,
         ["messages" | "thrifty"] => |decision| decision.asked.messages,
@@ -50,10 +52,12 @@ pub(super) fn paxos(args: &[&str]) -> Measured {
         _ => return None,
     };
     let thrifty = args == ["thrifty"];
-    Some(by_nodes(|nodes| Ok(figure(decree(nodes, thrifty)?) as f64)))
+    Some(for_each_cluster_size(|nodes| {
+        Ok(figure(run_single_decree(nodes, thrifty)?) as f64)
+    }))
 }
 
-fn part(cost: Cost, args: &[&str]) -> Option<u64> {
+fn select_metric(cost: Cost, args: &[&str]) -> Option<u64> {
     Some(match args {
         ["delays"] => cost.delays,
         ["messages"] => cost.messages,
@@ -63,64 +67,65 @@ fn part(cost: Cost, args: &[&str]) -> Option<u64> {
 }
 
 /// Messages per command, in a stream of commands.
-fn streamed(messages: u64) -> f64 {
-    messages as f64 / f64::from(STREAM)
+fn messages_per_command(messages: u64) -> f64 {
+    messages as f64 / f64::from(STREAM_COMMANDS)
 }
 
-pub(super) fn multipaxos(args: &[&str]) -> Measured {
+pub(super) fn measure_multipaxos(args: &[&str]) -> RowMeasurement {
     let options = multipaxos::Options {
         parallel_write: args != ["writes", "first"],
         ..multipaxos::Options::default()
     };
     if args == ["stream"] {
-        return Some(by_nodes(|nodes| {
-            let counts = VirtualTime::<MultiPaxos, LogLoad>::stream(nodes, &options, STREAM)?;
-            Ok(streamed(counts.messages))
+        return Some(for_each_cluster_size(|nodes| {
+            let counts =
+                VirtualTime::<MultiPaxos, LogLoad>::stream(nodes, &options, STREAM_COMMANDS)?;
+            Ok(messages_per_command(counts.messages))
         }));
     }
-    part(Cost::default(), args)?;
-    Some(by_nodes(|nodes| {
+    select_metric(Cost::default(), args)?;
+    Some(for_each_cluster_size(|nodes| {
         let cost = cost::of::<MultiPaxos, LogLoad>(nodes, &options)?;
-        Ok(part(cost, args).unwrap_or_default() as f64)
+        Ok(select_metric(cost, args).unwrap_or_default() as f64)
     }))
 }
 
-pub(super) fn raft(args: &[&str]) -> Measured {
+pub(super) fn measure_raft(args: &[&str]) -> RowMeasurement {
     let options = raft::Options {
         parallel_write: args != ["writes", "first"],
         ..raft::Options::default()
     };
     let stream = |nodes| {
-        let counts = VirtualTime::<Raft, LogLoad>::stream(nodes, &options, STREAM)?;
-        Ok(streamed(counts.messages))
+        let counts = VirtualTime::<Raft, LogLoad>::stream(nodes, &options, STREAM_COMMANDS)?;
+        Ok(messages_per_command(counts.messages))
     };
     match args {
-        ["election", metric] => return elected(false, metric),
-        ["pre-vote", metric] => return elected(true, metric),
-        ["stream"] => return Some(by_nodes(stream)),
+        ["election", metric] => return measure_election(false, metric),
+        ["pre-vote", metric] => return measure_election(true, metric),
+        ["stream"] => return Some(for_each_cluster_size(stream)),
         // The leader sends or receives every message. Add the client's two.
-        ["leader"] => return Some(by_nodes(|nodes| Ok(stream(nodes)? + 2.0))),
+        ["leader"] => return Some(for_each_cluster_size(|nodes| Ok(stream(nodes)? + 2.0))),
         _ => {}
     }
-    part(Cost::default(), args)?;
-    Some(by_nodes(|nodes| {
+    select_metric(Cost::default(), args)?;
+    Some(for_each_cluster_size(|nodes| {
         let cost = cost::of::<Raft, LogLoad>(nodes, &options)?;
-        Ok(part(cost, args).unwrap_or_default() as f64)
+        Ok(select_metric(cost, args).unwrap_or_default() as f64)
     }))
 }
 
-fn elected(pre_vote: bool, metric: &str) -> Measured {
+fn measure_election(pre_vote: bool, metric: &str) -> RowMeasurement {
     let figure: fn((u64, u64)) -> u64 = match metric {
         "delays" => |(delays, _)| delays,
         "messages" => |(_, messages)| messages,
         _ => return None,
     };
-    Some(by_nodes(|nodes| {
+    Some(for_each_cluster_size(|nodes| {
         Ok(figure(election::cost(nodes, pre_vote)?) as f64)
     }))
 }
 
-pub(super) fn sites(args: &[&str]) -> Measured {
+pub(super) fn measure_site_latencies(args: &[&str]) -> RowMeasurement {
     let latency: fn(usize) -> Result<Duration, String> = match args {
         ["multipaxos"] => |leader| {
             let options = multipaxos::Options {

@@ -1,22 +1,22 @@
 //! Raft elections: outages, split votes, wide-area clusters.
 
-use super::measure::Measured;
+use super::measure::RowMeasurement;
 use bench::harness::election::{Election, split_probability, splits};
 use std::time::Duration;
 
 /// Elections per row of outage times.
-const OUTAGES: u64 = 1_000;
+const OUTAGE_SAMPLES: u64 = 1_000;
 /// First elections per split vote rate.
-const FIRST_ELECTIONS: u64 = 4_000;
+const SPLIT_VOTE_SAMPLES: u64 = 4_000;
 /// Elections per row of the wide-area table.
-const WIDE: u64 = 2_000;
+const WIDE_AREA_SAMPLES: u64 = 2_000;
 
 fn parse<T: std::str::FromStr>(word: &str) -> Option<T> {
     word.parse().ok()
 }
 
 /// Outages in milliseconds, ascending. Infinite if no new leader was elected.
-fn outages(election: &Election, count: u64) -> Result<Vec<f64>, String> {
+fn sorted_outages_ms(election: &Election, count: u64) -> Result<Vec<f64>, String> {
     let outages = (0..count).map(|seed| {
         let outage = election.outage(seed)?;
         Ok(outage.map_or(f64::INFINITY, |outage| outage.as_secs_f64() * 1e3))
@@ -33,11 +33,11 @@ fn quantile(sorted: &[f64], fraction: f64) -> f64 {
 }
 
 /// `LEAST MOST`, in milliseconds: quantiles of outages.
-pub(super) fn outage(args: &[&str]) -> Measured {
+pub(super) fn measure_outages(args: &[&str]) -> RowMeasurement {
     let [min, max] = args else { return None };
     let (min, max) = (parse(min)?, parse(max)?);
     let timeout = Duration::from_millis(min)..=Duration::from_millis(max);
-    let outages = outages(&Election::published(timeout), OUTAGES);
+    let outages = sorted_outages_ms(&Election::published(timeout), OUTAGE_SAMPLES);
     let quantiles = [0.1, 0.5, 0.9, 0.99, 1.0];
     Some(outages.map(|sorted| {
         quantiles
@@ -47,23 +47,23 @@ pub(super) fn outage(args: &[&str]) -> Measured {
 }
 
 /// `SERVERS ALIVE SHARE`: the predicted and the measured probability of a split vote.
-pub(super) fn split(args: &[&str]) -> Measured {
+pub(super) fn measure_split_votes(args: &[&str]) -> RowMeasurement {
     let [servers, alive, share] = args else {
         return None;
     };
     let (servers, alive, share) = (parse(servers)?, parse(alive)?, parse(share)?);
-    let split = (0..FIRST_ELECTIONS)
+    let split_count = (0..SPLIT_VOTE_SAMPLES)
         .map(|seed| splits(servers, alive, share, seed).map(u32::from))
         .sum::<Result<u32, String>>();
-    Some(split.map(|split| {
-        let simulated = f64::from(split) / FIRST_ELECTIONS as f64;
+    Some(split_count.map(|split_count| {
+        let simulated = f64::from(split_count) / SPLIT_VOTE_SAMPLES as f64;
         vec![split_probability(servers, alive, share), simulated]
     }))
 }
 
 /// `DOWN`: the mean and 99.9th percentile outage in a wide-area cluster, with that many servers
 /// down besides the leader.
-pub(super) fn wide(args: &[&str]) -> Measured {
+pub(super) fn measure_wide_area(args: &[&str]) -> RowMeasurement {
     let [down] = args else { return None };
     let ms = Duration::from_millis;
     let election = Election {
@@ -75,8 +75,10 @@ pub(super) fn wide(args: &[&str]) -> Measured {
         sync: Duration::ZERO,
         cutoff: Duration::from_secs(60),
     };
-    Some(outages(&election, WIDE).map(|sorted| {
-        let mean = sorted.iter().sum::<f64>() / sorted.len() as f64;
-        vec![mean, quantile(&sorted, 0.999)]
-    }))
+    Some(
+        sorted_outages_ms(&election, WIDE_AREA_SAMPLES).map(|sorted| {
+            let mean = sorted.iter().sum::<f64>() / sorted.len() as f64;
+            vec![mean, quantile(&sorted, 0.999)]
+        }),
+    )
 }

@@ -1,6 +1,6 @@
 //! Leader changes: their cost, and whether a leader is elected under partial connectivity.
 
-use super::measure::Measured;
+use super::measure::RowMeasurement;
 use bench::harness::{
     partial::{self, Shape, Verdict},
     succession::{self, Cost},
@@ -10,16 +10,16 @@ use raft::Raft;
 use std::time::Duration;
 
 /// Numbers of entries that no survivor knows to be committed.
-const SUFFIXES: [u64; 4] = [0, 10, 100, 1_000];
+const SUFFIX_LENGTHS: [u64; 4] = [0, 10, 100, 1_000];
 
 /// `raft|multipaxos has|lacks
 /// delays|messages|bytes`: the cost until the candidate leads. `all-delays|…`: until all entries
 /// are committed.
-pub(super) fn succession(args: &[&str]) -> Measured {
+pub(super) fn measure_leader_change(args: &[&str]) -> RowMeasurement {
     let [algorithm, target @ ("has" | "lacks"), metric] = args else {
         return None;
     };
-    let succeed = match *algorithm {
+    let change_leader = match *algorithm {
         "raft" => succession::raft,
         "multipaxos" => succession::multipaxos,
         _ => return None,
@@ -30,21 +30,21 @@ pub(super) fn succession(args: &[&str]) -> Measured {
         "bytes" => |cost| cost.bytes,
         _ => return None,
     };
-    let rows = SUFFIXES.map(|suffix| {
-        let succession = succeed(suffix, *target == "has")?;
-        let until = if metric.starts_with("all-") {
+    let rows = SUFFIX_LENGTHS.map(|suffix| {
+        let succession = change_leader(suffix, *target == "has")?;
+        let phase_cost = if metric.starts_with("all-") {
             succession.repaired
         } else {
             succession.elected
         };
-        Ok(until.map_or(f64::INFINITY, |cost| figure(cost) as f64))
+        Ok(phase_cost.map_or(f64::INFINITY, |cost| figure(cost) as f64))
     });
     Some(rows.into_iter().collect())
 }
 
 /// `quorum-loss|constrained|chain multipaxos`, or the same with `raft` and optionally `pre-vote`
 /// and `check-quorum`.
-pub(super) fn partial(args: &[&str]) -> Measured {
+pub(super) fn measure_partial_connectivity(args: &[&str]) -> RowMeasurement {
     let [shape, algorithm, remedies @ ..] = args else {
         return None;
     };
@@ -75,9 +75,9 @@ pub(super) fn partial(args: &[&str]) -> Measured {
 }
 
 fn figures(verdict: Verdict, timeout: Duration) -> Vec<f64> {
-    let progress = verdict
+    let seconds_to_progress = verdict
         .progress
         .map_or(f64::INFINITY, |time| time.as_secs_f64());
-    let timeouts = progress / timeout.as_secs_f64();
-    vec![timeouts, progress * 1e3, verdict.epochs as f64]
+    let timeouts = seconds_to_progress / timeout.as_secs_f64();
+    vec![timeouts, seconds_to_progress * 1e3, verdict.epochs as f64]
 }

@@ -1,16 +1,16 @@
 //! Duels of Paxos proposers.
 
-use super::measure::Measured;
+use super::measure::RowMeasurement;
 use bench::harness::virtual_time::{POLICIES, STAGED_DELAY, duel as fight, staged};
 use std::time::Duration;
 
 /// Duels per figure.
-const DUELS: u64 = 60;
+const DUELS_PER_FIGURE: u64 = 60;
 /// Delays after which a duel counts as undecided.
-const CUTOFF: u64 = 500;
+const CUTOFF_DELAYS: u64 = 500;
 
 /// `POLICY undecided|attempts`, for 2, 3, 5 and 7 proposers.
-pub(super) fn duels(args: &[&str]) -> Measured {
+pub(super) fn measure_duels(args: &[&str]) -> RowMeasurement {
     let [policy, metric @ ("undecided" | "attempts")] = args else {
         return None;
     };
@@ -19,29 +19,29 @@ pub(super) fn duels(args: &[&str]) -> Measured {
         .find(|candidate| candidate.name == *policy)?;
     let figure = |proposers| {
         let (mut undecided, mut attempts) = (0, 0);
-        for seed in 0..DUELS {
-            let verdict = fight(policy, proposers, CUTOFF, seed)?;
+        for seed in 0..DUELS_PER_FIGURE {
+            let verdict = fight(policy, proposers, CUTOFF_DELAYS, seed)?;
             undecided += u64::from(verdict.decided.is_none());
             attempts += verdict.attempts;
         }
         Ok(match *metric {
-            "undecided" => 100.0 * undecided as f64 / DUELS as f64,
-            _ => attempts as f64 / DUELS as f64,
+            "undecided" => 100.0 * undecided as f64 / DUELS_PER_FIGURE as f64,
+            _ => attempts as f64 / DUELS_PER_FIGURE as f64,
         })
     };
     Some([2, 3, 5, 7].into_iter().map(figure).collect())
 }
 
 /// `two|three`: when a staged duel is decided, in delays.
-pub(super) fn duel(args: &[&str]) -> Measured {
-    let d = STAGED_DELAY;
+pub(super) fn measure_staged_duel(args: &[&str]) -> RowMeasurement {
+    let delay = STAGED_DELAY;
     let starts = match args {
-        ["two"] => vec![Duration::ZERO, d * 3 / 2],
-        ["three"] => vec![Duration::ZERO, d * 4 / 3, d * 8 / 3],
+        ["two"] => vec![Duration::ZERO, delay * 3 / 2],
+        ["three"] => vec![Duration::ZERO, delay * 4 / 3, delay * 8 / 3],
         _ => return None,
     };
-    Some(staged(5, &starts, d * 2_000).map(|(decided, _)| {
-        let delays = decided.map(|time| time.as_secs_f64() / d.as_secs_f64());
+    Some(staged(5, &starts, delay * 2_000).map(|(decided_at, _)| {
+        let delays = decided_at.map(|time| time.as_secs_f64() / delay.as_secs_f64());
         vec![delays.unwrap_or(f64::INFINITY)]
     }))
 }

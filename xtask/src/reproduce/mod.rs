@@ -9,7 +9,7 @@ mod measure;
 mod table;
 
 use crate::{
-    cluster::tree_in_use,
+    cluster::source_tree_in_use,
     exit_status::{DONE, FAILED, refusal, refused},
     flags::ReproduceFlags,
 };
@@ -35,9 +35,9 @@ const TABLES: [&str; 11] = [
 ];
 
 /// The page, relative to the root of the repository.
-const PAGE: &str = "docs/reproduce.md";
+const PAGE_PATH: &str = "docs/reproduce.md";
 
-const HEAD: &str = "\
+const PAGE_HEADER: &str = "\
 # Published figures, and ours
 
 `cargo xtask reproduce` measures these figures in virtual time with fixed seeds, and writes this page.
@@ -49,16 +49,16 @@ not checked.
 ";
 
 /// A comparison that the papers discuss but none tabulates.
-const KILLED: &str = "The coordinator killed at every step";
+const COORDINATOR_CRASH_TITLE: &str = "The coordinator killed at every step";
 
-const KILLED_NOTE: &str = "\
+const COORDINATOR_CRASH_NOTE: &str = "\
 Our own comparison of the protocols in [GrayLamport06 §3.3], [Skeen81] and [KeidarDolev98]. The coordinator is a separate
 node, all three participants vote yes, a message takes 1 ms and a sync 0.1 ms. In the network `1 / 2 3`, participant 1 is
 partitioned from all other nodes. *Blocks*: participants wait for more than a minute, until the coordinator or the network
 is back. *Diverges*: one participant commits and another aborts.
 ";
 
-const SHARDS: &str = "Atomicity over replicated shards";
+const SHARDS_TITLE: &str = "Atomicity over replicated shards";
 const SHARDS_NOTE: &str = "\
 Our own comparison of [shards](guides/shards.md) with one Raft group and with plain two-phase commit. Three machines hold
 a replica of every shard, and each leads one. A message takes 1 ms, and the election timeout is 150 to 300 ms.
@@ -83,17 +83,17 @@ pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
             titles.join("; ")
         )));
     }
-    let (page, failed) = page(&flags.only)?;
+    let (page, failed_rows) = render_page(&flags.only)?;
     crate::output::show!("{page}");
-    if let Some(tree) = tree_in_use().filter(|_| flags.only.is_empty()) {
-        let file = tree.join(PAGE);
+    if let Some(tree) = source_tree_in_use().filter(|_| flags.only.is_empty()) {
+        let file = tree.join(PAGE_PATH);
         bench::report::write(&file, &page).map_err(refused)?;
         crate::output::eshowln!("wrote {}", file.display());
     }
-    if failed.is_empty() {
+    if failed_rows.is_empty() {
         return Ok(DONE);
     }
-    for row in failed {
+    for row in failed_rows {
         crate::output::eshowln!("FAILED {row}");
     }
     Ok(FAILED)
@@ -101,21 +101,21 @@ pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
 
 /// All titles.
 fn titles() -> anyhow::Result<Vec<String>> {
-    let tables = TABLES.into_iter().map(|text| Ok(Table::read(text)?.title));
-    let builtin_titles = [KILLED, SHARDS].map(|title| Ok(title.to_owned()));
+    let tables = TABLES.into_iter().map(|text| Ok(Table::parse(text)?.title));
+    let builtin_titles = [COORDINATOR_CRASH_TITLE, SHARDS_TITLE].map(|title| Ok(title.to_owned()));
     tables.chain(builtin_titles).collect()
 }
 
 /// Result of one measurement.
-type Measured = Result<Vec<f64>, String>;
+type MeasurementResult = Result<Vec<f64>, String>;
 
 /// Measures all rows, one per core at a time. Each has its own seed, so the order does not matter.
-fn measured(tables: &[Table]) -> SortedMap<&str, Measured> {
+fn measure_rows(tables: &[Table]) -> SortedMap<&str, MeasurementResult> {
     let rows = tables.iter().flat_map(|table| &table.rows);
     let mut remaining: Vec<_> = rows.filter_map(|row| row.measure.as_deref()).collect();
     remaining.sort_unstable();
     remaining.dedup();
-    let (remaining, done) = (Mutex::new(remaining), Mutex::new(SortedMap::new()));
+    let (remaining, results) = (Mutex::new(remaining), Mutex::new(SortedMap::new()));
     let work = || {
         loop {
             let next = remaining
@@ -124,8 +124,8 @@ fn measured(tables: &[Table]) -> SortedMap<&str, Measured> {
                 .pop();
             let Some(measurement) = next else { return };
             let result = measure::measure(measurement);
-            let mut done = done.lock().expect("no worker panics with the lock");
-            done.insert(measurement, result);
+            let mut results = results.lock().expect("no worker panics with the lock");
+            results.insert(measurement, result);
         }
     };
     thread::scope(|scope| {
@@ -133,29 +133,31 @@ fn measured(tables: &[Table]) -> SortedMap<&str, Measured> {
             scope.spawn(work);
         }
     });
-    done.into_inner().expect("no worker panics with the lock")
+    results
+        .into_inner()
+        .expect("no worker panics with the lock")
 }
 
 /// Renders the tables whose titles contain `filter`. Also returns the names of the failing rows.
-fn page(filter: &str) -> anyhow::Result<(String, Vec<String>)> {
-    let mut page = HEAD.to_owned();
-    let mut failed = Vec::new();
+fn render_page(filter: &str) -> anyhow::Result<(String, Vec<String>)> {
+    let mut page = PAGE_HEADER.to_owned();
+    let mut failed_rows = Vec::new();
     let filter = filter.to_lowercase();
     let mut tables = Vec::new();
     for text in TABLES {
-        let table = Table::read(text)?;
+        let table = Table::parse(text)?;
         if table.title.to_lowercase().contains(&filter) {
             tables.push(table);
         }
     }
-    let results = measured(&tables);
+    let results = measure_rows(&tables);
     for table in &tables {
         write!(page, "\n## {}\n\n{}\n\n", table.title, table.note.trim())?;
         writeln!(page, "Source: {}.\n", table.source)?;
         writeln!(page, "| | {} | |", table.columns.join(" | "))?;
         writeln!(page, "{}|", "|---".repeat(table.columns.len() + 2))?;
         for row in &table.rows {
-            let ours = match &row.measure {
+            let our_figures = match &row.measure {
                 Some(measurement) => results
                     .get(measurement.as_str())
                     .cloned()
@@ -163,24 +165,27 @@ fn page(filter: &str) -> anyhow::Result<(String, Vec<String>)> {
                     .map_err(|error| anyhow::anyhow!("{}, {}: {error}", table.title, row.name))?,
                 None => Vec::new(),
             };
-            let verdict = table.judge(row, &ours)?;
+            let verdict = table.check_row(row, &our_figures)?;
             if verdict == RowVerdict::Fails {
-                failed.push(format!("{}: {}", table.title, row.name));
+                failed_rows.push(format!("{}: {}", table.title, row.name));
             }
-            let cells = table.cells(row, &ours).join(" | ");
+            let cells = table.cells(row, &our_figures).join(" | ");
             writeln!(page, "| {} | {cells} | {verdict} |", row.name)?;
         }
     }
-    if KILLED.to_lowercase().contains(&filter) {
+    if COORDINATOR_CRASH_TITLE.to_lowercase().contains(&filter) {
         let rows = coordinator_killed::rows().map_err(anyhow::Error::msg)?;
         let table = coordinator_killed::render(&rows);
-        write!(page, "\n## {KILLED}\n\n{KILLED_NOTE}\n{table}\n")?;
+        write!(
+            page,
+            "\n## {COORDINATOR_CRASH_TITLE}\n\n{COORDINATOR_CRASH_NOTE}\n{table}\n"
+        )?;
     }
-    if SHARDS.to_lowercase().contains(&filter) {
+    if SHARDS_TITLE.to_lowercase().contains(&filter) {
         let table = shards::render(&shards::rows().map_err(anyhow::Error::msg)?);
-        write!(page, "\n## {SHARDS}\n\n{SHARDS_NOTE}\n{table}\n")?;
+        write!(page, "\n## {SHARDS_TITLE}\n\n{SHARDS_NOTE}\n{table}\n")?;
     }
-    Ok((page, failed))
+    Ok((page, failed_rows))
 }
 
 #[cfg(test)]
@@ -192,18 +197,21 @@ mod tests {
         let filter = "no such table".to_owned();
         let error = command(&ReproduceFlags { only: filter }).expect_err("there is none");
         assert!(error.is::<crate::exit_status::Refusal>());
-        assert!(error.to_string().contains(KILLED), "{error}");
+        assert!(
+            error.to_string().contains(COORDINATOR_CRASH_TITLE),
+            "{error}"
+        );
     }
 
     #[test]
     fn page_in_docs_matches_the_measurements_and_no_row_fails() {
-        let (page, failed) = page("").expect("everything is measured");
-        assert_eq!(failed, Vec::<String>::new());
-        let published =
-            std::fs::read_to_string(crate::cluster::root().join(PAGE)).expect("it is there");
+        let (page, failed_rows) = render_page("").expect("everything is measured");
+        assert_eq!(failed_rows, Vec::<String>::new());
+        let published = std::fs::read_to_string(crate::cluster::root_dir().join(PAGE_PATH))
+            .expect("it is there");
         assert!(
             page == published,
-            "{PAGE} is out of date; `cargo xtask reproduce` rewrites it"
+            "{PAGE_PATH} is out of date; `cargo xtask reproduce` rewrites it"
         );
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Table {
     decimals: usize,
     /// The default rule for rows.
     #[serde(default)]
-    accept: Option<Accepts>,
+    accept: Option<AcceptanceRules>,
     #[serde(rename = "row")]
     pub(super) rows: Vec<Row>,
 }
@@ -35,7 +35,7 @@ pub(super) struct Row {
     pub(super) measure: Option<String>,
     published: Vec<Figure>,
     #[serde(default)]
-    accept: Option<Accepts>,
+    accept: Option<AcceptanceRules>,
 }
 
 /// A published figure, or text in its place.
@@ -49,7 +49,7 @@ enum Figure {
 /// The agreement rule, for all columns or per column.
 #[derive(Deserialize, Debug)]
 #[serde(untagged)]
-enum Accepts {
+enum AcceptanceRules {
     All(String),
     Each(Vec<String>),
 }
@@ -59,7 +59,7 @@ enum Accepts {
 pub(super) enum RowVerdict {
     Agrees,
     Fails,
-    Shown,
+    Unchecked,
 }
 
 impl fmt::Display for RowVerdict {
@@ -67,13 +67,13 @@ impl fmt::Display for RowVerdict {
         f.write_str(match self {
             Self::Agrees => "✓",
             Self::Fails => "✗",
-            Self::Shown => "–",
+            Self::Unchecked => "–",
         })
     }
 }
 
 impl Table {
-    pub(super) fn read(text: &str) -> anyhow::Result<Self> {
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let table: Self = toml::from_str(text)?;
         let columns = table.columns.len();
         for row in &table.rows {
@@ -86,7 +86,7 @@ impl Table {
         Ok(table)
     }
 
-    fn number(&self, value: f64) -> String {
+    fn format_number(&self, value: f64) -> String {
         if value.is_infinite() {
             return "never".to_owned();
         }
@@ -102,10 +102,10 @@ impl Table {
     pub(super) fn cells(&self, row: &Row, ours: &[f64]) -> Vec<String> {
         let cells = row.published.iter().enumerate().map(|(column, figure)| {
             let published = match figure {
-                Figure::Number(number) => self.number(*number),
+                Figure::Number(number) => self.format_number(*number),
                 Figure::Word(word) => word.clone(),
             };
-            match ours.get(column).map(|value| self.number(*value)) {
+            match ours.get(column).map(|value| self.format_number(*value)) {
                 None => format!("– ({published})"),
                 Some(ours) if ours == published => ours,
                 Some(ours) if published == "–" => format!("*{ours}*"),
@@ -116,28 +116,30 @@ impl Table {
     }
 
     /// Whether `ours` agree with the published figures, by the row's rules.
-    pub(super) fn judge(&self, row: &Row, ours: &[f64]) -> anyhow::Result<RowVerdict> {
+    pub(super) fn check_row(&self, row: &Row, ours: &[f64]) -> anyhow::Result<RowVerdict> {
         if row.measure.is_none() {
-            return Ok(RowVerdict::Shown);
+            return Ok(RowVerdict::Unchecked);
         }
         ensure!(
             ours.len() == self.columns.len(),
             "{} columns are measured",
             ours.len()
         );
-        let mut verdict = RowVerdict::Shown;
+        let mut verdict = RowVerdict::Unchecked;
         for (column, value) in ours.iter().enumerate() {
             let rule = match row.accept.as_ref().or(self.accept.as_ref()) {
                 None => "=",
-                Some(Accepts::All(rule)) => rule,
-                Some(Accepts::Each(rules)) => rules.get(column).context("a rule is missing")?,
+                Some(AcceptanceRules::All(rule)) => rule,
+                Some(AcceptanceRules::Each(rules)) => {
+                    rules.get(column).context("a rule is missing")?
+                }
             };
             let published = match &row.published[column] {
                 Figure::Number(number) => Some(*number),
                 Figure::Word(_) => None,
             };
-            let before = column.checked_sub(1).map(|before| ours[before]);
-            match self.accepts(rule, *value, published, before)? {
+            let previous = column.checked_sub(1).map(|previous| ours[previous]);
+            match self.satisfies_rule(rule, *value, published, previous)? {
                 None => {}
                 Some(false) => return Ok(RowVerdict::Fails),
                 Some(true) => verdict = RowVerdict::Agrees,
@@ -157,23 +159,23 @@ impl Table {
     /// | `>50`, `<4`, `=0` | be above, below, or equal to this number |
     /// | `rises` | be at least the figure in the previous column |
     /// | `never` | never happen |
-    fn accepts(
+    fn satisfies_rule(
         &self,
         rule: &str,
         ours: f64,
         published: Option<f64>,
-        before: Option<f64>,
+        previous: Option<f64>,
     ) -> anyhow::Result<Option<bool>> {
         let reference = || published.with_context(|| format!("`{rule}` needs a published figure"));
         let parse = |text: &str| text.parse::<f64>().with_context(|| format!("`{rule}`"));
         Ok(Some(match rule {
             "-" => return Ok(None),
-            "=" => self.number(ours) == self.number(reference()?),
+            "=" => self.format_number(ours) == self.format_number(reference()?),
             "never" => ours.is_infinite(),
-            "rises" => ours >= before.context("the first column has no predecessor")?,
+            "rises" => ours >= previous.context("the first column has no predecessor")?,
             _ => {
-                if let Some(share) = rule.strip_suffix('%') {
-                    (ours - reference()?).abs() <= reference()? * parse(share)? / 100.0
+                if let Some(percent) = rule.strip_suffix('%') {
+                    (ours - reference()?).abs() <= reference()? * parse(percent)? / 100.0
                 } else if let Some(factor) = rule.strip_prefix('x') {
                     let (factor, reference) = (parse(factor)?, reference()?);
                     (reference / factor..=reference * factor).contains(&ours)
@@ -182,7 +184,7 @@ impl Table {
                 } else if let Some(bound) = rule.strip_prefix('<') {
                     ours < parse(bound)?
                 } else if let Some(exact) = rule.strip_prefix('=') {
-                    self.number(ours) == self.number(parse(exact)?)
+                    self.format_number(ours) == self.format_number(parse(exact)?)
                 } else {
                     bail!("`{rule}` is not a rule");
                 }
@@ -202,8 +204,10 @@ mod tests {
              [[row]]\nname = 'r'\nmeasure = 'm'\npublished = {published}\naccept = {accept}\n",
             columns.join(", ")
         );
-        let table = Table::read(&text).expect("it is one");
-        table.judge(&table.rows[0], ours).expect("the rule is one")
+        let table = Table::parse(&text).expect("it is one");
+        table
+            .check_row(&table.rows[0], ours)
+            .expect("the rule is one")
     }
 
     #[test]
@@ -233,7 +237,7 @@ mod tests {
                 "{accept} {rejected}"
             );
         }
-        assert_eq!(verdict_of("'-'", "[4]", &[5.0]), RowVerdict::Shown);
+        assert_eq!(verdict_of("'-'", "[4]", &[5.0]), RowVerdict::Unchecked);
     }
 
     #[test]

@@ -12,9 +12,9 @@ use std::path::Path;
 /// # Errors
 /// A refusal that names the line with an unknown algorithm. Such a step would never run, and an
 /// expectation would pass unchecked.
-pub(super) fn resolved(file: &Path, script: &str, names: &[&str]) -> anyhow::Result<String> {
+pub(super) fn resolve_script(file: &Path, script: &str, names: &[&str]) -> anyhow::Result<String> {
     let lines = script.lines().enumerate().map(|(index, line)| {
-        let resolved = resolve(line, names);
+        let resolved = resolve_line(line, names);
         resolved.map_err(|error| {
             let (file, line) = (file.display(), line.trim());
             refusal(format!("{file}:{}: `{line}`: {error}", index + 1))
@@ -26,18 +26,18 @@ pub(super) fn resolved(file: &Path, script: &str, names: &[&str]) -> anyhow::Res
 
 /// Custom algorithms are not supported here: a scenario needs its contract's vocabulary type, which
 /// a registry does not provide.
-const OTHERS: &str = "a scenario for one of your own is played by a test that calls `consensus_core::sim::scenario::play`";
+const CUSTOM_ALGORITHM_HINT: &str = "a scenario for one of your own is played by a test that calls `consensus_core::sim::scenario::play`";
 
-fn resolve(line: &str, names: &[&str]) -> Result<String, String> {
+fn resolve_line(line: &str, names: &[&str]) -> Result<String, String> {
     let (step, comment) = line.split_at(line.find('#').unwrap_or(line.len()));
     let resolve_name = |word| {
         known(word, names).ok_or_else(|| {
-            let all = names.join(", ");
+            let known_names = names.join(", ");
             let hint = match meant(word, names.iter().copied()) {
-                empty if empty.is_empty() => format!("; {OTHERS}"),
+                empty if empty.is_empty() => format!("; {CUSTOM_ALGORITHM_HINT}"),
                 suggestion => suggestion,
             };
-            format!("`{word}` is not an algorithm; choose from {all}{hint}")
+            format!("`{word}` is not an algorithm; choose from {known_names}{hint}")
         })
     };
     let words: Vec<&str> = step.split_whitespace().collect();

@@ -3,9 +3,9 @@ use std::time::Duration;
 
 #[test]
 fn every_scenario_of_the_tree_plays() {
-    let all = find(&root()).expect("they are there");
-    assert!(!all.is_empty());
-    for scenario in all {
+    let all_scenarios = find_scenarios(&root_dir()).expect("they are there");
+    assert!(!all_scenarios.is_empty());
+    for scenario in all_scenarios {
         let result = scenario.play().expect("every line can be read");
         if let Err(error) = result {
             panic!("{}: {error}", scenario.name);
@@ -15,8 +15,8 @@ fn every_scenario_of_the_tree_plays() {
 }
 
 #[test]
-fn a_name_may_be_cut_short_while_it_is_clear() {
-    let all: Vec<_> = ["px01_one", "px02_two", "px02_twofold"]
+fn unambiguous_prefix_selects_a_scenario() {
+    let all_scenarios: Vec<_> = ["px01_one", "px02_two", "px02_twofold"]
         .map(|name| Scenario {
             name: name.to_owned(),
             file: name.into(),
@@ -25,14 +25,14 @@ fn a_name_may_be_cut_short_while_it_is_clear() {
         })
         .into();
     let chosen = |name| {
-        let chosen = choose(&all, name)?;
+        let chosen = select_scenarios(&all_scenarios, name)?;
         Ok::<_, anyhow::Error>(chosen.iter().map(|s| s.name.clone()).collect::<Vec<_>>())
     };
     assert_eq!(chosen("px01").expect("clear"), ["px01_one"]);
     assert_eq!(chosen("px02_two").expect("whole"), ["px02_two"]);
     assert_eq!(chosen("all").expect("all").len(), 3);
-    for unclear in ["px02", "px", "py"] {
-        assert!(chosen(unclear).is_err(), "{unclear}");
+    for ambiguous_name in ["px02", "px", "py"] {
+        assert!(chosen(ambiguous_name).is_err(), "{ambiguous_name}");
     }
 }
 
@@ -41,7 +41,7 @@ fn load_text(text: &str) -> anyhow::Result<Vec<Scenario>> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("scenario.txt");
     fs::write(&file, text).expect("a temporary file");
-    let loaded = named_file(&[], &file.to_string_lossy());
+    let loaded = load_if_path(&[], &file.to_string_lossy());
 
     Ok(loaded?.expect("it is a path"))
 }
@@ -51,17 +51,17 @@ fn play(text: &str) -> anyhow::Result<Result<Transcript, ScenarioError>> {
     load_text(text)?[0].play()
 }
 
-const ELECTED: &str = "# A leader\nalgorithm raft\nnodes 3\nelect a\nuntil converged\n";
+const ELECTION_SCRIPT: &str = "# A leader\nalgorithm raft\nnodes 3\nelect a\nuntil converged\n";
 
 #[test]
-fn a_file_plays_by_its_path_as_people_save_it() {
-    let saved = [
-        ELECTED.to_owned(),
-        format!("\u{feff}{ELECTED}"),
-        ELECTED.replace('\n', "\r\n"),
-        ELECTED.replace('\n', "  \t\n"),
+fn file_with_bom_crlf_or_trailing_whitespace_plays() {
+    let file_variants = [
+        ELECTION_SCRIPT.to_owned(),
+        format!("\u{feff}{ELECTION_SCRIPT}"),
+        ELECTION_SCRIPT.replace('\n', "\r\n"),
+        ELECTION_SCRIPT.replace('\n', "  \t\n"),
     ];
-    for text in saved {
+    for text in file_variants {
         let transcript = play(&text).expect("it can be read").expect("it plays");
         assert_eq!(transcript.title, "A leader", "{text:?}");
     }
@@ -76,7 +76,7 @@ fn unknown_name_is_rejected_with_its_line_and_the_known_names() {
         ("propse a X", "propose"),
         ("expect lieder a", "leader"),
     ] {
-        let text = ELECTED.replace("elect a", line);
+        let text = ELECTION_SCRIPT.replace("elect a", line);
         let error = play(&text).expect_err(line).to_string();
         assert!(
             error.contains(":4: ") && error.contains(known_name),
@@ -87,14 +87,18 @@ fn unknown_name_is_rejected_with_its_line_and_the_known_names() {
 
 #[test]
 fn misworded_step_is_rejected_with_an_example() {
-    let register = "algorithm paxos\nnodes 3\n";
+    let register_preamble = "algorithm paxos\nnodes 3\n";
     for (preamble, line, example) in [
-        (register, "propose a X", "write `propose a k@1 X`"),
-        (register, "expect chosen X", "write `expect chosen k@1 X`"),
-        (register, "cut a b", "write `cut a-b`"),
-        (register, "delay 10ms", "write `delay a-b 20ms`"),
+        (register_preamble, "propose a X", "write `propose a k@1 X`"),
         (
-            register,
+            register_preamble,
+            "expect chosen X",
+            "write `expect chosen k@1 X`",
+        ),
+        (register_preamble, "cut a b", "write `cut a-b`"),
+        (register_preamble, "delay 10ms", "write `delay a-b 20ms`"),
+        (
+            register_preamble,
             "disk b slow",
             "write `disk b by hand` or `disk b at",
         ),
@@ -112,21 +116,21 @@ fn misworded_step_is_rejected_with_an_example() {
             "{error}"
         );
     }
-    let text = ELECTED.replace("until", "read a k\nuntil");
+    let text = ELECTION_SCRIPT.replace("until", "read a k\nuntil");
     let error = play(&text).expect("it can be read").expect_err("a log");
     assert_eq!(error.reason, "write `read a`");
 }
 
 #[test]
-fn algorithms_are_known_as_people_write_them() {
+fn algorithm_names_tolerate_case_and_spacing() {
     for line in ["on  raft expect leader b", "on Raft\texpect  leader b"] {
-        let text = format!("{ELECTED}{line}\n");
+        let text = format!("{ELECTION_SCRIPT}{line}\n");
         let result = play(&text).expect("it can be read");
         let error = result.expect_err("a leads");
         assert_eq!((error.line, &*error.text), (6, "expect leader b"));
     }
-    let both = ELECTED.replace("raft", "Raft, Multi-Paxos raft # both");
-    let loaded = load_text(&both).expect("both are known");
+    let two_algorithm_script = ELECTION_SCRIPT.replace("raft", "Raft, Multi-Paxos raft # both");
+    let loaded = load_text(&two_algorithm_script).expect("both are known");
     let names: Vec<_> = loaded
         .iter()
         .map(|candidate| candidate.stage.name)
@@ -148,7 +152,7 @@ fn algorithms_are_known_as_people_write_them() {
         ("algorithm", "name one of paxos"),
         ("on raft", "write `on raft propose a X`"),
     ] {
-        let text = ELECTED.replace("nodes 3", line);
+        let text = ELECTION_SCRIPT.replace("nodes 3", line);
         let error = play(&text).expect_err(line).to_string();
         assert!(error.contains(expected), "{error}");
     }
@@ -156,10 +160,10 @@ fn algorithms_are_known_as_people_write_them() {
 
 #[test]
 fn a_script_ends_at_four_dashes_alone_on_a_line() {
-    let golden = format!("{ELECTED}----  \r\n> nodes 3\nnever read\n");
+    let golden = format!("{ELECTION_SCRIPT}----  \r\n> nodes 3\nnever read\n");
     play(&golden).expect("it can be read").expect("it plays");
     for row in ["-----", "---- later", "----> b"] {
-        let text = format!("{ELECTED}{row}\nexpect leader b\n");
+        let text = format!("{ELECTION_SCRIPT}{row}\nexpect leader b\n");
         let error = play(&text).expect_err(row).to_string();
         assert!(error.contains(&format!(":6: `{row}`")), "{error}");
     }
@@ -167,7 +171,7 @@ fn a_script_ends_at_four_dashes_alone_on_a_line() {
 
 #[test]
 fn the_example_in_the_documentation_plays() {
-    let page = root().join("docs/scenarios.md");
+    let page = root_dir().join("docs/scenarios.md");
     let page = fs::read_to_string(page).expect("it is there");
     let (_, section) = page.split_once("## Write your own").expect("a section");
     let (_, example) = section.split_once("```text\n").expect("an example");
@@ -188,7 +192,7 @@ fn nodes_that_do_not_exist_fail_the_step_that_names_them() {
         "expect not told X at z",
         "propose z X",
     ] {
-        let text = ELECTED.replace("until", &format!("{line}\nuntil"));
+        let text = ELECTION_SCRIPT.replace("until", &format!("{line}\nuntil"));
         let error = play(&text).expect("it can be read").expect_err(line);
         assert!(
             error.line == 5 && error.reason.contains("a, b, c"),
@@ -200,28 +204,29 @@ fn nodes_that_do_not_exist_fail_the_step_that_names_them() {
 #[test]
 fn advancing_time_at_once_or_in_steps_gives_the_same_result() {
     const PREAMBLE: &str = "nodes 3\ndelay all 10ms\ndisk all takes 2ms\nseed 7\npropose a X";
-    let play = |parts: u32| {
+    let play = |step_count: u32| {
         let mut session = scenario::Session::<raft::Raft, LogWords>::new(&raft::Options::set);
         PREAMBLE
             .lines()
             .for_each(|line| session.play(line).expect(line));
-        for _ in 0..parts {
+        for _ in 0..step_count {
             session
-                .pass(Duration::from_secs(1) / parts)
+                .pass(Duration::from_secs(1) / step_count)
                 .expect("it holds");
         }
         session.finish().expect("it ends alive").to_string()
     };
-    let complete = play(1);
+    let single_step_transcript = play(1);
     assert!(
-        complete.contains("> pass 1s") && complete.contains("granted: true"),
-        "{complete}"
+        single_step_transcript.contains("> pass 1s")
+            && single_step_transcript.contains("granted: true"),
+        "{single_step_transcript}"
     );
-    assert_eq!(play(1_000), complete);
+    assert_eq!(play(1_000), single_step_transcript);
 }
 
 #[test]
-fn a_cut_link_loses_and_a_paused_node_catches_up() {
+fn cut_link_drops_messages_and_paused_node_catches_up() {
     let text = "algorithm raft\nnodes 3\ndelay all 5ms\ndisk all takes 1ms\nelect a\n\
                 cut a-c\npropose a X\npass 40ms\nexpect told X at b\nexpect not told X at c\n\
                 mend a-c\npause b\npropose a Y\npass 300ms\nexpect not told Y at b\n\

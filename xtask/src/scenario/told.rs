@@ -4,8 +4,10 @@
 /// step, and a trailing comment after its step.
 pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> String {
     let script = script.lines().skip_while(|line| line.starts_with('#'));
-    let script: Vec<_> = script.map(|line| commented(line, algorithm)).collect();
-    let mut rest = &script[..];
+    let script: Vec<_> = script
+        .map(|line| split_step_and_comment(line, algorithm))
+        .collect();
+    let mut remaining_steps = &script[..];
     let mut text = String::new();
     for event_line in transcript.lines() {
         text.push_str(event_line);
@@ -13,18 +15,22 @@ pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> Strin
         let step = event_line.strip_prefix("> ").and_then(first_word);
         // Match on the first word only: the transcript rewords some steps and omits others, such as
         // `algorithm`.
-        let is_match = |(written, _): &(&str, _)| step.is_some() && first_word(written) == step;
-        if let Some(index) = rest.iter().position(is_match) {
-            let notes: Vec<_> = rest[..index].iter().map(|(_, comment)| *comment).collect();
+        let is_match =
+            |(script_step, _): &(&str, _)| step.is_some() && first_word(script_step) == step;
+        if let Some(index) = remaining_steps.iter().position(is_match) {
+            let notes: Vec<_> = remaining_steps[..index]
+                .iter()
+                .map(|(_, comment)| *comment)
+                .collect();
             let notes = notes.into_iter().filter(|comment| !comment.is_empty());
             let notes: String = notes.map(|comment| format!("# {comment}\n")).collect();
             if !notes.is_empty() {
                 text.insert_str(text.len() - event_line.len(), &format!("\n{notes}"));
             }
-            if !rest[index].1.is_empty() {
-                text.push_str(&format!("  # {}", rest[index].1));
+            if !remaining_steps[index].1.is_empty() {
+                text.push_str(&format!("  # {}", remaining_steps[index].1));
             }
-            rest = &rest[index + 1..];
+            remaining_steps = &remaining_steps[index + 1..];
         }
         text.push('\n');
     }
@@ -32,10 +38,12 @@ pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> Strin
 }
 
 /// Splits a line into step and comment. Both are empty if the line is for another algorithm.
-fn commented<'a>(line: &'a str, algorithm: &str) -> (&'a str, &'a str) {
+fn split_step_and_comment<'a>(line: &'a str, algorithm: &str) -> (&'a str, &'a str) {
     let (step, comment) = line.split_once('#').unwrap_or((line, ""));
     let (step, comment) = (step.trim(), comment.trim());
-    let condition = step.strip_prefix("on ").map(|rest| rest.split_once(' '));
+    let condition = step
+        .strip_prefix("on ")
+        .map(|remaining_steps| remaining_steps.split_once(' '));
     match condition {
         Some(Some((condition, step))) if condition == algorithm => (step, comment),
         Some(_) => ("", ""),
@@ -48,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_stand_between_the_steps_that_they_explain() {
+    fn comments_are_placed_at_their_steps() {
         let script = "# Title\nalgorithm raft paxos\nnodes 3\n# First, a leader.\nelect a\n\
                       on paxos propose a X # Not here.\npass 1000ms # Long enough.\n";
         let transcript = "> nodes 3\n  a  starts\n> elect a\n  a  leads\n> pass 1s\n";

@@ -99,7 +99,7 @@ pub(crate) struct WholeNode {
 }
 
 impl Violation {
-    fn show(&self, label: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_with_label(&self, label: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             seed,
             property,
@@ -114,8 +114,10 @@ impl Violation {
 impl Run {
     /// Properties that were never checked, because no run reached a state in which they are.
     pub(crate) fn never_checked(&self) -> Vec<&str> {
-        let idle = self.checks.iter().filter(|(_, times)| **times == 0);
-        idle.map(|(property, _)| property.as_str()).collect()
+        let unchecked_properties = self.checks.iter().filter(|(_, count)| **count == 0);
+        unchecked_properties
+            .map(|(property, _)| property.as_str())
+            .collect()
     }
 
     /// Situations that no whole-node seed has reached.
@@ -127,21 +129,21 @@ impl Run {
 
     /// Kinds of fault that were asked for and never took effect.
     pub(crate) fn never_injected(&self) -> Vec<&str> {
-        let idle = self.faults.iter().filter(|(_, times)| **times == 0);
-        idle.map(|(kind, _)| kind.as_str()).collect()
+        let uninjected_faults = self.faults.iter().filter(|(_, count)| **count == 0);
+        uninjected_faults.map(|(kind, _)| kind.as_str()).collect()
     }
 
     /// Whether faults were requested and none took effect, so that the run says nothing about them.
     pub(crate) fn is_without_faults(&self) -> bool {
-        !self.faults.is_empty() && self.faults.values().all(|times| *times == 0)
+        !self.faults.is_empty() && self.faults.values().all(|count| *count == 0)
     }
 
     /// Why the run proves nothing, if that is so.
-    pub(crate) fn shows_nothing(&self) -> Option<&'static str> {
+    pub(crate) fn inconclusive_reason(&self) -> Option<&'static str> {
         if self.operations == 0 {
             return Some("no operation completed");
         }
-        let has_checks = self.checks.values().any(|times| *times > 0);
+        let has_checks = self.checks.values().any(|count| *count > 0);
         // A run that ended with a violation has been checked, whatever the counters say.
         let has_violations = !self.violations.is_empty() || !self.expected.is_empty();
         (!has_checks && !has_violations).then_some("no property was checked")
@@ -161,18 +163,18 @@ impl Run {
                 many => format!("{many} violations"),
             }
         );
-        let idle = self.never_checked();
-        if !idle.is_empty() {
-            summary.push_str(&format!("; never checked: {}", idle.join(", ")));
+        let names = self.never_checked();
+        if !names.is_empty() {
+            summary.push_str(&format!("; never checked: {}", names.join(", ")));
         }
-        let idle = self.never_injected();
-        if !idle.is_empty() {
-            summary.push_str(&format!("; never injected: {}", idle.join(", ")));
+        let names = self.never_injected();
+        if !names.is_empty() {
+            summary.push_str(&format!("; never injected: {}", names.join(", ")));
         }
         if self.assumptions == Assumptions::Outside {
-            let diverged = self.expected.len();
+            let expected_violations = self.expected.len();
             summary.push_str(&format!(
-                "; outside its assumptions: {diverged} seeds end as expected of it"
+                "; outside its assumptions: {expected_violations} seeds end as expected of it"
             ));
         }
         summary
@@ -184,7 +186,7 @@ impl fmt::Display for Run {
         let layout_flag = self.shards.map(|shards| format!(" --shards {shards}"));
         let groups = self.groups.map(|groups| format!(" --groups {groups}"));
         let layout_flag = layout_flag.or(groups).unwrap_or_default();
-        let name = crate::variant::name(&self.algorithm, &self.options);
+        let name = crate::variant::canonical_name(&self.algorithm, &self.options);
         writeln!(f, "{name}{layout_flag}: {}", self.summary())?;
         if let Some(WholeNode {
             simulated_seconds,
@@ -200,31 +202,31 @@ impl fmt::Display for Run {
         }
         writeln!(f, "  operations of unknown outcome  {}", self.unknown)?;
         let mut injected = self.faults.clone();
-        injected.retain(|_, times| *times > 0);
-        writeln!(f, "  faults injected  {}", counts(&injected))?;
-        writeln!(f, "  properties checked  {}", counts(&self.checks))?;
+        injected.retain(|_, count| *count > 0);
+        writeln!(f, "  faults injected  {}", format_counts(&injected))?;
+        writeln!(f, "  properties checked  {}", format_counts(&self.checks))?;
         if !self.operator.is_empty() {
-            writeln!(f, "  operator  {}", counts(&self.operator))?;
+            writeln!(f, "  operator  {}", format_counts(&self.operator))?;
         }
         if let Some(whole_node) = &self.whole_node {
             writeln!(
                 f,
                 "  seeds that reached  {}",
-                counts(&whole_node.situations)
+                format_counts(&whole_node.situations)
             )?;
         }
         for violation in &self.violations {
-            violation.show("VIOLATED", f)?;
+            violation.write_with_label("VIOLATED", f)?;
         }
         // One example is enough.
         for violation in self.expected.iter().take(1) {
-            violation.show("expected", f)?;
+            violation.write_with_label("expected", f)?;
         }
         Ok(())
     }
 }
 
-fn counts(counts: &BTreeMap<String, u64>) -> String {
+fn format_counts(counts: &BTreeMap<String, u64>) -> String {
     if counts.is_empty() {
         return "none".to_owned();
     }

@@ -8,7 +8,7 @@ use crate::{
     algorithms::{self, Catalogue},
     exit_status::{DONE, FAILED, one_line, refusal},
     flags::{Coordinator, SimFlags},
-    playground::{self, Opening},
+    playground::{self, InitialView},
     progress::Progress,
     variant::{self, Defaults, Options, Variant},
 };
@@ -25,22 +25,22 @@ use consensus_core::{
     sim::{Chance, KINDS, Settings},
 };
 use json::{Assumptions, Run, Simulation, WholeNode};
-use seeds::Tally;
+use seeds::SeedTotals;
 use std::{any::Any, collections::BTreeMap, ops::Range, rc::Rc, time::Duration};
 use twophase::TwoPhase;
 use whole_node::Launcher;
 
 /// Runs `sim`.
 pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
-    let supported = if flags.whole_node {
-        whole_node::kinds()
+    let supported_faults = if flags.whole_node {
+        whole_node::fault_kinds()
     } else {
         KINDS.to_vec()
     };
     let settings = Settings {
         nodes: flags.nodes.map(usize::from),
         operations: flags.operations.into(),
-        faults: kinds(flags.faults.as_deref(), supported)?,
+        faults: parse_fault_kinds(flags.faults.as_deref(), supported_faults)?,
         trace: flags.trace,
         ..Settings::default()
     };
@@ -52,13 +52,17 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
     }
     let catalogue = Catalogue::of::<R>();
     let mut variants = catalogue.variants(&flags.algorithm, Defaults::Keep)?;
-    let mut chosen = algorithms::of_variants(&variants);
+    let mut selected_algorithms = algorithms::distinct_algorithms(&variants);
     if let Some(groups) = flags.groups {
         let contract = |name: &str| catalogue.contract(name);
-        chosen = algorithms::with_groups(groups.into(), (&flags.algorithm, &chosen), contract)?;
+        selected_algorithms = algorithms::filter_supporting_groups(
+            groups.into(),
+            (&flags.algorithm, &selected_algorithms),
+            contract,
+        )?;
     }
-    possible(flags, &chosen)?;
-    variants.retain(|variant| chosen.contains(&variant.algorithm));
+    check_coordinator_placement(flags, &selected_algorithms)?;
+    variants.retain(|variant| selected_algorithms.contains(&variant.algorithm));
     for variant in &variants {
         check_options(flags, variant, catalogue)?;
     }
@@ -71,7 +75,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
             )));
         }
     }
-    let mut all = Simulation::default();
+    let mut simulation = Simulation::default();
     for variant in &variants {
         let name = variant.algorithm;
         let mut algorithm_run = AlgorithmRun {
@@ -91,12 +95,12 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         if let Some(error) = algorithm_run.machine_error {
             return Err(refusal(error));
         }
-        all.runs.append(&mut algorithm_run.results);
+        simulation.runs.append(&mut algorithm_run.results);
     }
     if flags.json {
-        crate::output::showln!("{}", serde_json::to_string_pretty(&all)?);
+        crate::output::showln!("{}", serde_json::to_string_pretty(&simulation)?);
     }
-    let violations = all.runs.iter().flat_map(|run| &run.violations);
+    let violations = simulation.runs.iter().flat_map(|run| &run.violations);
     let mut status = DONE;
     for violation in violations {
         crate::output::eshowln!(
@@ -113,13 +117,13 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
              to RUSTFLAGS"
         );
     }
-    for run in &all.runs {
-        let missed = run.never_reached().join(", ");
-        if flags.require_situations && !missed.is_empty() {
-            crate::output::eshowln!("no seed of {} reached: {missed}", run.algorithm);
+    for run in &simulation.runs {
+        let missed_situations = run.never_reached().join(", ");
+        if flags.require_situations && !missed_situations.is_empty() {
+            crate::output::eshowln!("no seed of {} reached: {missed_situations}", run.algorithm);
             status = FAILED;
         }
-        if let Some(reason) = run.shows_nothing() {
+        if let Some(reason) = run.inconclusive_reason() {
             crate::output::eshowln!("nothing is shown about {}: {reason}", run.algorithm);
             status = FAILED;
         } else if run.is_without_faults() {
@@ -130,13 +134,13 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         }
     }
     if let Some(file) = &flags.playground {
-        let initial_view = initial_view_of(flags, &all);
+        let initial_view = initial_view_of(flags, &simulation);
         match initial_view.and_then(|initial_view| playground::write(file, &initial_view)) {
             // The exit status is that of the run.
             Err(error) if status == FAILED => {
                 crate::output::eshowln!("error: {}", one_line(&error));
             }
-            written => written?,
+            result => result?,
         }
     }
     Ok(status)
@@ -146,18 +150,21 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
 ///
 /// # Errors
 /// A refusal when one of the chosen algorithms, or the page, has no such coordinator.
-fn possible(flags: &SimFlags, chosen: &[&str]) -> anyhow::Result<()> {
-    if flags.shards.is_some() && chosen != [TwoPhase::NAME] {
+fn check_coordinator_placement(
+    flags: &SimFlags,
+    selected_algorithms: &[&str],
+) -> anyhow::Result<()> {
+    if flags.shards.is_some() && selected_algorithms != [TwoPhase::NAME] {
         return Err(refusal(
             "--shards: only two-phase commit has shards; add `--algorithm twophase`",
         ));
     }
-    let is_possible = match flags.coordinator {
+    let is_supported = match flags.coordinator {
         Coordinator::Together => return Ok(()),
         Coordinator::Apart => false,
-        Coordinator::Replicated => chosen.iter().all(|name| *name == "twophase"),
+        Coordinator::Replicated => selected_algorithms.iter().all(|name| *name == "twophase"),
     };
-    if !is_possible {
+    if !is_supported {
         return Err(refusal(
             "--coordinator: a simulation runs twophase `replicated`, and everything `together`",
         ));
@@ -195,9 +202,13 @@ fn check_options(flags: &SimFlags, variant: &Variant, catalogue: Catalogue) -> a
 
 /// The run at which the playground opens: that of the first algorithm whose seed violated a property, or the
 /// first.
-fn initial_view_of(flags: &SimFlags, all: &Simulation) -> anyhow::Result<Opening> {
+fn initial_view_of(flags: &SimFlags, simulation: &Simulation) -> anyhow::Result<InitialView> {
     let has_violations = |run: &&Run| !run.violations.is_empty() || !run.expected.is_empty();
-    let run = all.runs.iter().find(has_violations).or(all.runs.first());
+    let run = simulation
+        .runs
+        .iter()
+        .find(has_violations)
+        .or(simulation.runs.first());
     let run = run.ok_or_else(|| refusal("--playground: nothing was run"))?;
     let mut args = format!("seed={}", flags.seed.unwrap_or(1));
     if let Some(nodes) = flags.nodes {
@@ -205,36 +216,40 @@ fn initial_view_of(flags: &SimFlags, all: &Simulation) -> anyhow::Result<Opening
     }
     args.push_str(&format!(" operations={}", flags.operations));
     if flags.faults.is_some() {
-        let faults = words_of(&kinds(flags.faults.as_deref(), KINDS.to_vec())?);
+        let faults =
+            format_fault_kinds(&parse_fault_kinds(flags.faults.as_deref(), KINDS.to_vec())?);
         args.push_str(&format!(" faults={faults}"));
     }
-    Ok(Opening::Seed {
+    Ok(InitialView::Seed {
         algorithm: run.algorithm.clone(),
         words: args,
     })
 }
 
 /// Reads `--faults`.
-fn kinds(list: Option<&str>, supported: Vec<FaultKind>) -> anyhow::Result<Vec<FaultKind>> {
+fn parse_fault_kinds(
+    list: Option<&str>,
+    supported_faults: Vec<FaultKind>,
+) -> anyhow::Result<Vec<FaultKind>> {
     let Some(list) = list else {
-        return Ok(supported);
+        return Ok(supported_faults);
     };
     if list.trim().eq_ignore_ascii_case("none") {
         return Ok(Vec::new());
     }
     let invalid = |reason: String| refusal(format!("invalid --faults '{list}': {reason}"));
     let kinds = FaultKind::list(list).map_err(|error| {
-        let kind_names = supported.iter().map(|kind| kind.word());
+        let kind_names = supported_faults.iter().map(|kind| kind.word());
         let suggestion = match &error {
             FaultError::UnknownKind(word) => algorithms::meant(word, kind_names),
             _ => String::new(),
         };
         invalid(format!("{error}{suggestion}"))
     })?;
-    match kinds.iter().find(|kind| !supported.contains(kind)) {
+    match kinds.iter().find(|kind| !supported_faults.contains(kind)) {
         Some(kind) => Err(invalid(format!(
             "{kind} needs real processes; the simulator knows {}",
-            supported
+            supported_faults
                 .iter()
                 .map(|kind| kind.word())
                 .collect::<Vec<_>>()
@@ -245,7 +260,7 @@ fn kinds(list: Option<&str>, supported: Vec<FaultKind>) -> anyhow::Result<Vec<Fa
 }
 
 /// These kinds as the text of `--faults`, one word for a shell.
-fn words_of(kinds: &[FaultKind]) -> String {
+fn format_fault_kinds(kinds: &[FaultKind]) -> String {
     match kinds {
         [] => "none".to_owned(),
         kinds => {
@@ -275,7 +290,7 @@ impl AlgorithmRun<'_> {
     }
 
     /// The command that replays one seed exactly as it was run here.
-    fn replay(&self, name: &str, faults: Option<&str>, seed: u64) -> String {
+    fn replay_command(&self, name: &str, faults: Option<&str>, seed: u64) -> String {
         let mut line = format!("cargo xtask sim --algorithm {name} --seed {seed}");
         if self.flags.whole_node {
             line.push_str(" --whole-node");
@@ -306,7 +321,7 @@ impl AlgorithmRun<'_> {
     }
 
     /// Runs all seeds with `settings`; `faults` is the text of `--faults` that has the same effect.
-    fn seeds_of<A: Runnable>(
+    fn run_seeds<A: Runnable>(
         &mut self,
         settings: &Settings,
         faults: Option<&str>,
@@ -316,23 +331,23 @@ impl AlgorithmRun<'_> {
         let count = seeds.end - seeds.start;
         let (shards, groups) = (self.flags.shards, self.flags.groups);
         let name = shards.map_or(A::NAME, |_| TwoPhase::NAME);
-        let title = variant::name(name, self.options);
+        let title = variant::canonical_name(name, self.options);
         let mut progress = Progress::new(&title, count, "seeds");
-        let mut tally = Tally::default();
+        let mut tally = SeedTotals::default();
         if faults.is_some() {
             tally.expect_kinds(&settings.faults);
         }
-        let spent = seeds::each(
+        let elapsed = seeds::run_in_parallel(
             seeds,
             usize::MAX,
             |seed| {
                 let adjust =
-                    |seed_options: &mut A::Options| adjust::<A>(self.options, seed_options);
-                let plain = match shards {
+                    |seed_options: &mut A::Options| apply_options::<A>(self.options, seed_options);
+                let plain_outcome = match shards {
                     Some(shards) => ready_made::simulate_shards(seed, settings, shards),
                     None => ready_made::simulate_adjusted::<A>(seed, settings, groups, &adjust),
                 };
-                seeds::and_operated(plain, || match shards {
+                seeds::merge_operator_run(plain_outcome, || match shards {
                     Some(shards) => {
                         Some(ready_made::simulate_operated_shards(seed, settings, shards))
                     }
@@ -340,7 +355,7 @@ impl AlgorithmRun<'_> {
                 })
             },
             |(outcome, operator_stats)| {
-                tally.add_operated(operator_stats);
+                tally.add_operator_stats(operator_stats);
                 if self.flags.trace {
                     seeds::show_trace(&outcome, &outcome.trace, self.flags.json);
                 }
@@ -351,8 +366,8 @@ impl AlgorithmRun<'_> {
                 );
             },
         );
-        let run = tally.finish(name, assumptions, spent, |seed| {
-            self.replay(&title, faults, seed)
+        let run = tally.finish(name, assumptions, elapsed, |seed| {
+            self.replay_command(&title, faults, seed)
         });
         self.report(run, progress);
     }
@@ -362,54 +377,54 @@ impl AlgorithmRun<'_> {
         if self.flags.whole_node {
             let (options, shards) = (self.options.clone(), self.flags.shards);
             let adjust = move |seed_options: &mut A::Options| {
-                adjust::<A>(&options, seed_options);
+                apply_options::<A>(&options, seed_options);
                 set_shards(seed_options, shards);
             };
             let launcher =
                 |nodes, rng: &mut _| whole_node::launcher::<A>(nodes, rng, adjust.clone());
-            return self.whole_node_seeds(A::NAME, &launcher);
+            return self.run_whole_node_seeds(A::NAME, &launcher);
         }
         let settings = self.settings.clone();
         let mut options = A::Options::default();
-        adjust::<A>(self.options, &mut options);
+        apply_options::<A>(self.options, &mut options);
         let is_outside_model = |kind: &FaultKind| A::outside(&options).contains(kind);
         // A variant may do without the assumptions, as the quorum mode of 3PC does.
-        let is_exempt = !self.options.is_empty() && !PARTITIONS.iter().any(is_outside_model);
-        let fails_outside = !A::EXPECTED.is_empty() && !is_exempt;
+        let is_exempt = !self.options.is_empty() && !PARTITION_FAULTS.iter().any(is_outside_model);
+        let fails_outside_model = !A::EXPECTED.is_empty() && !is_exempt;
         if self.flags.faults.is_some() {
             let has_unmodelled_faults =
-                fails_outside && settings.faults.iter().any(is_outside_model);
+                fails_outside_model && settings.faults.iter().any(is_outside_model);
             let assumptions = match has_unmodelled_faults {
                 true => Assumptions::Outside,
                 false => Assumptions::Inside,
             };
-            let faults = words_of(&settings.faults);
-            return self.seeds_of::<A>(&settings, Some(&faults), assumptions);
+            let faults = format_fault_kinds(&settings.faults);
+            return self.run_seeds::<A>(&settings, Some(&faults), assumptions);
         }
-        self.seeds_of::<A>(&settings, None, Assumptions::Inside);
+        self.run_seeds::<A>(&settings, None, Assumptions::Inside);
         // A single seed is replayed without this second run, which needs `--faults`.
-        if fails_outside && self.flags.seed.is_none() {
+        if fails_outside_model && self.flags.seed.is_none() {
             let partition_settings = Settings {
-                faults: PARTITIONS.to_vec(),
+                faults: PARTITION_FAULTS.to_vec(),
                 ..settings
             };
-            let kind_names = words_of(&PARTITIONS);
-            self.seeds_of::<A>(&partition_settings, Some(&kind_names), Assumptions::Outside);
+            let kind_names = format_fault_kinds(&PARTITION_FAULTS);
+            self.run_seeds::<A>(&partition_settings, Some(&kind_names), Assumptions::Outside);
         }
     }
 }
 
 impl AlgorithmRun<'_> {
     /// Runs the seeds of `--whole-node`.
-    fn whole_node_seeds(
+    fn run_whole_node_seeds(
         &mut self,
         name: &str,
         launcher: &(dyn Fn(u16, &mut Chance) -> Rc<dyn Launcher> + Sync),
     ) {
         let flags = self.flags;
         let faults = flags.faults.as_ref().map(|_| self.settings.faults.clone());
-        let kind_names = faults.as_deref().map(words_of);
-        let mut tally = Tally::default();
+        let kind_names = faults.as_deref().map(format_fault_kinds);
+        let mut tally = SeedTotals::default();
         tally.expect_kinds(faults.as_deref().unwrap_or_default());
         let settings = whole_node::Settings {
             nodes: flags.nodes,
@@ -421,11 +436,11 @@ impl AlgorithmRun<'_> {
             planted_bug: flags.plant,
         };
         let name = flags.shards.map_or(name, |_| TwoPhase::NAME);
-        let (title, seeds) = (variant::name(name, self.options), self.seeds());
+        let (title, seeds) = (variant::canonical_name(name, self.options), self.seeds());
         let mut progress = Progress::new(&title, seeds.end - seeds.start, "seeds");
-        let (mut simulated, mut digest) = (Duration::ZERO, 0_u64);
+        let (mut simulated_time, mut digest) = (Duration::ZERO, 0_u64);
         let mut situations = BTreeMap::<String, u64>::new();
-        let spent = seeds::each(
+        let elapsed = seeds::run_in_parallel(
             seeds,
             whole_node::concurrent_seeds_max(),
             |seed| whole_node::run(seed, &settings, launcher),
@@ -440,7 +455,7 @@ impl AlgorithmRun<'_> {
                     ));
                     return;
                 }
-                simulated += result.elapsed;
+                simulated_time += result.elapsed;
                 // A sum, because seeds finish in any order.
                 digest = digest.wrapping_add(result.outcome.trace_hash);
                 for (situation, is_reached) in result.situations {
@@ -454,15 +469,15 @@ impl AlgorithmRun<'_> {
                 );
             },
         );
-        let assumptions = match tally.expected.is_empty() {
+        let assumptions = match tally.expected_violations.is_empty() {
             true => Assumptions::Inside,
             false => Assumptions::Outside,
         };
-        let replay = |seed| self.replay(&title, kind_names.as_deref(), seed);
-        let mut run = tally.finish(name, assumptions, spent, replay);
+        let replay = |seed| self.replay_command(&title, kind_names.as_deref(), seed);
+        let mut run = tally.finish(name, assumptions, elapsed, replay);
         run.whole_node = Some(WholeNode {
-            simulated_seconds: simulated.as_secs_f64(),
-            real_seconds: spent.as_secs_f64(),
+            simulated_seconds: simulated_time.as_secs_f64(),
+            real_seconds: elapsed.as_secs_f64(),
             digest: format!("{digest:016x}"),
             situations,
         });
@@ -495,11 +510,11 @@ impl Visitor for AlgorithmRun<'_> {
 }
 
 /// The faults that break only protocols that assume a synchronous network.
-const PARTITIONS: [FaultKind; 2] = [FaultKind::Cut, FaultKind::Isolate];
+const PARTITION_FAULTS: [FaultKind; 2] = [FaultKind::Cut, FaultKind::Isolate];
 
 /// Sets the options of a variant.
-fn adjust<A: Runnable>(options: &Options, to: &mut A::Options) {
-    variant::apply::<A>(options, to).expect("options are checked when they are parsed");
+fn apply_options<A: Runnable>(options: &Options, target: &mut A::Options) {
+    variant::apply::<A>(options, target).expect("options are checked when they are parsed");
 }
 
 #[cfg(test)]
@@ -507,11 +522,11 @@ mod tests {
     use super::*;
 
     fn kinds_of(list: Option<&str>) -> anyhow::Result<Vec<FaultKind>> {
-        kinds(list, KINDS.to_vec())
+        parse_fault_kinds(list, KINDS.to_vec())
     }
 
     #[test]
-    fn a_list_of_faults_is_read_and_what_is_no_fault_named() {
+    fn fault_list_is_parsed_and_unknown_kinds_are_named() {
         assert_eq!(kinds_of(None).expect("all"), KINDS);
         assert_eq!(kinds_of(Some("none")).expect("calm"), []);
         assert_eq!(
@@ -520,7 +535,7 @@ mod tests {
         );
         for list in ["drop, kill", " Kill ,cut", "none"] {
             let kinds = kinds_of(Some(list)).expect(list);
-            let kind_names = words_of(&kinds);
+            let kind_names = format_fault_kinds(&kinds);
             assert!(!kind_names.contains(' '), "{kind_names}");
             assert_eq!(kinds_of(Some(&kind_names)).expect("it reads back"), kinds);
         }

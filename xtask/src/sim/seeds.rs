@@ -18,7 +18,7 @@ use std::{
 };
 
 /// Runs every seed and passes on each outcome, in the order in which they end. Returns the time that it took.
-pub(crate) fn each<T: Send>(
+pub(crate) fn run_in_parallel<T: Send>(
     seeds: Range<u64>,
     workers_max: usize,
     run: impl Fn(u64) -> T + Sync,
@@ -26,58 +26,63 @@ pub(crate) fn each<T: Send>(
 ) -> Duration {
     let started_at = Instant::now();
     let workers = thread::available_parallelism().map_or(1, usize::from);
-    let next = AtomicU64::new(seeds.start);
-    let (results, outcomes) = mpsc::sync_channel(64);
+    let next_seed = AtomicU64::new(seeds.start);
+    let (result_tx, result_rx) = mpsc::sync_channel(64);
     // The simulator turns a panic of the protocol into a violation, which is reported in order; the hook
     // would print it in between.
-    let hook = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
     thread::scope(|scope| {
         for _ in 0..workers.min(workers_max) {
-            let results = results.clone();
-            let (next, run, end) = (&next, &run, seeds.end);
+            let result_tx = result_tx.clone();
+            let (next_seed, run, end) = (&next_seed, &run, seeds.end);
             scope.spawn(move || {
                 loop {
-                    let seed = next.fetch_add(1, Relaxed);
-                    if seed >= end || results.send(run(seed)).is_err() {
+                    let seed = next_seed.fetch_add(1, Relaxed);
+                    if seed >= end || result_tx.send(run(seed)).is_err() {
                         return;
                     }
                 }
             });
         }
-        drop(results);
-        outcomes.into_iter().for_each(&mut on_result);
+        drop(result_tx);
+        result_rx.into_iter().for_each(&mut on_result);
     });
-    std::panic::set_hook(hook);
+    std::panic::set_hook(previous_hook);
     started_at.elapsed()
 }
 
-/// Adds a seed's run with an operator, if it has one, to its `plain` run. The result has the trace
+/// Adds a seed's run with an operator, if it has one, to its `plain_outcome` run. The result has the trace
 /// of the run that violated a property, or else those of both.
-pub(crate) fn and_operated(
-    mut plain: Outcome,
+pub(crate) fn merge_operator_run(
+    mut plain_outcome: Outcome,
     run_operated: impl FnOnce() -> Option<(Outcome, Operated)>,
 ) -> (Outcome, Option<Operated>) {
-    let Some((mut second, done)) = plain.violation.is_none().then(run_operated).flatten() else {
-        return (plain, None);
+    let Some((mut operator_outcome, operator_stats)) = plain_outcome
+        .violation
+        .is_none()
+        .then(run_operated)
+        .flatten()
+    else {
+        return (plain_outcome, None);
     };
-    if second.violation.is_some() {
-        second.add(&plain);
-        return (second, Some(done));
+    if operator_outcome.violation.is_some() {
+        operator_outcome.add(&plain_outcome);
+        return (operator_outcome, Some(operator_stats));
     }
-    plain.add(&second);
-    if !second.trace.is_empty() {
-        let (nodes, configuration) = (second.nodes, second.drawn);
-        plain.trace.push(TraceEvent {
+    plain_outcome.add(&operator_outcome);
+    if !operator_outcome.trace.is_empty() {
+        let (nodes, configuration) = (operator_outcome.nodes, operator_outcome.drawn);
+        plain_outcome.trace.push(TraceEvent {
             at: Time::ZERO,
             node: NodeId(0),
             what: What::Note(format!(
                 "second run, with an operator: {nodes} nodes, {configuration}"
             )),
         });
-        plain.trace.append(&mut second.trace);
+        plain_outcome.trace.append(&mut operator_outcome.trace);
     }
-    (plain, Some(done))
+    (plain_outcome, Some(operator_stats))
 }
 
 /// Prints every step of a run; on standard error when standard output is reserved for JSON.
@@ -98,28 +103,28 @@ pub(crate) fn show_trace(outcome: &Outcome, trace: &[impl std::fmt::Display], js
 
 /// The sum of all results so far.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct SeedTotals {
     /// How many seeds have ended.
     pub(crate) seeds: u64,
     /// Violated properties with their seeds.
     pub(crate) violations: Vec<(u64, consensus_core::Violation)>,
     /// Properties that were violated as expected, under faults outside of the assumptions.
-    pub(crate) expected: Vec<(u64, consensus_core::Violation)>,
+    pub(crate) expected_violations: Vec<(u64, consensus_core::Violation)>,
     events: u64,
     operations: u64,
-    unknown: u64,
+    unknown_operations: u64,
     faults: BTreeMap<String, u64>,
     checks: BTreeMap<String, u64>,
-    operator: BTreeMap<String, u64>,
+    procedure_counts: BTreeMap<String, u64>,
 }
 
-impl Tally {
+impl SeedTotals {
     /// Adds the outcome of one seed.
     pub(crate) fn add(&mut self, outcome: Outcome) {
         self.seeds += 1;
         self.events += outcome.events;
         self.operations += outcome.operations;
-        self.unknown += outcome.unknown;
+        self.unknown_operations += outcome.unknown;
         for (kind, count) in outcome.faults {
             *self.faults.entry(kind.word().to_owned()).or_default() += count;
         }
@@ -129,18 +134,18 @@ impl Tally {
         let seed = outcome.seed;
         self.violations
             .extend(outcome.violation.map(|violation| (seed, violation)));
-        self.expected
+        self.expected_violations
             .extend(outcome.expected.map(|violation| (seed, violation)));
     }
 
     /// Adds what the operator of one seed has done.
-    pub(crate) fn add_operated(&mut self, operator_stats: Option<Operated>) {
+    pub(crate) fn add_operator_stats(&mut self, operator_stats: Option<Operated>) {
         self.add_procedures(operator_stats.iter().flat_map(Operated::counts));
     }
 
     pub(crate) fn add_procedures(&mut self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
         for (name, count) in counts {
-            *self.operator.entry(name.to_owned()).or_default() += count;
+            *self.procedure_counts.entry(name.to_owned()).or_default() += count;
         }
     }
 
@@ -156,8 +161,8 @@ impl Tally {
         self,
         algorithm: &str,
         assumptions: Assumptions,
-        spent: Duration,
-        replay: impl Fn(u64) -> String,
+        elapsed: Duration,
+        replay_command: impl Fn(u64) -> String,
     ) -> Run {
         Run {
             algorithm: algorithm.to_owned(),
@@ -168,14 +173,14 @@ impl Tally {
             assumptions,
             seeds: self.seeds,
             events: self.events,
-            events_per_second: self.events as f64 / spent.as_secs_f64().max(1e-9),
+            events_per_second: self.events as f64 / elapsed.as_secs_f64().max(1e-9),
             operations: self.operations,
-            unknown: self.unknown,
+            unknown: self.unknown_operations,
             faults: self.faults,
             checks: self.checks,
-            operator: self.operator,
-            violations: with_replay_commands(self.violations, &replay),
-            expected: with_replay_commands(self.expected, &replay),
+            operator: self.procedure_counts,
+            violations: with_replay_commands(self.violations, &replay_command),
+            expected: with_replay_commands(self.expected_violations, &replay_command),
         }
     }
 }
@@ -183,7 +188,7 @@ impl Tally {
 /// Violations in the order of their seeds, each with the command that replays it.
 fn with_replay_commands(
     mut violations: Vec<(u64, consensus_core::Violation)>,
-    replay: &impl Fn(u64) -> String,
+    replay_command: &impl Fn(u64) -> String,
 ) -> Vec<Violation> {
     violations.sort_by_key(|(seed, _)| *seed);
     let violations = violations.into_iter();
@@ -192,7 +197,7 @@ fn with_replay_commands(
             seed,
             property: violation.property.to_owned(),
             detail: violation.detail,
-            replay: replay(seed),
+            replay: replay_command(seed),
         })
         .collect()
 }
@@ -203,7 +208,7 @@ mod tests {
 
     #[test]
     fn every_seed_runs_once_and_violations_are_in_the_order_of_seeds() {
-        let mut tally = Tally::default();
+        let mut tally = SeedTotals::default();
         let run = |seed| Outcome {
             seed,
             events: 1,
@@ -213,8 +218,8 @@ mod tests {
             }),
             ..Outcome::default()
         };
-        let spent = each(1..101, usize::MAX, run, |outcome| tally.add(outcome));
-        let run = tally.finish("x", Assumptions::Inside, spent, |seed| {
+        let elapsed = run_in_parallel(1..101, usize::MAX, run, |outcome| tally.add(outcome));
+        let run = tally.finish("x", Assumptions::Inside, elapsed, |seed| {
             format!("again {seed}")
         });
         assert_eq!((run.seeds, run.events), (100, 100));
@@ -226,7 +231,7 @@ mod tests {
     #[test]
     fn faults_that_were_requested_and_never_injected_are_named() {
         let run = |injected: &[FaultKind]| {
-            let mut tally = Tally::default();
+            let mut tally = SeedTotals::default();
             tally.expect_kinds(&[FaultKind::Kill, FaultKind::Wipe]);
             tally.add(Outcome {
                 faults: injected.iter().map(|kind| (*kind, 3)).collect(),
@@ -240,7 +245,8 @@ mod tests {
         assert!(with_kills.to_string().contains("faults injected  kill 3\n"));
         assert!(!with_kills.is_without_faults() && run(&[]).is_without_faults());
         let without_faults =
-            Tally::default().finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new());
+            SeedTotals::default()
+                .finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new());
         assert!(!without_faults.is_without_faults());
     }
 }

@@ -18,18 +18,18 @@ use bench::report::{
 use questions::{QUESTIONS, Question};
 use std::{path::Path, time::Instant};
 
-const PAGE: &str = "study.html";
-const JSON: &str = "study.json";
+const PAGE_FILE: &str = "study.html";
+const JSON_FILE: &str = "study.json";
 
 /// Runs `study`.
 pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
     // Keep the seed short enough to retype.
     let seed = flags.seed.unwrap_or_else(|| rand::random::<u32>().into());
-    let specs = flags.hosts.as_deref().map(cluster::read_hosts);
-    let specs = specs.transpose()?.unwrap_or_default();
-    let batches = plan(flags, &specs, seed, catalogue)?;
+    let host_specs = flags.hosts.as_deref().map(cluster::read_hosts);
+    let host_specs = host_specs.transpose()?.unwrap_or_default();
+    let batches = plan_batches(flags, &host_specs, seed, catalogue)?;
     let signals = interrupt::Handler::install()?;
-    Batch::check_disk(&specs)?;
+    Batch::check_disk(&host_specs)?;
     let directory = match &flags.out {
         Some(requested) => ReportDir::from_flag(requested)?,
         None => ReportDir::new()?,
@@ -37,7 +37,7 @@ pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Resul
     eshowln!("seed {seed}");
     let shells = OpenShells::default();
     let work = async {
-        let hosts = Hosts::open(&specs, &flags.ssh, &shells).await?;
+        let hosts = Hosts::open(&host_specs, &flags.ssh, &shells).await?;
         let command = cluster::seeded_command(seed);
         run(&batches, &hosts, &command, &directory.path, flags.json).await
     };
@@ -46,7 +46,7 @@ pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Resul
 }
 
 /// Plans all runs first, so that a mistake does not surface after minutes of measuring.
-fn plan(
+fn plan_batches(
     flags: &StudyFlags,
     hosts: &[HostSpec],
     seed: u64,
@@ -84,24 +84,28 @@ async fn run(
     directory: &Path,
     json: bool,
 ) -> anyhow::Result<u8> {
-    let total: usize = batches.iter().map(|(_, batch)| batch.runs()).sum();
-    let (started_at, mut finished, mut sections) = (Instant::now(), 0, Vec::new());
-    let mut written = Ok(());
+    let total: usize = batches.iter().map(|(_, batch)| batch.run_count()).sum();
+    let (started_at, mut run_number, mut sections) = (Instant::now(), 0, Vec::new());
+    let mut write_result = Ok(());
     for (question, batch) in batches {
-        let (runs, seconds) = (batch.runs(), batch.load_time().as_secs());
+        let (runs, seconds) = (batch.run_count(), batch.load_time().as_secs());
         eshowln!("{}: {runs} runs, {seconds} s under load", question.title);
-        let position = || {
-            finished += 1;
+        let progress_label = || {
+            run_number += 1;
             let elapsed = started_at.elapsed().as_secs();
-            format!("[{finished}/{total}, {}:{:02}]", elapsed / 60, elapsed % 60)
+            format!(
+                "[{run_number}/{total}, {}:{:02}]",
+                elapsed / 60,
+                elapsed % 60
+            )
         };
-        let report = batch.run(hosts, position).await;
+        let report = batch.run(hosts, progress_label).await;
         let mut section = Experiment::new(question.name, question.title, question.text, report);
         section.topic = Some(question.topic());
         sections.push(section);
         // After each section, so that an interrupted study keeps its results.
-        written = write(command, &sections, directory);
-        if written.is_err() {
+        write_result = write_results(command, &sections, directory);
+        if write_result.is_err() {
             break;
         }
     }
@@ -110,8 +114,8 @@ async fn run(
         true => show!("{}", Study::new(command, &sections).to_json()),
         false => show!("{}", Study::new(command, &sections).to_text()),
     }
-    written?;
-    eshowln!("study: {}", directory.join(PAGE).display());
+    write_result?;
+    eshowln!("study: {}", directory.join(PAGE_FILE).display());
     let mut runs = sections.iter().flat_map(|section| &section.report.runs);
     Ok(if runs.any(cluster::has_failed) {
         FAILED
@@ -121,18 +125,18 @@ async fn run(
 }
 
 /// Writes the report of the newest section, and the page and the JSON of all sections.
-fn write(command: &str, sections: &[Experiment], directory: &Path) -> anyhow::Result<()> {
+fn write_results(command: &str, sections: &[Experiment], directory: &Path) -> anyhow::Result<()> {
     if let Some(newest) = sections.last() {
         let directory = directory.join(&newest.name);
         newest.report.write(&directory)?;
         newest.report.write_drawings(&directory)?;
     }
     report::write(
-        &directory.join(JSON),
+        &directory.join(JSON_FILE),
         &Study::new(command, sections).to_json(),
     )?;
     report::write(
-        &directory.join(PAGE),
+        &directory.join(PAGE_FILE),
         &Study::new(command, sections).to_html(),
     )?;
     Ok(())
@@ -146,7 +150,7 @@ mod tests {
     use clap::{Parser as _, ValueEnum as _};
     use std::time::Duration;
 
-    fn planned(line: &str) -> Vec<(&'static Question, Batch)> {
+    fn planned_batches(line: &str) -> Vec<(&'static Question, Batch)> {
         let args = ["xtask", "study"]
             .into_iter()
             .chain(line.split_whitespace());
@@ -155,12 +159,13 @@ mod tests {
         };
         let hosts = flags.hosts.as_deref().map(cluster::read_hosts).transpose();
         let hosts = hosts.expect("they are addresses").unwrap_or_default();
-        plan(&flags, &hosts, 7, Catalogue::of::<Shipped>()).expect("every study can be run")
+        plan_batches(&flags, &hosts, 7, Catalogue::of::<Shipped>()).expect("every study can be run")
     }
 
     #[test]
     fn names_select_their_sections_in_the_order_of_the_page() {
-        let names = |line| -> Vec<_> { planned(line).iter().map(|(q, _)| q.name).collect() };
+        let names =
+            |line| -> Vec<_> { planned_batches(line).iter().map(|(q, _)| q.name).collect() };
         assert_eq!(
             names("size Contention,size"),
             ["contention", "contention-delayed", "size"]
@@ -187,19 +192,22 @@ mod tests {
             ),
             ("regions --hosts 127.0.0.1,127.0.0.2", " --clients-at all "),
         ] {
-            let command = &planned(line)[0].1.command;
+            let command = &planned_batches(line)[0].1.command;
             assert!(command.contains(expected), "{command}");
         }
         assert_eq!(
-            planned("--hosts 127.0.0.1,127.0.0.2").len(),
+            planned_batches("--hosts 127.0.0.1,127.0.0.2").len(),
             QUESTIONS.len()
         );
-        assert_eq!(planned("--algorithm 2pc").len(), QUESTIONS.len() - 1);
+        assert_eq!(
+            planned_batches("--algorithm 2pc").len(),
+            QUESTIONS.len() - 1
+        );
     }
 
     #[test]
-    fn failover_has_ten_kills_also_of_a_replicated_coordinator() {
-        let command = &planned("failover")[0].1.command;
+    fn failover_has_ten_kills_and_includes_a_replicated_coordinator() {
+        let command = &planned_batches("failover")[0].1.command;
         assert!(command.contains("--coordinator replicated"), "{command}");
         for line in command.lines() {
             assert!(
@@ -212,8 +220,12 @@ mod tests {
     /// Allows a second for each run to start and stop its nodes.
     #[test]
     fn all_studies_are_planned_to_fit_into_fifteen_minutes() {
-        let time = |batch: &Batch| batch.load_time() + Duration::from_secs(batch.runs() as u64);
-        let total: Duration = planned("").iter().map(|(_, batch)| time(batch)).sum();
+        let estimated_duration =
+            |batch: &Batch| batch.load_time() + Duration::from_secs(batch.run_count() as u64);
+        let total: Duration = planned_batches("")
+            .iter()
+            .map(|(_, batch)| estimated_duration(batch))
+            .sum();
         assert!(total < Duration::from_secs(14 * 60), "{total:?}");
     }
 }

@@ -24,9 +24,9 @@ pub(super) struct Question {
 }
 
 /// Three-phase commit runs in quorum mode, the only one that is safe on a real network.
-const ALL_FIVE: &str = "paxos,multipaxos,raft,twophase,threephase:mode=quorum";
+const ALL_ALGORITHMS: &str = "paxos,multipaxos,raft,twophase,threephase:mode=quorum";
 /// Every node may coordinate.
-const CONTENDERS: &str = "paxos,paxos:backoff=exponential,paxos:backoff=none,multipaxos,raft,\
+const CONTENTION_VARIANTS: &str = "paxos,paxos:backoff=exponential,paxos:backoff=none,multipaxos,raft,\
                           twophase:coordinator=any,\
                           twophase:coordinator=any+locks=wait_die,\
                           twophase:backoff=none+coordinator=any,\
@@ -50,7 +50,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         name: "throughput",
         title: "Throughput",
         text: "How many durable writes per second do three nodes complete as clients are added?",
-        variants: ALL_FIVE,
+        variants: ALL_ALGORITHMS,
         flags: "--clients 8,64,256",
         warmup_s: 0.5,
         duration_s: 0.75,
@@ -76,7 +76,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         text: "Eight clients write the same key, through 1 to 8 of nine nodes. Which algorithms keep \
                making progress? Paxos proposers take turns and aborted transactions back off, \
                unless the option backoff says otherwise.",
-        variants: CONTENDERS,
+        variants: CONTENTION_VARIANTS,
         flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,4,8",
         warmup_s: 0.5,
         duration_s: 2.0,
@@ -88,7 +88,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         title: "Contention over delayed links",
         text: "The same load with 10 ms added to the round trip between nodes. Clients pay it too \
                when they call another node than their own.",
-        variants: CONTENDERS,
+        variants: CONTENTION_VARIANTS,
         flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8 --link delay=5ms",
         warmup_s: 0.5,
         duration_s: 2.0,
@@ -128,7 +128,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
         name: "size",
         title: "Cluster size",
         text: "What do five and seven nodes cost, compared with three?",
-        variants: ALL_FIVE,
+        variants: ALL_ALGORITHMS,
         flags: "--nodes 3,5,7",
         warmup_s: 0.5,
         duration_s: 0.75,
@@ -151,29 +151,29 @@ impl Question {
         }
     }
 
-    /// The arguments of the `cluster` commands that answer the question on this many `hosts`. Empty
+    /// The arguments of the `cluster` commands that answer the question on this many `host_count`. Empty
     /// if it applies to none of the `selected` algorithms.
     ///
     /// # Errors
     /// A refusal if the regions are invalid.
     pub(super) fn commands(
         &self,
-        study: &StudyFlags,
+        study_flags: &StudyFlags,
         selected: &[Variant],
-        hosts: usize,
+        host_count: usize,
     ) -> anyhow::Result<Vec<Vec<String>>> {
         let rows = self.rows(selected);
         if rows.is_empty() {
             return Ok(Vec::new());
         }
-        let mut heads = vec![vec!["--algorithm".to_owned(), rows.join(",")]];
+        let mut algorithm_args = vec![vec!["--algorithm".to_owned(), rows.join(",")]];
         if self.study == Study::Failover && rows.iter().any(|row| row == "twophase") {
-            heads.push(words("--algorithm twophase --coordinator replicated"));
+            algorithm_args.push(split_args("--algorithm twophase --coordinator replicated"));
         }
-        let common = self.arguments(study, hosts)?;
-        Ok(heads
+        let common_args = self.arguments(study_flags, host_count)?;
+        Ok(algorithm_args
             .into_iter()
-            .map(|head| [head, common.clone()].concat())
+            .map(|head| [head, common_args.clone()].concat())
             .collect())
     }
 
@@ -183,10 +183,11 @@ impl Question {
         let mut rows = Vec::new();
         for variant in selected {
             let name = variant.to_string();
-            let prepared = self.variants.split(',');
-            let prepared = prepared.filter(|row| row.split(':').next() == Some(name.as_str()));
-            let custom = Some(name.as_str()).filter(|name| !NAMES.contains(name));
-            for row in prepared.chain(custom).map(str::to_owned) {
+            let prepared_rows = self.variants.split(',');
+            let prepared_rows =
+                prepared_rows.filter(|row| row.split(':').next() == Some(name.as_str()));
+            let custom_row = Some(name.as_str()).filter(|name| !NAMES.contains(name));
+            for row in prepared_rows.chain(custom_row).map(str::to_owned) {
                 if !rows.contains(&row) {
                     rows.push(row);
                 }
@@ -195,61 +196,65 @@ impl Question {
         rows
     }
 
-    fn arguments(&self, study: &StudyFlags, hosts: usize) -> anyhow::Result<Vec<String>> {
-        let duration = study
+    fn arguments(
+        &self,
+        study_flags: &StudyFlags,
+        host_count: usize,
+    ) -> anyhow::Result<Vec<String>> {
+        let duration = study_flags
             .duration
-            .unwrap_or(self.duration_s * f64::from(study.duration_factor));
-        let mut arguments = words(&format!(
+            .unwrap_or(self.duration_s * f64::from(study_flags.duration_factor));
+        let mut arguments = split_args(&format!(
             "{} --warmup {} --duration {duration} --repeat {}",
             self.flags,
             self.warmup_s.min(duration),
-            study.repeat.unwrap_or(self.repeat),
+            study_flags.repeat.unwrap_or(self.repeat),
         ));
         let default_timeout = (self.study == Study::Contention).then_some(CONTENTION_TIMEOUT_MS);
-        if let Some(ms) = study.timeout.or(default_timeout) {
+        if let Some(ms) = study_flags.timeout.or(default_timeout) {
             arguments.push(format!("--timeout={ms}ms"));
         }
         match self.study {
-            Study::Failover => arguments.extend(kills((duration * 1e3) as u64)),
-            Study::Regions => arguments.extend(locations(study, hosts)?),
+            Study::Failover => arguments.extend(kill_args((duration * 1e3) as u64)),
+            Study::Regions => arguments.extend(placement_args(study_flags, host_count)?),
             _ => {}
         }
-        if let Some(file) = &study.hosts {
+        if let Some(file) = &study_flags.hosts {
             arguments.push(format!("--hosts={}", file.display()));
-            arguments.push(format!("--ssh={}", study.ssh));
+            arguments.push(format!("--ssh={}", study_flags.ssh));
         }
         Ok(arguments)
     }
 }
 
 /// As many kills as fit into a run, and at least one.
-fn kills(duration_ms: u64) -> impl Iterator<Item = String> {
-    let first = FIRST_KILL_MS.min(duration_ms / 4);
+fn kill_args(duration_ms: u64) -> impl Iterator<Item = String> {
+    let first_kill_ms = FIRST_KILL_MS.min(duration_ms / 4);
     (0..(duration_ms / KILL_INTERVAL_MS).max(1)).map(move |index| {
-        let offset_ms = first + index * KILL_INTERVAL_MS;
+        let offset_ms = first_kill_ms + index * KILL_INTERVAL_MS;
         format!("--fault=kill:leader@{offset_ms}ms+{DOWNTIME_MS}ms")
     })
 }
 
 /// The arguments that place nodes and clients. Real hosts have their own distances, so regions are
 /// emulated on them only on request.
-fn locations(study: &StudyFlags, hosts: usize) -> anyhow::Result<Vec<String>> {
+fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result<Vec<String>> {
     let clients = |sites| format!("--clients={}", sites * CLIENTS_PER_SITE);
-    let file = match &study.regions {
+    let file = match &study_flags.regions {
         Some(file) => format!("--regions={}", file.display()),
-        None if hosts == 0 || study.nodes_at.is_some() => "--regions=aws5".to_owned(),
+        None if host_count == 0 || study_flags.nodes_at.is_some() => "--regions=aws5".to_owned(),
         None => {
-            let nodes = hosts.max(3);
-            return Ok(words(&format!(
+            let nodes = host_count.max(3);
+            return Ok(split_args(&format!(
                 "--nodes {nodes} --clients-at all {}",
                 clients(nodes)
             )));
         }
     };
     let nodes_at = |list: &str| format!("--nodes-at={list}");
-    let mut files = vec![file.clone()];
-    files.extend(study.nodes_at.as_deref().map(nodes_at));
-    let regions = Batch::best_region_first(&files)?;
+    let mut region_args = vec![file.clone()];
+    region_args.extend(study_flags.nodes_at.as_deref().map(nodes_at));
+    let regions = Batch::best_region_first(&region_args)?;
     Ok(vec![
         file,
         nodes_at(&regions.join(",")),
@@ -257,6 +262,6 @@ fn locations(study: &StudyFlags, hosts: usize) -> anyhow::Result<Vec<String>> {
     ])
 }
 
-fn words(line: &str) -> Vec<String> {
+fn split_args(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }

@@ -3,13 +3,13 @@
 use super::{Defaults, Options};
 use consensus_core::Algorithm as _;
 
-const BACKOFF: &str = "backoff";
-const NONE: &str = "none";
+const BACKOFF_OPTION: &str = "backoff";
+const NO_BACKOFF: &str = "none";
 
 /// Removes the clients' option and returns its value. Paxos has an option of the same name.
-fn remove(algorithm: &str, options: &mut Options) -> Option<String> {
+fn remove_backoff(algorithm: &str, options: &mut Options) -> Option<String> {
     match algorithm {
-        twophase::TwoPhase::NAME | threephase::ThreePhase::NAME => options.remove(BACKOFF),
+        twophase::TwoPhase::NAME | threephase::ThreePhase::NAME => options.remove(BACKOFF_OPTION),
         _ => None,
     }
 }
@@ -20,12 +20,12 @@ pub(super) fn split_off(
     options: &mut Options,
     defaults: Defaults,
 ) -> Result<Options, String> {
-    match remove(algorithm, options).as_deref() {
+    match remove_backoff(algorithm, options).as_deref() {
         Some(_) if defaults == Defaults::Keep => Err(format!(
             "{algorithm}'s backoff applies only to the clients of `cluster`; remove it"
         )),
         None | Some("exponential") => Ok(Options::new()),
-        Some(NONE) => Ok([(BACKOFF.to_owned(), NONE.to_owned())].into()),
+        Some(NO_BACKOFF) => Ok([(BACKOFF_OPTION.to_owned(), NO_BACKOFF.to_owned())].into()),
         Some(value) => Err(format!(
             "{algorithm}'s backoff is exponential|none, but got `{value}`"
         )),
@@ -33,13 +33,15 @@ pub(super) fn split_off(
 }
 
 /// The options without those of the clients.
-pub(crate) fn of_nodes(algorithm: &str, options: &Options) -> Options {
+pub(crate) fn node_options(algorithm: &str, options: &Options) -> Options {
     let mut options = options.clone();
-    remove(algorithm, &mut options);
+    remove_backoff(algorithm, &mut options);
     options
 }
 
 /// Whether clients pause and retry after an abort.
 pub(crate) fn backs_off(options: &Options) -> bool {
-    options.get(BACKOFF).is_none_or(|policy| policy != NONE)
+    options
+        .get(BACKOFF_OPTION)
+        .is_none_or(|policy| policy != NO_BACKOFF)
 }

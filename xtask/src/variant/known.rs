@@ -9,36 +9,36 @@ use std::any::Any;
 ///
 /// # Errors
 /// A message that names an option or a value that `A` does not have.
-pub(crate) fn apply<A: Runnable>(options: &Options, to: &mut A::Options) -> Result<(), String> {
-    reset_conflicting(options, to);
-    apply_options::<A>(options, to)
+pub(crate) fn apply<A: Runnable>(options: &Options, target: &mut A::Options) -> Result<(), String> {
+    reset_conflicting(options, target);
+    apply_options::<A>(options, target)
 }
 
-/// Resets the fields of `to` that the simulator may have drawn, and that contradict `options`.
-fn reset_conflicting(options: &Options, to: &mut dyn Any) {
+/// Resets the fields of `target` that the simulator may have drawn, and that contradict `options`.
+fn reset_conflicting(options: &Options, target: &mut dyn Any) {
     let resets_quorums = sets_quorums(options);
-    if let Some(to) = to.downcast_mut::<paxos::Options>() {
+    if let Some(target) = target.downcast_mut::<paxos::Options>() {
         if resets_quorums {
-            (to.phase1, to.phase2) = (None, None);
+            (target.phase1, target.phase2) = (None, None);
         }
         if options
             .keys()
             .any(|name| name.starts_with("backoff_") || name == "sticky")
         {
             // These refine the default policy unless `backoff` names another, never a drawn one.
-            to.backoff = paxos::Options::default().backoff;
+            target.backoff = paxos::Options::default().backoff;
         }
-    } else if let Some(to) = to.downcast_mut::<multipaxos::Options>() {
+    } else if let Some(target) = target.downcast_mut::<multipaxos::Options>() {
         if resets_quorums {
-            (to.phase1, to.phase2, to.learners) = (None, None, 0);
+            (target.phase1, target.phase2, target.learners) = (None, None, 0);
         }
-    } else if let Some(to) = to.downcast_mut::<raft::Options>()
+    } else if let Some(target) = target.downcast_mut::<raft::Options>()
         && options
             .get("check_quorum")
             .is_some_and(|value| value == "off")
     {
         // A lease requires the quorum check.
-        to.lease_percent = None;
+        target.lease_percent = None;
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_choice_is_the_default_and_every_other_changes_something() {
+    fn first_choice_is_the_default_and_all_choices_differ() {
         struct Check;
         impl Visitor for Check {
             fn visit<A: Runnable>(&mut self) {

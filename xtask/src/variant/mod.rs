@@ -3,7 +3,7 @@
 mod clients;
 mod known;
 
-pub(crate) use clients::{backs_off, of_nodes};
+pub(crate) use clients::{backs_off, node_options};
 pub(crate) use consensus_node::node::uses_lease;
 pub(crate) use known::apply;
 
@@ -31,12 +31,12 @@ impl From<&'static str> for Variant {
 
 impl fmt::Display for Variant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&name(self.algorithm, &self.options))
+        f.write_str(&canonical_name(self.algorithm, &self.options))
     }
 }
 
 /// The text that selects an algorithm with these options.
-pub(crate) fn name(algorithm: &str, options: &Options) -> String {
+pub(crate) fn canonical_name(algorithm: &str, options: &Options) -> String {
     let mut text = algorithm.to_owned();
     for (index, (option, value)) in options.iter().enumerate() {
         let separator = if index == 0 { ':' } else { '+' };
@@ -64,13 +64,13 @@ pub(crate) fn parse(
     defaults: Defaults,
 ) -> anyhow::Result<Vec<Variant>> {
     if !list.contains([':', '=']) {
-        let chosen = algorithms::chosen(list, names)?;
+        let chosen = algorithms::parse_list(list, names)?;
         return Ok(chosen.into_iter().map(Variant::from).collect());
     }
     let invalid = |reason: String| refusal(format!("invalid --algorithm '{list}': {reason}"));
     let mut variants = Vec::new();
     for word in list.split(',').map(str::trim) {
-        let variant = parse_one(word, names, defaults).map_err(invalid)?;
+        let variant = parse_variant(word, names, defaults).map_err(invalid)?;
         if variants.contains(&variant) {
             return Err(invalid(format!("`{word}` selects {variant} a second time")));
         }
@@ -79,7 +79,11 @@ pub(crate) fn parse(
     Ok(variants)
 }
 
-fn parse_one(spec: &str, names: &[&'static str], defaults: Defaults) -> Result<Variant, String> {
+fn parse_variant(
+    spec: &str,
+    names: &[&'static str],
+    defaults: Defaults,
+) -> Result<Variant, String> {
     let (name, option_list) = spec.split_once(':').unwrap_or((spec, ""));
     if name.contains('=') {
         return Err(format!(
@@ -102,12 +106,12 @@ fn parse_one(spec: &str, names: &[&'static str], defaults: Defaults) -> Result<V
             return Err(format!("`{spec}` sets {option} twice"));
         }
     }
-    let of_clients = clients::split_off(algorithm, &mut options, defaults)?;
+    let client_options = clients::split_off(algorithm, &mut options, defaults)?;
     known::check(algorithm, &options)?;
     if defaults == Defaults::Drop {
         options.retain(|option, value| !known::is_default(algorithm, option, value));
     }
-    options.extend(of_clients);
+    options.extend(client_options);
     Ok(Variant { algorithm, options })
 }
 
@@ -122,12 +126,12 @@ mod tests {
     use bench::algorithms::NAMES;
     use consensus_core::{runtime::Runnable, service::locks::LockPolicy};
 
-    fn names(list: &str, defaults: Defaults) -> Result<Vec<String>, String> {
+    fn canonical_names(list: &str, defaults: Defaults) -> Result<Vec<String>, String> {
         let variants = parse(list, NAMES, defaults).map_err(|error| error.to_string())?;
         Ok(variants.iter().map(Variant::to_string).collect())
     }
 
-    fn applied<A: Runnable>(spec: &str) -> A::Options {
+    fn applied_options<A: Runnable>(spec: &str) -> A::Options {
         let variants = parse(spec, NAMES, Defaults::Keep).expect(spec);
         let mut options = A::Options::default();
         apply::<A>(&variants[0].options, &mut options).expect(spec);
@@ -143,30 +147,38 @@ mod tests {
             "threephase:eager=on+mode=quorum",
             "twophase",
         ];
-        assert_eq!(names(list, Defaults::Drop).expect("it is valid"), expected);
-        let pinned = names("raft,raft:reads=leader", Defaults::Keep);
+        assert_eq!(
+            canonical_names(list, Defaults::Drop).expect("it is valid"),
+            expected
+        );
+        let pinned = canonical_names("raft,raft:reads=leader", Defaults::Keep);
         assert_eq!(pinned.expect("it is valid")[1], "raft:reads=leader");
     }
 
     #[test]
     fn options_reach_the_protocols() {
-        assert!(applied::<raft::Raft>("raft:reads=follower").reads_anywhere);
+        assert!(applied_options::<raft::Raft>("raft:reads=follower").reads_anywhere);
         assert!(
-            applied::<raft::Raft>("raft:reads=lease")
+            applied_options::<raft::Raft>("raft:reads=lease")
                 .lease_percent
                 .is_some()
         );
-        let multi = applied::<multipaxos::MultiPaxos>("multipaxos:reads=lease+phase2=2");
-        assert!(multi.lease.is_some() && multi.phase2 == Some(2));
-        let paxos = applied::<paxos::Paxos>("paxos:backoff=uniform+backoff_max=40ms");
+        let multipaxos_options =
+            applied_options::<multipaxos::MultiPaxos>("multipaxos:reads=lease+phase2=2");
+        assert!(multipaxos_options.lease.is_some() && multipaxos_options.phase2 == Some(2));
+        let paxos = applied_options::<paxos::Paxos>("paxos:backoff=uniform+backoff_max=40ms");
         assert_eq!(paxos.backoff.wait(1).end().as_millis(), 40);
-        let two = applied::<twophase::TwoPhase>("2pc:locks=wait_die+coordinator=any");
+        let twophase_options =
+            applied_options::<twophase::TwoPhase>("2pc:locks=wait_die+coordinator=any");
         assert_eq!(
-            (two.service.policy, two.coordinator),
+            (
+                twophase_options.service.policy,
+                twophase_options.coordinator
+            ),
             (LockPolicy::WaitDie, None)
         );
-        let three = applied::<threephase::ThreePhase>("3pc:mode=quorum");
-        assert_eq!(three.mode, threephase::Mode::Quorum);
+        let threephase_options = applied_options::<threephase::ThreePhase>("3pc:mode=quorum");
+        assert_eq!(threephase_options.mode, threephase::Mode::Quorum);
     }
 
     #[test]
@@ -183,7 +195,7 @@ mod tests {
             ("raft,raft:reads=leader", "selects raft a second time"),
             ("rfat:reads=lease", "did you mean raft?"),
         ] {
-            let error = names(list, Defaults::Drop).expect_err(list);
+            let error = canonical_names(list, Defaults::Drop).expect_err(list);
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -9,21 +9,21 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-fn line(extra_args: &str, directory: &TestDir) -> Vec<String> {
+fn cluster_args(extra_args: &str, directory: &TestDir) -> Vec<String> {
     let line = format!(
         "cluster --algorithm raft --warmup 0 --clients 2 --keys 10 --json {extra_args} --out {}",
-        directory.text()
+        directory.path_str()
     );
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-fn run_of(output: &Output) -> Value {
+fn first_run(output: &Output) -> Value {
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     json["runs"][0].clone()
 }
 
 /// Process ids and states of the nodes whose command lines contain a text.
-pub(super) fn processes(pattern: &str) -> Vec<(Pid, String)> {
+pub(super) fn node_processes(pattern: &str) -> Vec<(Pid, String)> {
     let entries = fs::read_dir("/proc").expect("this is Linux").flatten();
     let matching = entries.filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
@@ -38,7 +38,7 @@ pub(super) fn processes(pattern: &str) -> Vec<(Pid, String)> {
 }
 
 #[test]
-fn faults_of_one_node_do_not_end_or_hinder_each_other() {
+fn overlapping_faults_on_a_node_are_independent() {
     let directory = TestDir::new();
     let faults = [
         // This must be injected again into every restarted process.
@@ -55,9 +55,9 @@ fn faults_of_one_node_do_not_end_or_hinder_each_other() {
         "eio:2@1000000",
     ];
     let faults = faults.map(|fault| format!("--fault {fault}")).join(" ");
-    let line = line(&format!("--duration 3s {faults}"), &directory);
+    let line = cluster_args(&format!("--duration 3s {faults}"), &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
-    let run = run_of(&output);
+    let run = first_run(&output);
     let reasons = run["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("broke off"), "{reasons}");
     assert_eq!(run["faults"][2]["node"], 2, "{run}");
@@ -72,9 +72,9 @@ fn faults_of_one_node_do_not_end_or_hinder_each_other() {
 fn a_fault_whose_target_is_down_has_no_outage() {
     let directory = TestDir::new();
     let faults = "--duration 2s --fault kill:3@200ms --fault kill:3@400ms";
-    let line = line(faults, &directory);
+    let line = cluster_args(faults, &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
-    let run = run_of(&output);
+    let run = first_run(&output);
     let second_fault = &run["faults"][1];
     let detail = second_fault["detail"].as_str();
     assert_eq!(
@@ -86,7 +86,7 @@ fn a_fault_whose_target_is_down_has_no_outage() {
 
 /// A paused process does not respond, and a restarted one knows nothing of earlier faults.
 #[test]
-fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
+fn faults_on_paused_or_dead_nodes_do_not_abort_the_run() {
     let directory = TestDir::new();
     let faults = [
         "eio:1@1000000",
@@ -98,9 +98,9 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
         "kill:3@600ms",
     ];
     let faults = faults.map(|fault| format!("--fault {fault}")).join(" ");
-    let line = line(&format!("--duration 3s {faults}"), &directory);
+    let line = cluster_args(&format!("--duration 3s {faults}"), &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
-    let reasons = run_of(&output)["verdict"]["reasons"].to_string();
+    let reasons = first_run(&output)["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("broke off"), "{reasons}");
     for expected in [
         "node 1 was stopped before",
@@ -118,18 +118,18 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
 fn an_unexpected_node_exit_aborts_the_run() {
     let directory = TestDir::new();
     let faults = "--duration 5s --fault eio:2@1000000 --fault pause:2@0s+4s";
-    let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line(faults, &directory))
+    let child = Command::new(env!("CARGO_BIN_EXE_xtask"))
+        .args(cluster_args(faults, &directory))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .expect("it can be run");
-    let node = |number| processes(&format!("-{}-0/node-{number}.toml", running.id()));
-    let is_stopped = || node(2).iter().any(|(_, state)| state == "T");
-    block_until("the first fault begins", is_stopped);
+    let node = |number| node_processes(&format!("-{}-0/node-{number}.toml", child.id()));
+    let is_paused = || node(2).iter().any(|(_, state)| state == "T");
+    block_until("the first fault begins", is_paused);
     let (pid, _) = node(3)[0];
     kill_process(pid, Signal::KILL).expect("it runs");
-    let output = running.wait_with_output().expect("it exits");
+    let output = child.wait_with_output().expect("it exits");
     assert_eq!(output.status.code(), Some(1));
     let stderr = text(&output.stderr);
     assert!(stderr.contains("node 3 was ended by signal 9"), "{stderr}");
@@ -142,13 +142,13 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
     let extra_args = "--duration 2s --fault pause:3@100ms+5min";
     let stderr_file = directory.path().join("said");
     let file = fs::File::create(&stderr_file).expect("the test directory is writable");
-    let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line(extra_args, &directory))
+    let child = Command::new(env!("CARGO_BIN_EXE_xtask"))
+        .args(cluster_args(extra_args, &directory))
         .stdout(file.try_clone().expect("it is open"))
         .stderr(file)
         .spawn();
-    let running = std::cell::RefCell::new(running.expect("it can be run"));
-    let status = || running.borrow_mut().try_wait().expect("it is ours");
+    let child = std::cell::RefCell::new(child.expect("it can be run"));
+    let status = || child.borrow_mut().try_wait().expect("it is ours");
     block_until("the command exits", || status().is_some());
     let stderr = fs::read_to_string(stderr_file).expect("it is text");
     assert_eq!(
@@ -164,13 +164,13 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
 /// Covers an open loop, whose clients a thread starts, and remote nodes, of which one is paused and
 /// does not notice that its connection has closed.
 #[test]
-fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
+fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
     let directory = TestDir::new();
     let [hosts, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
     // Like a command run by ssh, the remote command gets its own session and outlives the local
     // process.
-    let ssh = directory.ssh("setsid sh -c \"$2\"\nexit $?");
-    let program = directory.program();
+    let ssh = directory.fake_ssh("setsid sh -c \"$2\"\nexit $?");
+    let program = directory.link_program();
     let hosts_line = format!(
         "127.0.0.1 folder={} program={program}\n",
         remote_dir.display()
@@ -181,22 +181,26 @@ fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
         hosts.display(),
         ssh.display()
     );
-    let running = Command::new(&program)
-        .args(line(&extra_args, &directory))
+    let child = Command::new(&program)
+        .args(cluster_args(&extra_args, &directory))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    let running = running.expect("it can be run");
+    let child = child.expect("it can be run");
     let remote_dir = remote_dir.to_str().expect("the path is text");
-    let is_stopped = || processes(remote_dir).iter().any(|(_, state)| state == "T");
-    block_until("node 2 is stopped", is_stopped);
-    let pid = Pid::from_child(&running);
+    let is_paused = || {
+        node_processes(remote_dir)
+            .iter()
+            .any(|(_, state)| state == "T")
+    };
+    block_until("node 2 is stopped", is_paused);
+    let pid = Pid::from_child(&child);
     kill_process(pid, Signal::INT).expect("it runs");
-    let running = std::cell::RefCell::new(running);
-    let status = || running.borrow_mut().try_wait().expect("it is ours");
+    let child = std::cell::RefCell::new(child);
+    let status = || child.borrow_mut().try_wait().expect("it is ours");
     block_until("the command exits", || status().is_some());
     assert_eq!(status().and_then(|status| status.code()), Some(130));
-    let leftovers = processes(remote_dir);
+    let leftovers = node_processes(remote_dir);
     for (pid, _) in &leftovers {
         kill_process(*pid, Signal::KILL).expect("it is ours");
     }
@@ -210,9 +214,9 @@ fn transactions_stay_in_doubt_while_their_coordinator_is_down() {
     let line = format!(
         "cluster --algorithm twophase --participants 2 --clients-at 2,3 --site-keys 1 --rate 200 \
          --link delay=50ms --warmup 1 --duration 2 --timeout 1s --fault kill:1@1s --json --out {}",
-        directory.text()
+        directory.path_str()
     );
-    let run = run_of(&xtask(&line.split_whitespace().collect::<Vec<_>>()));
+    let run = first_run(&xtask(&line.split_whitespace().collect::<Vec<_>>()));
     assert_eq!(run["check"]["ok"], true, "{run}");
     assert_eq!(run["load"]["participants"], 2);
     assert_eq!(

@@ -1,6 +1,6 @@
 //! Several replicated logs on each node, and transactions over replicated shards: measured and checked.
 
-use super::{TestDir, text, with_costs, xtask};
+use super::{TestDir, retry_until_costs_known, text, xtask};
 use serde_json::Value;
 use std::process::Output;
 
@@ -20,9 +20,9 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
     let line = format!(
         "cluster --algorithm raft --groups 7 --duration 1500ms --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault kill:leader@300ms+300ms --json --out {}",
-        directory.text()
+        directory.path_str()
     );
-    let output = with_costs(|| xtask(&line.split_whitespace().collect::<Vec<_>>()));
+    let output = retry_until_costs_known(|| xtask(&line.split_whitespace().collect::<Vec<_>>()));
     let stderr = text(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.contains("7 groups: node 1 leads "), "{stderr}");
@@ -47,11 +47,11 @@ fn many_groups_whose_commands_are_applied_on_separate_tasks_are_linearizable() {
     let line = format!(
         "cluster --algorithm raft --groups 7 --duration 1 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --apply-apart --check --timeout 10000 --json --out {}",
-        directory.text()
+        directory.path_str()
     );
     let run = checked_run(&line);
-    let notes = run["verdict"]["reasons"].to_string();
-    assert!(notes.contains("apart: "), "{notes}");
+    let reasons = run["verdict"]["reasons"].to_string();
+    assert!(reasons.contains("apart: "), "{reasons}");
 }
 
 #[test]
@@ -60,14 +60,14 @@ fn the_members_of_many_groups_change_under_load() {
     let line = format!(
         "cluster --algorithm raft --groups 3 --duration 4 --warmup 0 --clients 8 --keys 200 --read-ratio 0.3 \
          --fault add:4@200ms --fault remove:2@2s --json --out {}",
-        directory.text()
+        directory.path_str()
     );
     let run = checked_run(&line);
-    let notes: Vec<_> = run["faults"].as_array().expect("a list").iter().collect();
-    assert_eq!(notes.len(), 2, "{run}");
+    let faults: Vec<_> = run["faults"].as_array().expect("a list").iter().collect();
+    assert_eq!(faults.len(), 2, "{run}");
 }
 
-fn run_over_four_shards(output: &Output) -> Value {
+fn expect_four_shard_run(output: &Output) -> Value {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let run = &json["runs"][0];
@@ -79,15 +79,15 @@ fn run_over_four_shards(output: &Output) -> Value {
 }
 
 #[test]
-fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
+fn sharded_transactions_survive_a_coordinator_crash() {
     let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm twophase --shards 4 --durability memory --duration 4 --warmup 0 \
          --clients 8 --keys 50 --read-ratio 0.3 --fault kill:leader@300ms --json --out {}",
-        directory.text()
+        directory.path_str()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
-    let run = run_over_four_shards(&output);
+    let run = expect_four_shard_run(&output);
     assert_eq!(run["check"]["kind"], "strictly serializable");
     assert_eq!(run["check"]["ok"], true, "{run}");
     // Every account could be read at the end: no lock was left behind.
@@ -96,27 +96,27 @@ fn transactions_over_shards_outlive_the_node_that_coordinates_them() {
 }
 
 #[test]
-fn transactions_over_shards_outlive_a_fault_in_every_second() {
+fn sharded_transactions_survive_a_fault_per_second() {
     let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm twophase --shards 4 --duration 7 --warmup 0 --clients 8 --keys 50 --read-ratio 0.3 \
          --fault kill:1@500ms+300ms --fault powerloss@1500ms+100ms --fault isolate:2@2500ms+500ms --json --out {}",
-        directory.text()
+        directory.path_str()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
-    let run = run_over_four_shards(&output);
+    let run = expect_four_shard_run(&output);
     assert_eq!(run["check"]["ok"], true, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("unchecked"), "{reasons}");
 }
 
 #[test]
-fn shards_are_simulated_for_two_phase_commit_alone() {
+fn shards_are_simulated_only_for_two_phase_commit() {
     let sim = |line: &str| xtask(&line.split_whitespace().collect::<Vec<_>>());
     let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");
-    let run = run_over_four_shards(&output);
-    let verdict = &run["checks"]["strict_serializability"];
-    assert!(verdict.as_u64() > Some(0), "{run}");
+    let run = expect_four_shard_run(&output);
+    let check_count = &run["checks"]["strict_serializability"];
+    assert!(check_count.as_u64() > Some(0), "{run}");
 
     let rejected = sim("sim --shards 4");
     assert_eq!(rejected.status.code(), Some(2));

@@ -4,11 +4,11 @@ use super::{TestDir, text, xtask};
 use serde_json::Value;
 
 /// The runs of a `cluster` command, without baselines.
-fn runs(line: &str) -> Vec<Value> {
+fn algorithm_runs(line: &str) -> Vec<Value> {
     let directory = TestDir::new();
     let line = format!(
         "cluster --durability memory --duration 1500ms --warmup 0 --clients 4 --keys 100 --json {line} --out {}",
-        directory.text()
+        directory.path_str()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     let stderr = text(&output.stderr);
@@ -25,15 +25,15 @@ fn node_1_leads_in_every_run() {
     // Keep a busy machine from causing spurious elections.
     let line = "--algorithm raft,multipaxos --repeat 2 --fault kill:leader@200ms \
                 --election-timeout 1s";
-    let runs = runs(line);
+    let runs = algorithm_runs(line);
     let targets: Vec<_> = runs.iter().map(|run| &run["faults"][0]["node"]).collect();
     assert_eq!(targets, [1; 4]);
 }
 
 #[test]
-fn elections_are_counted_in_every_group_and_shards_say_that_theirs_are_not() {
+fn elections_are_counted_for_groups_and_reported_as_uncounted_for_shards() {
     let has_warning = |line| {
-        let reasons = runs(line)[0]["verdict"]["reasons"].to_string();
+        let reasons = algorithm_runs(line)[0]["verdict"]["reasons"].to_string();
         reasons.contains("elections: not counted")
     };
     assert!(!has_warning("--algorithm raft --groups 3"));

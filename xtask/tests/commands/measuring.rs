@@ -1,20 +1,20 @@
 //! Invalid measurements: missing values, runs without a completed operation, and reports with
 //! nothing in common must not count as results.
 
-use super::{TestDir, nodes_of, text, with_costs, xtask};
+use super::{TestDir, node_command_lines, retry_until_costs_known, text, xtask};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{fs, process::Output};
 
-fn cluster(line: &str, directory: &TestDir) -> Output {
+fn run_cluster(line: &str, directory: &TestDir) -> Output {
     let line = format!(
         "cluster --algorithm raft --warmup 0 --durability memory --json {line} --out {}",
-        directory.text()
+        directory.path_str()
     );
     xtask(&line.split_whitespace().collect::<Vec<_>>())
 }
 
-fn run_of(output: &Output) -> Value {
+fn first_run(output: &Output) -> Value {
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     json["runs"][0].clone()
 }
@@ -23,9 +23,11 @@ fn run_of(output: &Output) -> Value {
 #[test]
 fn operations_in_memory_cost_no_sync() {
     let directory = TestDir::new();
-    let output = with_costs(|| cluster("--clients 2 --keys 10 --duration 1500ms", &directory));
+    let output = retry_until_costs_known(|| {
+        run_cluster("--clients 2 --keys 10 --duration 1500ms", &directory)
+    });
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let costs = run_of(&output)["per_operation"].clone();
+    let costs = first_run(&output)["per_operation"].clone();
     assert!(costs["messages"].as_f64() > Some(0.0), "{costs}");
     assert_eq!(costs["syncs"], 0.0, "{costs}");
 }
@@ -35,31 +37,31 @@ fn operations_in_memory_cost_no_sync() {
 fn reads_find_their_keys() {
     let directory = TestDir::new();
     let line = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms";
-    fs::create_dir_all(directory.text()).expect("the directory is ours");
-    let history = format!("{}/history.edn", directory.text());
-    let output = cluster(&format!("{line} --history {history}"), &directory);
+    fs::create_dir_all(directory.path_str()).expect("the directory is ours");
+    let history = format!("{}/history.edn", directory.path_str());
+    let output = run_cluster(&format!("{line} --history {history}"), &directory);
     let stderr = text(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.contains("300 keys written"), "{stderr}");
-    let run = run_of(&output);
+    let run = first_run(&output);
     assert!(run["reads_us"].is_object() && run["writes_us"].is_null());
     assert_eq!(run["check"]["ok"], true, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("empty reads"), "{reasons}");
     // `--history` implies `--check`, and exports every operation that was checked.
     let history = fs::read_to_string(history).expect("the history was exported");
-    let invoked = history.matches(":type :invoke").count();
-    assert_eq!(history.lines().count(), 2 * invoked);
-    assert!(Some(invoked as u64) >= run["check"]["operations"].as_u64());
+    let invocation_count = history.matches(":type :invoke").count();
+    assert_eq!(history.lines().count(), 2 * invocation_count);
+    assert!(Some(invocation_count as u64) >= run["check"]["operations"].as_u64());
     assert_eq!(history.matches(":f :write").count(), 2 * 300);
 }
 
 /// No response can arrive in time. Regression test: only the JSON gave the reason for the failure.
 #[test]
-fn a_run_that_fails_the_command_is_named_beside_its_json() {
+fn failed_run_is_named_on_stderr_with_json_output() {
     let directory = TestDir::new();
     let line = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
-    let output = cluster(line, &directory);
+    let output = run_cluster(line, &directory);
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(
@@ -69,9 +71,9 @@ fn a_run_that_fails_the_command_is_named_beside_its_json() {
 }
 
 #[test]
-fn an_operation_that_is_rejected_every_time_ends_the_run_with_the_nodes_reason() {
+fn persistent_rejection_aborts_the_run_with_the_reason() {
     let directory = TestDir::new();
-    let output = cluster("--payload 2MiB --duration 1s", &directory);
+    let output = run_cluster("--payload 2MiB --duration 1s", &directory);
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(
@@ -79,7 +81,7 @@ fn an_operation_that_is_rejected_every_time_ends_the_run_with_the_nodes_reason()
         "{stderr}"
     );
     // The report must contain the run, so that `compare` sees the failure.
-    let run = run_of(&output);
+    let run = first_run(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
     assert!(run["throughput_ops"].is_null(), "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
@@ -87,16 +89,16 @@ fn an_operation_that_is_rejected_every_time_ends_the_run_with_the_nodes_reason()
 }
 
 #[test]
-fn disk_fault_that_never_took_effect_shows_nothing() {
+fn disk_fault_that_never_took_effect_invalidates_the_run() {
     let directory = TestDir::new();
     for fault in ["enospc", "eio"] {
         let line = format!(
             "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --keys 10 --json --out {} \
              --fault {fault}:2@1000000",
-            directory.text()
+            directory.path_str()
         );
         let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
-        let run = run_of(&output);
+        let run = first_run(&output);
         assert_eq!(run["verdict"]["valid"], false, "{run}");
         let reasons = run["verdict"]["reasons"].to_string();
         assert!(reasons.contains("never injected: node 2"), "{reasons}");
@@ -106,15 +108,15 @@ fn disk_fault_that_never_took_effect_shows_nothing() {
 /// The clients only read, so only an election would make the node write. Regression test: the node
 /// was killed, and the run was reported as having a torn write.
 #[test]
-fn a_node_that_writes_nothing_has_no_write_that_could_be_torn() {
+fn torn_write_fault_on_an_idle_node_invalidates_the_run() {
     let directory = TestDir::new();
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 2s --clients 1 --keys 10 --read-ratio 100% --json \
          --out {} --election-timeout 2s --fault torn:follower@1s",
-        directory.text()
+        directory.path_str()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
-    let run = run_of(&output);
+    let run = first_run(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
     assert!(reasons.contains("had nothing to write"), "{reasons}");
@@ -125,18 +127,23 @@ fn a_page_stays_intact_when_its_disk_is_full() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");
-    assert!(xtask(&["report", directory.text()]).status.success());
+    assert!(xtask(&["report", directory.path_str()]).status.success());
     let page = || fs::read(directory.path().join("report.html")).expect("it was written");
-    let before = page();
+    let original_page = page();
     // No file may have more than a block, and a write that goes beyond fails as on a full disk.
-    let limited = "trap '' XFSZ; ulimit -f 1; exec \"$0\" report \"$1\"";
+    let size_limited_script = "trap '' XFSZ; ulimit -f 1; exec \"$0\" report \"$1\"";
     let mut report = std::process::Command::new("sh");
-    report.args(["-c", limited, env!("CARGO_BIN_EXE_xtask"), directory.text()]);
+    report.args([
+        "-c",
+        size_limited_script,
+        env!("CARGO_BIN_EXE_xtask"),
+        directory.path_str(),
+    ]);
     let output = report.output().expect("there is a shell");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     assert!(stderr.contains("cannot write"), "{stderr}");
-    assert!(page() == before, "the page has changed");
+    assert!(page() == original_page, "the page has changed");
     let leftovers = fs::read_dir(directory.path()).expect("it is ours").count();
     assert_eq!(leftovers, 2, "half a file is left");
 }
@@ -148,9 +155,14 @@ fn a_report_is_read_from_a_pipe_too() {
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");
     for command in ["report /dev/stdin", "compare /dev/stdin \"$1\""] {
-        let piped = format!("cat \"$1/report.json\" | \"$0\" {command}");
+        let pipe_script = format!("cat \"$1/report.json\" | \"$0\" {command}");
         let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", &piped, env!("CARGO_BIN_EXE_xtask"), directory.text()]);
+        shell.args([
+            "-c",
+            &pipe_script,
+            env!("CARGO_BIN_EXE_xtask"),
+            directory.path_str(),
+        ]);
         let output = shell.output().expect("there is a shell");
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(0), "{command}: {stderr}");
@@ -197,10 +209,10 @@ fn reports_with_nothing_in_common_do_not_pass() {
 }
 
 #[test]
-fn several_reports_are_joined_into_a_new_one() {
+fn reports_are_merged_into_a_new_report() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
-    let path = |name: &str| format!("{}/{name}", directory.text());
+    let path = |name: &str| format!("{}/{name}", directory.path_str());
     let write = |name: &str, text: &str| {
         fs::create_dir_all(path(name)).expect("the test directory is writable");
         fs::write(path(name) + "/report.json", text).expect("there is room");
@@ -209,11 +221,11 @@ fn several_reports_are_joined_into_a_new_one() {
     write("b", &sample.replace("\"payload\": 256", "\"payload\": 64"));
     write("other", &sample.replace("\"cores\": 2", "\"cores\": 8"));
     let paths = ["a", "b", "other", "all"].map(path);
-    let [a, b, other, all] = paths.each_ref().map(String::as_str);
+    let [a, b, other, merged] = paths.each_ref().map(String::as_str);
     for (args, reason) in [
         (&["report", a, b][..], "--into"),
         (&["report", a, b, "--into", b][..], "would replace"),
-        (&["report", a, other, "--into", all][..], "cores 2 and 8"),
+        (&["report", a, other, "--into", merged][..], "cores 2 and 8"),
     ] {
         let output = xtask(args);
         let stderr = text(&output.stderr);
@@ -221,7 +233,7 @@ fn several_reports_are_joined_into_a_new_one() {
         assert!(stderr.contains(reason), "{stderr}");
     }
     let payloads = |extra_args: &[&str]| -> Vec<Value> {
-        let output = xtask(&[&["report", a, b, "--into", all][..], extra_args].concat());
+        let output = xtask(&[&["report", a, b, "--into", merged][..], extra_args].concat());
         assert!(output.status.success(), "{}", text(&output.stderr));
         let joined = fs::read(path("all/report.json")).expect("it was written");
         let joined: Value = serde_json::from_slice(&joined).expect("it is JSON");
@@ -234,7 +246,7 @@ fn several_reports_are_joined_into_a_new_one() {
 
 /// Without etcd, the report would contain only our own nodes.
 #[test]
-fn a_report_beside_etcd_is_rejected_where_etcd_is_missing() {
+fn peers_report_is_rejected_without_etcd() {
     let directory = TestDir::new();
     let out = directory.path().join("report");
     let mut peers = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
@@ -257,8 +269,8 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");
     for args in [
-        &["compare", directory.text(), directory.text()][..],
-        &["report", directory.text()],
+        &["compare", directory.path_str(), directory.path_str()][..],
+        &["report", directory.path_str()],
         &["report", "--table"],
         &["sim", "--algorithm", "paxos", "--seeds", "3"],
     ] {
@@ -266,13 +278,16 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
         drop(reader);
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
         let command = command.args(args);
-        let errors = writer.try_clone().expect("a free number");
+        let stderr_writer = writer.try_clone().expect("a free number");
         let output = command.stdout(writer).output().expect("it can be run");
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(0), "{args:?}: {stderr}");
         assert!(!stderr.contains("panicked"), "{args:?}: {stderr}");
         // Simulate `2>&1 | head`.
-        let status = command.stderr(errors).status().expect("it can be run");
+        let status = command
+            .stderr(stderr_writer)
+            .status()
+            .expect("it can be run");
         assert_eq!(status.code(), Some(0), "{args:?}");
     }
 }
@@ -312,8 +327,8 @@ fn settings_that_differ_between_two_reports_are_named() {
     );
     assert!(!message.contains("unknown"), "{message}");
     report["environment"]["cpu"] = "unknown".into();
-    let unknown = write("d", &report);
-    let output = xtask(&["compare", &unknown, &unknown]);
+    let unknown_cpu_report = write("d", &report);
+    let output = xtask(&["compare", &unknown_cpu_report, &unknown_cpu_report]);
     let stderr = text(&output.stderr);
     assert!(
         stderr.ends_with("perhaps different: processor\n"),
@@ -360,41 +375,51 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
 
     fs::write(&commit, "measured").expect("the test directory is writable");
     let program = Path::new(env!("CARGO_BIN_EXE_xtask"));
-    let mut running = command(program, "new")
+    let mut child = command(program, "new")
         .env("CARGO_MANIFEST_DIR", env!("CARGO_MANIFEST_DIR"))
         .spawn()
         .expect("it can be run");
-    let nodes = format!("target/cluster/raft-{}-0", running.id());
+    let nodes = format!("target/cluster/raft-{}-0", child.id());
     super::block_until("nodes start", || directory.path().join(&nodes).exists());
     fs::write(&commit, "later").expect("the test directory is writable");
-    assert!(running.wait().expect("it exits").success());
-    let recorded = environment("new");
-    assert_eq!(recorded["git"], "measured", "{recorded}");
-    assert_ne!(recorded["rustc"], "rustc 0.0.0", "{recorded}");
+    assert!(child.wait().expect("it exits").success());
+    let recorded_environment = environment("new");
+    assert_eq!(
+        recorded_environment["git"], "measured",
+        "{recorded_environment}"
+    );
+    assert_ne!(
+        recorded_environment["rustc"], "rustc 0.0.0",
+        "{recorded_environment}"
+    );
 
     // Avoid `fs::copy`: a process that another test starts meanwhile would keep the file open for
     // writing.
-    let copied = Command::new("cp").arg(program).arg(&copy).status();
-    assert!(copied.expect("there is cp").success());
-    let mut old = command(&copy, "old");
-    let status = old.env_remove("CARGO_MANIFEST_DIR").status();
+    let copy_status = Command::new("cp").arg(program).arg(&copy).status();
+    assert!(copy_status.expect("there is cp").success());
+    let mut copy_command = command(&copy, "old");
+    let status = copy_command.env_remove("CARGO_MANIFEST_DIR").status();
     assert!(status.expect("it can be run").success());
     assert_eq!(environment("old")["git"], "unknown");
 }
 
 /// The flags of the measurement before, given once more by mistake.
 #[test]
-fn a_report_that_will_be_replaced_is_named_while_it_can_be_kept() {
+fn overwriting_a_report_is_announced_before_the_run() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     let report = directory.path().join("report.json");
     fs::write(&report, sample).expect("there is room");
     // No host is reached, so nothing is measured.
-    let output = cluster("--hosts 127.0.0.1,127.0.0.1 --ssh false", &directory);
+    let output = run_cluster("--hosts 127.0.0.1,127.0.0.1 --ssh false", &directory);
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
-    let (warned, run_start) = (stderr.find("is replaced when"), stderr.find("\nseed "));
-    assert!(warned.is_some() && warned < run_start, "{stderr}");
+    let (warning_offset, run_start_offset) =
+        (stderr.find("is replaced when"), stderr.find("\nseed "));
+    assert!(
+        warning_offset.is_some() && warning_offset < run_start_offset,
+        "{stderr}"
+    );
     let contents = fs::read_to_string(&report).expect("it is there");
     assert_eq!(contents, sample);
 }
@@ -404,50 +429,50 @@ fn a_report_that_will_be_replaced_is_named_while_it_can_be_kept() {
 fn an_early_interruption_leaves_no_directory() {
     let directory = TestDir::new();
     let out = directory.path().join("report");
-    let mut running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
+    let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["cluster", "--algorithm", "raft", "--duration", "600"])
         .arg("--out")
         .arg(&out)
-        .env("CARGO_TARGET_DIR", directory.text())
+        .env("CARGO_TARGET_DIR", directory.path_str())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null())
         .spawn()
         .expect("it can be run");
-    let cluster = directory.path().join("cluster");
-    let cluster = cluster.join(format!("raft-{}-0", running.id()));
-    super::block_until("its directory is there", || cluster.exists());
-    kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
-    let status = running.wait().expect("it exits");
+    let cluster_dir = directory.path().join("cluster");
+    let cluster_dir = cluster_dir.join(format!("raft-{}-0", child.id()));
+    super::block_until("its directory is there", || cluster_dir.exists());
+    kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
+    let status = child.wait().expect("it exits");
     assert_eq!(status.code(), Some(130), "{status}");
-    assert!(!cluster.exists(), "the directory with keys is left");
+    assert!(!cluster_dir.exists(), "the directory with keys is left");
     assert!(!out.exists(), "an empty report directory is left");
 }
 
 #[test]
-fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
+fn interrupted_measurement_keeps_completed_runs() {
     let directory = TestDir::new();
     let [report, unfinished] =
         ["report.json", "unfinished.json"].map(|name| directory.path().join(name));
     fs::write(&report, "an earlier one").expect("there is room");
-    let short = "--clients 2 --keys 10 --duration 1500ms";
+    let short_run_flags = "--clients 2 --keys 10 --duration 1500ms";
     let line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
-    let running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
+    let child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(
             line.split(' ')
-                .chain([directory.text()])
-                .chain(short.split(' ')),
+                .chain([directory.path_str()])
+                .chain(short_run_flags.split(' ')),
         )
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("it can be run");
     super::block_until("a run has ended", || unfinished.exists());
-    kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
-    let output = running.wait_with_output().expect("it exits");
+    kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
+    let output = child.wait_with_output().expect("it exits");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(130), "{stderr}");
-    let earlier = fs::read_to_string(&report).expect("it is there");
-    assert_eq!(earlier, "an earlier one");
+    let earlier_report = fs::read_to_string(&report).expect("it is there");
+    assert_eq!(earlier_report, "an earlier one");
 
     let (_, advice) = stderr.split_once("kept: cargo xtask ").expect(stderr);
     let advised_output = xtask(&advice.split_whitespace().collect::<Vec<_>>());
@@ -458,7 +483,7 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
     );
     assert!(text(&advised_output.stdout).contains("│ raft "));
 
-    assert!(cluster(short, &directory).status.success());
+    assert!(run_cluster(short_run_flags, &directory).status.success());
     assert!(!unfinished.exists(), "it is not of this report");
     assert!(!directory.path().join("unfinished.html").exists());
 }
@@ -476,11 +501,11 @@ fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
     printf '\n[link]\nseed = 1\ncommands = ["isolate", "delay clients 100ms"]\n' >> "$file" ;;
 esac
 exec sh -c "$2""#;
-    let ssh = directory.ssh(script);
+    let ssh = directory.fake_ssh(script);
     let hosts_line = format!(
         "127.0.0.1 folder={} program={}\n",
         remote_dir.display(),
-        directory.program()
+        directory.link_program()
     );
     fs::write(&hosts, hosts_line).expect("the test directory is writable");
     let line = format!(
@@ -488,9 +513,9 @@ exec sh -c "$2""#;
         hosts.display(),
         ssh.display()
     );
-    let output = cluster(&line, &directory);
+    let output = run_cluster(&line, &directory);
     assert_eq!(output.status.code(), Some(1), "{}", text(&output.stderr));
-    let run = run_of(&output);
+    let run = first_run(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
     let expected = "node 3 at 127.0.0.1 is not connected to node 1 at 127.0.0.1 and node 2";
@@ -502,36 +527,39 @@ exec sh -c "$2""#;
 fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     let directory = TestDir::new();
     let (ssh, hosts) = (
-        directory.ssh("exec sh -c \"$2\""),
+        directory.fake_ssh("exec sh -c \"$2\""),
         directory.path().join("hosts"),
     );
     let mounts = fs::read_to_string("/proc/self/mounts").expect("this is Linux");
     let is_memory = mounts.contains(" /dev/shm tmpfs ");
-    let hosts_line = format!("127.0.0.1 folder=/dev/shm program={}", directory.program());
+    let hosts_line = format!(
+        "127.0.0.1 folder=/dev/shm program={}",
+        directory.link_program()
+    );
     fs::write(&hosts, hosts_line).expect("the test directory is writable");
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
         hosts.display(),
         ssh.display(),
-        directory.text()
+        directory.path_str()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let reasons = run_of(&output)["verdict"]["reasons"].to_string();
+    let reasons = first_run(&output)["verdict"]["reasons"].to_string();
     let warning = "memory: /dev/shm on host 127.0.0.1 is on an in-memory file system";
     assert_eq!(reasons.contains(warning), is_memory, "{reasons}");
 }
 
 /// A file that several nodes share is not rewritten while one of them reads it.
 #[test]
-fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
+fn many_nodes_start_on_one_host_and_exit_after_an_interrupt() {
     let directory = TestDir::new();
-    let ssh = directory.ssh("exec sh -c \"$2\"");
+    let ssh = directory.fake_ssh("exec sh -c \"$2\"");
     let (hosts, remote_dir) = (directory.path().join("hosts"), directory.path().join("far"));
     let hosts_line = format!(
         "\u{feff}# mine\r\n127.0.0.1\u{a0}folder=“{}” program={}  \r\n",
         remote_dir.display(),
-        directory.program()
+        directory.link_program()
     );
     fs::write(&hosts, hosts_line).expect("the test directory is writable");
     let line = format!(
@@ -541,18 +569,19 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
     );
     let line = format!(
         "cluster --algorithm raft --warmup 0 --durability memory {line} --out {}",
-        directory.text()
+        directory.path_str()
     );
-    let mut running = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
+    let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(line.split_whitespace())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null())
         .spawn()
         .expect("it can be run");
-    let started = || {
-        let clusters = fs::read_dir(&remote_dir).into_iter().flatten().flatten();
-        let inner = clusters.flat_map(|base| fs::read_dir(base.path()).into_iter().flatten());
-        let files = inner
+    let have_all_started = || {
+        let base_dirs = fs::read_dir(&remote_dir).into_iter().flatten().flatten();
+        let cluster_dirs =
+            base_dirs.flat_map(|base| fs::read_dir(base.path()).into_iter().flatten());
+        let files = cluster_dirs
             .flatten()
             .flat_map(|entry| fs::read_dir(entry.path()).into_iter().flatten());
         let pids = files
@@ -560,10 +589,10 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
             .filter(|file| file.path().extension().is_some_and(|e| e == "pid"));
         pids.count() == 7
     };
-    super::block_until("seven nodes start", started);
-    kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
-    assert_eq!(running.wait().expect("it exits").code(), Some(130));
+    super::block_until("seven nodes start", have_all_started);
+    kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
+    assert_eq!(child.wait().expect("it exits").code(), Some(130));
     let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
-    assert!(nodes_of(running.id()).is_empty());
+    assert!(node_command_lines(child.id()).is_empty());
 }

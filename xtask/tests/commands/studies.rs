@@ -5,17 +5,17 @@ use serde_json::{Value, json};
 use std::fs;
 
 /// The JSON output of a command that succeeds.
-fn output_of(line: &str) -> Value {
+fn json_output(line: &str) -> Value {
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
     serde_json::from_slice(&output.stdout).expect("it is JSON")
 }
 
 /// The runs of a short `cluster` command. Its timeout is long, for a busy machine.
-fn runs_of(flags: &str, directory: &TestDir) -> Vec<Value> {
-    let report = output_of(&format!(
+fn cluster_runs(flags: &str, directory: &TestDir) -> Vec<Value> {
+    let report = json_output(&format!(
         "cluster {flags} --durability memory --warmup 0 --timeout 20s --json --out {}",
-        directory.text()
+        directory.path_str()
     ));
     report["runs"].as_array().expect("a list").clone()
 }
@@ -31,7 +31,7 @@ fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
          --duration 700ms --check",
         file.display()
     );
-    let run = &runs_of(&flags, &directory)[0];
+    let run = &cluster_runs(&flags, &directory)[0];
     assert_eq!(run["check"]["ok"], true, "{run}");
     assert_eq!(run["algorithm"], "raft");
     assert_eq!(run["options"], json!({"reads": "follower"}));
@@ -39,8 +39,8 @@ fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
     assert_eq!(run["sites"][1]["name"], "=far");
     // Emulated delays are a lower bound on any machine, wherever the leader is: a quorum is at
     // least 20 ms from this site.
-    let fastest = run["sites"][1]["latency_us"]["min"].as_u64();
-    assert!(fastest >= Some(20_000), "{run}");
+    let min_latency_us = run["sites"][1]["latency_us"]["min"].as_u64();
+    assert!(min_latency_us >= Some(20_000), "{run}");
     let page = fs::read_to_string(directory.path().join("report.html")).expect("it was written");
     assert!(page.contains("&lt;b&gt;near") && !page.contains("<b>near"));
 }
@@ -50,7 +50,7 @@ fn paxos_loses_ballots_only_with_several_proposers() {
     let directory = TestDir::new();
     let flags = "--algorithm paxos:backoff=none --proposers 1,3 --clients 3 --keys 1 \
                  --link delay=1ms --duration 1 --check";
-    let runs = runs_of(flags, &directory);
+    let runs = cluster_runs(flags, &directory);
     let retries = |run: &Value| run["per_operation"]["retries"].as_f64();
     for run in &runs[..2] {
         assert_eq!(run["swept"], json!(["proposers"]));
@@ -67,7 +67,7 @@ fn paxos_loses_ballots_only_with_several_proposers() {
 fn load_comes_from_the_machines_of_the_sites() {
     let directory = TestDir::new();
     // Both machines print a banner, and machine `b` runs every command on a pseudo-terminal.
-    let ssh = directory.ssh(
+    let ssh = directory.fake_ssh(
         r#"echo "$1 $2" >> ${0%/*}/commands
 printf 'Welcome\nLast login: never'
 [ "$1 $(uname)" = "b Linux" ] && SHELL=/bin/sh exec script -qec "$2" /dev/null
@@ -77,7 +77,7 @@ exec sh -c "$2""#,
     let host_options = format!(
         "folder={} program={}",
         remote_dir.display(),
-        directory.program()
+        directory.link_program()
     );
     let lines = format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n");
     fs::write(&hosts, lines).expect("the test directory is writable");
@@ -86,7 +86,7 @@ exec sh -c "$2""#,
         hosts.display(),
         ssh.display()
     );
-    let run = &runs_of(&flags, &directory)[0];
+    let run = &cluster_runs(&flags, &directory)[0];
     assert_eq!(run["verdict"]["valid"], true, "{run}");
     for site in [0, 1] {
         assert!(run["sites"][site]["writes_us"].is_object(), "{run}");
@@ -104,7 +104,7 @@ exec sh -c "$2""#,
 #[test]
 fn the_simulator_runs_variants_as_rows() {
     let list = "raft:reads=lease,threephase:mode=quorum";
-    let runs = &output_of(&format!("sim --algorithm {list} --seeds 2 --json"))["runs"];
+    let runs = &json_output(&format!("sim --algorithm {list} --seeds 2 --json"))["runs"];
     assert_eq!(runs[0]["options"], json!({"reads": "lease"}));
     // The quorum mode has no assumptions that a second run could break.
     assert_eq!(runs.as_array().map(Vec::len), Some(2));
@@ -116,7 +116,7 @@ fn a_study_writes_one_page_and_its_json() {
     let directory = TestDir::new();
     let line = format!(
         "study latency --duration 300ms --repeat 1 --json --out {}",
-        directory.text()
+        directory.path_str()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     let study: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
@@ -141,24 +141,24 @@ fn a_study_writes_one_page_and_its_json() {
 /// Asserts that the last fault readmitted node 1, and that the history was checked.
 fn assert_readmitted(flags: &str) {
     let directory = TestDir::new();
-    let cluster = |seconds: u32| {
+    let run_cluster = |seconds: u32| {
         let line = format!(
             "cluster {flags} --clients 2 --keys 50 --read-ratio 0.5 --warmup 0 --duration {seconds} \
              --json --out {}",
-            directory.text()
+            directory.path_str()
         );
         xtask(&line.split_whitespace().collect::<Vec<_>>())
     };
     // Each fault waits for the previous fault. On a busy machine a short run ends before the last
     // fault.
-    let mut output = cluster(2);
+    let mut output = run_cluster(2);
     for seconds in [10, 40] {
         let stderr = text(&output.stderr);
         if ["never injected", "nothing was done"]
             .iter()
             .any(|phrase| stderr.contains(phrase))
         {
-            output = cluster(seconds);
+            output = run_cluster(seconds);
         }
     }
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -181,7 +181,7 @@ fn the_only_initial_member_is_readmitted() {
 }
 
 #[test]
-fn a_node_of_shards_is_readmitted() {
+fn node_with_shards_is_readmitted() {
     let flags = "--algorithm twophase --shards 2 --fault wipe:1@100ms \
                  --fault readmit:1@200ms";
     assert_readmitted(flags);

@@ -4,7 +4,7 @@ use super::{text, xtask};
 use serde_json::Value;
 
 /// The runs of a command that finds no violation.
-fn runs(flags: &str) -> Vec<Value> {
+fn passing_runs(flags: &str) -> Vec<Value> {
     let line = format!("sim --whole-node --operations 100 --json {flags}");
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -24,7 +24,7 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
         ("--algorithm twophase --shards 3", "strict_serializability"),
     ] {
         let flags = format!("{flags} --seeds 6");
-        for (first, second) in runs(&flags).iter().zip(runs(&flags)) {
+        for (first, second) in passing_runs(&flags).iter().zip(passing_runs(&flags)) {
             assert!(first["checks"][property].as_u64() > Some(0), "{first}");
             let digest = &first["whole_node"]["digest"];
             assert!(digest.is_string(), "{first}");
@@ -39,7 +39,7 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
 #[test]
 fn a_large_state_is_overwritten_on_small_volumes() {
     for kind in ["raft", "multipaxos --groups 3", "twophase --shards 3"] {
-        let runs = runs(&format!(
+        let runs = passing_runs(&format!(
             "--algorithm {kind} --nodes 3 --faults enospc --seeds 1"
         ));
         for property in ["room_for_compaction", "starts_on_a_full_disk"] {
@@ -82,7 +82,7 @@ fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
 }
 
 #[test]
-fn a_limit_of_the_machine_is_not_a_violation() {
+fn machine_resource_limit_is_not_a_violation() {
     for (setup, status) in [
         ("ulimit -Sn 16", 0),
         ("ulimit -n 64", 2),

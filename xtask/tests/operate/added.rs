@@ -3,16 +3,16 @@
 use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses};
 use std::{fs, path::Path, time::Instant};
 
-const CONFIG: [&str; 2] = ["--config", "old/node-1.toml"];
+const CONFIG_ARGS: [&str; 2] = ["--config", "old/node-1.toml"];
 
 /// Transfers a group's leadership to `node`. Retries, because a node that has just started may not
 /// be connected yet.
-fn lead(directory: &TestDir, node: &str, extra_args: &[&str]) {
-    let until = Instant::now() + TIMEOUT;
-    let args = [&["members", "--lead", node], extra_args, &CONFIG].concat();
+fn transfer_leadership(directory: &TestDir, node: &str, extra_args: &[&str]) {
+    let deadline = Instant::now() + TIMEOUT;
+    let args = [&["members", "--lead", node], extra_args, &CONFIG_ARGS].concat();
     while !directory.run(&args).status.success() {
         assert!(
-            Instant::now() < until,
+            Instant::now() < deadline,
             "node {node} never led: {extra_args:?}"
         );
     }
@@ -24,8 +24,8 @@ fn a_second_operator_adds_another_node_and_removes_none() {
     let directory = TestDir::new("second-operator");
     let mut cluster = Cluster::bootstrap_groups(&directory, 3);
     let address = cluster.add_node(&directory, 4);
-    let second = directory.0.join("second");
-    fs::create_dir(&second).unwrap();
+    let second_dir = directory.0.join("second");
+    fs::create_dir(&second_dir).unwrap();
     for name in [
         "ca.pem",
         "ca.key",
@@ -33,7 +33,7 @@ fn a_second_operator_adds_another_node_and_removes_none() {
         "operator.key",
         "node-1.toml",
     ] {
-        fs::copy(cluster.dir.join(name), second.join(name)).unwrap();
+        fs::copy(cluster.dir.join(name), second_dir.join(name)).unwrap();
     }
     let add = |status, address: &str| {
         let args = [
@@ -54,7 +54,7 @@ fn a_second_operator_adds_another_node_and_removes_none() {
     let output = add(2, &address);
     assert!(output.contains("with `--remove 4`"), "{output}");
     for group in ["1", "2", "3"] {
-        lead(&directory, "4", &["--group", group]);
+        transfer_leadership(&directory, "4", &["--group", group]);
     }
 }
 
@@ -62,13 +62,14 @@ fn a_second_operator_adds_another_node_and_removes_none() {
 fn an_interrupted_add_resumes_with_the_same_node() {
     let directory = TestDir::new("add-again");
     let cluster = Cluster::bootstrap_groups(&directory, 3);
-    let members = |args: &[&str]| directory.expect_exit(0, &[&["members"], args, &CONFIG].concat());
+    let members =
+        |args: &[&str]| directory.expect_exit(0, &[&["members"], args, &CONFIG_ARGS].concat());
     let address = free_addresses(1)[0].to_string();
-    let first = members(&["--add", &address]);
+    let first_output = members(&["--add", &address]);
     // Simulate an interruption before the last group.
     members(&["--remove", "4", "--group", "3"]);
-    assert_eq!(members(&["--add", &address]), first);
-    assert!(!cluster.config(5).exists(), "a member that never runs");
+    assert_eq!(members(&["--add", &address]), first_output);
+    assert!(!cluster.config_path(5).exists(), "a member that never runs");
     members(&["--remove", "4", "--group", "3"]);
 }
 
@@ -76,57 +77,66 @@ fn an_interrupted_add_resumes_with_the_same_node() {
 fn clients_find_an_added_node_at_its_new_address() {
     let directory = TestDir::new("moved");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
-    let old = cluster.add_node(&directory, 4);
+    let old_address = cluster.add_node(&directory, 4);
     cluster.stop_node(4);
-    let new = free_addresses(1)[0].to_string();
-    let file = cluster.config(4);
+    let new_address = free_addresses(1)[0].to_string();
+    let file = cluster.config_path(4);
     let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace(&old, &new)).unwrap();
+    fs::write(&file, text.replace(&old_address, &new_address)).unwrap();
     let move_to = |status, node: u16, to: &str| {
-        let moved = format!("{node}={to}");
+        let move_arg = format!("{node}={to}");
         directory.expect_exit(
             status,
-            &[&["members", "--move", &moved], &CONFIG[..]].concat(),
+            &[&["members", "--move", &move_arg], &CONFIG_ARGS[..]].concat(),
         )
     };
     // Another node's address, given by mistake, would cut clients off once node 4 leads. That node
     // may be down.
-    let other = cluster.addresses[2].to_string();
+    let other_address = cluster.addresses[2].to_string();
     cluster.stop_node(3);
-    let output = move_to(2, 4, &other);
+    let output = move_to(2, 4, &other_address);
     assert!(output.contains("node 3 has the address"), "{output}");
     cluster.start_node(3, Path::new(crate::program()));
-    let output = move_to(2, 2, &new);
+    let output = move_to(2, 2, &new_address);
     assert!(output.contains("node 2 is an initial member"), "{output}");
     // A node's address may be changed before the node starts.
-    let output = move_to(0, 4, &new);
-    assert!(output.contains(&format!("node 4 is at {new}")), "{output}");
+    let output = move_to(0, 4, &new_address);
+    assert!(
+        output.contains(&format!("node 4 is at {new_address}")),
+        "{output}"
+    );
     cluster.start_node(4, Path::new(crate::program()));
-    move_to(0, 4, &new);
-    lead(&directory, "4", &[]);
-    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
+    move_to(0, 4, &new_address);
+    transfer_leadership(&directory, "4", &[]);
+    directory.expect_exit(
+        0,
+        &[&["kv", "greeting", "hello"], &CONFIG_ARGS[..]].concat(),
+    );
 }
 
 /// The removed member's entry must stay in every configuration file.
 #[test]
-fn an_initial_member_moves_to_the_address_of_a_removed_one() {
+fn initial_member_moves_to_the_address_of_a_removed_member() {
     let directory = TestDir::new("moved-founder");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
-    let removed = ["members", "--remove", "3"];
-    directory.expect_exit(0, &[&removed[..], &CONFIG].concat());
+    let remove_args = ["members", "--remove", "3"];
+    directory.expect_exit(0, &[&remove_args[..], &CONFIG_ARGS].concat());
     cluster.stop_node(3);
     cluster.stop_node(2);
     let [from, to] = [1, 2].map(|index| cluster.addresses[index].to_string());
     for node in [1, 2] {
-        let file = cluster.config(node);
+        let file = cluster.config_path(node);
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, text.replace(&from, &to)).unwrap();
     }
-    cluster.hang_up();
+    cluster.send_sighup();
     cluster.start_node(2, Path::new(crate::program()));
     // This write needs both remaining nodes.
-    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
-    directory.expect_exit(0, &[&["inspect"], &CONFIG[..]].concat());
+    directory.expect_exit(
+        0,
+        &[&["kv", "greeting", "hello"], &CONFIG_ARGS[..]].concat(),
+    );
+    directory.expect_exit(0, &[&["inspect"], &CONFIG_ARGS[..]].concat());
 }
 
 /// The node's `--rejoin` was interrupted, and the node was then started normally.
@@ -135,27 +145,30 @@ fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
     let directory = TestDir::new("rejoin-cut-off");
     let mut cluster = Cluster::bootstrap_groups(&directory, 2);
     for group in ["1", "2"] {
-        lead(&directory, "1", &["--group", group]);
+        transfer_leadership(&directory, "1", &["--group", group]);
     }
     cluster.stop_node(3);
     fs::rename(cluster.dir.join("data-3"), cluster.dir.join("data-3.old")).unwrap();
-    let file = cluster.config(3);
+    let file = cluster.config_path(3);
     let text = fs::read_to_string(&file).unwrap();
     let lines = text.lines().filter(|line| !line.starts_with("disk = "));
     let lines: Vec<_> = ["joins = \"new\""].into_iter().chain(lines).collect();
     fs::write(&file, lines.join("\n")).unwrap();
     directory.expect_exit(0, &["node", "--config", "old/node-3.toml", "--format"]);
     cluster.start_node(3, Path::new(crate::program()));
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let output = directory.run(&[&["inspect"], &CONFIG[..]].concat());
+        let output = directory.run(&[&["inspect"], &CONFIG_ARGS[..]].concat());
         let table = String::from_utf8(output.stdout).unwrap();
         if table.contains("does not vote in 2 of 2 groups: stop it, and repeat node --rejoin") {
             break;
         }
-        assert!(Instant::now() < until, "{table}");
+        assert!(Instant::now() < deadline, "{table}");
     }
-    let message = directory.expect_exit(2, &[&["members", "--promote", "3"], &CONFIG[..]].concat());
+    let message = directory.expect_exit(
+        2,
+        &[&["members", "--promote", "3"], &CONFIG_ARGS[..]].concat(),
+    );
     assert!(message.contains("repeat `node --rejoin`"), "{message}");
 }
 
@@ -175,7 +188,7 @@ fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
     cluster.kill_node(4);
     fs::remove_dir_all(cluster.dir.join("data-4")).unwrap();
     cluster.rejoin_node(4);
-    cluster.until_logged(4, "votes again");
+    cluster.wait_for_log(4, "votes again");
 }
 
 /// The initial member's file lists no peers, because all were added later. An old copy of the file
@@ -188,23 +201,26 @@ fn the_only_initial_member_rejoins() {
         directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
         let file = directory.0.join("old/node-1.toml");
         let text = fs::read_to_string(&file).unwrap();
-        let older = format!("groups = {groups}\n{text}");
-        fs::write(&file, &older).unwrap();
+        let old_config = format!("groups = {groups}\n{text}");
+        fs::write(&file, &old_config).unwrap();
         let mut cluster = Cluster::start(directory.0.join("old"), addresses);
-        let [two, three] = [2, 3].map(|node| cluster.add_node(&directory, node));
+        let [address_2, address_3] = [2, 3].map(|node| cluster.add_node(&directory, node));
         cluster.kill_node(1);
         fs::remove_dir_all(cluster.dir.join("data-1")).unwrap();
         cluster.rejoin_node(1);
-        cluster.until_logged(1, "votes again");
-        let check = [&["node", "--check"], &CONFIG[..]].concat();
-        directory.expect_exit(0, &check);
+        cluster.wait_for_log(1, "votes again");
+        let check_args = [&["node", "--check"], &CONFIG_ARGS[..]].concat();
+        directory.expect_exit(0, &check_args);
 
-        let newer = fs::read_to_string(&file).unwrap();
-        fs::write(&file, &older).unwrap();
-        cluster.hang_up();
-        cluster.until_logged(1, &format!("change of node 2 ({two}), 3 ({three})"));
+        let new_config = fs::read_to_string(&file).unwrap();
+        fs::write(&file, &old_config).unwrap();
+        cluster.send_sighup();
+        cluster.wait_for_log(
+            1,
+            &format!("change of node 2 ({address_2}), 3 ({address_3})"),
+        );
         cluster.stop_node(1);
-        let output = directory.expect_exit(2, &check);
+        let output = directory.expect_exit(2, &check_args);
         let (_, unlisted) = output
             .split_once("a [[peer]] with the address of each")
             .unwrap();
@@ -212,13 +228,13 @@ fn the_only_initial_member_rejoins() {
         let is_rejoin_line =
             |line: &&str| line.starts_with("joins = ") || line.starts_with("disk = ");
         let mut lines: Vec<_> = output.split('`').filter(is_rejoin_line).collect();
-        lines.extend(older.lines().filter(|line| !is_rejoin_line(line)));
-        let added = newer.match_indices("[[peer]]").nth(1).unwrap().0;
-        lines.push(&newer[added..]);
+        lines.extend(old_config.lines().filter(|line| !is_rejoin_line(line)));
+        let added_peers_offset = new_config.match_indices("[[peer]]").nth(1).unwrap().0;
+        lines.push(&new_config[added_peers_offset..]);
         fs::write(&file, lines.join("\n")).unwrap();
-        directory.expect_exit(0, &check);
+        directory.expect_exit(0, &check_args);
         cluster.start_node(1, Path::new(crate::program()));
-        lead(&directory, "1", &["--group", "1"][..2 * (groups - 1)]);
+        transfer_leadership(&directory, "1", &["--group", "1"][..2 * (groups - 1)]);
     }
 }
 
@@ -231,7 +247,7 @@ fn added_nodes_are_shown_without_a_majority_too() {
     for node in [1, 2, 4] {
         cluster.kill_node(node);
     }
-    let output = directory.run(&[&["inspect"], &CONFIG[..]].concat());
+    let output = directory.run(&[&["inspect"], &CONFIG_ARGS[..]].concat());
     let table = String::from_utf8(output.stdout).unwrap();
     let problems = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{problems}");
@@ -245,13 +261,13 @@ fn a_rejected_add_leaves_no_files() {
     let directory = TestDir::new("add-refused");
     let cluster = Cluster::bootstrap(&directory, "raft");
     let add = |status, address: &str| {
-        let args = [&["members", "--add", address], &CONFIG[..]].concat();
+        let args = [&["members", "--add", address], &CONFIG_ARGS[..]].concat();
         directory.expect_exit(status, &args)
     };
     // A group's log holds no addresses for its initial members.
     let output = add(2, &cluster.addresses[2].to_string());
     assert!(output.contains("node 3 has the address"), "{output}");
-    assert!(!cluster.config(4).exists());
+    assert!(!cluster.config_path(4).exists());
 
     // Nothing can be written in place of a directory, nor on a full disk.
     let address = free_addresses(1)[0].to_string();
@@ -277,18 +293,21 @@ fn a_node_that_rejoins_keeps_the_address_that_its_group_knows() {
     let mut cluster = Cluster::bootstrap(&directory, "raft");
     let address = cluster.add_node(&directory, 4);
     let host_name = address.replace("127.0.0.1", "localhost");
-    let moved = format!("4={host_name}");
-    directory.expect_exit(0, &[&["members", "--move", &moved], &CONFIG[..]].concat());
+    let move_arg = format!("4={host_name}");
+    directory.expect_exit(
+        0,
+        &[&["members", "--move", &move_arg], &CONFIG_ARGS[..]].concat(),
+    );
     cluster.kill_node(4);
     fs::remove_dir_all(cluster.dir.join("data-4")).unwrap();
     cluster.rejoin_node(4);
-    cluster.until_logged(4, "votes again");
-    let status = directory.expect_exit(0, &[&["inspect", "--json"], &CONFIG[..]].concat());
+    cluster.wait_for_log(4, "votes again");
+    let status = directory.expect_exit(0, &[&["inspect", "--json"], &CONFIG_ARGS[..]].concat());
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     // Node 4 may not have learned of its promotion yet.
     let mut members = ["voters", "learners"]
         .into_iter()
         .flat_map(|kind| status["4"]["members"][kind].as_array().unwrap());
-    let four = members.find(|member| member["node"] == 4).unwrap();
-    assert_eq!(four["address"], host_name[..]);
+    let member_4 = members.find(|member| member["node"] == 4).unwrap();
+    assert_eq!(member_4["address"], host_name[..]);
 }

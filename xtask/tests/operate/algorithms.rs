@@ -11,38 +11,38 @@ use std::{
     time::{Duration, Instant},
 };
 
-const LOGS: &str = "raft multipaxos";
-const FIXED: &str = "paxos twophase threephase";
-const COMMITS: &str = "twophase threephase";
+const LOG_ALGORITHMS: &str = "raft multipaxos";
+const FIXED_MEMBERSHIP: &str = "paxos twophase threephase";
+const COMMIT_ALGORITHMS: &str = "twophase threephase";
 
 /// A command, and the kinds of cluster that reject it, each with a part of the reason. It succeeds
 /// with all others.
-type Row = (&'static str, &'static [(&'static str, &'static str)]);
+type CommandCase = (&'static str, &'static [(&'static str, &'static str)]);
 
 #[rustfmt::skip]
-const WHILE_RUNNING: &[Row] = &[
+const WHILE_RUNNING: &[CommandCase] = &[
     ("inspect CONFIG", &[]),
-    ("kv key value CONFIG", &[(COMMITS, "`kv` is for")]),
-    ("kv key CONFIG", &[(COMMITS, "`kv` is for")]),
-    ("transactions --cluster old --at OWN", &[(LOGS, "no transactions"), ("paxos", "no transactions"), ("shards", "shards resolve")]),
-    ("transactions --cluster old --at OWN --settle 1:1:1=abort --node 1", &[(COMMITS, "not in doubt"), (LOGS, "is for"), ("paxos shards", "is for")]),
-    ("checksum CONFIG", &[(FIXED, "need raft"), ("shards", "without shards")]),
-    ("backup saved CONFIG", &[(FIXED, "only raft")]),
-    ("members --lead 1 CONFIG", &[(FIXED, "no leader"), ("shards", "its own leader")]),
-    ("members --promote 1 CONFIG", &[(FIXED, "fixed members")]),
-    ("members --add SPARE CONFIG", &[(FIXED, "fixed members"), ("shards", "initial nodes")]),
-    ("members --move 1=SPARE CONFIG", &[(FIXED, "[[peer]]"), (LOGS, "[[peer]]"), ("shards", "[[peer]]")]),
-    ("members --remove 1 CONFIG", &[(FIXED, "fixed members"), (LOGS, "only node 1"), ("shards", "only node 1")]),
+    ("kv key value CONFIG", &[(COMMIT_ALGORITHMS, "`kv` is for")]),
+    ("kv key CONFIG", &[(COMMIT_ALGORITHMS, "`kv` is for")]),
+    ("transactions --cluster old --at OWN", &[(LOG_ALGORITHMS, "no transactions"), ("paxos", "no transactions"), ("shards", "shards resolve")]),
+    ("transactions --cluster old --at OWN --settle 1:1:1=abort --node 1", &[(COMMIT_ALGORITHMS, "not in doubt"), (LOG_ALGORITHMS, "is for"), ("paxos shards", "is for")]),
+    ("checksum CONFIG", &[(FIXED_MEMBERSHIP, "need raft"), ("shards", "without shards")]),
+    ("backup saved CONFIG", &[(FIXED_MEMBERSHIP, "only raft")]),
+    ("members --lead 1 CONFIG", &[(FIXED_MEMBERSHIP, "no leader"), ("shards", "its own leader")]),
+    ("members --promote 1 CONFIG", &[(FIXED_MEMBERSHIP, "fixed members")]),
+    ("members --add SPARE CONFIG", &[(FIXED_MEMBERSHIP, "fixed members"), ("shards", "initial nodes")]),
+    ("members --move 1=SPARE CONFIG", &[(FIXED_MEMBERSHIP, "[[peer]]"), (LOG_ALGORITHMS, "[[peer]]"), ("shards", "[[peer]]")]),
+    ("members --remove 1 CONFIG", &[(FIXED_MEMBERSHIP, "fixed members"), (LOG_ALGORITHMS, "only node 1"), ("shards", "only node 1")]),
 ];
 
 #[rustfmt::skip]
-const WHILE_STOPPED: &[Row] = &[
+const WHILE_STOPPED: &[CommandCase] = &[
     ("certs old --renew", &[]),
     ("node --check CONFIG", &[]),
     ("wal old/data-1", &[]),
-    ("restore saved new --at SPARE", &[(FIXED, "saved"), ("shards", "init DIR --shards")]),
+    ("restore saved new --at SPARE", &[(FIXED_MEMBERSHIP, "saved"), ("shards", "init DIR --shards")]),
     ("recover old/data-1", &[("twophase threephase", "replicated log"), ("shards", "restore a backup")]),
-    ("node --rejoin old CONFIG", &[(FIXED, "fixed members"), (LOGS, "other node"), ("shards", "other node")]),
+    ("node --rejoin old CONFIG", &[(FIXED_MEMBERSHIP, "fixed members"), (LOG_ALGORITHMS, "other node"), ("shards", "other node")]),
 ];
 
 fn check(kind: &str) {
@@ -52,7 +52,7 @@ fn check(kind: &str) {
         join_addresses(&addresses[1..]),
     );
     let includes_kind = |kinds: &str| kinds.split(' ').any(|candidate| candidate == kind);
-    let run = |(command, rejections): &Row| {
+    let run = |(command, rejections): &CommandCase| {
         let command = command.replace("CONFIG", "--config old/node-1.toml");
         let command = command
             .replace("OWN", &own_address)
@@ -76,7 +76,7 @@ fn check(kind: &str) {
         assert!(Instant::now() < deadline, "the node does not start");
     }
     WHILE_RUNNING.iter().for_each(run);
-    if includes_kind(LOGS) {
+    if includes_kind(LOG_ALGORITHMS) {
         run(&("members --remove 2 CONFIG", &[]));
     }
     cluster.stop_node(1);
@@ -94,7 +94,11 @@ fn check(kind: &str) {
         &["node", "--config", "old/node-1.toml"],
     ] {
         let error = String::from_utf8(directory.run(command).stderr).unwrap();
-        assert_eq!(error.contains("rejoin"), !includes_kind(FIXED), "{error}");
+        assert_eq!(
+            error.contains("rejoin"),
+            !includes_kind(FIXED_MEMBERSHIP),
+            "{error}"
+        );
     }
 }
 
@@ -125,7 +129,7 @@ fn no_command_creates_more_members_than_a_group_can_have() {
 /// Every node of these services accepts calls, so a client would otherwise wait at the isolated one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_peers_rejects_a_write_definitely() {
-    for (algorithm, line, write) in [
+    for (algorithm, config_line, write) in [
         ("paxos", "", kv::put(b"key", b"value")),
         (
             "twophase",
@@ -134,7 +138,7 @@ async fn a_node_without_peers_rejects_a_write_definitely() {
         ),
     ] {
         let directory = TestDir::new(&format!("isolated-{algorithm}"));
-        let mut cluster = Cluster::bootstrap_with(&directory, algorithm, line);
+        let mut cluster = Cluster::bootstrap_with(&directory, algorithm, config_line);
         let mut sequence = 0;
         let mut write_until = async |cluster: &Cluster, is_executed: bool| {
             let (client, deadline) = (cluster.client("client"), Instant::now() + TIMEOUT);

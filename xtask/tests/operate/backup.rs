@@ -1,6 +1,8 @@
 //! Backups under load, and restores into new clusters of different sizes.
 
-use super::cluster::{Cluster, Load, TIMEOUT, TestDir, call, free_addresses, join_addresses, keys};
+use super::cluster::{
+    Cluster, Load, TIMEOUT, TestDir, call, free_addresses, join_addresses, verify_keys,
+};
 use bytes::Bytes;
 use consensus_core::{ClientId, contract::register::Version, kv};
 use net_quic::{
@@ -21,7 +23,7 @@ const CLIENT_ID: ClientId = ClientId(77);
 
 /// An operation whose result differs if it is executed twice, because the key then already has a
 /// version.
-fn once() -> Option<kv::Operation> {
+fn non_idempotent_operation() -> Option<kv::Operation> {
     Some(kv::Operation::CompareAndSet {
         key: Bytes::from_static(b"once"),
         expected: Version(0),
@@ -29,15 +31,15 @@ fn once() -> Option<kv::Operation> {
     })
 }
 
-async fn backed_up_and_restored(algorithm: &str, other: &str) {
+async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
     let directory = TestDir::new(&format!("backup-{algorithm}"));
-    let mut old = Cluster::bootstrap(&directory, algorithm);
-    let client = old.client("client");
+    let mut old_cluster = Cluster::bootstrap(&directory, algorithm);
+    let client = old_cluster.client("client");
     call(&client, CLIENT_ID, 0, None).await;
-    let done = call(&client, CLIENT_ID, 1, once()).await;
-    let load = Load::start(old.client("client"));
+    let first_result = call(&client, CLIENT_ID, 1, non_idempotent_operation()).await;
+    let load = Load::start(old_cluster.client("client"));
     load.wait_for_writes(200).await;
-    let acknowledged = load.written.load(SeqCst);
+    let writes_before_backup = load.write_count.load(SeqCst);
     let backup = |file: &str| {
         let args = ["backup", file, "--config", "old/node-1.toml"];
         directory.expect_exit(0, &args)
@@ -45,7 +47,7 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
     let output = tokio::task::block_in_place(|| backup("state.backup"));
     assert!(output.contains("is whole"), "{output}");
     load.wait_for_writes(50).await;
-    let written = load.end().await;
+    let total_writes = load.finish().await;
     // The cluster keeps serving, and a later backup succeeds too. It is written through a symlink
     // to another disk.
     let (link, disk) = (directory.0.join("later.backup"), directory.0.join("disk"));
@@ -54,7 +56,7 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
     tokio::task::block_in_place(|| backup("later.backup"));
     assert!(link.is_symlink());
     Backup::verify(&disk.join("later.backup")).unwrap();
-    old.kill();
+    old_cluster.kill_all();
 
     directory.expect_exit(0, &["backup", "--verify", "state.backup"]);
     let mut bytes = fs::read(directory.0.join("state.backup")).unwrap();
@@ -73,27 +75,32 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
     );
     assert!(output.contains("take an older backup") && !directory.0.join("rotten").exists());
 
-    let (verified, stopped) = (
+    let (verified_backup, cancel_flag) = (
         Backup::verify(&directory.0.join("state.backup")),
         true.into(),
     );
     let destination = directory.0.join("stopped");
-    let options = RecoveryOptions::default().with_cancellation(&stopped);
-    let restored = recovery::create_cluster::<Raft>(
-        Source::Backup(&verified.unwrap()),
+    let options = RecoveryOptions::default().with_cancellation(&cancel_flag);
+    let restore_result = recovery::create_cluster::<Raft>(
+        Source::Backup(&verified_backup.unwrap()),
         &destination,
         &free_addresses(1),
         options,
     );
-    assert!(matches!(restored, Err(RecoveryError::Stopped)));
+    assert!(matches!(restore_result, Err(RecoveryError::Stopped)));
     assert_eq!(
         directory.count_with_prefix("stopped"),
         0,
         "a copy of the data is left"
     );
 
-    let mut counts = Vec::new();
-    for (size, target_algorithm) in [(1, algorithm), (3, algorithm), (5, algorithm), (3, other)] {
+    let mut key_counts = Vec::new();
+    for (size, target_algorithm) in [
+        (1, algorithm),
+        (3, algorithm),
+        (5, algorithm),
+        (3, other_algorithm),
+    ] {
         let (name, addresses) = (
             format!("new-{size}-{target_algorithm}/"),
             free_addresses(size),
@@ -109,17 +116,21 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
             target_algorithm,
         ];
         directory.expect_exit(0, &args);
-        let new = Cluster::start(directory.0.join(&name), addresses);
-        let client = new.client("client");
+        let new_cluster = Cluster::start(directory.0.join(&name), addresses);
+        let client = new_cluster.client("client");
         // The client sends the same call to the new cluster, as if it had not received the response.
-        assert_eq!(call(&client, CLIENT_ID, 1, once()).await, done, "{name}");
-        counts.push(keys(&client, acknowledged).await);
+        assert_eq!(
+            call(&client, CLIENT_ID, 1, non_idempotent_operation()).await,
+            first_result,
+            "{name}"
+        );
+        key_counts.push(verify_keys(&client, writes_before_backup).await);
         // The new cluster takes load like any other.
-        let load = Load::start(new.client("client"));
+        let load = Load::start(new_cluster.client("client"));
         load.wait_for_writes(20).await;
-        load.end().await;
-        let old_client = old.client("client");
-        old_client.set_address(consensus_core::NodeId(1), new.addresses[0]);
+        load.finish().await;
+        let old_client = old_cluster.client("client");
+        old_client.set_address(consensus_core::NodeId(1), new_cluster.addresses[0]);
         let response = old_client.inspect(consensus_core::NodeId(1), TIMEOUT);
         assert!(
             response.await.is_err(),
@@ -127,29 +138,29 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
         );
     }
     assert!(
-        counts
+        key_counts
             .iter()
-            .all(|count| *count == counts[0] && *count <= written)
+            .all(|count| *count == key_counts[0] && *count <= total_writes)
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_raft_is_restored_on_any_number_of_nodes_with_its_sessions() {
-    backed_up_and_restored("raft", "multipaxos").await;
+    check_backup_and_restore("raft", "multipaxos").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_multipaxos_is_restored_on_any_number_of_nodes_with_its_sessions() {
     // The algorithm's name is accepted in its usual spelling.
-    backed_up_and_restored("multipaxos", "Raft").await;
+    check_backup_and_restore("multipaxos", "Raft").await;
 }
 
-/// Starts a backup that would take minutes, and waits until some of it has arrived. `setting` is a
+/// Starts a backup that would take minutes, and waits until some of it has arrived. `shell_prelude` is a
 /// shell command to run first.
-fn slow_backup(directory: &TestDir, setting: &str) -> Child {
+fn spawn_slow_backup(directory: &TestDir, shell_prelude: &str) -> Child {
     let line = "exec \"$0\" backup state.backup --per-second 1 --config old/node-1.toml";
     let backup = Command::new("sh")
-        .args(["-c", &format!("{setting}{line}")])
+        .args(["-c", &format!("{shell_prelude}{line}")])
         .arg(crate::program())
         .current_dir(&directory.0)
         .spawn()
@@ -175,23 +186,23 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
     let cluster = Cluster::bootstrap(&directory, "raft");
     let config = ["--config", "old/node-1.toml"];
     directory.expect_exit(0, &[&["kv", "greeting", "hello"], &config[..]].concat());
-    let ended_by = |mut backup: Child, signal: Signal| {
+    let interrupt_and_check = |mut backup: Child, signal: Signal| {
         kill_process(Pid::from_child(&backup), signal).unwrap();
         assert_eq!(backup.wait().unwrap().code(), Some(130));
         assert_eq!(directory.count_with_prefix("state.backup"), 0);
     };
-    ended_by(slow_backup(&directory, ""), Signal::INT);
-    let backup = slow_backup(&directory, "");
+    interrupt_and_check(spawn_slow_backup(&directory, ""), Signal::INT);
+    let backup = spawn_slow_backup(&directory, "");
     // The tests themselves may run under `nohup`.
     let signal = match ignores_hangup(&backup) {
         true => Signal::TERM,
         false => Signal::HUP,
     };
-    ended_by(backup, signal);
+    interrupt_and_check(backup, signal);
     // Ignore SIGHUP, as `nohup` does.
-    let backup = slow_backup(&directory, "trap '' HUP; ");
+    let backup = spawn_slow_backup(&directory, "trap '' HUP; ");
     assert!(ignores_hangup(&backup), "it would end with its terminal");
-    ended_by(backup, Signal::INT);
+    interrupt_and_check(backup, Signal::INT);
     drop(cluster);
 }
 
@@ -234,9 +245,10 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let copied = || fs::metadata(directory.0.join("state.backup.part")).map(|part| part.len());
+    let copied_bytes =
+        || fs::metadata(directory.0.join("state.backup.part")).map(|part| part.len());
     block_until("the backup has begun", || {
-        copied().is_ok_and(|bytes| bytes > 0) || directory.0.join("state.backup").exists()
+        copied_bytes().is_ok_and(|bytes| bytes > 0) || directory.0.join("state.backup").exists()
     });
     let has_snapshot = |node: &u16| {
         let snapshots = fs::read_dir(cluster.dir.join(format!("data-{node}/snapshots")));
@@ -246,13 +258,13 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
     let source = sources[0];
     cluster.kill_node(source);
     // On a stalled machine the kill may come too late, or after an earlier failover.
-    let is_interrupted = sources.len() == 1 && copied().is_ok_and(|bytes| bytes <= 1 << 20);
+    let is_interrupted = sources.len() == 1 && copied_bytes().is_ok_and(|bytes| bytes <= 1 << 20);
     let output = backup.wait_with_output().unwrap();
-    let errors = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success(), "{errors}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{stderr}");
     Backup::verify(&directory.0.join("state.backup")).unwrap();
     let warning = format!("warning: node {source} failed, trying another node");
     if is_interrupted {
-        assert!(errors.contains(&warning), "{errors}");
+        assert!(stderr.contains(&warning), "{stderr}");
     }
 }

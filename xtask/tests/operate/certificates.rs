@@ -11,7 +11,7 @@ use std::{
 };
 
 /// A certificate that names no member of a cluster.
-const WEB: &str = "-----BEGIN CERTIFICATE-----
+const FOREIGN_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
 MIIBMjCB5aADAgECAhQEe8m/58bPmhmgQHRxGbo4aVGIGDAFBgMrZXAwDjEMMAoG
 A1UEAwwDd2ViMCAXDTI2MTIyNDE1MjM1OVoYDzIxMjYxMTMwMTUyMzU5WjAOMQww
 CgYDVQQDDAN3ZWIwKjAFBgMrZXADIQCqNzABSQIv3L8U+tsQruk7v02hDxRahiMv
@@ -23,7 +23,7 @@ gmvFUiQd4CyB1PPESFq1qdbO0fMiBw==
 ";
 
 #[test]
-fn a_replaced_key_is_rejected_and_the_new_one_accepted() {
+fn replaced_key_is_rejected_and_new_key_is_accepted() {
     let directory = TestDir::new("replaced");
     let addresses = free_addresses(1);
     directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
@@ -33,8 +33,8 @@ fn a_replaced_key_is_rejected_and_the_new_one_accepted() {
         fs::copy(from.join(name), to.join(name)).unwrap();
     }
     let cluster = Cluster::start(directory.0.join("old"), addresses);
-    let kv = ["kv", "key", "value", "--config", "old/node-1.toml"];
-    let stolen = [&kv[..], &["--operator", "stolen"]].concat();
+    let kv_args = ["kv", "key", "value", "--config", "old/node-1.toml"];
+    let stolen = [&kv_args[..], &["--operator", "stolen"]].concat();
     directory.expect_exit(0, &stolen);
 
     // The certificate that was stolen with the key is no longer the newest one.
@@ -42,13 +42,13 @@ fn a_replaced_key_is_rejected_and_the_new_one_accepted() {
     directory.expect_exit(0, &["certs", "old", "--replace", "operator"]);
     // The list still names the certificate that was replaced before.
     directory.expect_exit(0, &["certs", "old", "--replace", "client"]);
-    cluster.hang_up();
-    cluster.until_logged(1, "and revoked certificates are rejected");
-    let until = Instant::now() + TIMEOUT;
+    cluster.send_sighup();
+    cluster.wait_for_log(1, "and revoked certificates are rejected");
+    let deadline = Instant::now() + TIMEOUT;
     while directory.run(&stolen).status.success() {
-        assert!(Instant::now() < until, "the old key is still taken");
+        assert!(Instant::now() < deadline, "the old key is still taken");
     }
-    directory.expect_exit(0, &kv);
+    directory.expect_exit(0, &kv_args);
 
     // The second time as after a full disk: the new certificate is there, and the new key is not.
     let key = directory.0.join("old/node-1.key");
@@ -57,11 +57,14 @@ fn a_replaced_key_is_rejected_and_the_new_one_accepted() {
     fs::write(&key, stolen).unwrap();
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);
     // The process at the address still has the old key.
-    directory.expect_exit(2, &kv);
-    cluster.hang_up();
-    let until = Instant::now() + TIMEOUT;
-    while !directory.run(&kv).status.success() {
-        assert!(Instant::now() < until, "the node does not use its new key");
+    directory.expect_exit(2, &kv_args);
+    cluster.send_sighup();
+    let deadline = Instant::now() + TIMEOUT;
+    while !directory.run(&kv_args).status.success() {
+        assert!(
+            Instant::now() < deadline,
+            "the node does not use its new key"
+        );
     }
     let output = directory.expect_exit(2, &["certs", "old", "--replace", "node-9"]);
     assert!(output.contains("no certificate"), "{output}");
@@ -103,9 +106,9 @@ fn an_authority_is_replaced_while_the_cluster_runs() {
         fs::copy(old.join(name), stolen.join(name)).unwrap();
     }
     let cluster = Cluster::start(old.clone(), addresses);
-    let kv = ["kv", "key", "value", "--config", "old/node-1.toml"];
-    let with_old = [&kv[..], &["--operator", "stolen"]].concat();
-    directory.expect_exit(0, &kv);
+    let kv_args = ["kv", "key", "value", "--config", "old/node-1.toml"];
+    let old_certificate_args = [&kv_args[..], &["--operator", "stolen"]].concat();
+    directory.expect_exit(0, &kv_args);
     fs::remove_file(old.join("ca.key")).unwrap();
     let certs =
         |status, args: &[&str]| directory.expect_exit(status, &[&["certs", "old"], args].concat());
@@ -119,17 +122,20 @@ fn an_authority_is_replaced_while_the_cluster_runs() {
             assert!(output.contains("--renew"), "{output}");
             // A holder of a certificate from the old CA trusts both CAs.
             fs::copy(old.join("ca.pem"), stolen.join("ca.pem")).unwrap();
-            directory.expect_exit(0, &with_old);
+            directory.expect_exit(0, &old_certificate_args);
         }
-        cluster.hang_up();
-        let until = Instant::now() + TIMEOUT;
-        while !directory.run(&kv).status.success() {
-            assert!(Instant::now() < until, "no service after {step:?}");
+        cluster.send_sighup();
+        let deadline = Instant::now() + TIMEOUT;
+        while !directory.run(&kv_args).status.success() {
+            assert!(Instant::now() < deadline, "no service after {step:?}");
         }
     }
-    let until = Instant::now() + TIMEOUT;
-    while directory.run(&with_old).status.success() {
-        assert!(Instant::now() < until, "the old authority is still trusted");
+    let deadline = Instant::now() + TIMEOUT;
+    while directory.run(&old_certificate_args).status.success() {
+        assert!(
+            Instant::now() < deadline,
+            "the old authority is still trusted"
+        );
     }
 }
 
@@ -141,17 +147,17 @@ fn a_node_logs_the_validity_of_a_reloaded_certificate() {
     let addresses = free_addresses(1);
     directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
     let cluster = Cluster::start(directory.0.join("old"), addresses);
-    let kv = ["kv", "key", "value", "--config", "old/node-1.toml"];
-    directory.expect_exit(0, &kv);
+    let kv_args = ["kv", "key", "value", "--config", "old/node-1.toml"];
+    directory.expect_exit(0, &kv_args);
     directory.expect_exit(0, &["certs", "old", "--renew", "--days", "200"]);
-    cluster.hang_up();
-    cluster.until_logged(1, "the certificate is valid for 199 days");
+    cluster.send_sighup();
+    cluster.wait_for_log(1, "the certificate is valid for 199 days");
 }
 
 /// The old authority has not been removed yet when the key of the new one leaks. A repetition without a leak must not make an
 /// authority that no node knows.
 #[test]
-fn an_authority_is_replaced_again_when_its_key_leaks_during_the_exchange() {
+fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
     let directory = TestDir::new("authority-again");
     directory.expect_exit(0, &["certs", "new", "--nodes", "1"]);
     let certs = |args: &[&str]| {
@@ -163,37 +169,40 @@ fn an_authority_is_replaced_again_when_its_key_leaks_during_the_exchange() {
     let key = || fs::read(directory.0.join("new/ca.key")).unwrap();
     let replace = ["--replace", "ca"];
     assert!(!certs(&replace).contains("resuming"));
-    let leaked = key();
+    let leaked_contents = key();
     // The operator believes that the command was interrupted.
     let message = certs(&replace);
     assert!(
         message.contains("resuming") && message.contains("delete new/ca.key"),
         "{message}"
     );
-    assert_eq!(key(), leaked);
+    assert_eq!(key(), leaked_contents);
     // A copy of the directory may have lost its access rights.
-    let allow = |mode| {
+    let set_key_mode = |mode| {
         let mode = fs::Permissions::from_mode(mode);
         fs::set_permissions(directory.0.join("new/ca.key"), mode).unwrap();
     };
-    allow(0o644);
+    set_key_mode(0o644);
     let message = directory.expect_exit(2, &[&["certs", "new"], &replace[..]].concat());
     assert!(
         message.contains("chmod 600") && message.contains("delete new/ca.key"),
         "{message}"
     );
-    assert_eq!(key(), leaked);
-    allow(0o600);
+    assert_eq!(key(), leaked_contents);
+    set_key_mode(0o600);
 
     certs(&["--renew"]);
-    let trusted = || fs::read_to_string(directory.0.join("new/ca.pem")).unwrap();
-    let before = trusted();
+    let read_trusted_cas = || fs::read_to_string(directory.0.join("new/ca.pem")).unwrap();
+    let original_contents = read_trusted_cas();
     let message = directory.expect_exit(2, &[&["certs", "new"], &replace[..]].concat());
     assert!(
         message.contains("new --renew`") && message.contains("delete new/ca.key"),
         "{message}"
     );
-    assert_eq!((key(), trusted()), (leaked.clone(), before));
+    assert_eq!(
+        (key(), read_trusted_cas()),
+        (leaked_contents.clone(), original_contents)
+    );
 
     fs::remove_file(directory.0.join("new/ca.key")).unwrap();
     let message = certs(&replace);
@@ -201,10 +210,10 @@ fn an_authority_is_replaced_again_when_its_key_leaks_during_the_exchange() {
         message.contains("copied it before") && !message.contains("resuming"),
         "{message}"
     );
-    assert_ne!(key(), leaked);
+    assert_ne!(key(), leaked_contents);
     certs(&["--renew"]);
     certs(&["--drop-old-ca"]);
-    assert_eq!(trusted().matches("BEGIN CERTIFICATE").count(), 1);
+    assert_eq!(read_trusted_cas().matches("BEGIN CERTIFICATE").count(), 1);
 }
 
 /// Otherwise the second command would write a revocation list that lacks the first command's
@@ -224,22 +233,23 @@ fn commands_that_change_certificates_wait_for_each_other() {
         let mut command = Command::new(crate::program());
         let command = command.args(["certs", "new"]).args(args);
         let command = command.stdout(Stdio::null()).stderr(Stdio::null());
-        let mut running = command.current_dir(&directory.0).spawn().unwrap();
-        let id = running.id().to_string();
-        let is_waiting = |line: &str| line.contains("->") && line.split(' ').any(|word| word == id);
-        let until = Instant::now() + TIMEOUT;
+        let mut child = command.current_dir(&directory.0).spawn().unwrap();
+        let pid = child.id().to_string();
+        let is_waiting =
+            |line: &str| line.contains("->") && line.split(' ').any(|word| word == pid);
+        let deadline = Instant::now() + TIMEOUT;
         while !fs::read_to_string("/proc/locks")
             .unwrap()
             .lines()
             .any(is_waiting)
         {
-            assert!(Instant::now() < until, "{args:?} is not seen to wait");
-            let exit_status = running.try_wait().unwrap();
+            assert!(Instant::now() < deadline, "{args:?} is not seen to wait");
+            let exit_status = child.try_wait().unwrap();
             assert!(exit_status.is_none(), "{args:?} has not waited");
             thread::sleep(Duration::from_millis(5));
         }
         lock.unlock().unwrap();
-        assert!(running.wait().unwrap().success(), "{args:?}");
+        assert!(child.wait().unwrap().success(), "{args:?}");
     }
 }
 
@@ -256,8 +266,8 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{message}");
     assert!(message.contains("node-2.pem is not renewed"), "{message}");
-    let last = ["certs", "new", "--drop-old-ca"];
-    let message = directory.expect_exit(2, &last);
+    let drop_old_ca_args = ["certs", "new", "--drop-old-ca"];
+    let message = directory.expect_exit(2, &drop_old_ca_args);
     assert!(
         message.contains("node-2.pem") && message.contains("copy its key here"),
         "{message}"
@@ -265,27 +275,27 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
 
     // The certificate is unreadable: it is damaged, or a symlink to a disk that is not mounted.
     let certificate = directory.0.join("new/node-2.pem");
-    let intact = fs::read_to_string(&certificate).unwrap();
-    let mut lines = intact.lines().collect::<Vec<_>>();
+    let intact_pem = fs::read_to_string(&certificate).unwrap();
+    let mut lines = intact_pem.lines().collect::<Vec<_>>();
     lines.remove(3);
     fs::write(&certificate, lines.join("\n")).unwrap();
-    let message = directory.expect_exit(2, &last);
+    let message = directory.expect_exit(2, &drop_old_ca_args);
     assert!(
         message.contains("node-2.pem") && message.contains("damaged"),
         "{message}"
     );
     fs::remove_file(&certificate).unwrap();
     symlink("unmounted/node-2.pem", &certificate).unwrap();
-    let message = directory.expect_exit(2, &last);
+    let message = directory.expect_exit(2, &drop_old_ca_args);
     assert!(message.contains("node-2.pem"), "{message}");
     fs::remove_file(&certificate).unwrap();
-    fs::write(&certificate, intact).unwrap();
+    fs::write(&certificate, intact_pem).unwrap();
 
     fs::rename(&moved_key, &key_file).unwrap();
     directory.expect_exit(0, &renew);
     // Once the new CA has issued the certificate, its key need not be in this directory.
     fs::rename(&key_file, &moved_key).unwrap();
-    directory.expect_exit(0, &last);
+    directory.expect_exit(0, &drop_old_ca_args);
 }
 
 #[test]
@@ -293,10 +303,10 @@ fn an_invalid_certificate_file_does_not_block_other_renewals() {
     let directory = TestDir::new("certs-stray");
     directory.expect_exit(0, &["certs", "new", "--nodes", "1"]);
     let file = |name: &str| directory.0.join("new").join(name);
-    let renewed = |status| {
-        let before = fs::read(file("node-1.pem")).unwrap();
+    let renew_expecting = |status| {
+        let original_contents = fs::read(file("node-1.pem")).unwrap();
         let output = directory.expect_exit(status, &["certs", "new", "--renew"]);
-        assert_ne!(fs::read(file("node-1.pem")).unwrap(), before);
+        assert_ne!(fs::read(file("node-1.pem")).unwrap(), original_contents);
         output
     };
     // macOS leaves such metadata files.
@@ -308,21 +318,27 @@ fn an_invalid_certificate_file_does_not_block_other_renewals() {
         let saved = file(&format!("ca-old.{kind}"));
         fs::copy(file(&format!("ca.{kind}")), saved).unwrap();
     }
-    fs::write(file("web.pem"), WEB).unwrap();
+    fs::write(file("web.pem"), FOREIGN_CERTIFICATE).unwrap();
     fs::write(file("web.key"), "its own").unwrap();
     // Windows exports certificates in this form.
-    let body: String = WEB.lines().filter(|line| !line.starts_with('-')).collect();
+    let body: String = FOREIGN_CERTIFICATE
+        .lines()
+        .filter(|line| !line.starts_with('-'))
+        .collect();
     let der = BASE64_STANDARD.decode(body).unwrap();
     fs::write(file("der.pem"), der).unwrap();
     fs::write(file("der.key"), "its own").unwrap();
-    renewed(0);
-    let [saved, used] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
-    assert_eq!(saved, used);
-    assert_eq!(fs::read_to_string(file("web.pem")).unwrap(), WEB);
+    renew_expecting(0);
+    let [saved, current_ca] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
+    assert_eq!(saved, current_ca);
+    assert_eq!(
+        fs::read_to_string(file("web.pem")).unwrap(),
+        FOREIGN_CERTIFICATE
+    );
     directory.expect_exit(0, &["certs", "new", "--drop-old-ca"]);
 
     fs::write(file("client.pem"), "").unwrap();
-    let output = renewed(2);
+    let output = renew_expecting(2);
     assert!(output.contains("new/client.pem holds no"), "{output}");
 }
 
@@ -334,7 +350,7 @@ fn a_revoked_certificate_fails_the_check_and_the_start() {
         &["found", "old", "--at", &join_addresses(&free_addresses(1))],
     );
     let files = ["pem", "key"].map(|kind| directory.0.join(format!("old/node-1.{kind}")));
-    let leaked = files.each_ref().map(|file| fs::read(file).unwrap());
+    let leaked_contents = files.each_ref().map(|file| fs::read(file).unwrap());
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);
     let file = directory.0.join("old/node-1.toml");
     let text = fs::read_to_string(&file).unwrap();
@@ -342,7 +358,7 @@ fn a_revoked_certificate_fails_the_check_and_the_start() {
     fs::write(&file, text).unwrap();
     let check = ["node", "--config", "old/node-1.toml", "--check"];
     directory.expect_exit(0, &check);
-    for (file, content) in files.iter().zip(leaked) {
+    for (file, content) in files.iter().zip(leaked_contents) {
         fs::write(file, content).unwrap();
     }
     for command in [&check[..], &check[..3]] {

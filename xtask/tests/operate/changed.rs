@@ -1,12 +1,12 @@
 //! Settings that must not change once a node has run: its algorithm, groups and shards.
 
-use super::cluster::{Cluster, TestDir, free_addresses, until_all};
+use super::cluster::{Cluster, TestDir, free_addresses, wait_for_all_nodes};
 use std::{fs, path::Path};
 
-const NODE: [&str; 3] = ["node", "--config", "old/node-1.toml"];
+const NODE_ARGS: [&str; 3] = ["node", "--config", "old/node-1.toml"];
 
 /// The line is replaced in the files of all nodes.
-fn change(dir: &Path, nodes: u16, from: &str, to: &str) {
+fn replace_in_configs(dir: &Path, nodes: u16, from: &str, to: &str) {
     for node in 1..=nodes {
         let file = dir.join(format!("node-{node}.toml"));
         let text = fs::read_to_string(&file).unwrap();
@@ -18,7 +18,7 @@ fn change(dir: &Path, nodes: u16, from: &str, to: &str) {
 /// Otherwise keys would be routed to the wrong groups, and the original number of groups would be
 /// rejected afterwards.
 #[test]
-fn a_raised_number_of_groups_is_rejected_and_the_old_one_finds_the_keys() {
+fn raised_group_count_is_rejected_and_reverting_keeps_the_keys() {
     let directory = TestDir::new("raised");
     let mut cluster = Cluster::bootstrap_groups(&directory, 2);
     let config = ["--config", "old/node-1.toml"];
@@ -26,11 +26,11 @@ fn a_raised_number_of_groups_is_rejected_and_the_old_one_finds_the_keys() {
     for key in keys {
         directory.expect_exit(0, &[&["kv", key, "hello"], &config[..]].concat());
     }
-    cluster.kill();
-    change(&cluster.dir, 3, "groups = 2", "groups = 3");
-    let output = directory.expect_exit(2, &NODE);
+    cluster.kill_all();
+    replace_in_configs(&cluster.dir, 3, "groups = 2", "groups = 3");
+    let output = directory.expect_exit(2, &NODE_ARGS);
     assert!(output.contains("created with groups = 2"), "{output}");
-    change(&cluster.dir, 3, "groups = 3", "groups = 2");
+    replace_in_configs(&cluster.dir, 3, "groups = 3", "groups = 2");
     for node in 1..=3 {
         cluster.start_node(node, Path::new(crate::program()));
     }
@@ -41,7 +41,11 @@ fn a_raised_number_of_groups_is_rejected_and_the_old_one_finds_the_keys() {
 }
 
 /// Runs a node of its own, and then tries each change with `--check` and with a start.
-async fn check_agrees(algorithm: &str, line: &str, changes: &[(&str, &str, &str)]) {
+async fn assert_check_and_start_reject(
+    algorithm: &str,
+    config_line: &str,
+    changes: &[(&str, &str, &str)],
+) {
     let directory = TestDir::new(&format!("changed-{algorithm}"));
     let addresses = free_addresses(1);
     let address = addresses[0].to_string();
@@ -50,9 +54,9 @@ async fn check_agrees(algorithm: &str, line: &str, changes: &[(&str, &str, &str)
         &["found", "old", "--at", &address, "--algorithm", algorithm],
     );
     let dir = directory.0.join("old");
-    change(&dir, 1, "algorithm", &format!("{line}\nalgorithm"));
+    replace_in_configs(&dir, 1, "algorithm", &format!("{config_line}\nalgorithm"));
     let mut cluster = Cluster::start(dir, addresses);
-    until_all(&cluster, "leads", |status| {
+    wait_for_all_nodes(&cluster, "leads", |status| {
         let groups = status["groups"].as_array();
         let is_leader = |group_status: &serde_json::Value| group_status["leader"] == 1;
         // The groups start sequentially.
@@ -63,16 +67,16 @@ async fn check_agrees(algorithm: &str, line: &str, changes: &[(&str, &str, &str)
     })
     .await;
     cluster.stop_node(1);
-    let check = [&NODE[..], &["--check"]].concat();
+    let check = [&NODE_ARGS[..], &["--check"]].concat();
     directory.expect_exit(0, &check);
     for (from, to, reason) in changes {
-        change(&cluster.dir, 1, from, to);
-        for command in [&check[..], &NODE] {
+        replace_in_configs(&cluster.dir, 1, from, to);
+        for command in [&check[..], &NODE_ARGS] {
             let output = directory.expect_exit(2, command);
             assert_eq!(output.lines().count(), 1, "{output}");
             assert!(output.contains(reason), "{to}: {output}");
         }
-        change(&cluster.dir, 1, to, from);
+        replace_in_configs(&cluster.dir, 1, to, from);
     }
     directory.expect_exit(0, &check);
 }
@@ -83,7 +87,7 @@ async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_groups() {
     let fewer_groups = ("groups = 3", "groups = 2", "created with groups = 3");
     let one_group = ("groups = 3", "groups = 1", "created with groups = 3");
     let too_many_groups = ("groups = 3", "groups = 4294967295", "65535 at most");
-    check_agrees(
+    assert_check_and_start_reject(
         "raft",
         "groups = 3",
         &[algorithm, fewer_groups, one_group, too_many_groups],
@@ -93,7 +97,7 @@ async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_groups() {
 
 #[tokio::test]
 async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_shards() {
-    let other = ("shards = 4", "shards = 5", "shards = 5: ");
+    let more_shards = ("shards = 4", "shards = 5", "shards = 5: ");
     let no_shards = ("shards = 4\n", "workers = 0\n", "the line `shards`");
-    check_agrees("twophase", "shards = 4", &[other, no_shards]).await;
+    assert_check_and_start_reject("twophase", "shards = 4", &[more_shards, no_shards]).await;
 }

@@ -13,10 +13,10 @@ async fn replicas_agree_under_load_on_request_and_at_intervals() {
     let command = ["checksum", "--config", "old/node-1.toml"];
     let output = block_in_place(|| directory.expect_exit(0, &command));
     assert!(output.contains("all replicas agree at index"), "{output}");
-    load.end().await;
+    load.finish().await;
 
     cluster.configure(&[("checksum_interval", "\"50ms\"")]);
-    cluster.hang_up();
+    cluster.send_sighup();
     let operator = cluster.client("operator");
     let has_repeated = async || match inspect(&operator, 1).await {
         Some(status) if status["checksums"]["recent"][2].is_object() => Ok(()),

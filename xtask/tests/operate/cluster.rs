@@ -39,7 +39,7 @@ impl TestDir {
     }
 
     /// Like `new`, under a path that a shell reads as one word, wherever the repository is.
-    pub(crate) fn plain(name: &str) -> Self {
+    pub(crate) fn with_shell_safe_path(name: &str) -> Self {
         Self::new_in(&std::env::temp_dir(), name)
     }
 
@@ -49,9 +49,9 @@ impl TestDir {
     }
 
     /// A command that runs in the directory.
-    pub(crate) fn command(&self, words: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(crate::program());
-        command.args(words).current_dir(&self.0);
+        command.args(args).current_dir(&self.0);
         command.env_remove("RUST_LOG");
         command
     }
@@ -78,20 +78,20 @@ impl TestDir {
     /// The output of a command that must exit with `status`: standard output for zero, otherwise
     /// standard error.
     pub(crate) fn expect_exit(&self, status: i32, args: &[&str]) -> String {
-        let until = Instant::now() + TIMEOUT;
-        let (output, errors) = loop {
+        let deadline = Instant::now() + TIMEOUT;
+        let (output, stderr) = loop {
             let output = self.run(args);
-            let errors = String::from_utf8(output.stderr.clone()).unwrap();
+            let stderr = String::from_utf8(output.stderr.clone()).unwrap();
             // A busy machine has elections at any moment.
-            let is_electing = args.first() == Some(&"inspect") && errors.contains("no node leads");
-            if status != 0 || output.status.success() || !is_electing || Instant::now() > until {
-                break (output, errors);
+            let is_electing = args.first() == Some(&"inspect") && stderr.contains("no node leads");
+            if status != 0 || output.status.success() || !is_electing || Instant::now() > deadline {
+                break (output, stderr);
             }
         };
-        assert_eq!(output.status.code(), Some(status), "{args:?}: {errors}");
+        assert_eq!(output.status.code(), Some(status), "{args:?}: {stderr}");
         match status {
             0 => String::from_utf8(output.stdout).unwrap(),
-            _ => errors,
+            _ => stderr,
         }
     }
 }
@@ -165,8 +165,8 @@ impl Cluster {
         Self::bootstrap_with(directory, "raft", &format!("groups = {groups}"))
     }
 
-    /// Three nodes whose files begin with `line`.
-    pub(crate) fn bootstrap_with(directory: &TestDir, algorithm: &str, line: &str) -> Self {
+    /// Three nodes whose files begin with `config_line`.
+    pub(crate) fn bootstrap_with(directory: &TestDir, algorithm: &str, config_line: &str) -> Self {
         let addresses = free_addresses(3);
         let address_list = join_addresses(&addresses);
         directory.expect_exit(
@@ -184,7 +184,7 @@ impl Cluster {
         for node in 1..=3 {
             let file = dir.join(format!("node-{node}.toml"));
             let text = fs::read_to_string(&file).unwrap();
-            fs::write(&file, format!("{line}\n{text}")).unwrap();
+            fs::write(&file, format!("{config_line}\n{text}")).unwrap();
         }
         Self::start(dir, addresses)
     }
@@ -206,19 +206,19 @@ impl Cluster {
         address
     }
 
-    pub(crate) fn config(&self, node: u16) -> PathBuf {
+    pub(crate) fn config_path(&self, node: u16) -> PathBuf {
         self.dir.join(format!("node-{node}.toml"))
     }
 
     /// The file with the node's standard error.
-    pub(crate) fn log(&self, node: u16) -> PathBuf {
+    pub(crate) fn log_path(&self, node: u16) -> PathBuf {
         self.dir.join(format!("node-{node}.log"))
     }
 
     /// Waits until a node has logged this text. Returns its whole log.
-    pub(crate) fn until_logged(&self, node: u16, text: &str) -> String {
+    pub(crate) fn wait_for_log(&self, node: u16, text: &str) -> String {
         block_retrying(TIMEOUT, || {
-            let log = fs::read_to_string(self.log(node)).unwrap();
+            let log = fs::read_to_string(self.log_path(node)).unwrap();
             if log.contains(text) {
                 Ok(log)
             } else {
@@ -231,7 +231,7 @@ impl Cluster {
     /// apply them at SIGHUP.
     pub(crate) fn configure(&self, values: &[(&str, &str)]) {
         for node in self.children.keys() {
-            let file = self.config(*node);
+            let file = self.config_path(*node);
             let text = fs::read_to_string(&file).unwrap();
             let is_retained = |line: &&str| {
                 let key = line.split(" = ").next().unwrap();
@@ -250,7 +250,7 @@ impl Cluster {
     }
 
     /// SIGHUP to every node.
-    pub(crate) fn hang_up(&self) {
+    pub(crate) fn send_sighup(&self) {
         for node in self.children.keys() {
             self.signal(*node, Signal::HUP);
         }
@@ -278,19 +278,24 @@ impl Cluster {
     }
 
     /// Starts a node whose log is not read, as when its terminal was closed.
-    pub(crate) fn start_unread(&mut self, node: u16) {
+    pub(crate) fn start_with_closed_stderr(&mut self, node: u16) {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        self.start_logging(node, Command::new(crate::program()), writer);
+        self.start_with_stderr(node, Command::new(crate::program()), writer);
     }
 
     fn start_with(&mut self, node: u16, command: Command) {
-        let log = self.log(node);
+        let log = self.log_path(node);
         let log = fs::File::options().create(true).append(true).open(log);
-        self.start_logging(node, command, log.unwrap());
+        self.start_with_stderr(node, command, log.unwrap());
     }
 
-    pub(crate) fn start_logging(&mut self, node: u16, mut command: Command, log: impl Into<Stdio>) {
+    pub(crate) fn start_with_stderr(
+        &mut self,
+        node: u16,
+        mut command: Command,
+        log: impl Into<Stdio>,
+    ) {
         if command.get_envs().all(|(name, _)| name != "RUST_LOG") {
             command.env_remove("RUST_LOG");
         }
@@ -298,8 +303,8 @@ impl Cluster {
         if command.get_args().len() == 0 {
             command.arg("node");
         }
-        let started = command.arg("--config").arg(self.config(node));
-        self.children.insert(node, Process::spawn(started));
+        let node_command = command.arg("--config").arg(self.config_path(node));
+        self.children.insert(node, Process::spawn(node_command));
     }
 
     pub(crate) fn is_running(&mut self, node: u16) -> bool {
@@ -312,13 +317,13 @@ impl Cluster {
     }
 
     /// Waits for a node that exits by itself.
-    pub(crate) fn until_exited(&mut self, node: u16) -> ExitStatus {
+    pub(crate) fn wait_for_exit(&mut self, node: u16) -> ExitStatus {
         let child = self.children.get_mut(&node).unwrap();
         block_retrying(TIMEOUT, || child.try_wait().unwrap().ok_or("it runs"))
     }
 
     /// Kills all nodes, as a power loss does.
-    pub(crate) fn kill(&mut self) {
+    pub(crate) fn kill_all(&mut self) {
         for child in self.children.values_mut() {
             let _ = child.kill();
         }
@@ -339,17 +344,17 @@ impl Cluster {
 pub(crate) async fn call(
     client: &Client,
     id: ClientId,
-    number: u64,
+    sequence: u64,
     operation: Option<kv::Operation>,
 ) -> Bytes {
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     let body = operation.map_or_else(Bytes::new, |operation| kv::encode(&operation));
     loop {
         let timeout = Duration::from_secs(2);
-        let call = client.call(id, Sequence(number), body.clone(), timeout);
+        let call = client.call(id, Sequence(sequence), body.clone(), timeout);
         match call.await {
             Ok(Answer::Done(result)) => return result,
-            other => assert!(Instant::now() < until, "{other:?}"),
+            other => assert!(Instant::now() < deadline, "{other:?}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -362,7 +367,7 @@ pub(crate) async fn inspect(operator: &Client, node: u16) -> Option<serde_json::
 }
 
 /// Waits until every running node's status has this property.
-pub(crate) async fn until_all(
+pub(crate) async fn wait_for_all_nodes(
     cluster: &Cluster,
     expected: &str,
     condition: impl Fn(&serde_json::Value) -> bool,
@@ -390,8 +395,8 @@ pub(crate) async fn get(client: &Client, key: &str) -> (u64, Bytes) {
 /// Clients that write one key after another, `key-0`, `key-1`, …, until they are stopped. No request may fail.
 pub(crate) struct Load {
     /// Number of keys that have been acknowledged, in their order.
-    pub(crate) written: Arc<AtomicU64>,
-    stop: Arc<AtomicU64>,
+    pub(crate) write_count: Arc<AtomicU64>,
+    stop_flag: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
@@ -400,38 +405,44 @@ impl Load {
         Self::with_key_prefix(client, "key")
     }
 
-    /// Starts a load whose keys have the prefix `name`.
-    pub(crate) fn with_key_prefix(client: Client, name: &'static str) -> Self {
-        Self::sending(client, move |number| {
-            kv::put(format!("{name}-{number}").as_bytes(), &number.to_le_bytes())
+    /// Starts a load whose keys have the prefix `prefix`.
+    pub(crate) fn with_key_prefix(client: Client, prefix: &'static str) -> Self {
+        Self::with_requests(client, move |number| {
+            kv::put(
+                format!("{prefix}-{number}").as_bytes(),
+                &number.to_le_bytes(),
+            )
         })
     }
 
     /// Starts a load that sends `put(n)` as its n-th request.
-    pub(crate) fn sending(client: Client, put: impl Fn(u64) -> Bytes + Send + 'static) -> Self {
-        let (written, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
-        let (count, stopped) = (Arc::clone(&written), Arc::clone(&stop));
+    pub(crate) fn with_requests(
+        client: Client,
+        make_request: impl Fn(u64) -> Bytes + Send + 'static,
+    ) -> Self {
+        let (write_count, stop_flag) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
+        let (count, task_stop_flag) = (Arc::clone(&write_count), Arc::clone(&stop_flag));
         let task = tokio::spawn(async move {
             let mut session = client.session(TIMEOUT).await.unwrap();
-            while stopped.load(SeqCst) == 0 {
-                let request = put(count.load(SeqCst));
+            while task_stop_flag.load(SeqCst) == 0 {
+                let request = make_request(count.load(SeqCst));
                 session.call(request).await.expect("no request fails");
                 count.fetch_add(1, SeqCst);
             }
         });
         Self {
-            written,
-            stop,
+            write_count,
+            stop_flag,
             task,
         }
     }
 
     /// Waits for `count` further writes.
     pub(crate) async fn wait_for_writes(&self, count: u64) {
-        let goal = self.written.load(SeqCst) + count;
+        let target_count = self.write_count.load(SeqCst) + count;
         let is_reached = || {
             assert!(!self.task.is_finished(), "a request has failed");
-            self.written.load(SeqCst) >= goal
+            self.write_count.load(SeqCst) >= target_count
         };
         until("more keys are written", is_reached).await;
     }
@@ -439,29 +450,32 @@ impl Load {
     /// Stops the load while its cluster is unresponsive. Returns how many keys were acknowledged.
     pub(crate) fn abandon(self) -> u64 {
         self.task.abort();
-        self.written.load(SeqCst)
+        self.write_count.load(SeqCst)
     }
 
     /// Stops the load. Returns how many keys were written, all acknowledged.
-    pub(crate) async fn end(self) -> u64 {
-        self.stop.store(1, SeqCst);
+    pub(crate) async fn finish(self) -> u64 {
+        self.stop_flag.store(1, SeqCst);
         self.task.await.expect("no request failed");
-        self.written.load(SeqCst)
+        self.write_count.load(SeqCst)
     }
 }
 
-/// Checks that a cluster has exactly the first keys of a [`Load`], at least `at_least`. Returns their number.
-pub(crate) async fn keys(client: &Client, at_least: u64) -> u64 {
-    keys_of(client, "key", at_least).await
+/// Checks that a cluster has exactly the first keys of a [`Load`], at least `min_count`. Returns their number.
+pub(crate) async fn verify_keys(client: &Client, min_count: u64) -> u64 {
+    verify_keys_with_prefix(client, "key", min_count).await
 }
 
-/// Like `keys`, for a load whose keys have the prefix `name`.
-pub(crate) async fn keys_of(client: &Client, name: &str, at_least: u64) -> u64 {
+/// Like `keys`, for a load whose keys have the prefix `prefix`.
+pub(crate) async fn verify_keys_with_prefix(client: &Client, prefix: &str, min_count: u64) -> u64 {
     let mut number = 0;
     loop {
-        let (version, value) = get(client, &format!("{name}-{number}")).await;
+        let (version, value) = get(client, &format!("{prefix}-{number}")).await;
         if version == 0 {
-            assert!(number >= at_least, "{number} of {at_least} keys are there");
+            assert!(
+                number >= min_count,
+                "{number} of {min_count} keys are there"
+            );
             return number;
         }
         assert_eq!(value[..], u64::to_le_bytes(number));

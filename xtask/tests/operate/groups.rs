@@ -1,7 +1,7 @@
 //! Backup, restore and recovery of clusters with many groups.
 
 use super::{
-    cluster::{Cluster, Load, TestDir, call, free_addresses, join_addresses, keys},
+    cluster::{Cluster, Load, TestDir, call, free_addresses, join_addresses, verify_keys},
     recover::{damage_log, flip_bit},
 };
 use bytes::Bytes;
@@ -29,7 +29,7 @@ fn run(directory: &TestDir, status: i32, line: &str) -> String {
 }
 
 /// An operation whose result differs if it is executed twice.
-fn once() -> Option<kv::Operation> {
+fn non_idempotent_operation() -> Option<kv::Operation> {
     Some(kv::Operation::CompareAndSet {
         key: Bytes::from_static(b"once"),
         expected: Version(0),
@@ -38,19 +38,25 @@ fn once() -> Option<kv::Operation> {
 }
 
 /// Writes `key-0`, `key-1`, … into a group, at least `count`. Returns their number.
-async fn write(client: &Client, group: GroupId, count: u64) -> u64 {
+async fn write_keys(client: &Client, group: GroupId, count: u64) -> u64 {
     let load = Load::start(client.group(group));
     load.wait_for_writes(count).await;
-    load.end().await
+    load.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_command_backs_up_all_groups_and_one_restores_them() {
+async fn all_groups_are_backed_up_and_restored_together() {
     let directory = TestDir::new("groups-backup");
-    let mut old = Cluster::bootstrap_groups(&directory, 3);
-    let client = old.client("client");
+    let mut old_cluster = Cluster::bootstrap_groups(&directory, 3);
+    let client = old_cluster.client("client");
     call(&client.group(GROUPS[1]), CLIENT_ID, 0, None).await;
-    let done = call(&client.group(GROUPS[1]), CLIENT_ID, 1, once()).await;
+    let first_result = call(
+        &client.group(GROUPS[1]),
+        CLIENT_ID,
+        1,
+        non_idempotent_operation(),
+    )
+    .await;
     for key in ["a", "b", "c", "d"] {
         run(
             &directory,
@@ -59,18 +65,18 @@ async fn one_command_backs_up_all_groups_and_one_restores_them() {
         );
     }
     // The file names the groups, so a node may be down.
-    old.kill_node(3);
+    old_cluster.kill_node(3);
     let loads = GROUPS.map(|group| Load::start(client.group(group)));
     for load in &loads {
         load.wait_for_writes(20).await;
     }
-    let acknowledged = loads.each_ref().map(|load| load.written.load(SeqCst));
+    let acknowledged = loads.each_ref().map(|load| load.write_count.load(SeqCst));
     let output = run(&directory, 0, "backup all --config old/node-1.toml");
     assert!(output.contains("3 groups of cluster"), "{output}");
     for load in loads {
-        load.end().await;
+        load.finish().await;
     }
-    old.kill();
+    old_cluster.kill_all();
     assert_eq!(run(&directory, 0, "backup --verify all"), output);
 
     for (size, algorithm) in [(1, "raft"), (3, "multipaxos")] {
@@ -78,15 +84,21 @@ async fn one_command_backs_up_all_groups_and_one_restores_them() {
         let address_list = join_addresses(&addresses);
         let line = format!("restore all {algorithm} --at {address_list} --algorithm {algorithm}");
         run(&directory, 0, &line);
-        let new = Cluster::start(directory.0.join(algorithm), addresses);
-        let client = new.client("client");
+        let new_cluster = Cluster::start(directory.0.join(algorithm), addresses);
+        let client = new_cluster.client("client");
         for (group, count) in GROUPS.into_iter().zip(acknowledged) {
-            keys(&client.group(group), count).await;
-            write(&client, group, 3).await;
+            verify_keys(&client.group(group), count).await;
+            write_keys(&client, group, 3).await;
         }
         assert_eq!(
-            call(&client.group(GROUPS[1]), CLIENT_ID, 1, once()).await,
-            done
+            call(
+                &client.group(GROUPS[1]),
+                CLIENT_ID,
+                1,
+                non_idempotent_operation()
+            )
+            .await,
+            first_result
         );
         // Every key is routed to the same group as before.
         for key in ["a", "b", "c", "d"] {
@@ -102,20 +114,24 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
     let _cluster = Cluster::bootstrap_groups(&directory, 3);
     run(&directory, 0, "backup all --config old/node-1.toml");
     let (file, copy) = (directory.0.join("all"), directory.0.join("copy"));
-    let intact = fs::read(&file).unwrap();
+    let intact_bytes = fs::read(&file).unwrap();
 
     let line = "backup all --per-second 1 --config old/node-1.toml";
     let mut command = Command::new(crate::program());
     let command = command.args(line.split(' ')).current_dir(&directory.0);
-    let mut killed = command.spawn().unwrap();
+    let mut backup_process = command.spawn().unwrap();
     // The first group is complete, and the rate limit holds up the others.
     let part = directory.0.join("all.part");
     block_until("the backup has begun", || {
         fs::metadata(&part).is_ok_and(|part| part.len() > 50)
     });
-    kill_process(Pid::from_child(&killed), Signal::KILL).unwrap();
-    killed.wait().unwrap();
-    assert_eq!(fs::read(&file).unwrap(), intact, "the older backup is kept");
+    kill_process(Pid::from_child(&backup_process), Signal::KILL).unwrap();
+    backup_process.wait().unwrap();
+    assert_eq!(
+        fs::read(&file).unwrap(),
+        intact_bytes,
+        "the older backup is kept"
+    );
     run(&directory, 1, "backup --verify all.part");
     let address_list = join_addresses(&free_addresses(1));
     run(
@@ -132,15 +148,15 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
             Err(SnapshotError::Damaged { .. })
         )
     };
-    for offset in 0..intact.len() {
-        let mut changed = intact.clone();
-        changed[offset] ^= 0x80;
+    for offset in 0..intact_bytes.len() {
+        let mut corrupted_bytes = intact_bytes.clone();
+        corrupted_bytes[offset] ^= 0x80;
         assert!(
-            is_damaged(&changed) && is_damaged(&intact[..offset]),
+            is_damaged(&corrupted_bytes) && is_damaged(&intact_bytes[..offset]),
             "byte {offset}"
         );
     }
-    assert!(is_damaged(&[&intact[..], b"\n"].concat()));
+    assert!(is_damaged(&[&intact_bytes[..], b"\n"].concat()));
     assert!(Backup::verify(&file).is_err(), "it passes as one group");
 
     // A file with too few groups must not yield a backup of only those.
@@ -154,10 +170,10 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_group_is_recovered_from_its_own_best_survivor() {
     let directory = TestDir::new("groups-recover");
-    let mut old = Cluster::bootstrap_groups(&directory, 3);
-    let (client, program) = (old.client("client"), crate::program().as_ref());
-    let mut written = [0; 3];
-    written[0] = write(&client, GROUPS[0], 10).await;
+    let mut old_cluster = Cluster::bootstrap_groups(&directory, 3);
+    let (client, program) = (old_cluster.client("client"), crate::program().as_ref());
+    let mut write_counts = [0; 3];
+    write_counts[0] = write_keys(&client, GROUPS[0], 10).await;
     // Group 1 has a snapshot on node 1.
     run(
         &directory,
@@ -165,51 +181,54 @@ async fn each_group_is_recovered_from_its_own_best_survivor() {
         "backup first --group 1 --node 1 --config old/node-1.toml",
     );
     // Group 2 is written without node 2, and group 3 without node 1.
-    old.stop_node(2);
-    written[1] = write(&client, GROUPS[1], 20).await;
+    old_cluster.stop_node(2);
+    write_counts[1] = write_keys(&client, GROUPS[1], 20).await;
     run(
         &directory,
         0,
         "members --remove 2 --group 2 --config old/node-1.toml",
     );
-    old.start_node(2, program);
-    old.stop_node(1);
-    written[2] = write(&client, GROUPS[2], 30).await;
-    old.kill();
+    old_cluster.start_node(2, program);
+    old_cluster.stop_node(1);
+    write_counts[2] = write_keys(&client, GROUPS[2], 30).await;
+    old_cluster.kill_all();
     fs::remove_dir_all(directory.0.join("old/data-3")).unwrap();
 
-    let survivors = "recover old/data-1 old/data-2";
-    let output = run(&directory, 0, survivors);
+    let recover_command = "recover old/data-1 old/data-2";
+    let output = run(&directory, 0, recover_command);
     assert!(output.contains("group 2: best: old/data-1:"), "{output}");
     assert!(output.contains("group 3: best: old/data-2:"), "{output}");
     let addresses = free_addresses(3);
-    let recover_args = format!("{survivors} --into new --at {}", join_addresses(&addresses));
+    let recover_args = format!(
+        "{recover_command} --into new --at {}",
+        join_addresses(&addresses)
+    );
     let error = run(&directory, 2, &recover_args);
     assert!(
         error.contains("--accept-loss") && directory.count_with_prefix("new") == 0,
         "{error}"
     );
     run(&directory, 0, &format!("{recover_args} --accept-loss"));
-    let new = Cluster::start(directory.0.join("new"), addresses);
-    let client = new.client("client");
-    for (group, count) in GROUPS.into_iter().zip(written) {
-        assert_eq!(keys(&client.group(group), count).await, count);
-        write(&client, group, 3).await;
+    let new_cluster = Cluster::start(directory.0.join("new"), addresses);
+    let client = new_cluster.client("client");
+    for (group, count) in GROUPS.into_iter().zip(write_counts) {
+        assert_eq!(verify_keys(&client.group(group), count).await, count);
+        write_keys(&client, group, 3).await;
     }
 
     // A group without an intact state is an error, unless another survivor has it.
-    let data = directory.0.join("old/data-1");
-    let mut snapshots = fs::read_dir(data.join("groups/1/snapshots")).unwrap();
+    let data_dir = directory.0.join("old/data-1");
+    let mut snapshots = fs::read_dir(data_dir.join("groups/1/snapshots")).unwrap();
     let snapshot = snapshots.next().unwrap().unwrap().path();
     flip_bit(&snapshot, 40);
     let error = run(&directory, 2, "recover old/data-1");
     assert!(error.contains("intact state of group 1"), "{error}");
-    let output = run(&directory, 0, survivors);
+    let output = run(&directory, 0, recover_command);
     assert!(output.contains("group 1: best: old/data-2:"), "{output}");
     // If its log is unreadable from the start, that snapshot is all that node 1 has.
     flip_bit(&snapshot, 40);
-    damage_log(&data, |_| 0);
-    let output = run(&directory, 0, survivors);
+    damage_log(&data_dir, |_| 0);
+    let output = run(&directory, 0, recover_command);
     assert!(
         output.contains("old/data-1 counts only where it is intact"),
         "{output}"
@@ -264,30 +283,30 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     let cluster = ClusterDir::open_or_create(&directory.0.join("old"), &addresses).unwrap();
     let placement: [(_, &[_]); 4] = [(0, &[1, 2, 3]), (5, &[2]), (7, &[1]), (9, &[3])];
     let mut service = Service::start(&cluster, 3, &placement).await;
-    let mut written = Vec::new();
+    let mut write_counts = Vec::new();
     for (group, _) in placement {
-        let count = write(
+        let count = write_keys(
             &cluster.client().unwrap(),
             GroupId(group),
             3 + u64::from(group),
         )
         .await;
-        written.push((GroupId(group), count));
+        write_counts.push((GroupId(group), count));
     }
     service.hosts[1].remove(GroupId(5)).await.unwrap();
-    written.remove(1);
+    write_counts.remove(1);
     let backup = format!(
         "backup all --cluster old --at {}",
         join_addresses(&addresses)
     );
     run(&directory, 0, &backup);
-    let holds_everything = async |name: &str, addresses: &[SocketAddr]| {
-        let new = ClusterDir::open_or_create(&directory.0.join(name), addresses).unwrap();
-        let service = Service::start(&new, 1, &[(0, &[1]), (7, &[1]), (9, &[1])]).await;
-        assert_eq!(service.hosts[0].groups().len(), written.len());
-        for (group, count) in &written {
+    let assert_holds_all_keys = async |name: &str, addresses: &[SocketAddr]| {
+        let new_cluster = ClusterDir::open_or_create(&directory.0.join(name), addresses).unwrap();
+        let service = Service::start(&new_cluster, 1, &[(0, &[1]), (7, &[1]), (9, &[1])]).await;
+        assert_eq!(service.hosts[0].groups().len(), write_counts.len());
+        for (group, count) in &write_counts {
             assert_eq!(
-                keys(&new.client().unwrap().group(*group), *count).await,
+                verify_keys(&new_cluster.client().unwrap().group(*group), *count).await,
                 *count
             );
         }
@@ -306,7 +325,7 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
         output.contains("start its nodes with your program"),
         "{output}"
     );
-    holds_everything("restored", &new_addresses).await;
+    assert_holds_all_keys("restored", &new_addresses).await;
 
     // Only node 3 knows of group 9.
     service.hosts.pop().unwrap().shutdown().await;
@@ -350,5 +369,5 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
         RecoveryOptions::default(),
     )
     .unwrap();
-    holds_everything("recovered", &new_addresses).await;
+    assert_holds_all_keys("recovered", &new_addresses).await;
 }

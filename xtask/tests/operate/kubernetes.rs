@@ -13,13 +13,13 @@ use std::{
 /// volumes.
 struct Pod {
     directory: TestDir,
-    prepares: String,
-    runs: String,
+    init_script: String,
+    main_script: String,
 }
 
 impl Pod {
     fn new(name: &str) -> Self {
-        let directory = TestDir::plain(name);
+        let directory = TestDir::with_shell_safe_path(name);
         let manifest =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/kubernetes.yaml");
         let manifest = fs::read_to_string(manifest).unwrap();
@@ -33,13 +33,13 @@ impl Pod {
                 .replace("/var/lib/consensus", &volume("data"))
                 .replace("/etc/consensus", &volume("secret"))
         });
-        let (prepares, runs) = (scripts.next().unwrap(), scripts.next().unwrap());
+        let (init_script, main_script) = (scripts.next().unwrap(), scripts.next().unwrap());
         assert!(scripts.next().is_none());
         fs::create_dir(directory.0.join("data")).unwrap();
         Self {
             directory,
-            prepares,
-            runs,
+            init_script,
+            main_script,
         }
     }
 
@@ -56,8 +56,8 @@ impl Pod {
     }
 
     /// The command that the container would run.
-    fn command(&self) -> String {
-        let output = self.run(&self.runs, "echo");
+    fn container_command(&self) -> String {
+        let output = self.run(&self.main_script, "echo");
         String::from_utf8(output.stdout).unwrap()
     }
 }
@@ -75,15 +75,15 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     let bootstrap_args = ["found", "secret", "--disks-later", "--at", &address];
     pod.directory.expect_exit(0, &bootstrap_args);
     let prepare = || {
-        let prepared = pod.run(&pod.prepares, xtask);
-        assert!(prepared.status.success(), "{prepared:?}");
+        let init_output = pod.run(&pod.init_script, xtask);
+        assert!(init_output.status.success(), "{init_output:?}");
     };
     prepare();
-    assert_eq!(pod.command(), "node --config node.toml\n");
+    assert_eq!(pod.container_command(), "node --config node.toml\n");
     // The operator has forgotten the certificate.
     fs::write(file("data/rejoin"), "").unwrap();
     for _ in 0..2 {
-        assert_eq!(pod.command(), "node --config node.toml\n");
+        assert_eq!(pod.container_command(), "node --config node.toml\n");
     }
 
     fs::create_dir(file("data/operator")).unwrap();
@@ -94,7 +94,7 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     fs::write(file("data/rejoin"), "").unwrap();
     for _ in 0..2 {
         // There is no other node.
-        let output = pod.run(&pod.runs, xtask);
+        let output = pod.run(&pod.main_script, xtask);
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{stderr}");
         assert!(
@@ -106,24 +106,30 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     // The operator gives up, and the node starts on its disk.
     fs::remove_file(file("data/rejoining")).unwrap();
     prepare();
-    assert_eq!(pod.command(), "node --config node.toml\n");
+    assert_eq!(pod.container_command(), "node --config node.toml\n");
     fs::write(file("data/rejoin"), "").unwrap();
-    assert_eq!(pod.command(), "node --config node.toml --rejoin operator\n");
+    assert_eq!(
+        pod.container_command(),
+        "node --config node.toml --rejoin operator\n"
+    );
     // The configuration that a node writes once it is readmitted.
-    let readmitted = |disk: &str| {
+    let simulate_readmission = |disk: &str| {
         let text = fs::read_to_string(file("data/node.toml")).unwrap();
         let (_, rest) = text.split_once('\n').unwrap();
         fs::write(file("data/node.toml"), format!("disk = \"{disk}\"\n{rest}")).unwrap();
     };
-    readmitted("0a");
-    assert_eq!(pod.command(), "node --config node.toml\n");
+    simulate_readmission("0a");
+    assert_eq!(pod.container_command(), "node --config node.toml\n");
     // Another disk is lost.
     fs::write(file("data/rejoin"), "").unwrap();
     for _ in 0..2 {
-        assert_eq!(pod.command(), "node --config node.toml --rejoin operator\n");
+        assert_eq!(
+            pod.container_command(),
+            "node --config node.toml --rejoin operator\n"
+        );
     }
-    readmitted("0b");
-    assert_eq!(pod.command(), "node --config node.toml\n");
+    simulate_readmission("0b");
+    assert_eq!(pod.container_command(), "node --config node.toml\n");
 }
 
 /// No command reaches a container that does not run, and on an empty disk the node would begin without the data.
@@ -137,11 +143,11 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
         .expect_exit(0, &["found", "secret", "--at", &address]);
     let xtask = file("xtask");
     symlink(crate::program(), &xtask).unwrap();
-    let mut shell = Pod::shell(&pod.prepares, xtask.to_str().unwrap());
+    let mut shell = Pod::shell(&pod.init_script, xtask.to_str().unwrap());
     let mut init_process = shell.stderr(Stdio::piped()).spawn().unwrap();
-    let mut errors = BufReader::new(init_process.stderr.take().unwrap());
+    let mut stderr = BufReader::new(init_process.stderr.take().unwrap());
     let mut output = String::new();
-    errors.read_line(&mut output).unwrap();
+    stderr.read_line(&mut output).unwrap();
     // Do this before the assertions, so that a waiting script always exits.
     fs::rename(file("secret/data-1"), file("data/data-1")).unwrap();
     let status = init_process.wait().unwrap();
@@ -155,7 +161,7 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
 }
 
 /// Publishes the files of `source` as version `version` of a mounted Secret, as the kubelet does.
-fn publish(source: &Path, mount: &Path, version: u32) {
+fn publish_secret(source: &Path, mount: &Path, version: u32) {
     let name = format!("..version-{version}");
     fs::create_dir_all(mount.join(&name)).unwrap();
     // Only a key that root owns may be readable by its group.
@@ -183,7 +189,7 @@ fn publish(source: &Path, mount: &Path, version: u32) {
 }
 
 #[test]
-fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_secret() {
+fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
     let (pod, addresses) = (Pod::new("secret-pod"), free_addresses(1));
     let file = |name: &str| pod.directory.0.join(name);
     symlink(crate::program(), file("xtask")).unwrap();
@@ -195,10 +201,10 @@ fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_sec
         &join_addresses(&addresses),
     ];
     pod.directory.expect_exit(0, &bootstrap_args);
-    let update_secret = |version| publish(&file("kube"), &file("secret"), version);
+    let update_secret = |version| publish_secret(&file("kube"), &file("secret"), version);
     let prepare = || {
-        let prepared = pod.run(&pod.prepares, file("xtask").to_str().unwrap());
-        assert!(prepared.status.success(), "{prepared:?}");
+        let init_output = pod.run(&pod.init_script, file("xtask").to_str().unwrap());
+        assert!(init_output.status.success(), "{init_output:?}");
         let text = fs::read_to_string(file("data/node.toml")).unwrap();
         text.parse::<toml::Table>().unwrap()
     };
@@ -219,12 +225,12 @@ fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_sec
     let key = fs::read(file("kube/node-1.key")).unwrap();
     fs::copy(file("kube/client.key"), file("kube/node-1.key")).unwrap();
     update_secret(3);
-    cluster.until_logged(1, "the old identity stays in use");
+    cluster.wait_for_log(1, "the old identity stays in use");
     fs::write(file("kube/node-1.key"), key).unwrap();
     pod.directory
         .expect_exit(0, &["certs", "kube", "--renew", "--days", "200"]);
     update_secret(4);
-    cluster.until_logged(1, "the certificate is valid for 199 days");
+    cluster.wait_for_log(1, "the certificate is valid for 199 days");
 
     // The Secret gets its first revocation list while the pod runs.
     fs::create_dir(file("leaked")).unwrap();
@@ -239,14 +245,14 @@ fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_sec
     pod.directory
         .expect_exit(0, &["certs", "kube", "--replace", "operator"]);
     update_secret(5);
-    cluster.until_logged(1, "revoked certificates are rejected");
+    cluster.wait_for_log(1, "revoked certificates are rejected");
     inspect(2, "leaked/node-1.toml");
     inspect(0, "kube/node-1.toml");
 }
 
 /// Stands in for `kubectl`, with one outdated pod whose first eviction the budget denies. The call
 /// with the number `$FAILING` fails.
-const KUBECTL: &str = r#"
+const FAKE_KUBECTL: &str = r#"
 sleep() { :; }
 kubectl() {
     read -r calls < calls
@@ -266,23 +272,23 @@ kubectl() {
 #[test]
 fn the_rollout_fails_if_any_request_to_the_api_fails() {
     let rollout = include_str!("../../../docs/operating/kubernetes-rollout.sh");
-    let script = format!("{KUBECTL}{rollout}");
+    let script = format!("{FAKE_KUBECTL}{rollout}");
     for (shell, pods) in [("sh", &["consensus-0"][..]), ("bash", &[])] {
-        for failing in 0_u32.. {
+        for failing_call in 0_u32.. {
             let directory = TestDir::new("rollout");
             fs::write(directory.0.join("calls"), "0\n").unwrap();
             let mut command = Command::new(shell);
             command.args(["-c", &script, "rollout"]).args(pods);
             command
                 .current_dir(&directory.0)
-                .env("FAILING", failing.to_string());
+                .env("FAILING", failing_call.to_string());
             let output = command.output().unwrap();
             let calls = fs::read_to_string(directory.0.join("calls")).unwrap();
-            let succeeds = calls.trim().parse::<u32>().unwrap() <= failing;
+            let succeeds = calls.trim().parse::<u32>().unwrap() <= failing_call;
             assert_eq!(
                 output.status.success(),
                 succeeds,
-                "{shell} {failing}: {output:?}"
+                "{shell} {failing_call}: {output:?}"
             );
             assert_eq!(output.stdout.ends_with(b"done\n"), succeeds, "{output:?}");
             if succeeds {

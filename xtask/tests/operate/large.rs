@@ -13,21 +13,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-const VALUE: usize = 64 << 10;
-const CLIENTS: u64 = 8;
+const VALUE_BYTES: usize = 64 << 10;
+const CLIENT_COUNT: u64 = 8;
 
 /// Writes `count` values of 64 KiB.
-async fn fill(client: &Client, count: u64) {
-    let writers = (0..CLIENTS).map(|writer| {
+async fn write_large_values(client: &Client, count: u64) {
+    let writers = (0..CLIENT_COUNT).map(|writer| {
         let client = client.clone();
         tokio::spawn(async move {
             let mut session = client.session(TIMEOUT).await.unwrap();
-            for number in (writer..count).step_by(CLIENTS as usize) {
+            for number in (writer..count).step_by(CLIENT_COUNT as usize) {
                 // All values differ, so that no compression can make them smaller.
                 let value = number
                     .wrapping_mul(0x9E37_79B9_7F4A_7C15)
                     .to_le_bytes()
-                    .repeat(VALUE / 8);
+                    .repeat(VALUE_BYTES / 8);
                 let put = kv::put(format!("large-{number}").as_bytes(), &value);
                 session.call(put).await.expect("no request fails");
             }
@@ -39,8 +39,8 @@ async fn fill(client: &Client, count: u64) {
 }
 
 /// How long each small write of some clients takes, until `stop`.
-async fn latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Duration> {
-    let writers = (0..CLIENTS).map(|writer| {
+async fn measure_latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Duration> {
+    let writers = (0..CLIENT_COUNT).map(|writer| {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
         tokio::spawn(async move {
             let mut session = client.session(TIMEOUT).await.unwrap();
@@ -53,12 +53,12 @@ async fn latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Duration> {
             latencies
         })
     });
-    let mut all = Vec::new();
+    let mut all_latencies = Vec::new();
     for writer in writers.collect::<Vec<_>>() {
-        all.extend(writer.await.unwrap());
+        all_latencies.extend(writer.await.unwrap());
     }
-    all.sort();
-    all
+    all_latencies.sort();
+    all_latencies
 }
 
 fn print_percentiles(label: &str, latencies: &[Duration]) {
@@ -79,23 +79,23 @@ async fn a_large_state_is_backed_up_and_no_request_fails() {
     let directory = TestDir::new("large");
     let cluster = Cluster::bootstrap(&directory, "raft");
     let client = cluster.client("client");
-    fill(&client, mebibytes * 16).await;
+    write_large_values(&client, mebibytes * 16).await;
 
     let stop = Arc::<AtomicBool>::default();
-    let before = {
+    let baseline_load = {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
-        tokio::spawn(async move { latencies(&client, stop).await })
+        tokio::spawn(async move { measure_latencies(&client, stop).await })
     };
     // The progress output is meant for large states.
-    let shown_for = Duration::from_secs((mebibytes / 16).clamp(1, 20));
-    tokio::time::sleep(shown_for).await;
+    let baseline_duration = Duration::from_secs((mebibytes / 16).clamp(1, 20));
+    tokio::time::sleep(baseline_duration).await;
     stop.store(true, SeqCst);
-    print_percentiles("before", &before.await.unwrap());
+    print_percentiles("before", &baseline_load.await.unwrap());
 
     stop.store(false, SeqCst);
     let concurrent_load = {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
-        tokio::spawn(async move { latencies(&client, stop).await })
+        tokio::spawn(async move { measure_latencies(&client, stop).await })
     };
     let started_at = Instant::now();
     let args = ["backup", "large.backup", "--config", "old/node-1.toml"];

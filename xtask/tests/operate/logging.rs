@@ -22,13 +22,13 @@ fn a_node_with_a_stalled_log_serves_and_exits() {
         let mut cluster = Cluster::stopped(directory.0.join("cluster"), addresses.clone());
         let mut command = Command::new(crate::program());
         command.env("RUST_LOG", "info,consensus_request=trace");
-        cluster.start_logging(1, command, OwnedFd::from(writer.try_clone().unwrap()));
+        cluster.start_with_stderr(1, command, OwnedFd::from(writer.try_clone().unwrap()));
         cluster
     };
     let mut cluster = start();
     directory.expect_exit(0, &["kv", "key", "1", "--config", "cluster/node-1.toml"]);
     // A second process for the same node fails, and cannot print why.
-    assert_eq!(start().until_exited(1).code(), Some(2));
+    assert_eq!(start().wait_for_exit(1).code(), Some(2));
     cluster.signal(1, Signal::TERM);
-    assert!(cluster.until_exited(1).success());
+    assert!(cluster.wait_for_exit(1).success());
 }

@@ -1,6 +1,8 @@
 //! Data directories that are lost while their nodes run, or between two starts.
 
-use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses, until_all};
+use super::cluster::{
+    Cluster, TIMEOUT, TestDir, free_addresses, join_addresses, wait_for_all_nodes,
+};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence, kv,
@@ -10,8 +12,8 @@ use serde_json::{Value, json};
 use std::fs;
 use tokio::task::block_in_place;
 
-/// Three nodes from `found --disks-later`, whose files begin with `line`. None has a disk yet.
-fn without_disks(directory: &TestDir, algorithm: &str, line: &str) -> Cluster {
+/// Three nodes from `found --disks-later`, whose files begin with `config_line`. None has a disk yet.
+fn cluster_without_disks(directory: &TestDir, algorithm: &str, config_line: &str) -> Cluster {
     let addresses = free_addresses(3);
     let address_list = join_addresses(&addresses);
     let bootstrap_args = [
@@ -26,16 +28,20 @@ fn without_disks(directory: &TestDir, algorithm: &str, line: &str) -> Cluster {
     directory.expect_exit(0, &bootstrap_args);
     let cluster = Cluster::stopped(directory.0.join("old"), addresses);
     for node in 1..=3 {
-        let file = cluster.config(node);
+        let file = cluster.config_path(node);
         let text = fs::read_to_string(&file).unwrap();
-        fs::write(file.with_extension("secret"), format!("{line}\n{text}")).unwrap();
+        fs::write(
+            file.with_extension("secret"),
+            format!("{config_line}\n{text}"),
+        )
+        .unwrap();
     }
     cluster
 }
 
 /// Starts a node as a pod of the Kubernetes manifest does on an empty volume.
 fn start_on_blank_volume(directory: &TestDir, cluster: &mut Cluster, node: u16) {
-    let file = cluster.config(node);
+    let file = cluster.config_path(node);
     let _ = fs::remove_dir_all(cluster.dir.join(format!("data-{node}")));
     fs::copy(file.with_extension("secret"), &file).unwrap();
     let format = ["node", "--format", "--config", file.to_str().unwrap()];
@@ -48,60 +54,60 @@ fn start(cluster: &mut Cluster, node: u16) {
 }
 
 /// Waits until nodes 1 and 2 have confirmed each other, and checks that they do not serve.
-async fn both_wait_for_node_3(cluster: &Cluster, group: GroupId) {
+async fn assert_waiting_for_node_3(cluster: &Cluster, group: GroupId) {
     let is_waiting =
         |status: &Value| status["node"] == 3 || status["bootstrap_awaits"] == json!([3]);
-    until_all(cluster, "waits for node 3 alone", is_waiting).await;
+    wait_for_all_nodes(cluster, "waits for node 3 alone", is_waiting).await;
     let client = cluster.client("client").group(group);
     let put = |node| {
         let body: Bytes = kv::put(b"key", b"lost");
         client.call_at(NodeId(node), ClientId(1), Sequence(1), body, TIMEOUT)
     };
     let responses = tokio::try_join!(put(1), put(2)).unwrap();
-    let refused = Answer::Refused(Refusal::NotLeader(None));
-    assert_eq!(responses, (refused.clone(), refused));
+    let not_leader = Answer::Refused(Refusal::NotLeader(None));
+    assert_eq!(responses, (not_leader.clone(), not_leader));
 }
 
-async fn two_blank_disks_form_no_cluster(algorithm: &str, line: &str) {
-    let directory = TestDir::new(&format!("blank-{algorithm}-{}", line.len()));
-    let group = GroupId(line.starts_with("groups").into());
+async fn two_blank_disks_form_no_cluster(algorithm: &str, config_line: &str) {
+    let directory = TestDir::new(&format!("blank-{algorithm}-{}", config_line.len()));
+    let group = GroupId(config_line.starts_with("groups").into());
     let kv = |args: &[&str]| {
         let command = [&["kv", "--config", "old/node-3.toml"], args].concat();
         block_in_place(|| directory.expect_exit(0, &command))
     };
-    let mut cluster = without_disks(&directory, algorithm, line);
+    let mut cluster = cluster_without_disks(&directory, algorithm, config_line);
     for node in 1..=3 {
         start_on_blank_volume(&directory, &mut cluster, node);
     }
     kv(&["key", "value"]);
     let has_bootstrapped = |status: &Value| status["bootstrap_awaits"] == json!([]);
-    until_all(&cluster, "has bootstrapped", has_bootstrapped).await;
+    wait_for_all_nodes(&cluster, "has bootstrapped", has_bootstrapped).await;
 
     // From now on a majority is enough.
-    cluster.kill();
+    cluster.kill_all();
     for node in [2, 3] {
         start(&mut cluster, node);
     }
     assert_eq!(kv(&["key"]), "value\n");
 
-    cluster.kill();
+    cluster.kill_all();
     for node in [1, 2] {
         start_on_blank_volume(&directory, &mut cluster, node);
     }
-    both_wait_for_node_3(&cluster, group).await;
+    assert_waiting_for_node_3(&cluster, group).await;
     // The survivor comes back, and the blank nodes restart with the disks that they have learned.
     start(&mut cluster, 3);
     let is_connected = |status: &Value| {
-        let connected = status["connected"].as_array().unwrap().len();
-        let rejected = status["transport"]["other_disk"].as_u64();
-        status["node"] != 3 || connected == 2 || rejected >= Some(2)
+        let connected_count = status["connected"].as_array().unwrap().len();
+        let rejected_count = status["transport"]["other_disk"].as_u64();
+        status["node"] != 3 || connected_count == 2 || rejected_count >= Some(2)
     };
-    until_all(&cluster, "meets the blank nodes", is_connected).await;
+    wait_for_all_nodes(&cluster, "meets the blank nodes", is_connected).await;
     for node in [1, 2] {
         cluster.kill_node(node);
         start(&mut cluster, node);
     }
-    both_wait_for_node_3(&cluster, group).await;
+    assert_waiting_for_node_3(&cluster, group).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,7 +140,7 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
         ("threephase", ""),
     ];
     let mut nodes = Vec::new();
-    for (algorithm, line) in kinds {
+    for (algorithm, config_line) in kinds {
         let (directory, addresses) = (
             TestDir::new(&format!("deleted-{algorithm}")),
             free_addresses(1),
@@ -152,13 +158,13 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
             ],
         );
         let mut cluster = Cluster::stopped(directory.0.join("old"), addresses);
-        let text = fs::read_to_string(cluster.config(1)).unwrap();
-        fs::write(cluster.config(1), format!("{line}\n{text}")).unwrap();
+        let text = fs::read_to_string(cluster.config_path(1)).unwrap();
+        fs::write(cluster.config_path(1), format!("{config_line}\n{text}")).unwrap();
         start(&mut cluster, 1);
-        until_all(&cluster, "has started", |status| {
-            let running = |group: &Value| group["state"] == "running";
+        wait_for_all_nodes(&cluster, "has started", |status| {
+            let is_running = |group: &Value| group["state"] == "running";
             let groups = status["groups"].as_array();
-            groups.is_none_or(|all| all.len() == 2 && all.iter().all(running))
+            groups.is_none_or(|statuses| statuses.len() == 2 && statuses.iter().all(is_running))
         })
         .await;
         // Retried, because the node may create a file meanwhile.
@@ -168,7 +174,7 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
         nodes.push((cluster, directory));
     }
     for (cluster, _directory) in &mut nodes {
-        cluster.until_logged(1, "data-1 was deleted, moved or replaced");
-        assert!(!cluster.until_exited(1).success());
+        cluster.wait_for_log(1, "data-1 was deleted, moved or replaced");
+        assert!(!cluster.wait_for_exit(1).success());
     }
 }

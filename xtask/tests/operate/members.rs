@@ -4,14 +4,14 @@ use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses};
 use consensus_core::sharded::store::shard_of;
 use std::{fs, path::Path, time::Instant};
 
-const CONFIG: [&str; 2] = ["--config", "old/node-1.toml"];
+const CONFIG_ARGS: [&str; 2] = ["--config", "old/node-1.toml"];
 
 /// The file lists only the three initial members, and an operator keeps using it for years.
 #[test]
 fn the_file_of_an_initial_member_shows_the_current_members() {
     let directory = TestDir::new("members");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
-    let run = |args: &[&str]| directory.expect_exit(0, &[args, &CONFIG].concat());
+    let run = |args: &[&str]| directory.expect_exit(0, &[args, &CONFIG_ARGS].concat());
     let address = free_addresses(1)[0].to_string();
     run(&["members", "--add", &address]);
     cluster.start_node(4, Path::new(crate::program()));
@@ -44,18 +44,18 @@ fn every_group_adds_a_node() {
     let directory = TestDir::new("members-groups");
     let run = |status, args: &[&str]| directory.expect_exit(status, args);
     let mut cluster = Cluster::bootstrap_groups(&directory, 3);
-    let members = |args: &[&str]| run(0, &[&["members"], args, &CONFIG].concat());
-    let leads_everywhere = || {
+    let members = |args: &[&str]| run(0, &[&["members"], args, &CONFIG_ARGS].concat());
+    let transfer_all_groups_to_node_4 = || {
         for group in ["1", "2", "3"] {
-            let lead = ["members", "--lead", "4", "--group", group];
+            let lead_args = ["members", "--lead", "4", "--group", group];
             // A node that has just started may not be connected yet.
-            let until = Instant::now() + TIMEOUT;
+            let deadline = Instant::now() + TIMEOUT;
             while !directory
-                .run(&[&lead[..], &CONFIG].concat())
+                .run(&[&lead_args[..], &CONFIG_ARGS].concat())
                 .status
                 .success()
             {
-                assert!(Instant::now() < until, "node 4 never led group {group}");
+                assert!(Instant::now() < deadline, "node 4 never led group {group}");
             }
         }
     };
@@ -65,19 +65,22 @@ fn every_group_adds_a_node() {
     cluster.start_node(4, program);
     members(&["--promote", "4"]);
     let mut tables = (0..3).map(|_| {
-        leads_everywhere();
-        run(0, &[&["inspect"], &CONFIG[..]].concat())
+        transfer_all_groups_to_node_4();
+        run(0, &[&["inspect"], &CONFIG_ARGS[..]].concat())
     });
     assert!(tables.any(|table| table.contains("leads 3 of 3")));
     for key in ["a", "b", "c", "d"] {
-        run(0, &[&["kv", key, "value"], &CONFIG[..]].concat());
-        assert_eq!(run(0, &[&["kv", key], &CONFIG[..]].concat()), "value\n");
+        run(0, &[&["kv", key, "value"], &CONFIG_ARGS[..]].concat());
+        assert_eq!(
+            run(0, &[&["kv", key], &CONFIG_ARGS[..]].concat()),
+            "value\n"
+        );
     }
 
     let backup = ["backup", "one-group"];
-    let output = run(0, &[&["backup", "all-groups"], &CONFIG[..]].concat());
+    let output = run(0, &[&["backup", "all-groups"], &CONFIG_ARGS[..]].concat());
     assert!(output.contains("3 groups of cluster"), "{output}");
-    run(0, &[&backup[..], &["--group", "2"], &CONFIG].concat());
+    run(0, &[&backup[..], &["--group", "2"], &CONFIG_ARGS].concat());
     run(0, &["backup", "one-group", "--verify"]);
 
     cluster.kill_node(4);
@@ -85,35 +88,42 @@ fn every_group_adds_a_node() {
     assert!(output.contains("kept: 3 groups"), "{output}");
     fs::remove_dir_all(cluster.dir.join("data-4")).unwrap();
     cluster.rejoin_node(4);
-    cluster.until_logged(4, "votes again");
-    leads_everywhere();
+    cluster.wait_for_log(4, "votes again");
+    transfer_all_groups_to_node_4();
     // From now on the node starts without special flags.
     cluster.stop_node(4);
     cluster.start_node(4, program);
-    leads_everywhere();
+    transfer_all_groups_to_node_4();
     // A node that has left one group remains a member of the other groups.
     let output = members(&["--remove", "2", "--group", "1"]);
     assert!(!output.contains("stop it"), "{output}");
-    let table = run(0, &[&["inspect"], &CONFIG[..]].concat());
+    let table = run(0, &[&["inspect"], &CONFIG_ARGS[..]].concat());
     assert!(!table.contains("no member"), "{table}");
     let output = members(&["--remove", "2"]);
     assert!(output.contains("gone in every group: stop it"), "{output}");
-    let table = run(0, &[&["inspect"], &CONFIG[..]].concat());
+    let table = run(0, &[&["inspect"], &CONFIG_ARGS[..]].concat());
     assert!(table.contains("no member"), "{table}");
     // A node that was never added cannot be promoted.
-    let output = run(2, &[&["members", "--promote", "9"], &CONFIG[..]].concat());
+    let output = run(
+        2,
+        &[&["members", "--promote", "9"], &CONFIG_ARGS[..]].concat(),
+    );
     assert!(output.contains("group 1"), "{output}");
     // An operator who has mistyped the number would stop a member.
-    let output = run(2, &[&["members", "--remove", "9"], &CONFIG[..]].concat());
+    let output = run(
+        2,
+        &[&["members", "--remove", "9"], &CONFIG_ARGS[..]].concat(),
+    );
     assert!(output.contains("node 9 belongs to no group"), "{output}");
 }
 
 #[test]
-fn an_operator_sees_that_a_cluster_serves() {
+fn kv_command_writes_reads_and_reports_errors() {
     let directory = TestDir::new("kv");
     let cluster = Cluster::bootstrap(&directory, "multipaxos");
-    let run =
-        |status, args: &[&str]| directory.expect_exit(status, &[&["kv"], args, &CONFIG].concat());
+    let run = |status, args: &[&str]| {
+        directory.expect_exit(status, &[&["kv"], args, &CONFIG_ARGS].concat())
+    };
     assert!(run(0, &["greeting", "hello"]).starts_with("written as entry "));
     assert_eq!(run(0, &["greeting"]), "hello\n");
     assert_eq!(run(1, &["other"]), "problem: `other` has no value\n");
@@ -127,16 +137,16 @@ fn the_file_of_a_running_node_can_be_checked() {
     let directory = TestDir::new("check");
     let cluster = Cluster::bootstrap(&directory, "raft");
     let kv = ["kv", "greeting", "hello"];
-    directory.expect_exit(0, &[&kv[..], &CONFIG].concat());
+    directory.expect_exit(0, &[&kv[..], &CONFIG_ARGS].concat());
     let check = ["node", "--check"];
-    directory.expect_exit(0, &[&check[..], &CONFIG].concat());
+    directory.expect_exit(0, &[&check[..], &CONFIG_ARGS].concat());
     drop(cluster);
 }
 
 /// Each group has its own indexes, so the entry at which an application panicked is identified by
 /// group and index.
 #[test]
-fn an_entry_is_shown_of_the_group_that_is_named() {
+fn wal_shows_the_entry_of_the_named_group() {
     let directory = TestDir::new("entry-group");
     let addresses = free_addresses(1);
     directory.expect_exit(0, &["found", "old", "--at", &addresses[0].to_string()]);
@@ -145,32 +155,32 @@ fn an_entry_is_shown_of_the_group_that_is_named() {
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("groups = 2\n{text}")).unwrap();
     let mut cluster = Cluster::start(dir, addresses);
-    let written = [1, 2].map(|group| {
+    let writes = [1, 2].map(|group| {
         let mut keys = (0..).map(|number: u32| format!("key-{number}"));
         let key = keys
             .find(|key| shard_of(key.as_bytes(), 2).0 == group)
             .unwrap();
         // Longer than two lines of the output, which has 16 bytes in each.
         let value = group.to_string().repeat(32);
-        let output = directory.expect_exit(0, &[&["kv", &key, &value], &CONFIG[..]].concat());
+        let output = directory.expect_exit(0, &[&["kv", &key, &value], &CONFIG_ARGS[..]].concat());
         let entry = output.trim().strip_prefix("written as entry ").unwrap();
         (group.to_string(), entry.to_owned(), value)
     });
     // A call that was sent again has two entries. Each group has the lower number.
-    let numbers = written.iter().map(|(_, entry, _)| entry);
-    let in_both = numbers
+    let indexes = writes.iter().map(|(_, entry, _)| entry);
+    let common_index = indexes
         .min_by_key(|entry| entry.parse::<u64>().unwrap())
         .unwrap();
     cluster.stop_node(1);
     let wal = |status, args: &[&str]| {
         directory.expect_exit(status, &[&["wal", "old/data-1"], args].concat())
     };
-    for (group, entry, value) in &written {
+    for (group, entry, value) in &writes {
         let output = wal(0, &["--entry", entry, "--group", group]);
         assert!(output.contains(&value[..16]), "{output}");
     }
-    let output = wal(2, &["--entry", in_both]);
+    let output = wal(2, &["--entry", common_index]);
     assert!(output.contains("--group 1"), "{output}");
-    let output = wal(2, &["--entry", in_both, "--group", "3"]);
+    let output = wal(2, &["--entry", common_index, "--group", "3"]);
     assert!(output.contains("no entry of group 3"), "{output}");
 }

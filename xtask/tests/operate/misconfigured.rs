@@ -1,6 +1,8 @@
 //! Nodes whose files differ in a setting that must be equal everywhere.
 
-use super::cluster::{Cluster, TestDir, free_addresses, inspect, join_addresses, until_all};
+use super::cluster::{
+    Cluster, TestDir, free_addresses, inspect, join_addresses, wait_for_all_nodes,
+};
 use std::{fs, path::Path};
 use tokio::task::block_in_place;
 
@@ -10,11 +12,11 @@ fn replace_in(file: &Path, from: &str, to: &str) {
     fs::write(file, text.replacen(from, to, 1)).unwrap();
 }
 
-/// Node 1 has the line `mismatched` where nodes 2 and 3 have `common`.
-async fn the_odd_node_does_not_serve(
+/// Node 1 has the line `mismatched` where nodes 2 and 3 have `common_line`.
+async fn assert_mismatched_node_does_not_serve(
     algorithm: &str,
     setting: &str,
-    (common, mismatched): (&str, &str),
+    (common_line, mismatched): (&str, &str),
 ) {
     let directory = TestDir::new(&format!(
         "differ-{algorithm}-{setting}-{}",
@@ -37,24 +39,24 @@ async fn the_odd_node_does_not_serve(
     for node in 1..=3 {
         if setting != "algorithm" {
             replace_in(
-                &cluster.config(node),
+                &cluster.config_path(node),
                 "node = ",
-                &format!("{common}\nnode = "),
+                &format!("{common_line}\nnode = "),
             );
         }
         if node == 1 {
-            replace_in(&cluster.config(node), common, mismatched);
+            replace_in(&cluster.config_path(node), common_line, mismatched);
         }
         cluster.start_node(node, crate::program().as_ref());
     }
-    until_all(&cluster, "names the difference", |status| {
+    wait_for_all_nodes(&cluster, "names the difference", |status| {
         let differences = status["settings_differ"].as_array().unwrap();
         differences.len() == if status["node"] == 1 { 2 } else { 1 }
     })
     .await;
     block_in_place(|| {
         for node in 1..=3 {
-            cluster.until_logged(node, &format!("the setting `{setting}` is"));
+            cluster.wait_for_log(node, &format!("the setting `{setting}` is"));
         }
         let kv = |status, file, args: &[&str]| {
             directory.expect_exit(status, &[&["kv", "--config", file], args].concat())
@@ -83,23 +85,25 @@ async fn the_odd_node_does_not_serve(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_another_number_of_shards_does_not_serve() {
-    the_odd_node_does_not_serve("twophase", "shards", ("shards = 4", "shards = 3")).await;
+    assert_mismatched_node_does_not_serve("twophase", "shards", ("shards = 4", "shards = 3")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_another_number_of_groups_does_not_serve() {
-    the_odd_node_does_not_serve("multipaxos", "groups", ("groups = 4", "groups = 3")).await;
-    the_odd_node_does_not_serve("raft", "groups", ("groups = 2", "groups = 1")).await;
+    assert_mismatched_node_does_not_serve("multipaxos", "groups", ("groups = 4", "groups = 3"))
+        .await;
+    assert_mismatched_node_does_not_serve("raft", "groups", ("groups = 2", "groups = 1")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_another_algorithm_does_not_serve() {
-    the_odd_node_does_not_serve("raft", "algorithm", ("\"raft\"", "\"multipaxos\"")).await;
+    assert_mismatched_node_does_not_serve("raft", "algorithm", ("\"raft\"", "\"multipaxos\""))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_other_settings_is_not_readmitted() {
-    for (algorithm, common, mismatched, expected) in [
+    for (algorithm, common_line, mismatched, expected) in [
         (
             "twophase",
             "shards = 4",
@@ -114,20 +118,20 @@ async fn a_node_with_other_settings_is_not_readmitted() {
         ),
     ] {
         let directory = TestDir::new(&format!("differ-rejoin-{algorithm}"));
-        let mut cluster = Cluster::bootstrap_with(&directory, algorithm, common);
-        until_all(&cluster, "is connected", |status| {
+        let mut cluster = Cluster::bootstrap_with(&directory, algorithm, common_line);
+        wait_for_all_nodes(&cluster, "is connected", |status| {
             status["connected"].as_array().unwrap().len() == 2
         })
         .await;
         cluster.kill_node(1);
-        replace_in(&cluster.config(1), common, mismatched);
+        replace_in(&cluster.config_path(1), common_line, mismatched);
         let rejoin = ["node", "--config", "old/node-1.toml", "--rejoin", "old"];
         let error = block_in_place(|| directory.expect_exit(2, &rejoin));
         assert!(error.contains(expected), "{error}");
         // Nothing was changed: the node starts on its disk again.
-        replace_in(&cluster.config(1), mismatched, common);
+        replace_in(&cluster.config_path(1), mismatched, common_line);
         cluster.start_node(1, crate::program().as_ref());
-        until_all(&cluster, "is connected again", |status| {
+        wait_for_all_nodes(&cluster, "is connected again", |status| {
             status["connected"].as_array().unwrap().len() == 2
         })
         .await;
@@ -143,10 +147,10 @@ fn the_check_follows_the_references_in_the_node_file() {
     cluster.add_node(&directory, 2);
     cluster.configure(&[("preferred_leaders", "[1, 9]")]);
     cluster.signal(1, rustix::process::Signal::HUP);
-    cluster.until_logged(1, "names node 9, which is not a member");
-    cluster.kill();
+    cluster.wait_for_log(1, "names node 9, which is not a member");
+    cluster.kill_all();
     let (file, check) = (
-        cluster.config(1),
+        cluster.config_path(1),
         ["node", "--config", "old/node-1.toml", "--check"],
     );
     let output = directory.expect_exit(2, &check);

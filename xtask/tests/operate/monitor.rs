@@ -25,33 +25,33 @@ fn http_request(address: SocketAddr, request: &str) -> Option<(u16, String)> {
 }
 
 /// Retries until the response has this status.
-fn wait(address: SocketAddr, question: &str, status: u16) -> String {
-    block_retrying(TIMEOUT, || match http_request(address, question) {
+fn wait_for_status(address: SocketAddr, request: &str, status: u16) -> String {
+    block_retrying(TIMEOUT, || match http_request(address, request) {
         Some((actual_status, body)) if actual_status == status => Ok(body),
-        response => Err((question, response)),
+        response => Err((request, response)),
     })
 }
 
 /// Gives each node of a cluster that does not run an address for its monitoring, and further lines.
-fn monitored(dir: &Path, lines: &str) -> [SocketAddr; 3] {
-    let free: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
-    for (node, address) in (1..).zip(free) {
+fn enable_monitoring(dir: &Path, lines: &str) -> [SocketAddr; 3] {
+    let monitor_addresses: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
+    for (node, address) in (1..).zip(monitor_addresses) {
         let file = dir.join(format!("node-{node}.toml"));
         let config = fs::read_to_string(&file).unwrap();
         fs::write(&file, format!("monitor = \"{address}\"\n{lines}{config}")).unwrap();
     }
-    free
+    monitor_addresses
 }
 
 /// The values of one metric on all pages.
-fn sum(pages: &[String], name: &str) -> f64 {
+fn sum_metric(pages: &[String], name: &str) -> f64 {
     let lines = pages.iter().flat_map(|page| page.lines());
     let values = lines.filter_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
     values.sum::<f64>()
 }
 
 #[test]
-fn a_node_with_several_groups_shows_each_and_hands_over_each() {
+fn metrics_and_leadership_transfers_are_per_group() {
     let directory = TestDir::new("monitored-groups");
     let node_addresses = free_addresses(3);
     directory.expect_exit(
@@ -65,15 +65,15 @@ fn a_node_with_several_groups_shows_each_and_hands_over_each() {
             "raft",
         ],
     );
-    let addresses = monitored(&directory.0.join("old"), "groups = 4\n");
+    let addresses = enable_monitoring(&directory.0.join("old"), "groups = 4\n");
     let _cluster = Cluster::start(directory.0.join("old"), node_addresses);
     let pages = addresses.map(|address| {
-        wait(address, "GET /readyz", 200);
-        wait(address, "GET /metrics", 200)
+        wait_for_status(address, "GET /readyz", 200);
+        wait_for_status(address, "GET /metrics", 200)
     });
     for group in 1..=4 {
         let name = format!("consensus_leader_known{{group=\"{group}\"}} ");
-        assert_eq!(sum(&pages, &name), 3.0, "group {group}");
+        assert_eq!(sum_metric(&pages, &name), 3.0, "group {group}");
     }
     // Node-wide metrics appear only once.
     for name in ["consensus_starts ", "consensus_disk_syncs_total "] {
@@ -81,14 +81,18 @@ fn a_node_with_several_groups_shows_each_and_hands_over_each() {
             assert_eq!(page.matches(&format!("\n{name}")).count(), 1, "{name}");
         }
     }
-    let lead = ["members", "--config", "old/node-1.toml", "--lead", "3"];
-    let output = directory.expect_exit(2, &lead);
+    let lead_args = ["members", "--config", "old/node-1.toml", "--lead", "3"];
+    let output = directory.expect_exit(2, &lead_args);
     assert!(output.contains("--group"), "{output}");
-    let group_2 = [&lead[..], &["--group", "2"]].concat();
+    let group_2 = [&lead_args[..], &["--group", "2"]].concat();
     let output = directory.expect_exit(0, &group_2);
     assert!(output.contains("node 3 leads"), "{output}");
-    let unknown = [&lead[..], &["--group", "9"]].concat();
-    assert!(directory.expect_exit(2, &unknown).contains("groups 1 to 4"));
+    let unknown_group_args = [&lead_args[..], &["--group", "9"]].concat();
+    assert!(
+        directory
+            .expect_exit(2, &unknown_group_args)
+            .contains("groups 1 to 4")
+    );
 }
 
 /// Nothing can be written, so an alert must fire.
@@ -102,16 +106,16 @@ fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
         &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat(),
     );
     let dir = directory.0.join("old");
-    let addresses = monitored(&dir, "shards = 2\n");
+    let addresses = enable_monitoring(&dir, "shards = 2\n");
     let mut cluster = Cluster::stopped(dir, node_addresses);
     let program = Path::new(crate::program());
     cluster.start_node(1, program);
-    wait(addresses[0], "GET /livez", 200);
-    assert!(wait(addresses[0], "GET /readyz", 503).contains("no leader"));
-    let page = wait(addresses[0], "GET /metrics", 200);
+    wait_for_status(addresses[0], "GET /livez", 200);
+    assert!(wait_for_status(addresses[0], "GET /readyz", 503).contains("no leader"));
+    let page = wait_for_status(addresses[0], "GET /metrics", 200);
     assert!(page.contains("\nconsensus_leader_known 0\n"), "{page}");
     cluster.start_node(2, program);
-    wait(addresses[0], "GET /readyz", 200);
+    wait_for_status(addresses[0], "GET /readyz", 200);
 }
 
 /// Regression test: these nodes were always ready, because they elect no leader.
@@ -137,17 +141,17 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
             ],
         );
         let dir = directory.0.join("old");
-        let [first, second, _] = monitored(&dir, "");
+        let [monitor_1, monitor_2, _] = enable_monitoring(&dir, "");
         let mut cluster = Cluster::stopped(dir, addresses);
         let program = Path::new(crate::program());
         cluster.start_node(1, program);
-        assert!(wait(first, "GET /readyz", 503).contains("cannot reach"));
+        assert!(wait_for_status(monitor_1, "GET /readyz", 503).contains("cannot reach"));
         // Node 3 never runs.
         cluster.start_node(2, program);
-        wait(first, "GET /readyz", 200);
-        wait(second, "GET /readyz", 200);
+        wait_for_status(monitor_1, "GET /readyz", 200);
+        wait_for_status(monitor_2, "GET /readyz", 200);
         cluster.stop_node(1);
-        let body = wait(second, "GET /readyz", 503);
+        let body = wait_for_status(monitor_2, "GET /readyz", 503);
         assert_eq!(body, format!("cannot reach {reason}\n"));
     }
 }
@@ -156,7 +160,7 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
 /// no leader, and decide from their connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
-    const PAUSE: Duration = Duration::from_millis(20);
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
     let directory = TestDir::new("monitored-coordinator");
     let node_addresses = free_addresses(5);
     let bootstrap_args = ["found", "old", "--algorithm", "twophase", "--at"];
@@ -166,7 +170,7 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     );
     let dir = directory.0.join("old");
     let coordinator = "coordinator = \"replicated\"\n";
-    let addresses = monitored(&dir, coordinator);
+    let addresses = enable_monitoring(&dir, coordinator);
     for node in [4, 5] {
         let file = dir.join(format!("node-{node}.toml"));
         let config = fs::read_to_string(&file).unwrap();
@@ -176,36 +180,37 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
 
     // Nodes 1 and 2 take part in a transaction, and thereby learn of a coordinator.
     let client = cluster.client("client");
-    let question = bank::body(&bank::transfer(2, 0, 1, Bytes::new()));
-    let until = Instant::now() + TIMEOUT;
+    let request = bank::body(&bank::transfer(2, 0, 1, Bytes::new()));
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let timeout = TIMEOUT / 30;
-        let call = client.call(ClientId(1), Sequence(1), question.clone(), timeout);
+        let call = client.call(ClientId(1), Sequence(1), request.clone(), timeout);
         let response = call.await;
         if let Ok(Answer::Done(encoded)) = &response
             && let Ok(Outcome::Committed { .. }) = Outcome::decode(encoded.clone())
         {
             break;
         }
-        assert!(Instant::now() < until, "{response:?}");
-        tokio::time::sleep(PAUSE).await;
+        assert!(Instant::now() < deadline, "{response:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     cluster.kill_node(4);
     cluster.kill_node(5);
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let pages = [0, 1, 2].map(|node: usize| wait(addresses[node], "GET /metrics", 200));
+        let pages =
+            [0, 1, 2].map(|node: usize| wait_for_status(addresses[node], "GET /metrics", 200));
         // The alert takes the maximum of this metric, so at least one node must export it.
-        if sum(&pages, "consensus_leader_known ") == 0.0 {
+        if sum_metric(&pages, "consensus_leader_known ") == 0.0 {
             let page = &pages[2];
             assert!(page.contains("\nconsensus_leader_known 0\n"), "{page}");
             break;
         }
-        assert!(Instant::now() < until, "a node still shows a leader");
-        tokio::time::sleep(PAUSE).await;
+        assert!(Instant::now() < deadline, "a node still shows a leader");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let body = wait(addresses[0], "GET /readyz", 503);
+    let body = wait_for_status(addresses[0], "GET /readyz", 503);
     assert!(body.contains("a majority of the replicas"), "{body}");
 }
 
@@ -213,29 +218,32 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
 async fn nodes_report_their_health() {
     let directory = TestDir::new("monitor");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
-    cluster.kill();
-    let free = monitored(&cluster.dir, "");
+    cluster.kill_all();
+    let monitor_addresses = enable_monitoring(&cluster.dir, "");
     let program = Path::new(crate::program());
     cluster.start_node(1, program);
     // A single node is alive, but not ready for requests.
-    wait(free[0], "GET /livez", 200);
-    assert!(wait(free[0], "GET /readyz", 503).contains("no leader"));
+    wait_for_status(monitor_addresses[0], "GET /livez", 200);
+    assert!(wait_for_status(monitor_addresses[0], "GET /readyz", 503).contains("no leader"));
     cluster.start_node(2, program);
     cluster.start_node(3, program);
-    wait(free[0], "GET /readyz", 200);
+    wait_for_status(monitor_addresses[0], "GET /readyz", 200);
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(50).await;
-    let written = load.end().await;
+    let written = load.finish().await;
 
-    let pages = free.map(|address| wait(address, "GET /metrics", 200));
-    let sum = |name: &str| sum(&pages, name);
+    let pages = monitor_addresses.map(|address| wait_for_status(address, "GET /metrics", 200));
+    let sum = |name: &str| sum_metric(&pages, name);
     assert_eq!(sum("consensus_is_leader "), 1.0);
     assert_eq!(sum("consensus_leader_known "), 3.0);
     assert!(sum("consensus_call_duration_seconds_count ") >= written as f64);
     assert!(sum("consensus_disk_syncs_total ") > 0.0);
     assert_eq!(sum("consensus_peer_connected{peer=\"1\"} "), 2.0);
-    assert_eq!(wait(free[0], "POST /metrics", 405), "GET only\n");
-    assert!(wait(free[0], "GET /", 404).contains("/metrics"));
+    assert_eq!(
+        wait_for_status(monitor_addresses[0], "POST /metrics", 405),
+        "GET only\n"
+    );
+    assert!(wait_for_status(monitor_addresses[0], "GET /", 404).contains("/metrics"));
 
     let table = directory.expect_exit(0, &["inspect", "--config", "old/node-2.toml"]);
     assert_eq!(table.matches("leader").count(), 1, "{table}");

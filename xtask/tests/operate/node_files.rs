@@ -14,11 +14,11 @@ use std::{
 
 /// A directory with certificates and a configuration for each of three nodes. It is removed when
 /// the test ends.
-struct Cluster(TestDir);
+struct ClusterFiles(TestDir);
 
-impl Cluster {
+impl ClusterFiles {
     fn new() -> Self {
-        let cluster = Self(TestDir::plain("files"));
+        let cluster = Self(TestDir::with_shell_safe_path("files"));
         cluster.expect_success(&["certs", "certs"]);
         let addresses = free_addresses(3);
         for node in 1..=3 {
@@ -56,8 +56,8 @@ impl Cluster {
 }
 
 #[test]
-fn a_disk_is_made_once_in_a_nodes_life() {
-    let cluster = Cluster::new();
+fn disk_is_formatted_only_once() {
+    let cluster = ClusterFiles::new();
     let format = ["node", "--config", "3.toml", "--format"];
     let output = cluster.expect_success(&format);
     let disk = output.trim().rsplit(' ').next().unwrap();
@@ -96,7 +96,7 @@ fn a_disk_is_made_once_in_a_nodes_life() {
 
 #[test]
 fn a_check_names_every_problem_and_changes_nothing() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let check = ["node", "--config", "1.toml", "--check"];
     let output = cluster.expect_rejection(&check);
     assert_eq!(output.lines().count(), 1, "{output}");
@@ -113,14 +113,14 @@ fn a_check_names_every_problem_and_changes_nothing() {
     cluster.expect_success(&check);
     assert_eq!(names(), before);
 
-    let valid = fs::read_to_string(cluster.file("1.toml")).unwrap();
-    let listen = valid.split('"').nth(5).unwrap().to_owned();
+    let valid_config = fs::read_to_string(cluster.file("1.toml")).unwrap();
+    let listen = valid_config.split('"').nth(5).unwrap().to_owned();
     let occupied = UdpSocket::bind(&listen).unwrap();
-    let bad = valid
+    let invalid_config = valid_config
         .replace("\"raft\"", "\"craft\"")
         .replace("node-1.key", "node-2.key");
-    let bad = bad.replacen("[[peer]]\nnode = 2", "[[peer]]\nnode = 3", 1);
-    fs::write(cluster.file("1.toml"), bad).unwrap();
+    let invalid_config = invalid_config.replacen("[[peer]]\nnode = 2", "[[peer]]\nnode = 3", 1);
+    fs::write(cluster.file("1.toml"), invalid_config).unwrap();
     let output = cluster.expect_rejection(&check);
     for problem in [
         "algorithm `craft` is not one of",
@@ -137,15 +137,15 @@ fn a_check_names_every_problem_and_changes_nothing() {
 /// A removed initial member keeps its entry, and another node may have its address by then. With
 /// fixed members a shared address is a mistake.
 #[test]
-fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start() {
-    let cluster = Cluster::new();
+fn duplicate_address_prevents_startup_only_with_fixed_members() {
+    let cluster = ClusterFiles::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let address = |node: usize| text.rsplit('"').nth(2 * (3 - node) + 1).unwrap();
     let text = text.replace(address(3), address(2));
     let node = ["node", "--config", "1.toml"];
     let check = [&node[..], &["--check"]].concat();
-    let shared = format!(
+    let duplicate_address_error = format!(
         "nodes 2 and 3 have the same address in their [[peer]], {}",
         address(2)
     );
@@ -154,7 +154,7 @@ fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start(
     for command in [&node[..], &check] {
         let output = cluster.expect_rejection(command);
         assert!(
-            output.contains(&shared) && !output.contains("removed"),
+            output.contains(&duplicate_address_error) && !output.contains("removed"),
             "{output}"
         );
     }
@@ -162,7 +162,7 @@ fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start(
     cluster.expect_success(&[&node[..], &["--format"]].concat());
     let output = cluster.expect_rejection(&check);
     assert!(
-        output.contains(&shared) && output.contains("removed"),
+        output.contains(&duplicate_address_error) && output.contains("removed"),
         "{output}"
     );
     let log = cluster.file("data-1/0000000000000001.wal");
@@ -176,7 +176,7 @@ fn a_check_names_a_file_that_the_node_cannot_write() {
     if rustix::process::geteuid().is_root() {
         return;
     }
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let node = ["node", "--config", "1.toml"];
     cluster.expect_success(&[&node[..], &["--format"]].concat());
     let lock = cluster.file("data-1/lock");
@@ -191,37 +191,40 @@ fn a_check_names_a_file_that_the_node_cannot_write() {
 /// crash.
 #[test]
 fn a_start_that_cannot_succeed_is_not_counted() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let node = ["node", "--config", "1.toml"];
     cluster.expect_success(&[&node[..], &["--format"]].concat());
     let before = fs::read(cluster.file("data-1/identity")).unwrap();
     let file = cluster.file("1.toml");
-    let valid = fs::read_to_string(&file).unwrap();
-    let refused = |text: &str, reason: &str| {
+    let valid_config = fs::read_to_string(&file).unwrap();
+    let assert_start_rejected = |text: &str, reason: &str| {
         fs::write(&file, text).unwrap();
         let output = cluster.expect_rejection(&node);
         assert!(output.contains(reason), "{output}");
         assert_eq!(fs::read(cluster.file("data-1/identity")).unwrap(), before);
         assert!(!cluster.file("data-1/0000000000000001.wal").exists());
     };
-    refused(&valid.replace("certs/node-1.", "certs/node-2."), "node/2");
+    assert_start_rejected(
+        &valid_config.replace("certs/node-1.", "certs/node-2."),
+        "node/2",
+    );
 
     let monitor = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = monitor.local_addr().unwrap();
-    let monitored = format!("monitor = \"{address}\"\n{valid}");
-    refused(&monitored, &format!("cannot listen at {address}"));
-    let listen = valid.split("listen = \"").nth(1).unwrap();
+    let monitored_config = format!("monitor = \"{address}\"\n{valid_config}");
+    assert_start_rejected(&monitored_config, &format!("cannot listen at {address}"));
+    let listen = valid_config.split("listen = \"").nth(1).unwrap();
     let (listen, _) = listen.split_once('"').unwrap();
     let _occupied = UdpSocket::bind(listen).unwrap();
-    refused(&valid, &format!("cannot listen at {listen}"));
+    assert_start_rejected(&valid_config, &format!("cannot listen at {listen}"));
     for occupied in [listen, &address.to_string()] {
-        refused(&monitored, &format!("cannot listen at {occupied}"));
+        assert_start_rejected(&monitored_config, &format!("cannot listen at {occupied}"));
     }
 }
 
 #[test]
 fn certificates_are_renewed_in_place_and_their_directory_is_private() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let mode = fs::metadata(cluster.file("certs"))
         .unwrap()
         .permissions()
@@ -243,8 +246,8 @@ fn certificates_are_renewed_in_place_and_their_directory_is_private() {
 
 /// Otherwise `--renew | head -1` leaves nodes whose certificates expire without notice.
 #[test]
-fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
-    let cluster = Cluster::new();
+fn all_certificates_are_renewed_even_if_stdout_is_closed() {
+    let cluster = ClusterFiles::new();
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
     let before = names.map(read);
@@ -260,10 +263,13 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
 /// A directory named with a slash, and `| head -1`: neither keeps the command from its work.
 #[test]
 fn cluster_is_created_even_if_the_output_is_not_read() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let hosts = "db1:4700,db2:4700";
-    let found = ["found", "new/", "--disks-later", "--at", hosts];
-    assert_eq!(cluster.0.exit_code_with_closed_stdout(&found), Some(0));
+    let bootstrap_args = ["found", "new/", "--disks-later", "--at", hosts];
+    assert_eq!(
+        cluster.0.exit_code_with_closed_stdout(&bootstrap_args),
+        Some(0)
+    );
     let config = fs::read_to_string(cluster.file("new/node-2.toml")).unwrap();
     assert!(!config.contains("disk =") && !cluster.file("new/data-2").exists());
     // The host name may resolve to IPv4 addresses, IPv6 addresses or both.
@@ -272,7 +278,7 @@ fn cluster_is_created_even_if_the_output_is_not_read() {
 
 #[test]
 fn commands_to_paste_are_quoted() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let output = cluster
         .0
         .run(&["found", "my cluster", "--at", "127.0.0.1:4700"]);
@@ -286,7 +292,7 @@ fn commands_to_paste_are_quoted() {
 
 #[test]
 fn a_typo_in_the_log_filter_is_named_and_stops_no_node() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let mut format = cluster
         .0
         .command(&["node", "--config", "1.toml", "--format"]);
@@ -301,7 +307,7 @@ fn a_typo_in_the_log_filter_is_named_and_stops_no_node() {
 
 #[test]
 fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let bootstrap_args = ["found", "new", "--disks-later", "--at", "db1:4700"];
     cluster.expect_success(&[&bootstrap_args[..], &["--algorithm", "Multi-Paxos"]].concat());
     let config = fs::read_to_string(cluster.file("new/node-1.toml")).unwrap();
@@ -310,8 +316,8 @@ fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
 
 /// The node would keep writing into the moved directory, while the group relies on another disk.
 #[test]
-fn the_directory_of_a_node_that_runs_is_not_replaced() {
-    let cluster = Cluster::new();
+fn directory_of_a_running_node_is_not_replaced() {
+    let cluster = ClusterFiles::new();
     cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     let log = cluster.file("data-1/0000000000000001.wal");
     let node = cluster.start("1.toml", || log.exists());
@@ -328,7 +334,7 @@ fn the_directory_of_a_node_that_runs_is_not_replaced() {
 /// Afterwards the group would rely on a disk that the file does not name.
 #[test]
 fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     // Nothing can be written in place of a directory.
     fs::create_dir(cluster.file("1.toml.new")).unwrap();
@@ -340,7 +346,7 @@ fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
 
 #[test]
 fn a_new_node_among_the_initial_members_is_rejected_by_the_check_and_by_the_start() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     cluster.expect_success(&["node", "--config", "3.toml", "--format"]);
     let file = cluster.file("3.toml");
     let text = fs::read_to_string(&file).unwrap();
@@ -351,8 +357,8 @@ fn a_new_node_among_the_initial_members_is_rejected_by_the_check_and_by_the_star
             cluster.expect_rejection(&[&["node", "--config", "3.toml"], extra_args].concat());
         assert!(output.contains("[[peer]] for node 3 itself"), "{output}");
     }
-    let (others, _) = text.rsplit_once("[[peer]]").unwrap();
-    fs::write(&file, others).unwrap();
+    let (without_own_entry, _) = text.rsplit_once("[[peer]]").unwrap();
+    fs::write(&file, without_own_entry).unwrap();
     cluster.expect_success(&["node", "--config", "3.toml", "--check"]);
 
     let (without_peers, _) = text.split_once("[[peer]]").unwrap();
@@ -369,7 +375,7 @@ fn a_new_node_among_the_initial_members_is_rejected_by_the_check_and_by_the_star
 
 #[test]
 fn certificates_that_could_not_all_be_written_are_made_again() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     // Nothing can be written in place of a directory.
     fs::create_dir_all(cluster.file("new/node-2.pem")).unwrap();
     let output = cluster.expect_rejection(&["certs", "new"]);
@@ -382,19 +388,19 @@ fn certificates_that_could_not_all_be_written_are_made_again() {
 /// A node's directory normally has no `ca.key`.
 #[test]
 fn certificates_of_another_cluster_replace_no_file() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     fs::remove_file(cluster.file("certs/ca.key")).unwrap();
-    let all = || {
+    let read_all_files = || {
         let entries = fs::read_dir(cluster.file("certs")).unwrap();
         let files = entries.map(|entry| entry.unwrap().path());
         let mut files: Vec<_> = files.map(|file| (fs::read(&file).unwrap(), file)).collect();
         files.sort();
         files
     };
-    let before = all();
+    let before = read_all_files();
     let output = cluster.expect_rejection(&["certs", "certs"]);
     assert!(output.contains("--renew"), "{output}");
-    assert!(all() == before, "the files are the same");
+    assert!(read_all_files() == before, "the files are the same");
 
     // A directory of the user's own, whatever its name.
     fs::create_dir_all(cluster.file("new/unfinished/mine")).unwrap();
@@ -405,16 +411,20 @@ fn certificates_of_another_cluster_replace_no_file() {
 /// Simulates a power loss while the files were being copied to their final paths.
 #[test]
 fn certificates_whose_creation_was_interrupted_are_created_again() {
-    let cluster = Cluster::new();
-    let unfinished = cluster.file("new/.xtask-certs-unfinished");
+    let cluster = ClusterFiles::new();
+    let unfinished_dir = cluster.file("new/.xtask-certs-unfinished");
     fs::create_dir(cluster.file("new")).unwrap();
-    fs::rename(cluster.file("certs"), &unfinished).unwrap();
-    let read = |name: &str| fs::read(unfinished.join(name)).unwrap();
-    let (ca_pem, half) = (read("ca.pem"), read("client.key"));
+    fs::rename(cluster.file("certs"), &unfinished_dir).unwrap();
+    let read = |name: &str| fs::read(unfinished_dir.join(name)).unwrap();
+    let (ca_pem, client_key) = (read("ca.pem"), read("client.key"));
     fs::write(cluster.file("new/ca.pem"), &ca_pem).unwrap();
-    fs::write(cluster.file("new/client.key"), &half[..half.len() / 2]).unwrap();
+    fs::write(
+        cluster.file("new/client.key"),
+        &client_key[..client_key.len() / 2],
+    )
+    .unwrap();
     cluster.expect_success(&["certs", "new"]);
-    assert!(!unfinished.exists());
+    assert!(!unfinished_dir.exists());
     assert_ne!(fs::read(cluster.file("new/ca.pem")).unwrap(), ca_pem);
     cluster.expect_success(&["certs", "new", "--renew"]);
 }
@@ -422,7 +432,7 @@ fn certificates_whose_creation_was_interrupted_are_created_again() {
 /// The operator has mixed up the files of two clusters.
 #[test]
 fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let address_list: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let address_list = address_list.join(",");
     cluster.expect_success(&["found", "a", "--disks-later", "--at", &address_list]);
@@ -436,9 +446,9 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
     drop(node);
 
     let before = read();
-    let other = fs::read_to_string(cluster.file("b/node-1.toml")).unwrap();
-    let other = other.replace("\"data-1\"", "\"../a/data-1\"");
-    fs::write(cluster.file("b/node-1.toml"), other).unwrap();
+    let other_config = fs::read_to_string(cluster.file("b/node-1.toml")).unwrap();
+    let other_config = other_config.replace("\"data-1\"", "\"../a/data-1\"");
+    fs::write(cluster.file("b/node-1.toml"), other_config).unwrap();
     let output = cluster.expect_rejection(&["node", "--config", "b/node-1.toml"]);
     assert!(output.contains("belongs to cluster"), "{output}");
     assert_eq!(read(), before);
@@ -447,51 +457,56 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
 /// Afterwards the node could neither start nor be readmitted.
 #[test]
 fn a_rejoin_that_no_group_can_grant_leaves_the_directory_in_its_place() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     for algorithm in ["twophase", "threephase", "paxos"] {
         fs::write(&file, text.replace("\"raft\"", &format!("\"{algorithm}\""))).unwrap();
-        is_left_in_place(&cluster, "1.toml", "certs", "has fixed members");
+        assert_rejoin_keeps_directory(&cluster, "1.toml", "certs", "has fixed members");
         fs::remove_dir_all(cluster.file("data-1")).unwrap();
     }
     let address = free_addresses(1)[0].to_string();
     cluster.expect_success(&["found", "one", "--at", &address]);
-    is_left_in_place(&cluster, "one/node-1.toml", "one", "only other nodes");
+    assert_rejoin_keeps_directory(&cluster, "one/node-1.toml", "one", "only other nodes");
 }
 
-fn is_left_in_place(cluster: &Cluster, config: &str, operator: &str, reason: &str) {
+fn assert_rejoin_keeps_directory(
+    cluster: &ClusterFiles,
+    config: &str,
+    operator: &str,
+    reason: &str,
+) {
     let node = ["node", "--config", config];
     cluster.expect_success(&[&node[..], &["--format"]].concat());
-    let data = cluster.file(config).with_file_name("data-1");
-    let before = fs::read(data.join("identity")).unwrap();
+    let data_dir = cluster.file(config).with_file_name("data-1");
+    let before = fs::read(data_dir.join("identity")).unwrap();
     let output = cluster.expect_rejection(&[&node[..], &["--rejoin", operator]].concat());
     assert!(output.contains(reason), "{output}");
-    assert_eq!(fs::read(data.join("identity")).unwrap(), before);
-    assert!(!data.with_file_name("data-1.damaged-1").exists());
+    assert_eq!(fs::read(data_dir.join("identity")).unwrap(), before);
+    assert!(!data_dir.with_file_name("data-1.damaged-1").exists());
 }
 
 #[test]
 fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("\"raft\"", "\"twophase\"")).unwrap();
     let node = ["node", "--config", "1.toml"];
-    let formatted = [&node[..], &["--format"]].concat();
-    let checked = [&node[..], &["--check"]].concat();
-    cluster.expect_success(&formatted);
+    let format_args = [&node[..], &["--format"]].concat();
+    let check_args = [&node[..], &["--check"]].concat();
+    cluster.expect_success(&format_args);
     let identity = cluster.file("data-1/identity");
     let mut bytes = fs::read(&identity).unwrap();
     bytes.iter_mut().for_each(|byte| *byte ^= 1);
     fs::write(&identity, bytes).unwrap();
-    for command in [&node[..], &checked, &formatted] {
+    for command in [&node[..], &check_args, &format_args] {
         let output = cluster.expect_rejection(command);
         assert!(output.contains("is damaged at byte"), "{output}");
         assert!(!output.contains("rejoin"), "{output}");
     }
     fs::remove_dir_all(cluster.file("data-1")).unwrap();
-    for command in [&checked, &formatted] {
+    for command in [&check_args, &format_args] {
         let output = cluster.expect_rejection(command);
         assert!(
             output.contains("restore the old data directory"),
@@ -504,15 +519,15 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
 /// A group with fixed members cannot readmit a node, and the rest of the directory is intact.
 #[test]
 fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let address_list: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
     let bootstrap_args = ["found", "new", "--algorithm", "twophase", "--at"];
     cluster.expect_success(&[&bootstrap_args[..], &[&address_list.join(",")]].concat());
     let bootstrap_file = |node| cluster.file(&format!("new/data-{node}/founding"));
-    let damaged = bootstrap_file(2);
-    let mut bytes = fs::read(&damaged).unwrap();
+    let damaged_file = bootstrap_file(2);
+    let mut bytes = fs::read(&damaged_file).unwrap();
     bytes[20] ^= 1;
-    fs::write(&damaged, bytes).unwrap();
+    fs::write(&damaged_file, bytes).unwrap();
     let node = ["node", "--config", "new/node-2.toml"];
     let check = [&node[..], &["--check"]].concat();
     for command in [&node[..], &check] {
@@ -524,14 +539,14 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
         );
         assert!(!output.contains("rejoin"), "{output}");
     }
-    fs::copy(bootstrap_file(1), damaged).unwrap();
+    fs::copy(bootstrap_file(1), damaged_file).unwrap();
     cluster.expect_success(&check);
 }
 
 /// This happens after a `--rejoin` to which the group did not respond.
 #[test]
-fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
-    let cluster = Cluster::new();
+fn start_on_another_disk_names_the_original_directory() {
+    let cluster = ClusterFiles::new();
     let node = ["node", "--config", "1.toml"];
     let format = [&node[..], &["--format"]].concat();
     cluster.expect_success(&format);
@@ -554,7 +569,7 @@ fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
 /// directory permanently.
 #[test]
 fn shards_with_a_coordinator_elsewhere_are_rejected() {
-    let cluster = Cluster::new();
+    let cluster = ClusterFiles::new();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
     let text = text.replace("\"raft\"", "\"twophase\"\nshards = 4");

@@ -9,24 +9,27 @@ fn a_node_on_an_old_copy_stays_stopped_until_it_rejoins() {
     let mut cluster = Cluster::bootstrap(&directory, "raft");
     let write = || directory.expect_exit(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
     let program = crate::program().as_ref();
-    let (data, copy) = (cluster.dir.join("data-3"), cluster.dir.join("copy"));
+    let (data_dir, copy) = (cluster.dir.join("data-3"), cluster.dir.join("copy"));
     // Without node 2, every write needs node 3.
     cluster.kill_node(2);
     write();
     cluster.stop_node(3);
-    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
-    assert!(copied.unwrap().success());
+    let copy_status = Command::new("cp")
+        .arg("-a")
+        .args([&data_dir, &copy])
+        .status();
+    assert!(copy_status.unwrap().success());
     cluster.start_node(3, program);
     write();
     cluster.kill_node(3);
-    fs::remove_dir_all(&data).unwrap();
-    fs::rename(copy, data).unwrap();
+    fs::remove_dir_all(&data_dir).unwrap();
+    fs::rename(copy, data_dir).unwrap();
 
     cluster.start_node(3, program);
-    assert_eq!(cluster.until_exited(3).code(), Some(1));
+    assert_eq!(cluster.wait_for_exit(3).code(), Some(1));
     let output = directory.expect_exit(2, &["node", "--config", "old/node-3.toml"]);
     assert!(output.contains("is an old copy or a clone"), "{output}");
     cluster.start_node(2, program);
     cluster.rejoin_node(3);
-    cluster.until_logged(3, "votes again");
+    cluster.wait_for_log(3, "votes again");
 }

@@ -2,7 +2,7 @@
 
 use super::{
     cluster::{TestDir, free_addresses, join_addresses},
-    service::Count,
+    service::CommandCounter,
 };
 use consensus_core::NodeId;
 use net_quic::{ClusterDir, Role};
@@ -10,7 +10,7 @@ use raft::Raft;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_server_stays_out_of_a_service_and_of_its_restored_backup() {
+async fn server_rejects_the_cluster_and_backup_of_another_application() {
     let (directory, addresses) = (TestDir::new("other-application"), free_addresses(3));
     let run = |status, line: &str| {
         let arguments: Vec<_> = line.split(' ').collect();
@@ -22,7 +22,7 @@ async fn the_server_stays_out_of_a_service_and_of_its_restored_backup() {
         for id in [1, 2].map(NodeId) {
             nodes.push(
                 cluster
-                    .start::<Raft, _>(id, Count::default())
+                    .start::<Raft, _>(id, CommandCounter::default())
                     .await
                     .unwrap(),
             );

@@ -4,15 +4,18 @@ use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses};
 use rustix::process::Signal;
 use std::{fs, path::Path, thread, time::Instant};
 
-/// Runs a command with the file of node `via` until the command succeeds. Returns its output.
-fn run(directory: &TestDir, via: u16, args: &[&str]) -> String {
-    let (file, until) = (format!("old/node-{via}.toml"), Instant::now() + TIMEOUT);
+/// Runs a command with the file of node `config_node` until the command succeeds. Returns its output.
+fn run_until_success(directory: &TestDir, config_node: u16, args: &[&str]) -> String {
+    let (file, deadline) = (
+        format!("old/node-{config_node}.toml"),
+        Instant::now() + TIMEOUT,
+    );
     loop {
         let output = directory.run(&[args, &["--config", &file]].concat());
         if output.status.success() {
             return String::from_utf8(output.stdout).unwrap();
         }
-        assert!(Instant::now() < until, "{args:?}: {output:?}");
+        assert!(Instant::now() < deadline, "{args:?}: {output:?}");
     }
 }
 
@@ -33,7 +36,7 @@ fn bootstrap(directory: &TestDir, nodes: usize, flags: &[&str]) -> Cluster {
 fn rejoin(cluster: &mut Cluster, node: u16) {
     cluster.kill_node(node);
     fs::remove_dir_all(cluster.dir.join(format!("data-{node}"))).unwrap();
-    fs::remove_file(cluster.log(node)).unwrap();
+    fs::remove_file(cluster.log_path(node)).unwrap();
     cluster.rejoin_node(node);
 }
 
@@ -42,18 +45,18 @@ fn rejoin(cluster: &mut Cluster, node: u16) {
 fn rejoin_from_a_snapshot_with_one_voter(
     directory: &TestDir,
     algorithm: &str,
-    padding: u32,
+    padding_keys: u32,
 ) -> Cluster {
     let mut cluster = bootstrap(directory, 1, &["--algorithm", algorithm]);
-    run(directory, 1, &["kv", "key", "old"]);
-    run(directory, 1, &["backup", "backup"]);
+    run_until_success(directory, 1, &["kv", "key", "old"]);
+    run_until_success(directory, 1, &["backup", "backup"]);
     let value = "x".repeat(120_000);
-    for key in 0..padding {
-        run(directory, 1, &["kv", &key.to_string(), &value]);
+    for key in 0..padding_keys {
+        run_until_success(directory, 1, &["kv", &key.to_string(), &value]);
     }
     cluster.add_node(directory, 2);
     cluster.add_node(directory, 3);
-    run(directory, 1, &["kv", "key", "new"]);
+    run_until_success(directory, 1, &["kv", "key", "new"]);
     rejoin(&mut cluster, 1);
     cluster
 }
@@ -62,15 +65,15 @@ fn rejoin_from_a_snapshot_with_one_voter(
 fn a_rejoined_multipaxos_node_does_not_lead_alone() {
     let directory = TestDir::new("leads-alone-multipaxos");
     let cluster = rejoin_from_a_snapshot_with_one_voter(&directory, "multipaxos", 0);
-    let until = Instant::now() + TIMEOUT;
-    while !fs::read_to_string(cluster.log(1))
+    let deadline = Instant::now() + TIMEOUT;
+    while !fs::read_to_string(cluster.log_path(1))
         .unwrap()
         .contains("votes again")
     {
-        assert_eq!(run(&directory, 1, &["kv", "key"]), "new\n");
-        assert!(Instant::now() < until, "node 1 has not caught up");
+        assert_eq!(run_until_success(&directory, 1, &["kv", "key"]), "new\n");
+        assert!(Instant::now() < deadline, "node 1 has not caught up");
     }
-    assert_eq!(run(&directory, 1, &["kv", "key"]), "new\n");
+    assert_eq!(run_until_success(&directory, 1, &["kv", "key"]), "new\n");
 }
 
 #[test]
@@ -86,21 +89,21 @@ fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
                 .is_some_and(|extension| extension == "snapshot")
         })
     };
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     while !has_snapshot() {
-        assert!(Instant::now() < until, "node 1 has received no snapshot");
+        assert!(Instant::now() < deadline, "node 1 has received no snapshot");
         thread::yield_now();
     }
     for voter in [2, 3] {
         cluster.signal(voter, Signal::STOP);
     }
-    let read = directory.run(&["kv", "key", "--config", "old/node-1.toml"]);
-    assert!(!read.status.success(), "{read:?}");
+    let read_output = directory.run(&["kv", "key", "--config", "old/node-1.toml"]);
+    assert!(!read_output.status.success(), "{read_output:?}");
     for voter in [2, 3] {
         cluster.signal(voter, Signal::CONT);
     }
-    cluster.until_logged(1, "votes again");
-    assert_eq!(run(&directory, 1, &["kv", "key"]), "new\n");
+    cluster.wait_for_log(1, "votes again");
+    assert_eq!(run_until_success(&directory, 1, &["kv", "key"]), "new\n");
 }
 
 #[test]
@@ -108,22 +111,22 @@ fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
     for algorithm in ["multipaxos", "raft"] {
         let directory = TestDir::new(&format!("all-replaced-{algorithm}"));
         let mut cluster = Cluster::bootstrap(&directory, algorithm);
-        run(&directory, 1, &["kv", "key", "old"]);
+        run_until_success(&directory, 1, &["kv", "key", "old"]);
         for node in 4..=6 {
             cluster.add_node(&directory, node);
         }
         for node in 1..=3 {
-            run(&directory, 4, &["members", "--remove", &node.to_string()]);
+            run_until_success(&directory, 4, &["members", "--remove", &node.to_string()]);
             cluster.kill_node(node);
         }
-        run(
+        run_until_success(
             &directory,
             4,
             &["members", "--add", &join_addresses(&free_addresses(1))],
         );
         cluster.start_node(7, Path::new(crate::program()));
-        run(&directory, 4, &["kv", "key", "new"]);
-        run(&directory, 4, &["members", "--promote", "7"]);
+        run_until_success(&directory, 4, &["kv", "key", "new"]);
+        run_until_success(&directory, 4, &["members", "--promote", "7"]);
     }
 }
 
@@ -134,16 +137,16 @@ fn a_majority_of_shards_serves_although_one_node_has_missed_a_readmission() {
     let mut cluster = bootstrap(&directory, 5, &["--shards", "2"]);
     let write = |value| {
         for key in ["a", "b", "c", "d"] {
-            run(&directory, 1, &["kv", key, value]);
+            run_until_success(&directory, 1, &["kv", key, value]);
         }
     };
     write("1");
     rejoin(&mut cluster, 5);
-    cluster.until_logged(5, "votes again");
+    cluster.wait_for_log(5, "votes again");
     write("2");
     cluster.kill_node(4);
     rejoin(&mut cluster, 5);
-    cluster.until_logged(5, "votes again");
+    cluster.wait_for_log(5, "votes again");
     write("3");
     cluster.kill_node(3);
     write("4");
@@ -153,6 +156,6 @@ fn a_majority_of_shards_serves_although_one_node_has_missed_a_readmission() {
         cluster.start_node(node, Path::new(crate::program()));
     }
     for key in ["a", "b", "c", "d"] {
-        assert_eq!(run(&directory, 3, &["kv", key]), "4\n");
+        assert_eq!(run_until_success(&directory, 3, &["kv", key]), "4\n");
     }
 }

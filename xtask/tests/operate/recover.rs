@@ -1,7 +1,10 @@
 //! Recovery after most disks are lost: the surviving data is reported, and a new cluster is created
 //! from it.
 
-use super::cluster::{Cluster, Load, TestDir, call, free_addresses, join_addresses, keys, keys_of};
+use super::cluster::{
+    Cluster, Load, TestDir, call, free_addresses, join_addresses, verify_keys,
+    verify_keys_with_prefix,
+};
 use consensus_core::{ClientId, storage::wal};
 use rustix::process::Signal;
 use std::{
@@ -14,15 +17,15 @@ use std::{
 
 async fn recovers_without_a_majority(algorithm: &str) {
     let directory = TestDir::new(&format!("recover-{algorithm}"));
-    let mut old = Cluster::bootstrap(&directory, algorithm);
-    let load = Load::start(old.client("client"));
+    let mut old_cluster = Cluster::bootstrap(&directory, algorithm);
+    let load = Load::start(old_cluster.client("client"));
     load.wait_for_writes(100).await;
     // From here on node 3 receives nothing.
-    old.stop_node(3);
+    old_cluster.stop_node(3);
     load.wait_for_writes(100).await;
-    let written = load.end().await;
+    let written = load.finish().await;
     // Two of three nodes run, so every acknowledged write is on both disks.
-    old.kill();
+    old_cluster.kill_all();
     fs::remove_dir_all(directory.0.join("old/data-2")).unwrap();
 
     let survivors = ["recover", "old/data-3", "old/data-1"];
@@ -43,18 +46,21 @@ async fn recovers_without_a_majority(algorithm: &str) {
     );
     // The survivors are printed first, and the cluster is created even though the output pipe is
     // closed.
-    let accepted = [&args[..], &["--accept-loss"]].concat();
-    assert_eq!(directory.exit_code_with_closed_stdout(&accepted), Some(0));
+    let accept_loss_args = [&args[..], &["--accept-loss"]].concat();
+    assert_eq!(
+        directory.exit_code_with_closed_stdout(&accept_loss_args),
+        Some(0)
+    );
     assert_eq!(
         fs::read(directory.0.join("old/data-1/identity")).unwrap(),
         before
     );
 
     let new = Cluster::start(directory.0.join("new"), new);
-    assert_eq!(keys(&new.client("client"), written).await, written);
+    assert_eq!(verify_keys(&new.client("client"), written).await, written);
     let load = Load::start(new.client("client"));
     load.wait_for_writes(20).await;
-    load.end().await;
+    load.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,23 +76,23 @@ async fn multipaxos_continues_from_the_best_survivor_once_the_loss_was_accepted(
 /// Two of three disks are destroyed while clients write. The third belongs to a node that was behind, so that
 /// acknowledged writes are lost.
 async fn two_disks_are_destroyed_under_load(algorithm: &str) {
-    const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
+    const KEY_PREFIXES: [&str; 4] = ["a", "b", "c", "d"];
     let directory = TestDir::new(&format!("destroyed-{algorithm}"));
-    let mut old = Cluster::bootstrap(&directory, algorithm);
-    let loads = CLIENTS.map(|name| Load::with_key_prefix(old.client("client"), name));
+    let mut old_cluster = Cluster::bootstrap(&directory, algorithm);
+    let loads = KEY_PREFIXES.map(|name| Load::with_key_prefix(old_cluster.client("client"), name));
     for load in &loads {
         load.wait_for_writes(50).await;
     }
-    old.signal(3, Signal::STOP);
+    old_cluster.signal(3, Signal::STOP);
     for load in &loads {
         load.wait_for_writes(100).await;
     }
-    let since = Instant::now();
+    let lost_at = Instant::now();
     for node in [1, 2] {
-        old.kill_node(node);
+        old_cluster.kill_node(node);
         fs::remove_dir_all(directory.0.join(format!("old/data-{node}"))).unwrap();
     }
-    old.kill_node(3);
+    old_cluster.kill_node(3);
     let acknowledged = loads.map(Load::abandon);
 
     let files = || {
@@ -113,31 +119,31 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
     let new = Cluster::start(directory.0.join("new"), new);
     let client = new.client("client");
     call(&client, ClientId(5), 0, None).await;
-    let time_to_serve = since.elapsed();
+    let time_to_serve = lost_at.elapsed();
 
     // Each client's writes survive as a prefix without gaps: only the latest ones, after the entry
     // that the command reported, are lost.
-    let last = output.lines().find_map(|line| {
+    let last_recovered_index = output.lines().find_map(|line| {
         let rest = line.strip_prefix("LOST: every entry after ")?;
         rest.split('.').next()?.parse::<u64>().ok()
     });
-    let last = last.unwrap_or_else(|| panic!("{output}"));
+    let last_recovered_index = last_recovered_index.unwrap_or_else(|| panic!("{output}"));
     let mut recovered_keys = Vec::new();
-    for name in CLIENTS {
-        recovered_keys.push(keys_of(&client, name, 1).await);
+    for name in KEY_PREFIXES {
+        recovered_keys.push(verify_keys_with_prefix(&client, name, 1).await);
     }
     let total = |counts: &[u64]| counts.iter().sum::<u64>();
     let (recovered_keys, acknowledged) = (total(&recovered_keys), total(&acknowledged));
     assert!(
-        recovered_keys <= last && recovered_keys < acknowledged,
+        recovered_keys <= last_recovered_index && recovered_keys < acknowledged,
         "{recovered_keys} of {acknowledged}: {output}"
     );
     let load = Load::start(new.client("client"));
     load.wait_for_writes(20).await;
-    load.end().await;
+    load.finish().await;
     println!(
         "{algorithm}: served again {time_to_serve:.1?} after the loss, by 2 commands and 3 starts; of {acknowledged} \
-         acknowledged writes {recovered_keys} are there, {} lost; said: every entry after {last}",
+         acknowledged writes {recovered_keys} are there, {} lost; said: every entry after {last_recovered_index}",
         acknowledged - recovered_keys
     );
 }
@@ -153,7 +159,7 @@ async fn multipaxos_serves_again_after_two_of_three_disks_were_destroyed_under_l
 }
 
 #[test]
-fn a_node_that_runs_is_not_a_survivor() {
+fn running_node_is_not_a_survivor() {
     let directory = TestDir::new("recover-running");
     let cluster = Cluster::bootstrap(&directory, "raft");
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -166,16 +172,16 @@ fn a_node_that_runs_is_not_a_survivor() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_snapshot_is_damaged_is_not_a_survivor() {
     let directory = TestDir::new("recover-damaged");
-    let mut old = Cluster::bootstrap(&directory, "raft");
-    let load = Load::start(old.client("client"));
+    let mut old_cluster = Cluster::bootstrap(&directory, "raft");
+    let load = Load::start(old_cluster.client("client"));
     load.wait_for_writes(20).await;
     // Makes node 1 write a snapshot.
     let args = ["backup", "state.backup", "--config", "old/node-1.toml"];
     let backup = [&args[..], &["--node", "1"]].concat();
     tokio::task::block_in_place(|| directory.expect_exit(0, &backup));
     load.wait_for_writes(20).await;
-    load.end().await;
-    old.kill();
+    load.finish().await;
+    old_cluster.kill_all();
     let snapshots = fs::read_dir(directory.0.join("old/data-1/snapshots")).unwrap();
     for entry in snapshots {
         let file = entry.unwrap().path();
@@ -199,8 +205,8 @@ pub(crate) fn flip_bit(file: &Path, offset: u64) {
 }
 
 /// Corrupts one record of a node's log. `choose` picks it, given the number of records.
-pub(crate) fn damage_log(data: &Path, choose: impl FnOnce(usize) -> usize) {
-    let records = wal::places(data).unwrap();
+pub(crate) fn damage_log(data_dir: &Path, choose: impl FnOnce(usize) -> usize) {
+    let records = wal::places(data_dir).unwrap();
     let record = &records[choose(records.len())];
     flip_bit(&record.file, record.offset);
 }
@@ -210,17 +216,17 @@ pub(crate) fn damage_log(data: &Path, choose: impl FnOnce(usize) -> usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
     let directory = TestDir::new("recover-damaged-log");
-    let mut old = Cluster::bootstrap(&directory, "raft");
-    let load = Load::start(old.client("client"));
+    let mut old_cluster = Cluster::bootstrap(&directory, "raft");
+    let load = Load::start(old_cluster.client("client"));
     load.wait_for_writes(20).await;
     // Makes node 1 write a snapshot.
     let args = ["backup", "state.backup", "--config", "old/node-1.toml"];
     let backup = [&args[..], &["--node", "1"]].concat();
-    let written = load.written.load(SeqCst);
+    let written = load.write_count.load(SeqCst);
     tokio::task::block_in_place(|| directory.expect_exit(0, &backup));
     load.wait_for_writes(20).await;
-    load.end().await;
-    old.kill();
+    load.finish().await;
+    old_cluster.kill_all();
     // These files are not needed here, because the records identify the protocol.
     for node in [1, 2] {
         flip_bit(&directory.0.join(format!("old/data-{node}/founding")), 20);
@@ -233,8 +239,8 @@ async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
     assert!(output.contains("best: old/data-2\n"), "{output}");
 
     let output = directory.expect_exit(2, &["recover", "old/data-1"]);
-    let suggested = output.split(&format!("{} ", restore_command())).nth(1);
-    let file = suggested.and_then(|rest| rest.split(' ').next());
+    let suggested_args = output.split(&format!("{} ", restore_command())).nth(1);
+    let file = suggested_args.and_then(|rest| rest.split(' ').next());
     let file = file.unwrap_or_else(|| panic!("{output}"));
     assert!(file.starts_with("old/data-1/snapshots/"), "{output}");
     let addresses = free_addresses(1);
@@ -243,22 +249,22 @@ async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
         &["restore", file, "new", "--at", &join_addresses(&addresses)],
     );
     let new = Cluster::start(directory.0.join("new"), addresses);
-    keys(&new.client("client"), written).await;
+    verify_keys(&new.client("client"), written).await;
 }
 
 /// Every prefix of the log is a state that the node once had, and is therefore valid.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     let directory = TestDir::new("recover-before-damage");
-    let mut old = Cluster::bootstrap(&directory, "raft");
-    let load = Load::start(old.client("client"));
+    let mut old_cluster = Cluster::bootstrap(&directory, "raft");
+    let load = Load::start(old_cluster.client("client"));
     load.wait_for_writes(50).await;
-    let written = load.end().await;
-    old.kill();
-    let data = directory.0.join("old/data-1");
-    damage_log(&data, |records| records / 2);
+    let written = load.finish().await;
+    old_cluster.kill_all();
+    let data_dir = directory.0.join("old/data-1");
+    damage_log(&data_dir, |records| records / 2);
     // With the `founding` file damaged too, the protocol must be inferred from the intact records.
-    flip_bit(&data.join("founding"), 20);
+    flip_bit(&data_dir.join("founding"), 20);
     let addresses = free_addresses(1);
     let address_list = join_addresses(&addresses);
     let recover_args = [
@@ -272,7 +278,7 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     let output = directory.expect_exit(0, &[&recover_args[..], &["--accept-loss"]].concat());
     assert!(output.contains("up to the damage in its log"), "{output}");
     let new = Cluster::start(directory.0.join("new"), addresses);
-    let recovered_keys = keys(&new.client("client"), 1).await;
+    let recovered_keys = verify_keys(&new.client("client"), 1).await;
     assert!(
         recovered_keys < written,
         "{recovered_keys} of {written}: {output}"
@@ -325,9 +331,9 @@ fn restore_command() -> String {
 #[test]
 fn a_node_with_shards_is_rejected_with_the_remedy() {
     let directory = TestDir::new("recover-shards");
-    let mut old = Cluster::bootstrap_with(&directory, "twophase", "shards = 2");
+    let mut old_cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 2");
     directory.expect_exit(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
-    old.kill();
+    old_cluster.kill_all();
     let address_list = join_addresses(&free_addresses(1));
     let survivors = ["recover", "old/data-1", "old/data-2"];
     let recover_args = ["--into", "new", "--at", &address_list, "--accept-loss"];
@@ -342,17 +348,17 @@ fn a_node_with_shards_is_rejected_with_the_remedy() {
 #[test]
 fn paxos_keeps_every_write_that_a_phase_1_quorum_holds() {
     let directory = TestDir::new("recover-paxos");
-    let mut old = Cluster::bootstrap(&directory, "paxos");
+    let mut old_cluster = Cluster::bootstrap(&directory, "paxos");
     let put =
         |key, value| directory.expect_exit(0, &["kv", key, value, "--config", "old/node-1.toml"]);
     put("a", "first");
     // Each survivor misses one write.
-    old.stop_node(3);
+    old_cluster.stop_node(3);
     put("a", "second");
-    old.start_node(3, crate::program().as_ref());
-    old.stop_node(2);
+    old_cluster.start_node(3, crate::program().as_ref());
+    old_cluster.stop_node(2);
     put("b", "third");
-    old.kill();
+    old_cluster.kill_all();
 
     let addresses = free_addresses(1);
     let recover_args = ["--into", "new", "--at", &join_addresses(&addresses)];

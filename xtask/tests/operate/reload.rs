@@ -11,7 +11,7 @@ use std::{fs, path::Path, time::Duration};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Gives every node a certificate of `authority`.
-fn certify(certs: &Path, authority: &ClusterCa) {
+fn issue_node_certificates(certs: &Path, authority: &ClusterCa) {
     for node in (1..=3).map(NodeId) {
         let file = |extension| certs.join(format!("node-{node}.{extension}"));
         let identity = authority.issue(Role::Node(node)).unwrap();
@@ -19,7 +19,7 @@ fn certify(certs: &Path, authority: &ClusterCa) {
     }
 }
 
-fn trust(certs: &Path, authorities: &[&ClusterCa]) {
+fn write_ca_bundle(certs: &Path, authorities: &[&ClusterCa]) {
     let pem = |authority: &&ClusterCa| {
         let directory = tempfile::tempdir().unwrap();
         authority.save(directory.path()).unwrap();
@@ -35,17 +35,17 @@ fn client(cluster: &Cluster, identity: &Identity) -> Client {
 }
 
 /// Waits until every node accepts a new connection with `identity`, or until every node rejects it.
-async fn until_all(cluster: &Cluster, accept: bool, identity: &Identity) {
+async fn wait_for_handshake_result(cluster: &Cluster, should_accept: bool, identity: &Identity) {
     for node in (1..=3).map(NodeId) {
         let connect = async || {
             let client = client(cluster, identity);
             let body = kv::encode(&kv::Operation::WhoLeads {});
             let call = client.call_at(node, ClientId(1), Sequence(1), body, CONNECT_TIMEOUT);
             match call.await {
-                Ok(_) if accept => Ok(()),
+                Ok(_) if should_accept => Ok(()),
                 // A timeout is not a rejection.
                 Err(CallError::Unreachable { reason, .. })
-                    if !accept && !reason.contains("in time") =>
+                    if !should_accept && !reason.contains("in time") =>
                 {
                     Ok(())
                 }
@@ -61,39 +61,39 @@ async fn until_all(cluster: &Cluster, accept: bool, identity: &Identity) {
 /// rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
-    let [old, new] = [ClusterId(0x5ec); 2].map(|id| ClusterCa::generate(id).unwrap());
+    let [old_ca, new_ca] = [ClusterId(0x5ec); 2].map(|id| ClusterCa::generate(id).unwrap());
     let (directory, addresses) = (TestDir::new("reload"), free_addresses(3));
     let certs = directory.0.join("certs");
     fs::create_dir(&certs).unwrap();
-    trust(&certs, &[&old, &new]);
-    certify(&certs, &old);
+    write_ca_bundle(&certs, &[&old_ca, &new_ca]);
+    issue_node_certificates(&certs, &old_ca);
     for node in 1..=3 {
         let file = format!("node-{node}.toml");
         fs::write(directory.0.join(&file), node_config(node, &addresses)).unwrap();
         directory.expect_exit(0, &["node", "--format", "--config", &file]);
     }
     let mut cluster = Cluster::start(directory.0.clone(), addresses);
-    let both = vec![old.certificate().clone(), new.certificate().clone()];
-    let old_identity = old.issue(Role::Client).unwrap().trusting(both);
+    let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
+    let old_identity = old_ca.issue(Role::Client).unwrap().trusting(both_roots);
     let old_load = Load::start(client(&cluster, &old_identity));
-    until_all(&cluster, true, &old_identity).await;
+    wait_for_handshake_result(&cluster, true, &old_identity).await;
     old_load.wait_for_writes(20).await;
 
-    certify(&certs, &new);
-    cluster.hang_up();
+    issue_node_certificates(&certs, &new_ca);
+    cluster.send_sighup();
     // This client rejects every certificate of the old authority.
-    let new_identity = new.issue(Role::Client).unwrap();
-    until_all(&cluster, true, &new_identity).await;
+    let new_identity = new_ca.issue(Role::Client).unwrap();
+    wait_for_handshake_result(&cluster, true, &new_identity).await;
     let new_load = Load::start(client(&cluster, &new_identity));
 
     // The clients change next, then the old authority is removed.
-    assert!(old_load.end().await > 0);
-    trust(&certs, &[&new]);
-    cluster.hang_up();
-    until_all(&cluster, false, &old_identity).await;
-    until_all(&cluster, true, &new_identity).await;
+    assert!(old_load.finish().await > 0);
+    write_ca_bundle(&certs, &[&new_ca]);
+    cluster.send_sighup();
+    wait_for_handshake_result(&cluster, false, &old_identity).await;
+    wait_for_handshake_result(&cluster, true, &new_identity).await;
     new_load.wait_for_writes(100).await;
-    new_load.end().await;
+    new_load.finish().await;
     for node in 1..=3 {
         assert!(cluster.is_running(node), "node {node} has exited");
         cluster.stop_node(node);

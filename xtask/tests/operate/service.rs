@@ -10,9 +10,9 @@ use std::{iter, time::Duration};
 
 /// Counts its commands.
 #[derive(Default)]
-pub(super) struct Count(u64);
+pub(super) struct CommandCounter(u64);
 
-impl StateMachine for Count {
+impl StateMachine for CommandCounter {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         self.0 += 1;
         self.0.to_string().into()
@@ -35,15 +35,15 @@ impl StateMachine for Count {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_a_service_are_reached_by_its_directory() {
     let directory = TestDir::new("service");
-    let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Count::default()).await;
+    let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| CommandCounter::default()).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(Duration::from_secs(60)).await.unwrap();
     assert_eq!(session.call("one").await.unwrap(), "1");
 
     let address_list = [1, 2, 3].map(|node| cluster.node(NodeId(node)).address().to_string());
     let address_list = address_list.join(",");
-    let data = cluster.dir().data(NodeId(1));
-    let dir = data.parent().unwrap().to_str().unwrap();
+    let data_dir = cluster.dir().data(NodeId(1));
+    let dir = data_dir.parent().unwrap().to_str().unwrap();
     let run = |status, args: &[&str]| {
         let args = [args, &["--cluster", dir, "--at", &address_list[..]]].concat();
         tokio::task::block_in_place(|| directory.expect_exit(status, &args))
@@ -56,9 +56,9 @@ async fn nodes_of_a_service_are_reached_by_its_directory() {
     let leader = cluster.leader().await;
     let follower = [1, 2, 3].map(NodeId).into_iter().find(|id| *id != leader);
     let follower = follower.unwrap();
-    let number = follower.to_string();
-    let output = run(0, &["members", "--lead", &number]);
-    assert_eq!(output, format!("node {number} leads\n"));
+    let follower_id = follower.to_string();
+    let output = run(0, &["members", "--lead", &follower_id]);
+    assert_eq!(output, format!("node {follower_id} leads\n"));
     let output = run(0, &["members", "--remove", &leader.to_string()]);
     assert!(output.ends_with("stop it\n"), "{output}");
     cluster.stop(leader).await;
@@ -74,7 +74,7 @@ async fn nodes_of_a_service_are_reached_by_its_directory() {
 /// `ClusterDir` creates a missing directory, so a mistyped name would give the operator a second
 /// cluster.
 #[test]
-fn an_operator_makes_no_cluster_by_a_mistyped_directory() {
+fn mistyped_directory_creates_no_cluster() {
     let directory = TestDir::new("mistyped");
     let args = ["inspect", "--cluster", "clutser", "--at", "127.0.0.1:4701"];
     let output = directory.expect_exit(2, &args);

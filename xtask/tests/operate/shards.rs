@@ -1,7 +1,9 @@
 //! Nodes with replicated shards: any one may lose its disk, and a backup restores the data if all
 //! do.
 
-use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses, until_all};
+use super::cluster::{
+    Cluster, TIMEOUT, TestDir, free_addresses, join_addresses, wait_for_all_nodes,
+};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire as _, kv,
@@ -42,10 +44,10 @@ async fn pay(client: &Client, node: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_outlives_all_disks_that_it_was_written_to() {
+async fn data_survives_the_replacement_of_every_disk() {
     let directory = TestDir::new("shards-rejoin");
     let mut cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
-    until_all(&cluster, "knows leaders", |status| {
+    wait_for_all_nodes(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
     .await;
@@ -54,26 +56,26 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
         cluster.kill_node(node);
         fs::remove_dir_all(cluster.dir.join(format!("data-{node}"))).unwrap();
         cluster.rejoin_node(node);
-        cluster.until_logged(node, "this node votes again");
+        cluster.wait_for_log(node, "this node votes again");
         // The node's boot number is the same as at the previous payment.
         pay(&cluster.client("client"), node).await;
     }
-    let three_vote = |status: &serde_json::Value| {
+    let has_three_voters = |status: &serde_json::Value| {
         let voters = status["members"]["voters"].as_array();
         voters.is_some_and(|voters| voters.len() == 3)
     };
-    until_all(&cluster, "knows three voters", three_vote).await;
+    wait_for_all_nodes(&cluster, "knows three voters", has_three_voters).await;
     let output = directory.expect_exit(
         2,
         &["members", "--config", "old/node-1.toml", "--remove", "4"],
     );
     assert!(output.contains("node 4 is not a member"), "{output}");
 
-    cluster.kill();
+    cluster.kill_all();
     for node in [2, 3] {
         cluster.start_node(node, crate::program().as_ref());
     }
-    until_all(&cluster, "knows leaders", |status| {
+    wait_for_all_nodes(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
     .await;
@@ -86,7 +88,7 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
 async fn an_operator_writes_and_reads_a_key() {
     let directory = TestDir::new("shards-kv");
     let cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
-    until_all(&cluster, "knows leaders", |status| {
+    wait_for_all_nodes(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
     .await;
@@ -110,14 +112,14 @@ pub(crate) async fn read(client: &Client, keys: Vec<Bytes>) -> Vec<Item> {
 
 /// Every payment adds to all accounts, so they are equal at any moment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards() {
+async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     let directory = TestDir::new("shards-backup");
     let run = |status, args: &[&str]| block_in_place(|| directory.expect_exit(status, args));
-    let mut old = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
-    let mut session = old.client("client").session(TIMEOUT).await.unwrap();
-    let filler: Vec<Bytes> = (0..200).map(|key| format!("key {key}").into()).collect();
+    let mut old_cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
+    let mut session = old_cluster.client("client").session(TIMEOUT).await.unwrap();
+    let filler_keys: Vec<Bytes> = (0..200).map(|key| format!("key {key}").into()).collect();
     let value = |key: &Bytes| Bytes::from(key.repeat(200));
-    let puts = filler.iter().map(|key| Step::Put {
+    let puts = filler_keys.iter().map(|key| Step::Put {
         key: key.clone(),
         value: value(key),
     });
@@ -145,11 +147,15 @@ async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards(
     payments.abort();
     let output = run(2, &[&["restore", "shards.backup"], &config[..]].concat());
     assert!(output.contains("has keys already"), "{output}");
-    old.kill();
+    old_cluster.kill_all();
 
     assert!(run(0, &["backup", "--verify", "shards.backup"]).contains("is whole"));
-    let intact = fs::read(directory.0.join("shards.backup")).unwrap();
-    fs::write(directory.0.join("cut.backup"), &intact[..intact.len() / 2]).unwrap();
+    let intact_bytes = fs::read(directory.0.join("shards.backup")).unwrap();
+    fs::write(
+        directory.0.join("cut.backup"),
+        &intact_bytes[..intact_bytes.len() / 2],
+    )
+    .unwrap();
     assert!(run(1, &["backup", "--verify", "cut.backup"]).contains("ends early"));
     let addresses = free_addresses(3);
     let address_list = join_addresses(&addresses);
@@ -161,22 +167,25 @@ async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards(
         .contains("--shards 4")
     );
     run(0, &["found", "new", "--shards", "3", "--at", &address_list]);
-    let new = Cluster::start(directory.0.join("new"), addresses);
-    until_all(&new, "knows leaders", |status| !status["leader"].is_null()).await;
+    let new_cluster = Cluster::start(directory.0.join("new"), addresses);
+    wait_for_all_nodes(&new_cluster, "knows leaders", |status| {
+        !status["leader"].is_null()
+    })
+    .await;
     run(2, &["restore", "cut.backup", "--config", "new/node-2.toml"]);
     run(
         0,
         &["restore", "shards.backup", "--config", "new/node-2.toml"],
     );
-    let client = new.client("client");
+    let client = new_cluster.client("client");
     let accounts = read(&client, ACCOUNTS.map(Bytes::from).into()).await;
     let is_equal = |item: &Item| item.value.is_some() && item.value == accounts[0].value;
     assert!(accounts.iter().all(is_equal), "{accounts:?}");
-    let values = read(&client, filler.clone()).await.into_iter();
+    let values = read(&client, filler_keys.clone()).await.into_iter();
     assert!(
         values
             .map(|item| item.value)
-            .eq(filler.iter().map(|key| Some(value(key))))
+            .eq(filler_keys.iter().map(|key| Some(value(key))))
     );
     let deleted = &read(&client, vec!["gone".into()]).await[0];
     assert!(

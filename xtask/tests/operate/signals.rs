@@ -21,19 +21,19 @@ fn a_hangup_during_the_start_reloads_the_node_afterwards() {
     let (directory, addresses) = (TestDir::new("early-hangup"), free_addresses(1));
     directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
     let mut cluster = Cluster::stopped(directory.0.join("old"), addresses);
-    let (file, saved) = (cluster.config(1), directory.0.join("saved.toml"));
+    let (file, saved_config) = (cluster.config_path(1), directory.0.join("saved.toml"));
     let text = fs::read(&file).unwrap();
-    fs::rename(&file, &saved).unwrap();
+    fs::rename(&file, &saved_config).unwrap();
     make_pipe(&file);
     cluster.start_node(1, crate::program().as_ref());
     let mut pipe = File::options().write(true).open(&file).unwrap();
-    cluster.hang_up();
-    fs::rename(&saved, &file).unwrap();
+    cluster.send_sighup();
+    fs::rename(&saved_config, &file).unwrap();
     pipe.write_all(&text).unwrap();
     drop(pipe);
-    cluster.until_logged(1, "the files of the identity were read again");
+    cluster.wait_for_log(1, "the files of the identity were read again");
     cluster.signal(1, Signal::TERM);
-    assert!(cluster.until_exited(1).success());
+    assert!(cluster.wait_for_exit(1).success());
 }
 
 /// The kernel discards a signal for which the first process of a container has no handler.
@@ -47,7 +47,10 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
         unshare.args(["--user", "--pid", "--fork", "--kill-child", program]);
         unshare
     };
-    if !container("true").status().is_ok_and(|end| end.success()) {
+    if !container("true")
+        .status()
+        .is_ok_and(|exit_status| exit_status.success())
+    {
         // Bypass the output capture, so that the gate sees the line.
         let line = "test pid-namespace is skipped: this user cannot create a PID namespace\n";
         return std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
@@ -56,17 +59,17 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
     for command in ["node", "inspect"] {
         let file = directory.0.join(command);
         make_pipe(&file);
-        let mut start = container(crate::program());
-        let mut unshare = start
+        let mut container_command = container(crate::program());
+        let mut unshare = container_command
             .args([command, "--config"])
             .arg(&file)
             .spawn()
             .unwrap();
         let _pipe = File::options().write(true).open(&file).unwrap();
-        let parent = format!("PPid:\t{}\n", unshare.id());
+        let parent_pid_line = format!("PPid:\t{}\n", unshare.id());
         let child = fs::read_dir("/proc").unwrap().flatten().find(|process| {
             let status = fs::read_to_string(process.path().join("status"));
-            status.is_ok_and(|status| status.contains(&parent))
+            status.is_ok_and(|status| status.contains(&parent_pid_line))
         });
         let child = child
             .unwrap()
@@ -76,8 +79,8 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
             .parse()
             .unwrap();
         kill_process(Pid::from_raw(child).unwrap(), Signal::TERM).unwrap();
-        let until = std::time::Instant::now() + super::cluster::TIMEOUT;
-        while unshare.try_wait().unwrap().is_none() && std::time::Instant::now() < until {
+        let deadline = std::time::Instant::now() + super::cluster::TIMEOUT;
+        while unshare.try_wait().unwrap().is_none() && std::time::Instant::now() < deadline {
             std::thread::sleep(std::time::Duration::from_millis(10));
         }
         let _ = unshare.kill();

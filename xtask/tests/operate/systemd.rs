@@ -7,7 +7,7 @@ use std::{fs, path::Path, process::Command};
 /// directory.
 #[test]
 fn the_manual_copies_all_nodes_and_overwrites_no_data() {
-    let directory = TestDir::plain("systemd");
+    let directory = TestDir::with_shell_safe_path("systemd");
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/systemd.md");
     let manual = fs::read_to_string(manual).unwrap();
     let home = directory.0.join("home");
@@ -22,14 +22,14 @@ fn the_manual_copies_all_nodes_and_overwrites_no_data() {
         let address_list = join_addresses(&free_addresses(3));
         directory.expect_exit(0, &["found", "cluster", "--at", &address_list]);
         let mut shell = Command::new("/bin/sh");
-        let copied = shell
+        let script_output = shell
             .args(["-c", &script])
             .current_dir(&directory.0)
             .output();
-        String::from_utf8(copied.unwrap().stdout).unwrap()
+        String::from_utf8(script_output.unwrap().stdout).unwrap()
     };
-    let started = bootstrap_and_copy();
-    let units = started.split("consensus-node@").skip(1);
+    let systemctl_calls = bootstrap_and_copy();
+    let units = systemctl_calls.split("consensus-node@").skip(1);
     let nodes: Vec<_> = units.map(str::trim).collect();
     assert_eq!(nodes, ["1", "2", "3"], "one of three elects no leader");
     for node in nodes {
@@ -38,15 +38,15 @@ fn the_manual_copies_all_nodes_and_overwrites_no_data() {
     }
 
     let identity = || fs::read(home.join("data-1/identity")).unwrap();
-    let before = identity();
+    let original_identity = identity();
     fs::remove_dir_all(directory.0.join("cluster")).unwrap();
     assert_eq!(bootstrap_and_copy(), "", "the old nodes are started");
-    assert_eq!(identity(), before);
+    assert_eq!(identity(), original_identity);
 }
 
 /// After a power cut at a whole site the network may come back an hour later than the machines.
 #[test]
-fn nodes_are_started_until_their_network_is_there() {
+fn unit_restarts_failed_nodes_without_a_limit() {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR"));
     let unit = unit.join("../docs/operating/consensus-node@.service");
     let unit = fs::read_to_string(unit).unwrap();

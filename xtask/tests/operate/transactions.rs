@@ -25,23 +25,23 @@ use tokio::task::block_in_place;
 use twophase::TwoPhase;
 
 const COORDINATOR: NodeId = NodeId(1);
-const ONE: NodeId = NodeId(2);
-const OTHER: NodeId = NodeId(3);
+const FAST_PARTICIPANT: NodeId = NodeId(2);
+const SLOW_PARTICIPANT: NodeId = NodeId(3);
 
 /// Votes yes on all work. A test may delay its votes.
 #[derive(Clone, Default)]
-struct YesVoter(Arc<Mutex<State>>);
+struct YesVoter(Arc<Mutex<VoterState>>);
 
 #[derive(Default)]
-struct State {
-    is_held: bool,
+struct VoterState {
+    delays_votes: bool,
     delayed_votes: Vec<Request>,
     unsettled: Vec<Transaction>,
     outbox: Vec<Request>,
     waker: Option<Waker>,
 }
 
-impl State {
+impl VoterState {
     fn send(&mut self, requests: Vec<Request>) {
         self.outbox.extend(requests);
         if let Some(waker) = &self.waker {
@@ -51,15 +51,15 @@ impl State {
 }
 
 impl YesVoter {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, VoterState> {
         self.0.lock().unwrap()
     }
 
-    fn release(&self) {
+    fn release_votes(&self) {
         let mut state = self.state();
-        state.is_held = false;
-        let held = mem::take(&mut state.delayed_votes);
-        state.send(held);
+        state.delays_votes = false;
+        let votes = mem::take(&mut state.delayed_votes);
+        state.send(votes);
     }
 }
 
@@ -74,7 +74,7 @@ impl Resource for YesVoter {
             Event::Prepare { transaction, work } => {
                 let vote = Vote::Yes { redo: work };
                 let vote = Request::Vote { transaction, vote };
-                match state.is_held {
+                match state.delays_votes {
                     true => state.delayed_votes.push(vote),
                     false => state.send(vec![vote]),
                 }
@@ -104,9 +104,9 @@ impl Resource for YesVoter {
 
     fn settle(&mut self, transaction: Transaction, _: Outcome) -> bool {
         let unsettled = &mut self.state().unsettled;
-        let before = unsettled.len();
+        let count_before = unsettled.len();
         unsettled.retain(|entry| *entry != transaction);
-        unsettled.len() < before
+        unsettled.len() < count_before
     }
 }
 
@@ -116,8 +116,8 @@ async fn start(
     resource: impl Resource + 'static,
 ) -> RunningNode<TwoPhase> {
     let service = ExternalService::new(Some(COORDINATOR), resource, 64, 64);
-    let started = node::start_with(settings(dir, node), |_, _, _, _| Box::new(service)).await;
-    started.unwrap()
+    let start_result = node::start_with(settings(dir, node), |_, _, _, _| Box::new(service)).await;
+    start_result.unwrap()
 }
 
 fn settings(dir: &ClusterDir, node: NodeId) -> node::Settings<TwoPhase> {
@@ -142,12 +142,12 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
     let directory = TestDir::new("transactions");
     let addresses = free_addresses(3);
     let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &addresses).unwrap();
-    let (address_list, other) = (join_addresses(&addresses), YesVoter::default());
-    other.state().is_held = true;
+    let (address_list, slow_voter) = (join_addresses(&addresses), YesVoter::default());
+    slow_voter.state().delays_votes = true;
     let _nodes = [
         start(&dir, COORDINATOR, NoResource::default()).await,
-        start(&dir, ONE, YesVoter::default()).await,
-        start(&dir, OTHER, other.clone()).await,
+        start(&dir, FAST_PARTICIPANT, YesVoter::default()).await,
+        start(&dir, SLOW_PARTICIPANT, slow_voter.clone()).await,
     ];
     let run = |args: &[&str]| {
         let command = [
@@ -159,15 +159,15 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
         ];
         block_in_place(|| directory.run(&[&command, args].concat()))
     };
-    let until_listed = |text: &str| {
-        let until = Instant::now() + TIMEOUT;
+    let wait_until_listed = |text: &str| {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let output = run(&[]);
             let table = String::from_utf8(output.stdout.clone()).unwrap();
             if let Some(row) = table.lines().find(|row| row.contains(text)) {
                 return (row.to_owned(), output.status.code());
             }
-            assert!(Instant::now() < until, "{text}: {output:?}");
+            assert!(Instant::now() < deadline, "{text}: {output:?}");
         }
     };
     let expect_exit = |status, output: Output| {
@@ -179,17 +179,17 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
 
     let transactions = dir.client().unwrap().transactions(COORDINATOR);
     let transactions = transactions.with_timeout(TIMEOUT);
-    let work = [(ONE, "rent"), (OTHER, "rent")];
+    let work = [(FAST_PARTICIPANT, "rent"), (SLOW_PARTICIPANT, "rent")];
     let commit_task = tokio::spawn(async move { transactions.commit(work).await });
-    let (row, status) = until_listed("node 1 or node 3");
+    let (row, status) = wait_until_listed("node 1 or node 3");
     let mut row = row.split_whitespace();
     let (node, transaction) = (row.next().unwrap(), row.next().unwrap());
     assert_eq!((node, status), ("2", Some(0)), "it waits for nodes");
 
     let json = run(&["--json"]).stdout;
     let json: Value = serde_json::from_slice(&json).unwrap();
-    let waiting = json!([{ "transaction": transaction, "ended_by": [1, 3] }]);
-    assert_eq!(json, json!({ "1": [], "2": waiting, "3": [] }));
+    let in_doubt = json!([{ "transaction": transaction, "ended_by": [1, 3] }]);
+    assert_eq!(json, json!({ "1": [], "2": in_doubt, "3": [] }));
 
     let [commit, abort] = ["commit", "abort"].map(|outcome| format!("{transaction}={outcome}"));
     let settle = |outcome: &str, node| run(&["--settle", outcome, "--node", node]);
@@ -200,24 +200,24 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
         message.contains("node 1 has not decided it yet"),
         "{message}"
     );
-    let lost = ["--settle", &commit, "--node", "2", "--coordinator-lost"];
-    let message = expect_exit(0, run(&lost));
+    let coordinator_lost_args = ["--settle", &commit, "--node", "2", "--coordinator-lost"];
+    let message = expect_exit(0, run(&coordinator_lost_args));
     assert!(message.starts_with("node 2 commits "), "{message}");
-    until_listed("no transaction is in doubt");
-    other.release();
+    wait_until_listed("no transaction is in doubt");
+    slow_voter.release_votes();
     let committed = commit_task.await.unwrap().unwrap();
     assert_eq!(committed.to_string(), transaction);
 
     // Simulate a failover to a database server that lacks the commit.
-    until_listed("no transaction is in doubt");
-    other.state().unsettled.push(committed);
-    let (row, status) = until_listed("an operator");
+    wait_until_listed("no transaction is in doubt");
+    slow_voter.state().unsettled.push(committed);
+    let (row, status) = wait_until_listed("an operator");
     assert!(row.trim_start().starts_with('3'), "{row}");
     assert_eq!(status, Some(1));
     let message = expect_exit(2, settle(&abort, "3"));
     assert!(message.contains("node 1 has committed"), "{message}");
     expect_exit(0, settle(&commit, "3"));
-    let (_, status) = until_listed("no transaction is in doubt");
+    let (_, status) = wait_until_listed("no transaction is in doubt");
     assert_eq!(status, Some(0));
 }
 
@@ -226,20 +226,26 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
 async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
     let (directory, addresses) = (TestDir::new("transfers"), free_addresses(3));
     let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &addresses).unwrap();
-    let server = async |node| node::start(settings(&dir, node)).await.unwrap();
-    let (running, other) = (join_addresses(&addresses), YesVoter::default());
-    other.state().is_held = true;
+    let start_server = async |node| node::start(settings(&dir, node)).await.unwrap();
+    let (address_list, slow_voter) = (join_addresses(&addresses), YesVoter::default());
+    slow_voter.state().delays_votes = true;
     let _nodes = [
-        server(COORDINATOR).await,
-        server(ONE).await,
-        start(&dir, OTHER, other.clone()).await,
+        start_server(COORDINATOR).await,
+        start_server(FAST_PARTICIPANT).await,
+        start(&dir, SLOW_PARTICIPANT, slow_voter.clone()).await,
     ];
     let run = |args: &[&str]| {
-        let command = ["transactions", "--cluster", "bank", "--at", &running[..]];
+        let command = [
+            "transactions",
+            "--cluster",
+            "bank",
+            "--at",
+            &address_list[..],
+        ];
         let output = block_in_place(|| directory.run(&[&command, args].concat()));
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
-    let until_listed = |text: &str| {
+    let wait_until_listed = |text: &str| {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let table = run(&[]);
@@ -257,7 +263,9 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
     };
     let transfer = kv::encode(&Operation::Transfer {
         age: 1,
-        updates: [(ONE, -5), (OTHER, 5)].map(update).into(),
+        updates: [(FAST_PARTICIPANT, -5), (SLOW_PARTICIPANT, 5)]
+            .map(update)
+            .into(),
         note: Default::default(),
     });
     let client = dir.client().unwrap();
@@ -266,7 +274,7 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
             .call_at(COORDINATOR, ClientId(1), Sequence(1), transfer, TIMEOUT)
             .await
     });
-    let row = until_listed("node 1 or node 3");
+    let row = wait_until_listed("node 1 or node 3");
     let transaction = row.split_whitespace().nth(1).unwrap();
     let settle = |outcome: &str, expected: &str| {
         let settlement = format!("{transaction}={outcome}");
@@ -274,13 +282,13 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
         assert!(output.contains(expected), "{output}");
     };
     settle("abort", "node 2 aborts");
-    until_listed("no transaction is in doubt");
+    wait_until_listed("no transaction is in doubt");
 
     // The missing vote arrives, so the operator's decision was wrong.
-    other.release();
+    slow_voter.release_votes();
     commit_task.await.unwrap().unwrap();
-    until_listed("an operator");
+    wait_until_listed("an operator");
     settle("abort", "node 1 has committed");
     settle("commit", "node 2 commits");
-    until_listed("no transaction is in doubt");
+    wait_until_listed("no transaction is in doubt");
 }

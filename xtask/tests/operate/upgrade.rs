@@ -5,7 +5,7 @@
 //! Without the variable the tests print that and pass.
 
 use super::{
-    cluster::{Cluster, Load, TIMEOUT, TestDir, free_addresses, keys, until_all},
+    cluster::{Cluster, Load, TIMEOUT, TestDir, free_addresses, verify_keys, wait_for_all_nodes},
     shards::{ACCOUNTS, payment, read},
 };
 use bytes::Bytes;
@@ -39,14 +39,14 @@ const RELEASE_0_1_1: &str = "50a78a12";
 const RELEASE_0_1_2: &str = "dc93a47b";
 
 /// The release's binary, if there is one.
-fn released() -> Option<&'static Path> {
+fn released_binary() -> Option<&'static Path> {
     static RELEASED_PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let program = RELEASED_PROGRAM.get_or_init(|| {
         let configured = env::var_os("RELEASED_XTASK")?;
         Some(match configured.to_str() {
-            Some("build" | "build-0.1.2") => build(RELEASE_0_1_2),
-            Some("build-0.1.1") => build(RELEASE_0_1_1),
-            Some("build-0.1.0") => build(RELEASE_0_1_0),
+            Some("build" | "build-0.1.2") => build_release(RELEASE_0_1_2),
+            Some("build-0.1.1") => build_release(RELEASE_0_1_1),
+            Some("build-0.1.0") => build_release(RELEASE_0_1_0),
             _ => configured.into(),
         })
     });
@@ -57,23 +57,23 @@ fn released() -> Option<&'static Path> {
 }
 
 /// Whether the binary is of release 0.1.0, which has no command `found`, no groups and no shards.
-fn is_first_release(old: &Path) -> bool {
-    let help = Command::new(old).args(["found", "--help"]).output();
+fn is_first_release(old_binary: &Path) -> bool {
+    let help = Command::new(old_binary).args(["found", "--help"]).output();
     !help.unwrap().status.success()
 }
 
 /// The release's binary, if there is one and it has groups and shards.
-fn released_with_groups() -> Option<&'static Path> {
-    let old = released()?;
-    if is_first_release(old) {
+fn released_binary_with_groups() -> Option<&'static Path> {
+    let old_binary = released_binary()?;
+    if is_first_release(old_binary) {
         println!("skipped: release 0.1.0 has neither groups nor shards");
         return None;
     }
-    Some(old)
+    Some(old_binary)
 }
 
 /// Takes minutes the first time.
-fn build(commit: &str) -> PathBuf {
+fn build_release(commit: &str) -> PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("released-{commit}"));
     let source = directory.join("source");
     fs::create_dir_all(&source).unwrap();
@@ -83,29 +83,29 @@ fn build(commit: &str) -> PathBuf {
     let mut archive = archive.current_dir(repository).spawn().unwrap();
     let mut unpack = Command::new("tar");
     let unpack = unpack.arg("-x").arg("-C").arg(&source);
-    let unpacked = unpack.stdin(archive.stdout.take().unwrap()).status();
-    assert!(unpacked.unwrap().success() && archive.wait().unwrap().success());
+    let unpack_status = unpack.stdin(archive.stdout.take().unwrap()).status();
+    assert!(unpack_status.unwrap().success() && archive.wait().unwrap().success());
     let mut cargo = Command::new(env!("CARGO"));
     let cargo = cargo.args(["build", "--locked", "--package", "xtask", "--target-dir"]);
-    let built = cargo
+    let build_status = cargo
         .arg(directory.join("target"))
         .current_dir(&source)
         .status();
-    assert!(built.unwrap().success());
+    assert!(build_status.unwrap().success());
     directory.join("target/debug/xtask")
 }
 
 /// Bootstraps three nodes with the old release, and returns their directory and addresses. Each
-/// configuration begins with `line`.
-fn prepare(
+/// configuration begins with `config_line`.
+fn prepare_old_cluster(
     directory: &TestDir,
-    old: &Path,
+    old_binary: &Path,
     algorithm: &str,
-    line: &str,
+    config_line: &str,
 ) -> (PathBuf, Vec<SocketAddr>) {
     let dir = directory.0.join("old");
     let run = |args: &[&str]| {
-        let mut command = Command::new(old);
+        let mut command = Command::new(old_binary);
         let output = command
             .args(args)
             .current_dir(&directory.0)
@@ -122,7 +122,7 @@ fn prepare(
     for (node, address) in (1..).zip(&addresses) {
         // Small snapshots, so that both releases take and send some.
         let text = format!(
-            "{line}\nalgorithm = \"{algorithm}\"\nnode = {node}\nlisten = \"{address}\"\ndata = \"data-{node}\"\n\
+            "{config_line}\nalgorithm = \"{algorithm}\"\nnode = {node}\nlisten = \"{address}\"\ndata = \"data-{node}\"\n\
              snapshot_bytes = 4000\n[identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\n\
              authority = \"ca.pem\"\n{peers}"
         );
@@ -138,87 +138,99 @@ fn prepare(
 }
 
 /// Starts such nodes with the release's program.
-fn bootstrap(directory: &TestDir, old: &Path, algorithm: &str) -> Cluster {
-    bootstrap_with(directory, old, algorithm, "")
+fn bootstrap(directory: &TestDir, old_binary: &Path, algorithm: &str) -> Cluster {
+    bootstrap_with(directory, old_binary, algorithm, "")
 }
 
-fn bootstrap_with(directory: &TestDir, old: &Path, algorithm: &str, line: &str) -> Cluster {
-    let (dir, addresses) = prepare(directory, old, algorithm, line);
+fn bootstrap_with(
+    directory: &TestDir,
+    old_binary: &Path,
+    algorithm: &str,
+    config_line: &str,
+) -> Cluster {
+    let (dir, addresses) = prepare_old_cluster(directory, old_binary, algorithm, config_line);
     let mut cluster = Cluster::stopped(dir, addresses);
     for node in 1..=3 {
-        cluster.start_node(node, old);
+        cluster.start_node(node, old_binary);
     }
     cluster
 }
 
 /// Waits until a node has everything that the others had at the time of the call.
-async fn caught_up(cluster: &Cluster, node: u16) {
-    caught_up_in(cluster, node, GroupId::default()).await;
+async fn wait_for_catch_up(cluster: &Cluster, node: u16) {
+    wait_for_catch_up_in(cluster, node, GroupId::default()).await;
 }
 
-async fn caught_up_in(cluster: &Cluster, node: u16, group: GroupId) {
+async fn wait_for_catch_up_in(cluster: &Cluster, node: u16, group: GroupId) {
     let operator = cluster.client("operator").group(group);
     let applied = async |node: u16| {
         let text = operator.inspect(NodeId(node), Duration::from_secs(2)).await;
         let status: serde_json::Value = serde_json::from_str(&text.ok()?).unwrap();
         status["log"]["applied"].as_u64()
     };
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     let mut target = None;
     loop {
-        let other = applied(node % 3 + 1).await;
-        target = target.or(other);
+        let peer_applied = applied(node % 3 + 1).await;
+        target = target.or(peer_applied);
         if target.is_some() && applied(node).await >= target {
             return;
         }
-        assert!(Instant::now() < until, "node {node} never catches up");
+        assert!(Instant::now() < deadline, "node {node} never catches up");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Upgrades one node.
-async fn replace(cluster: &mut Cluster, node: u16, load: &Load) {
+async fn upgrade_node(cluster: &mut Cluster, node: u16, load: &Load) {
     cluster.stop_node(node);
     load.wait_for_writes(50).await;
     cluster.start_node(node, crate::program().as_ref());
-    caught_up(cluster, node).await;
+    wait_for_catch_up(cluster, node).await;
     load.wait_for_writes(100).await;
 }
 
-async fn replaced_under_load(algorithm: &str) {
-    let Some(old) = released() else { return };
+async fn upgrade_under_load(algorithm: &str) {
+    let Some(old_binary) = released_binary() else {
+        return;
+    };
     let directory = TestDir::new(&format!("upgrade-{algorithm}"));
-    let mut cluster = bootstrap(&directory, old, algorithm);
+    let mut cluster = bootstrap(&directory, old_binary, algorithm);
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(200).await;
-    replace(&mut cluster, 1, &load).await;
+    upgrade_node(&mut cluster, 1, &load).await;
     // Only the upgraded node can take a backup, whichever node leads.
     let backup = ["backup", "first.backup", "--config", "old/node-1.toml"];
     tokio::task::block_in_place(|| directory.expect_exit(0, &backup));
     for node in 2..=3 {
-        replace(&mut cluster, node, &load).await;
+        upgrade_node(&mut cluster, node, &load).await;
     }
-    let written = load.end().await;
-    assert_eq!(keys(&cluster.client("client"), written).await, written);
+    let written = load.finish().await;
+    assert_eq!(
+        verify_keys(&cluster.client("client"), written).await,
+        written
+    );
     println!("{algorithm}: {written} writes while every node was replaced, none failed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_raft_are_upgraded_one_at_a_time_and_no_request_fails() {
-    replaced_under_load("raft").await;
+    upgrade_under_load("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_multipaxos_are_upgraded_one_at_a_time_and_no_request_fails() {
-    replaced_under_load("multipaxos").await;
+    upgrade_under_load("multipaxos").await;
 }
 
 /// Paxos nodes have no log to catch up with.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
-    let Some(old) = released() else { return };
+    let Some(old_binary) = released_binary() else {
+        return;
+    };
     let directory = TestDir::new("upgrade-paxos");
-    let mut cluster = bootstrap(&directory, old, "paxos");
+    let mut cluster = bootstrap(&directory, old_binary, "paxos");
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(200).await;
     for node in 1..=3 {
@@ -229,21 +241,24 @@ async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
             let others = status["connected"].as_array();
             others.is_some_and(|others| others.len() == 2)
         };
-        until_all(&cluster, "connects to both others", is_connected).await;
+        wait_for_all_nodes(&cluster, "connects to both others", is_connected).await;
         load.wait_for_writes(100).await;
     }
-    let written = load.end().await;
-    assert_eq!(keys(&cluster.client("client"), written).await, written);
+    let written = load.finish().await;
+    assert_eq!(
+        verify_keys(&cluster.client("client"), written).await,
+        written
+    );
 }
 
 /// The history of several clients, and the number of operations that each has completed.
 #[derive(Default)]
-struct Recording {
+struct HistoryRecorder {
     history: Mutex<History>,
     completed: [AtomicU64; 3],
 }
 
-impl Recording {
+impl HistoryRecorder {
     /// Writes a key of its own repeatedly, and in between writes and reads those of all clients.
     async fn run_client(self: Arc<Self>, client: net_quic::Client, id: u16, start: Instant) {
         let now = || Time::ZERO + start.elapsed();
@@ -294,19 +309,22 @@ impl Recording {
 /// The earlier release drops messages with round 0, and does not open a log that contains it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_linearizable() {
-    let Some(old) = released() else { return };
+    let Some(old_binary) = released_binary() else {
+        return;
+    };
     let directory = TestDir::new("upgrade-sticky");
-    let mut cluster = bootstrap(&directory, old, "paxos");
-    let (recording, start) = (Arc::new(Recording::default()), Instant::now());
+    let mut cluster = bootstrap(&directory, old_binary, "paxos");
+    let (recording, start) = (Arc::new(HistoryRecorder::default()), Instant::now());
     let clients = [1, 2, 3].map(|node| {
         let client = cluster.client("client").near(NodeId(node));
         tokio::spawn(Arc::clone(&recording).run_client(client, node, start))
     });
     let has_round_0 = |node: u16| {
-        let data = directory.0.join(format!("old/data-{node}"));
-        let (identity, _) = wal::whose(&data).unwrap();
-        let opened = Wal::open(&data, identity, wal::Options::default(), NoopObserver).unwrap();
-        opened.records.iter().any(|record| {
+        let data_dir = directory.0.join(format!("old/data-{node}"));
+        let (identity, _) = wal::whose(&data_dir).unwrap();
+        let opened_wal =
+            Wal::open(&data_dir, identity, wal::Options::default(), NoopObserver).unwrap();
+        opened_wal.records.iter().any(|record| {
             let record = paxos::Record::decode(record.bytes.clone());
             matches!(record, Ok(paxos::Record::Accepted { ballot, .. }) if ballot.round == 0)
         })
@@ -321,16 +339,16 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
     for node in [1, 2, 1, 3] {
         cluster.stop_node(node);
         assert!(!has_round_0(node), "node {node}");
-        let config = fs::read_to_string(cluster.config(node)).unwrap();
+        let config = fs::read_to_string(cluster.config_path(node)).unwrap();
         let option = "options = { sticky = \"on\" }\n";
         fs::write(
-            cluster.config(node),
+            cluster.config_path(node),
             [option, config.trim_start_matches(option)].concat(),
         )
         .unwrap();
         recording.wait_for_progress().await;
         cluster.start_node(node, crate::program().as_ref());
-        until_all(&cluster, "connects to both others", is_connected).await;
+        wait_for_all_nodes(&cluster, "connects to both others", is_connected).await;
         recording.wait_for_progress().await;
     }
     // A probe that was lost with a connection is repeated within 256 proposals.
@@ -351,22 +369,27 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
 /// The lower ID dials. With node 2 first, each release dials the other.
 const UPGRADE_ORDER: [u16; 3] = [2, 1, 3];
 
-async fn groups_replaced_under_load(algorithm: &str) {
+async fn upgrade_groups_under_load(algorithm: &str) {
     const GROUPS: u32 = 24;
-    let Some(old) = released_with_groups() else {
+    let Some(old_binary) = released_binary_with_groups() else {
         return;
     };
     let directory = TestDir::new(&format!("upgrade-groups-{algorithm}"));
-    let mut cluster = bootstrap_with(&directory, old, algorithm, &format!("groups = {GROUPS}"));
+    let mut cluster = bootstrap_with(
+        &directory,
+        old_binary,
+        algorithm,
+        &format!("groups = {GROUPS}"),
+    );
     let groups = || (1..=GROUPS).map(GroupId);
     // A node rejects requests for a group that it has not started yet.
     for (node, group) in (1..=3).flat_map(|node| groups().map(move |group| (node, group))) {
-        caught_up_in(&cluster, node, group).await;
+        wait_for_catch_up_in(&cluster, node, group).await;
     }
     // The other groups are idle during the upgrade, and must work afterwards.
     let client = cluster.client("client");
-    let busy = || groups().step_by(4);
-    let loads: Vec<_> = busy()
+    let busy_groups = || groups().step_by(4);
+    let loads: Vec<_> = busy_groups()
         .map(|group| Load::start(client.group(group)))
         .collect();
     let await_writes = async |writes| {
@@ -380,23 +403,23 @@ async fn groups_replaced_under_load(algorithm: &str) {
         await_writes(10).await;
         cluster.start_node(node, crate::program().as_ref());
         for group in groups() {
-            caught_up_in(&cluster, node, group).await;
+            wait_for_catch_up_in(&cluster, node, group).await;
         }
         await_writes(20).await;
     }
     // All loads end first: otherwise the later groups grow while the earlier ones are read.
     let mut counts = Vec::new();
     for load in loads {
-        counts.push(load.end().await);
+        counts.push(load.finish().await);
     }
     let total: u64 = counts.iter().sum();
-    for (group, written) in busy().zip(counts) {
-        assert_eq!(keys(&client.group(group), written).await, written);
+    for (group, written) in busy_groups().zip(counts) {
+        assert_eq!(verify_keys(&client.group(group), written).await, written);
     }
     for group in groups() {
         let load = Load::with_key_prefix(client.group(group), "after");
         load.wait_for_writes(1).await;
-        load.end().await;
+        load.finish().await;
     }
     println!(
         "{algorithm}, {GROUPS} groups: {total} writes while every node was replaced, none failed"
@@ -405,35 +428,35 @@ async fn groups_replaced_under_load(algorithm: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_of_raft_groups_are_upgraded_one_at_a_time_and_no_request_fails() {
-    groups_replaced_under_load("raft").await;
+    upgrade_groups_under_load("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_of_multipaxos_groups_are_upgraded_one_at_a_time_and_no_request_fails() {
-    groups_replaced_under_load("multipaxos").await;
+    upgrade_groups_under_load("multipaxos").await;
 }
 
 /// Every transaction adds one to each account, so a lost, repeated or partial one shows in the end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
-    let Some(old) = released_with_groups() else {
+    let Some(old_binary) = released_binary_with_groups() else {
         return;
     };
     let directory = TestDir::new("upgrade-shards");
-    let mut cluster = bootstrap_with(&directory, old, "twophase", "shards = 4");
-    let load = Load::sending(cluster.client("client"), |_| kv::encode(&payment()));
+    let mut cluster = bootstrap_with(&directory, old_binary, "twophase", "shards = 4");
+    let load = Load::with_requests(cluster.client("client"), |_| kv::encode(&payment()));
     load.wait_for_writes(20).await;
     for node in UPGRADE_ORDER {
         cluster.stop_node(node);
         load.wait_for_writes(5).await;
         cluster.start_node(node, crate::program().as_ref());
-        until_all(&cluster, "knows all leaders", |status| {
+        wait_for_all_nodes(&cluster, "knows all leaders", |status| {
             !status["leader"].is_null()
         })
         .await;
         load.wait_for_writes(10).await;
     }
-    let written = load.end().await;
+    let written = load.finish().await;
     let items = read(&cluster.client("client"), ACCOUNTS.map(Bytes::from).into()).await;
     let balances: Vec<_> = items.into_iter().map(|item| item.value).collect();
     assert_eq!(
@@ -446,52 +469,63 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
 /// The earlier release cannot be asked to confirm a disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
-    let Some(old) = released() else { return };
+    let Some(old_binary) = released_binary() else {
+        return;
+    };
     let directory = TestDir::new("upgrade-bootstrap");
-    let (dir, addresses) = prepare(&directory, old, "raft", "");
+    let (dir, addresses) = prepare_old_cluster(&directory, old_binary, "raft", "");
     let mut cluster = Cluster::stopped(dir, addresses);
-    for (node, program) in [(1, old), (2, crate::program().as_ref()), (3, old)] {
+    for (node, program) in [
+        (1, old_binary),
+        (2, crate::program().as_ref()),
+        (3, old_binary),
+    ] {
         cluster.start_node(node, program);
     }
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(20).await;
-    caught_up(&cluster, 2).await;
+    wait_for_catch_up(&cluster, 2).await;
     // Every further write needs the new node.
     cluster.stop_node(3);
     load.wait_for_writes(20).await;
-    load.end().await;
+    load.finish().await;
 }
 
 /// The new release fails on one node, which is rolled back to the old release with an empty disk. A
 /// later upgrade succeeds.
-async fn taken_back_under_load(algorithm: &str) {
-    let Some(old) = released() else { return };
+async fn roll_back_under_load(algorithm: &str) {
+    let Some(old_binary) = released_binary() else {
+        return;
+    };
     let directory = TestDir::new(&format!("downgrade-{algorithm}"));
-    let mut cluster = bootstrap(&directory, old, algorithm);
+    let mut cluster = bootstrap(&directory, old_binary, algorithm);
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(200).await;
     // In the second rollback, an upgraded node must accept the old release on a new disk.
     for node in 1..=2 {
-        replace(&mut cluster, node, &load).await;
+        upgrade_node(&mut cluster, node, &load).await;
         cluster.stop_node(node);
-        cluster.rejoin_with(node, old);
-        cluster.until_logged(node, "this node votes again");
+        cluster.rejoin_with(node, old_binary);
+        cluster.wait_for_log(node, "this node votes again");
         load.wait_for_writes(100).await;
-        replace(&mut cluster, node, &load).await;
+        upgrade_node(&mut cluster, node, &load).await;
     }
-    replace(&mut cluster, 3, &load).await;
-    let written = load.end().await;
-    assert_eq!(keys(&cluster.client("client"), written).await, written);
+    upgrade_node(&mut cluster, 3, &load).await;
+    let written = load.finish().await;
+    assert_eq!(
+        verify_keys(&cluster.client("client"), written).await,
+        written
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_node_of_raft_goes_back_with_an_empty_disk() {
-    taken_back_under_load("raft").await;
+async fn upgraded_raft_node_is_rolled_back_with_an_empty_disk() {
+    roll_back_under_load("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_node_of_multipaxos_goes_back_with_an_empty_disk() {
-    taken_back_under_load("multipaxos").await;
+async fn upgraded_multipaxos_node_is_rolled_back_with_an_empty_disk() {
+    roll_back_under_load("multipaxos").await;
 }
 
 struct NoopObserver;
@@ -505,21 +539,24 @@ impl Completion for NoopObserver {
 /// The first release would report transactions that it does not find in the database as committed.
 #[test]
 fn the_first_release_rejects_the_upgraded_directory_of_a_participant_with_a_database() {
-    let Some(old) = released() else { return };
-    if !is_first_release(old) {
+    let Some(old_binary) = released_binary() else {
+        return;
+    };
+    if !is_first_release(old_binary) {
         return println!("skipped: only release 0.1.0 misreads such a directory");
     }
     let directory = TestDir::new("downgrade-participant");
-    let (dir, _) = prepare(&directory, old, "twophase", "");
-    let data = dir.join("data-2");
-    let (identity, _) = wal::whose(&data).unwrap();
+    let (dir, _) = prepare_old_cluster(&directory, old_binary, "twophase", "");
+    let data_dir = dir.join("data-2");
+    let (identity, _) = wal::whose(&data_dir).unwrap();
     // The runtime does the same for such a participant.
-    let mut opened = Wal::open(&data, identity, wal::Options::default(), NoopObserver).unwrap();
-    opened.wal.forbid_downgrade();
-    drop(opened);
+    let mut opened_wal =
+        Wal::open(&data_dir, identity, wal::Options::default(), NoopObserver).unwrap();
+    opened_wal.wal.forbid_downgrade();
+    drop(opened_wal);
     // Use a timeout, because a node that wrongly starts would never exit.
     let mut command = Command::new("timeout");
-    let command = command.arg("60").arg(old);
+    let command = command.arg("60").arg(old_binary);
     let command = command.args(["node", "--config", "old/node-2.toml"]);
     let output = command.current_dir(&directory.0).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();

@@ -30,44 +30,50 @@ impl Registry for TestRegistry {
 
 const COMMANDS: [&str; 5] = ["cluster", "study", "node", "sim", "report"];
 /// Plants a bug into the nodes of a command.
-const FORGETFUL: &str = "PRIMARY_BACKUP_FORGETS";
-const DIVERGENT: &str = "PRIMARY_BACKUP_DIVERGES";
+const FORGET_LOG_VARIABLE: &str = "PRIMARY_BACKUP_FORGETS";
+const DIVERGE_VARIABLE: &str = "PRIMARY_BACKUP_DIVERGES";
 
 fn main() -> ExitCode {
     if env::args()
         .nth(1)
         .is_some_and(|arg| COMMANDS.contains(&arg.as_str()))
     {
-        FORGET_LOG_ON_START.store(env::var_os(FORGETFUL).is_some(), Relaxed);
-        DIVERGES.store(env::var_os(DIVERGENT).is_some(), Relaxed);
+        FORGET_LOG_ON_START.store(env::var_os(FORGET_LOG_VARIABLE).is_some(), Relaxed);
+        DIVERGES.store(env::var_os(DIVERGE_VARIABLE).is_some(), Relaxed);
         return xtask::run::<TestRegistry>();
     }
     let tests = [
-        Trial::test("a_study_includes_it", a_study_includes_it),
-        Trial::test("the_cost_sheet_has_its_row", the_cost_sheet_has_its_row),
+        Trial::test("a_study_includes_it", study_includes_the_algorithm),
         Trial::test(
-            "the_simulator_judges_its_properties",
-            the_simulator_judges_its_properties,
+            "cost_sheet_includes_the_algorithm",
+            cost_sheet_includes_the_algorithm,
         ),
         Trial::test(
-            "real_nodes_run_it_and_the_report_ranks_it",
-            real_nodes_run_it_and_the_report_ranks_it,
+            "simulator_checks_the_invariants",
+            simulator_checks_the_invariants,
+        ),
+        Trial::test(
+            "algorithm_runs_on_real_nodes_and_is_reported",
+            algorithm_runs_on_real_nodes_and_is_reported,
         ),
         Trial::test(
             "acknowledged_writes_that_are_lost_fail_the_check",
             acknowledged_writes_that_are_lost_fail_the_check,
         ),
         Trial::test(
-            "the_simulator_checks_its_contract",
-            the_simulator_checks_its_contract,
+            "simulator_checks_the_contract",
+            simulator_checks_the_contract,
         ),
-        Trial::test("its_name_is_listed", its_name_is_listed),
+        Trial::test(
+            "its_name_is_listed",
+            unknown_algorithm_error_lists_the_registry,
+        ),
     ];
     libtest_mimic::run(&Arguments::from_args(), tests.into()).exit_code()
 }
 
 /// Standard output of a command that succeeds, or standard error of one that fails.
-fn command(line: &str) -> Result<String, String> {
+fn run_command(line: &str) -> Result<String, String> {
     let program = env::current_exe().map_err(|error| error.to_string())?;
     let output = Command::new(program)
         .args(line.split_whitespace())
@@ -83,8 +89,8 @@ fn command(line: &str) -> Result<String, String> {
 
 /// Append, acknowledge, commit: two delays and three messages per backup; the backups' disks write
 /// after the primary's.
-fn the_cost_sheet_has_its_row() -> Result<(), Failed> {
-    let sheet = command("report --table")?;
+fn cost_sheet_includes_the_algorithm() -> Result<(), Failed> {
+    let sheet = run_command("report --table")?;
     let row = sheet.lines().find(|line| line.contains("primarybackup"));
     let cells: Vec<_> = row.ok_or("no row")?.split('|').map(str::trim).collect();
     assert_eq!((cells[2], cells[3]), ("2", "6 / 12 / 18"));
@@ -92,8 +98,8 @@ fn the_cost_sheet_has_its_row() -> Result<(), Failed> {
     Ok(())
 }
 
-fn the_simulator_judges_its_properties() -> Result<(), Failed> {
-    let text = command("sim --algorithm primarybackup --seeds 30 --json")?;
+fn simulator_checks_the_invariants() -> Result<(), Failed> {
+    let text = run_command("sim --algorithm primarybackup --seeds 30 --json")?;
     let json: serde_json::Value = serde_json::from_str(&text)?;
     let run = &json["runs"][0];
     assert_eq!(run["violations"], serde_json::json!([]));
@@ -102,10 +108,10 @@ fn the_simulator_judges_its_properties() -> Result<(), Failed> {
     Ok(())
 }
 
-fn the_simulator_checks_its_contract() -> Result<(), Failed> {
+fn simulator_checks_the_contract() -> Result<(), Failed> {
     let output = Command::new(env::current_exe()?)
         .args(["sim", "--algorithm", "primarybackup", "--seeds", "3"])
-        .env(DIVERGENT, "1")
+        .env(DIVERGE_VARIABLE, "1")
         .output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
@@ -113,14 +119,14 @@ fn the_simulator_checks_its_contract() -> Result<(), Failed> {
     Ok(())
 }
 
-fn real_nodes_run_it_and_the_report_ranks_it() -> Result<(), Failed> {
+fn algorithm_runs_on_real_nodes_and_is_reported() -> Result<(), Failed> {
     let temp = tempfile::tempdir()?;
     let directory = temp.path().join("report");
     let line = format!(
         "cluster --duration 1 --warmup 0.2 --clients 4 --check --seed 7 --json --out {}",
         directory.display()
     );
-    let text = command(&line)?;
+    let text = run_command(&line)?;
     let json: serde_json::Value = serde_json::from_str(&text)?;
     let runs = json["runs"].as_array().ok_or("no runs")?;
     for (run, name) in runs.iter().zip(["primarybackup", "raft"]) {
@@ -143,7 +149,7 @@ fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
         .args(line.split_whitespace())
         .arg(&directory)
         .env_remove("RUST_LOG")
-        .env(FORGETFUL, "1")
+        .env(FORGET_LOG_VARIABLE, "1")
         .output()?;
     let report = fs::read_to_string(directory.join("report.json"))?;
     let json: serde_json::Value = serde_json::from_str(&report)?;
@@ -155,10 +161,10 @@ fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
     Ok(())
 }
 
-fn a_study_includes_it() -> Result<(), Failed> {
+fn study_includes_the_algorithm() -> Result<(), Failed> {
     let temp = tempfile::tempdir()?;
     let out = temp.path().display();
-    let text = command(&format!(
+    let text = run_command(&format!(
         "study latency --duration 1 --repeat 1 --timeout 20s --json --out {out}"
     ))?;
     let json: serde_json::Value = serde_json::from_str(&text)?;
@@ -170,8 +176,8 @@ fn a_study_includes_it() -> Result<(), Failed> {
     Ok(())
 }
 
-fn its_name_is_listed() -> Result<(), Failed> {
-    let error = command("sim --algorithm paxos").expect_err("it is not known here");
+fn unknown_algorithm_error_lists_the_registry() -> Result<(), Failed> {
+    let error = run_command("sim --algorithm paxos").expect_err("it is not known here");
     assert!(error.contains("primarybackup, raft, all"), "{error}");
     Ok(())
 }

@@ -25,7 +25,7 @@ use std::{
 /// How often the primary asks the backups for their progress.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum size of the entries in one message, in bytes.
-const APPEND_BYTES: usize = 1 << 20;
+const APPEND_BYTES_MAX: usize = 1 << 20;
 /// A planted bug that the checker must find: a node forgets its log when it starts.
 pub(crate) static FORGET_LOG_ON_START: AtomicBool = AtomicBool::new(false);
 /// A planted bug that neither clients nor this algorithm's invariants see: the backups commit other
@@ -66,13 +66,13 @@ pub(crate) struct Beat;
 
 /// One backup's progress, as the primary knows it.
 #[derive(Clone, Debug, Default)]
-struct Backup {
+struct BackupProgress {
     /// The highest index that is durable on the backup.
     matched: Index,
     /// That index at the previous heartbeat.
-    before: Index,
+    previous_matched: Index,
     /// The last entry that was sent, and perhaps lost.
-    sent: Index,
+    last_sent: Index,
     /// The last commit index that it was sent.
     sent_commit: Index,
 }
@@ -88,7 +88,7 @@ pub(crate) struct PrimaryBackup {
     /// Invariant: never beyond the last entry.
     commit: Index,
     /// Empty except at the primary.
-    backups: BTreeMap<NodeId, Backup>,
+    backups: BTreeMap<NodeId, BackupProgress>,
 }
 
 impl PrimaryBackup {
@@ -114,7 +114,7 @@ impl PrimaryBackup {
         effects.emit(Event::MembersChanged { index, members });
         self.report_leader(effects);
         if self.is_primary() {
-            self.beat(effects);
+            self.send_heartbeats(effects);
         }
     }
 
@@ -125,7 +125,7 @@ impl PrimaryBackup {
         });
     }
 
-    fn beat(&self, effects: &mut Effects<Self>) {
+    fn send_heartbeats(&self, effects: &mut Effects<Self>) {
         let epoch = self.epoch;
         for backup in self.backups.keys() {
             effects.send(*backup, Message::Beat { epoch });
@@ -177,9 +177,9 @@ impl PrimaryBackup {
     fn on_append(&mut self, run: &Run, effects: &mut Effects<Self>) {
         let next = self.log.last().next();
         if run.first() <= next
-            && let Some(new) = run.cut(next..run.last().next())
+            && let Some(new_entries) = run.cut(next..run.last().next())
         {
-            self.append(new, effects);
+            self.append(new_entries, effects);
         }
         let last = self.log.last();
         effects.send(self.primary(), Message::Appended { last });
@@ -191,7 +191,7 @@ impl PrimaryBackup {
             let diverges = DIVERGES.load(Relaxed) && self.node != self.primary();
             self.log.each(self.commit.next(), commit, |run| {
                 effects.emit(Event::Committed(if diverges {
-                    garbled(run)
+                    with_garbled_commands(run)
                 } else {
                     run.clone()
                 }));
@@ -226,9 +226,9 @@ impl Protocol for PrimaryBackup {
             }
             log.append(run);
         }
-        let backup = Backup {
-            sent: log.last(),
-            ..Backup::default()
+        let backup = BackupProgress {
+            last_sent: log.last(),
+            ..BackupProgress::default()
         };
         let mut this = Self {
             node,
@@ -267,20 +267,20 @@ impl Protocol for PrimaryBackup {
                 Message::Appended { last } => {
                     if let Some(backup) = self.backups.get_mut(&from) {
                         backup.matched = backup.matched.max(last);
-                        backup.sent = backup.sent.max(last);
+                        backup.last_sent = backup.last_sent.max(last);
                     }
                 }
             },
             Input::Timer(Beat) => {
                 for backup in self.backups.values_mut() {
                     // No progress since the previous heartbeat, so treat the entries as lost.
-                    if backup.matched == backup.before {
-                        backup.sent = backup.matched;
+                    if backup.matched == backup.previous_matched {
+                        backup.last_sent = backup.matched;
                         backup.sent_commit = Index::ZERO;
                     }
-                    backup.before = backup.matched;
+                    backup.previous_matched = backup.matched;
                 }
-                self.beat(effects);
+                self.send_heartbeats(effects);
             }
             Input::Durable(_) | Input::Unreachable(_) | Input::Reclaim(_) => {}
         }
@@ -296,8 +296,8 @@ impl Protocol for PrimaryBackup {
         self.commit_through(commit, effects);
         let commit = self.commit;
         for (node, backup) in &mut self.backups {
-            while let Some(run) = self.log.gather(backup.sent.next(), APPEND_BYTES) {
-                (backup.sent, backup.sent_commit) = (run.last(), commit);
+            while let Some(run) = self.log.gather(backup.last_sent.next(), APPEND_BYTES_MAX) {
+                (backup.last_sent, backup.sent_commit) = (run.last(), commit);
                 effects.send(*node, Message::Append { run, commit });
             }
             if backup.sent_commit < commit {
@@ -340,10 +340,10 @@ impl Algorithm for PrimaryBackup {
     }
 
     fn view(&self) -> Option<LogView> {
-        let peer = |(node, backup): (&NodeId, &Backup)| PeerView {
+        let peer = |(node, backup): (&NodeId, &BackupProgress)| PeerView {
             node: *node,
             matched: backup.matched,
-            next: backup.sent.next(),
+            next: backup.last_sent.next(),
             snapshot: false,
             active: None,
         };
@@ -436,7 +436,7 @@ impl Invariants<PrimaryBackup> for OneSequence {
 }
 
 /// A run with other commands at the same indexes.
-fn garbled(run: &Run) -> Run {
+fn with_garbled_commands(run: &Run) -> Run {
     let mut commands = Commands::default();
     run.iter().for_each(|_| commands.push(b"garbled"));
     commands.place(Place {

@@ -7,7 +7,7 @@ use std::fs;
 
 /// Per-node metrics. All other metrics are per group, with a `group` label if the node has several
 /// groups.
-const OF_THE_NODE: [&str; 8] = [
+const PER_NODE_METRICS: [&str; 8] = [
     "call_duration_seconds",
     "certificate_expiry_timestamp_seconds",
     "group_failed",
@@ -23,30 +23,30 @@ fn read(name: &str) -> String {
 }
 
 /// Whether an expression has a result for each group.
-fn is_of_groups(expression: &str) -> bool {
+fn is_per_group(expression: &str) -> bool {
     let mut metrics = expression.split("consensus_").skip(1);
-    let is_of_node = |metric: &str| OF_THE_NODE.iter().any(|name| metric.starts_with(name));
-    let is_summed = ["without (group)", "sum by ("];
-    !metrics.all(is_of_node) && !is_summed.iter().any(|sum| expression.contains(sum))
+    let is_per_node = |metric: &str| PER_NODE_METRICS.iter().any(|name| metric.starts_with(name));
+    let aggregations = ["without (group)", "sum by ("];
+    !metrics.all(is_per_node) && !aggregations.iter().any(|sum| expression.contains(sum))
 }
 
 #[test]
-fn alerts_of_a_group_name_it() {
+fn per_group_alerts_name_the_group() {
     let alerts = read("docs/operating/alerts.yml");
-    let mut checked = 0;
+    let mut checked_count = 0;
     for alert in alerts.split("- alert: ").skip(1) {
         let (expression, rest) = alert.split_once("labels:").expect("it has labels");
-        if is_of_groups(expression) {
+        if is_per_group(expression) {
             assert!(rest.contains("$labels.group"), "{alert}");
-            checked += 1;
+            checked_count += 1;
         }
     }
-    assert!(checked > 5, "{checked}");
+    assert!(checked_count > 5, "{checked_count}");
 }
 
 /// Prometheus has no target for a pod that waits for a machine, and would count the others alone.
 #[test]
-fn lost_nodes_are_missed_by_the_number_of_voters() {
+fn lost_nodes_are_detected_from_the_voter_count() {
     let alerts = read("docs/operating/alerts.yml");
     let (_, alert) = alerts
         .split_once("- alert: ConsensusNoFailureLeft\n")
@@ -63,27 +63,27 @@ fn the_dashboard_adds_up_the_groups_of_a_node() {
     let dashboard = read("docs/operating/dashboard.json");
     let dashboard: Value = serde_json::from_str(&dashboard).expect("it is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels");
-    let mut expressions = 0;
+    let mut expression_count = 0;
     for panel in panels {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let expression = target["expr"].as_str().expect("it has one");
             assert!(
-                !is_of_groups(expression),
+                !is_per_group(expression),
                 "{}: {expression}",
                 panel["title"]
             );
             // The value is negative after expiry, which must still be visible.
-            let is_remaining = expression.ends_with("- time()");
+            let is_time_to_expiry = expression.ends_with("- time()");
             let defaults = &panel["fieldConfig"]["defaults"];
-            let axis_min = match is_remaining {
+            let axis_min = match is_time_to_expiry {
                 true => &defaults["custom"]["axisSoftMin"],
                 false => &defaults["min"],
             };
             assert_eq!(axis_min.as_i64(), Some(0), "{}", panel["title"]);
-            expressions += 1;
+            expression_count += 1;
         }
     }
-    assert!(expressions > 10, "{expressions}");
+    assert!(expression_count > 10, "{expression_count}");
 }
 
 #[test]
@@ -96,8 +96,11 @@ fn every_alert_reads_known_metrics_and_has_instructions() {
     for rest in alerts.split("consensus_").skip(1) {
         let end = rest.find(|character: char| !character.is_ascii_lowercase() && character != '_');
         let name = &rest[..end.unwrap_or(rest.len())];
-        let is_known = [format!("`{name}`"), format!("`{name}{{")];
-        assert!(is_known.iter().any(|name| metrics.contains(name)), "{name}");
+        let name_patterns = [format!("`{name}`"), format!("`{name}{{")];
+        assert!(
+            name_patterns.iter().any(|name| metrics.contains(name)),
+            "{name}"
+        );
     }
     let names = alerts
         .lines()

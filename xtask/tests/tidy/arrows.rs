@@ -4,10 +4,10 @@ use super::sources::{members, protocols, root};
 use std::{collections::BTreeSet, fs, process::Command};
 
 /// Maximum number of packages on which a protocol crate may depend, macros included.
-const BELOW_A_PROTOCOL: usize = 20;
+const PROTOCOL_DEPENDENCIES_MAX: usize = 20;
 
 /// Packages that give access to a clock, a socket, a thread, a file or random numbers.
-const NEVER_BELOW_A_PROTOCOL: [&str; 12] = [
+const FORBIDDEN_PROTOCOL_DEPENDENCIES: [&str; 12] = [
     "tokio",
     "quinn",
     "quinn-proto",
@@ -23,7 +23,7 @@ const NEVER_BELOW_A_PROTOCOL: [&str; 12] = [
 ];
 
 /// One line in `format` for each package that a user builds with `package`: without features or tests.
-fn tree(package: &str, format: &str) -> String {
+fn cargo_tree(package: &str, format: &str) -> String {
     let cargo = std::env::var_os("CARGO").expect("cargo runs the tests");
     let output = Command::new(cargo)
         .current_dir(root())
@@ -47,8 +47,8 @@ fn tree(package: &str, format: &str) -> String {
 }
 
 /// The names of the packages on which `package` depends.
-fn below(package: &str) -> BTreeSet<String> {
-    let text = tree(package, "{p}");
+fn transitive_dependencies(package: &str) -> BTreeSet<String> {
+    let text = cargo_tree(package, "{p}");
     let names = text.lines().filter_map(|line| line.split(' ').next());
     let mut names: BTreeSet<String> = names.map(str::to_owned).collect();
     names.remove(package);
@@ -82,7 +82,7 @@ fn workspace_dependencies(member: &str, tables: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn dependencies_point_up_the_list_of_members() {
+fn members_depend_only_on_earlier_members() {
     let (members, packages) = (members(), packages());
     for (index, member) in members.iter().enumerate() {
         for dependency in workspace_dependencies(member, &["dependencies", "build-dependencies"]) {
@@ -96,7 +96,7 @@ fn dependencies_point_up_the_list_of_members() {
 }
 
 #[test]
-fn a_protocol_knows_the_core_and_no_other_protocol() {
+fn protocols_depend_only_on_the_core() {
     for protocol in protocols() {
         let mut dependencies = workspace_dependencies(
             &protocol,
@@ -124,7 +124,7 @@ fn a_protocol_knows_the_core_and_no_other_protocol() {
 }
 
 #[test]
-fn the_transport_knows_the_core_alone() {
+fn transport_depends_only_on_the_core() {
     assert_eq!(
         workspace_dependencies("net-quic", &["dependencies"]),
         BTreeSet::from(["consensus-core".to_owned()])
@@ -136,7 +136,7 @@ fn the_transport_knows_the_core_alone() {
 
 #[test]
 fn the_server_contains_no_benchmark_simulator_or_attack() {
-    let dependencies = tree("consensus-node", "{p} {f}");
+    let dependencies = cargo_tree("consensus-node", "{p} {f}");
     for line in dependencies.lines() {
         let (name, features) = (line.split(' ').next(), line.rsplit(' ').next());
         assert!(!matches!(name, Some("bench" | "plotters")), "{line}");
@@ -153,15 +153,15 @@ fn the_server_contains_no_benchmark_simulator_or_attack() {
 #[test]
 fn protocol_reaches_no_clock_socket_thread_or_random_source() {
     for protocol in protocols() {
-        let dependencies = below(&protocol);
-        for forbidden in NEVER_BELOW_A_PROTOCOL {
+        let dependencies = transitive_dependencies(&protocol);
+        for forbidden in FORBIDDEN_PROTOCOL_DEPENDENCIES {
             assert!(
                 !dependencies.contains(forbidden),
                 "{protocol} reaches {forbidden}"
             );
         }
         assert!(
-            dependencies.len() <= BELOW_A_PROTOCOL,
+            dependencies.len() <= PROTOCOL_DEPENDENCIES_MAX,
             "{protocol} is built from {} crates: {dependencies:?}",
             dependencies.len()
         );
@@ -170,7 +170,7 @@ fn protocol_reaches_no_clock_socket_thread_or_random_source() {
 
 /// The compiler then keeps the standard library's clocks and files out as well.
 #[test]
-fn a_protocol_goes_without_the_standard_library() {
+fn protocols_are_no_std_and_forbid_unsafe_code() {
     for protocol in protocols() {
         let file = root().join(&protocol).join("src/lib.rs");
         let text = fs::read_to_string(file).expect(&protocol);
@@ -203,9 +203,9 @@ fn measured_nodes_call_no_unoptimised_code() {
     let manifest: toml::Table = text.parse().expect("it is TOML");
     let profile = &manifest["profile"]["xtask"];
     assert_eq!(profile.get("opt-level"), None, "the default is 3");
-    let dependencies = &below("bench") & &BTreeSet::from_iter(packages());
+    let dependencies = &transitive_dependencies("bench") & &BTreeSet::from_iter(packages());
     assert!(dependencies.contains("consensus-node-core"));
-    let hot = [
+    let hot_packages = [
         "*",
         "bench",
         "bytes",
@@ -217,7 +217,7 @@ fn measured_nodes_call_no_unoptimised_code() {
         "tokio",
     ];
     for (name, table) in profile["package"].as_table().expect("a table") {
-        let is_hot = dependencies.contains(name) || hot.contains(&name.as_str());
+        let is_hot = dependencies.contains(name) || hot_packages.contains(&name.as_str());
         let level = table["opt-level"].as_integer();
         let is_allowed = matches!(level, Some(2 | 3)) || (level == Some(0) && !is_hot);
         assert!(is_allowed, "{name}");

@@ -10,7 +10,7 @@ fn libraries() -> impl Iterator<Item = String> {
 }
 
 /// The source of a module that `file` declares.
-fn module(file: &Path, name: &str) -> String {
+fn module_source(file: &Path, name: &str) -> String {
     let directory = file.parent().expect("it is in a directory");
     let directory = match file.file_stem().and_then(|stem| stem.to_str()) {
         Some("lib" | "mod") | None => directory.to_owned(),
@@ -24,8 +24,8 @@ fn module(file: &Path, name: &str) -> String {
 /// A public module names its feature in its module documentation. A private module adds methods to
 /// other modules' types, and each method must name the feature.
 #[test]
-fn an_item_that_needs_a_feature_names_it() {
-    let mut checked = 0;
+fn feature_gated_items_document_their_feature() {
+    let mut checked_count = 0;
     for file in libraries().flat_map(|library| rust_files(&root().join(library).join("src"))) {
         let text = fs::read_to_string(&file).expect("it was found");
         for (gate, line) in text.lines().zip(text.lines().skip(1)) {
@@ -36,37 +36,37 @@ fn an_item_that_needs_a_feature_names_it() {
             };
             let phrase = format!("eature `{feature}`");
             if let Some(name) = line.strip_prefix("pub mod ") {
-                let source = module(&file, name);
-                let mut front = source.lines().take_while(|line| line.starts_with("//!"));
-                let is_mentioned = front.any(|line| line.contains(&phrase));
+                let source = module_source(&file, name);
+                let mut module_docs = source.lines().take_while(|line| line.starts_with("//!"));
+                let is_mentioned = module_docs.any(|line| line.contains(&phrase));
                 assert!(is_mentioned, "the page of `{name}` lacks: F{phrase}");
-                checked += 1;
+                checked_count += 1;
             } else if let Some(name) = line.strip_prefix("mod ") {
-                let source = module(&file, name);
-                checked += methods_that_name(&phrase, &source);
+                let source = module_source(&file, name);
+                checked_count += assert_methods_mention(&phrase, &source);
             }
         }
     }
-    assert!(checked > 10, "only {checked} are found");
+    assert!(checked_count > 10, "only {checked_count} are found");
 }
 
 /// How many public methods there are, all of which have these words in their documentation.
-fn methods_that_name(phrase: &str, source: &str) -> usize {
-    let mut methods = 0;
+fn assert_methods_mention(phrase: &str, source: &str) -> usize {
+    let mut method_count = 0;
     let mut is_mentioned = false;
     for line in source.lines().map(str::trim_start) {
         if line.starts_with("///") {
             is_mentioned |= line.contains(phrase);
         } else if line.starts_with("pub fn ") || line.starts_with("pub async fn ") {
             assert!(is_mentioned, "`{line}` lacks: F{phrase}");
-            methods += 1;
+            method_count += 1;
             is_mentioned = false;
         } else if !line.starts_with("#[") {
             // Only attributes stand between a method and its documentation.
             is_mentioned = false;
         }
     }
-    methods
+    method_count
 }
 
 /// By default docs.rs omits feature-gated items.

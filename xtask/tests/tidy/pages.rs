@@ -9,15 +9,16 @@ use std::{
 };
 
 fn pages() -> Vec<PathBuf> {
-    let top = fs::read_dir(root()).expect("it is there");
-    let top = top.flatten().map(|entry| entry.path());
-    top.chain(files_below(&root().join("docs")))
+    let top_level = fs::read_dir(root()).expect("it is there");
+    let top_level = top_level.flatten().map(|entry| entry.path());
+    top_level
+        .chain(files_below(&root().join("docs")))
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
         .collect()
 }
 
 /// The lines outside of code.
-fn prose(page: &Path) -> Vec<String> {
+fn prose_lines(page: &Path) -> Vec<String> {
     let text = fs::read_to_string(page).expect("it was found");
     let blocks = text.split("```").step_by(2);
     blocks.flat_map(str::lines).map(str::to_owned).collect()
@@ -35,10 +36,10 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
-    let mut links = 0;
+fn every_link_target_exists() {
+    let mut link_count = 0;
     for page in pages() {
-        for line in prose(&page) {
+        for line in prose_lines(&page) {
             for rest in line.split("](").skip(1) {
                 let target = rest.split(')').next().unwrap_or_default();
                 if target.contains("://") {
@@ -52,7 +53,7 @@ fn every_link_leads_somewhere() {
                 let display_path = page.display();
                 assert!(target_file.exists(), "{display_path}: there is no {target}");
                 let has_heading = || {
-                    let lines = prose(&target_file);
+                    let lines = prose_lines(&target_file);
                     let mut headings = lines.iter().filter(|line| line.starts_with('#'));
                     headings.any(|line| anchor(line.trim_start_matches('#')) == heading)
                 };
@@ -60,34 +61,37 @@ fn every_link_leads_somewhere() {
                     heading.is_empty() || has_heading(),
                     "{display_path}: {target} has no such heading"
                 );
-                links += 1;
+                link_count += 1;
             }
         }
     }
-    assert!(links > 40, "hardly any link was found: {links}");
+    assert!(link_count > 40, "hardly any link was found: {link_count}");
 }
 
 /// Error messages, comments and deployment files send their readers to pages of the manual.
 #[test]
 fn every_page_that_a_file_names_exists() {
-    let others = ["docs", ".ci"].map(|directory| files_below(&root().join(directory)));
+    let other_files = ["docs", ".ci"].map(|directory| files_below(&root().join(directory)));
     let readmes = members().into_iter();
     let readmes = readmes.map(|member| root().join(member).join("README.md"));
-    let files = all_rust_files().into_iter().chain(others.concat());
-    let mut checked = 0;
+    let files = all_rust_files().into_iter().chain(other_files.concat());
+    let mut checked_count = 0;
     for file in files.chain(readmes) {
         let text = fs::read_to_string(&file).unwrap_or_default();
         for rest in text.split("docs/").skip(1) {
             let mut words = rest.split(|c: char| !c.is_alphanumeric() && !"/-_.".contains(c));
             let page = words.next().unwrap_or_default().trim_end_matches('.');
-            if Path::new(page).extension().is_some_and(|end| end == "md") {
+            if Path::new(page)
+                .extension()
+                .is_some_and(|extension| extension == "md")
+            {
                 let exists = root().join("docs").join(page).exists();
                 assert!(exists, "{}: there is no page {page}", file.display());
-                checked += 1;
+                checked_count += 1;
             }
         }
     }
-    assert!(checked > 20, "hardly any was found: {checked}");
+    assert!(checked_count > 20, "hardly any was found: {checked_count}");
 }
 
 #[test]
@@ -96,7 +100,7 @@ fn every_page_with_rust_samples_is_a_doc_test() {
     let included = lists
         .map(|list| fs::read_to_string(root().join(list)).expect(list))
         .concat();
-    let mut with_samples = 0;
+    let mut sample_page_count = 0;
     for page in pages() {
         let text = fs::read_to_string(&page).expect("it was found");
         let mut lines = text.lines().map(str::trim);
@@ -104,10 +108,13 @@ fn every_page_with_rust_samples_is_a_doc_test() {
             let name = page.strip_prefix(root()).expect("it is in the repository");
             let name = name.display();
             assert!(included.contains(&format!("../../{name}\"")), "{name}");
-            with_samples += 1;
+            sample_page_count += 1;
         }
     }
-    assert!(with_samples > 5, "hardly any was found: {with_samples}");
+    assert!(
+        sample_page_count > 5,
+        "hardly any was found: {sample_page_count}"
+    );
 }
 
 /// A package contains no other page of the manual, and Cargo would take the README of the whole repository.
@@ -120,7 +127,7 @@ fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
         let readme = manifest["package"].get("readme");
         let readme = readme.and_then(toml::Value::as_str);
         assert_eq!(readme, Some("README.md"), "of {member}");
-        for line in prose(&directory.join("README.md")) {
+        for line in prose_lines(&directory.join("README.md")) {
             let mut targets = line.split("](").skip(1);
             assert!(
                 targets.all(|target| target.starts_with("https://")),
@@ -132,7 +139,7 @@ fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
 
 /// The citation key at the start of `rest`, the text after a bracket: author names and a year, as
 /// in `[Lamport01 §2]`.
-fn paper(rest: &str) -> Option<&str> {
+fn citation_key(rest: &str) -> Option<&str> {
     let key = rest.split(|c: char| !c.is_ascii_alphanumeric()).next()?;
     let names = key.trim_end_matches(|c: char| c.is_ascii_digit());
     let is_name = names.len() > 1
@@ -144,22 +151,25 @@ fn paper(rest: &str) -> Option<&str> {
 #[test]
 fn every_paper_that_comments_cite_is_listed() {
     let list = fs::read_to_string(root().join("docs/papers.md")).expect("it is there");
-    let mut cited = 0;
+    let mut citation_count = 0;
     for file in all_rust_files() {
         let text = fs::read_to_string(&file).expect("it was found");
         let comments = text
             .lines()
             .filter(|line| line.trim_start().starts_with("//"));
-        for key in comments.flat_map(|line| line.split('[').skip(1).filter_map(paper)) {
+        for key in comments.flat_map(|line| line.split('[').skip(1).filter_map(citation_key)) {
             let display_path = file.display();
             assert!(
                 list.contains(&format!("| [{key}] |")),
                 "{display_path}: {key}"
             );
-            cited += 1;
+            citation_count += 1;
         }
     }
-    assert!(cited > 100, "hardly any was found: {cited}");
+    assert!(
+        citation_count > 100,
+        "hardly any was found: {citation_count}"
+    );
 }
 
 /// The output of `cargo bench` does not explain what each benchmark measures.
@@ -168,17 +178,17 @@ fn the_manual_explains_every_group_of_benchmarks() {
     let page = fs::read_to_string(root().join("docs/measuring.md")).expect("it is there");
     let benches = fs::read_dir(root().join("bench/benches/programs")).expect("it is there");
     let files = benches.flatten().map(|entry| entry.path());
-    let mut groups = 0;
+    let mut group_count = 0;
     for file in files.filter(|path| path.is_file()) {
         let text = fs::read_to_string(&file).expect("it was found");
         for rest in text.split("benchmark_group(").skip(1) {
             let name = rest.split('"').nth(1).expect("it has a name");
             let group = name.split('/').next().unwrap_or_default();
             assert!(page.contains(&format!("| `{group}/")), "{group}");
-            groups += 1;
+            group_count += 1;
         }
     }
-    assert!(groups > 7, "hardly any was found: {groups}");
+    assert!(group_count > 7, "hardly any was found: {group_count}");
 }
 
 /// Operators see the names in metrics and logs.

@@ -12,7 +12,7 @@ use std::{
 const AREAS: [&str; 9] = ["px", "mp", "rf", "rl", "tp", "th", "st", "nw", "x"];
 
 /// A line of a table: its case, and the tests it names.
-fn row(line: &str) -> Option<(&str, Vec<&str>)> {
+fn parse_row(line: &str) -> Option<(&str, Vec<&str>)> {
     let mut cells = line.strip_prefix("| ")?.split(" | ");
     let case = cells.next()?;
     let _description = cells.next()?;
@@ -21,7 +21,7 @@ fn row(line: &str) -> Option<(&str, Vec<&str>)> {
 }
 
 /// `RF-54` for `rf54_a_read…` and `rf_54_a_read…`; none for a name without a case.
-fn case(name: &str) -> Option<String> {
+fn case_id(name: &str) -> Option<String> {
     let area = AREAS.iter().find(|area| {
         let rest = name.strip_prefix(**area).unwrap_or_default();
         rest.trim_start_matches('_')
@@ -51,7 +51,7 @@ fn scenario_files() -> Vec<PathBuf> {
 }
 
 /// `->` for `  a  -> b  Vote`; none for a step.
-fn sign(line: &str) -> Option<&str> {
+fn trace_symbol(line: &str) -> Option<&str> {
     let mut words = line.strip_prefix("  ")?.split_whitespace();
     words.find(|word| !word.chars().all(char::is_alphanumeric))
 }
@@ -62,7 +62,7 @@ fn every_case_is_explained_and_its_tests_exist() {
         .iter()
         .filter_map(|member| fs::read_to_string(root().join(member).join("tests/CASES.md")).ok())
         .collect();
-    let rows: BTreeMap<&str, Vec<&str>> = page.lines().filter_map(row).collect();
+    let rows: BTreeMap<&str, Vec<&str>> = page.lines().filter_map(parse_row).collect();
     let code: Vec<String> = all_rust_files()
         .iter()
         .map(|file| fs::read_to_string(file).expect("it was found"))
@@ -85,7 +85,7 @@ fn every_case_is_explained_and_its_tests_exist() {
     let names = functions
         .into_iter()
         .chain(files.iter().map(String::as_str));
-    let cases: BTreeSet<String> = names.filter_map(case).collect();
+    let cases: BTreeSet<String> = names.filter_map(case_id).collect();
     assert!(cases.len() > 100, "hardly any case was found: {cases:?}");
     for case in cases {
         assert!(rows.contains_key(&*case), "{case} has no line");
@@ -95,14 +95,19 @@ fn every_case_is_explained_and_its_tests_exist() {
 #[test]
 fn every_symbol_of_a_trace_is_explained() {
     let page = fs::read_to_string(root().join("docs/scenarios.md")).expect("the page is there");
-    let mut signs = BTreeSet::new();
+    let mut symbols = BTreeSet::new();
     for file in scenario_files() {
         let text = fs::read_to_string(file).unwrap_or_default();
         let transcript = text.split_once("\n----\n").map_or("", |(_, after)| after);
-        signs.extend(transcript.lines().filter_map(sign).map(str::to_owned));
+        symbols.extend(
+            transcript
+                .lines()
+                .filter_map(trace_symbol)
+                .map(str::to_owned),
+        );
     }
-    assert!(signs.len() >= 10, "some are missing: {signs:?}");
-    for sign in signs {
-        assert!(page.contains(&format!("\n{sign}  ")), "{sign}");
+    assert!(symbols.len() >= 10, "some are missing: {symbols:?}");
+    for symbol in symbols {
+        assert!(page.contains(&format!("\n{symbol}  ")), "{symbol}");
     }
 }

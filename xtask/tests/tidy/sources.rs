@@ -28,10 +28,10 @@ pub(crate) fn members() -> Vec<String> {
 
 /// The packages that implement a protocol.
 pub(crate) fn protocols() -> Vec<String> {
-    let others = ["consensus-core", "bench", "xtask"];
+    let non_protocols = ["consensus-core", "bench", "xtask"];
     members()
         .into_iter()
-        .filter(|name| !others.contains(&name.as_str()) && !name.starts_with("net-quic"))
+        .filter(|name| !non_protocols.contains(&name.as_str()) && !name.starts_with("net-quic"))
         .collect()
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn all_rust_files() -> Vec<PathBuf> {
 }
 
 /// The code of a line: everything before a comment. A string that contains `//` is cut off there.
-pub(crate) fn code(line: &str) -> &str {
+pub(crate) fn strip_comment(line: &str) -> &str {
     line.split("//").next().unwrap_or(line)
 }
 
@@ -88,13 +88,13 @@ fn no_todo_markers_are_left() {
         .filter(|file| !file.ends_with(&this_file))
     {
         let text = fs::read_to_string(file).expect("it was found");
-        for (number, line) in text.lines().enumerate() {
+        for (line_index, line) in text.lines().enumerate() {
             for word in forbidden {
                 assert!(
-                    !code(line).contains(word),
+                    !strip_comment(line).contains(word),
                     "{}:{}: {word}…)",
                     file.display(),
-                    number + 1
+                    line_index + 1
                 );
             }
         }

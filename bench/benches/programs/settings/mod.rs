@@ -29,12 +29,14 @@ pub(crate) fn temporary_directory() -> PathBuf {
 }
 
 /// For benchmarks that measure real time.
-pub(crate) fn wall() -> Criterion {
-    sized(Criterion::default())
+pub(crate) fn wall_time_config() -> Criterion {
+    with_default_sampling(Criterion::default())
 }
 
 /// Sample size and durations, for any measurement.
-pub(crate) fn sized<M: Measurement + 'static>(criterion: Criterion<M>) -> Criterion<M> {
+pub(crate) fn with_default_sampling<M: Measurement + 'static>(
+    criterion: Criterion<M>,
+) -> Criterion<M> {
     criterion
         .warm_up_time(Duration::from_millis(300))
         .measurement_time(Duration::from_millis(1_200))
@@ -44,8 +46,8 @@ pub(crate) fn sized<M: Measurement + 'static>(criterion: Criterion<M>) -> Criter
 }
 
 /// For benchmarks that measure virtual time: exact, so that few samples suffice.
-pub(crate) fn simulated() -> Criterion<VirtualTime> {
-    sized(Criterion::default().with_measurement(VirtualTime))
+pub(crate) fn virtual_time_config() -> Criterion<VirtualTime> {
+    with_default_sampling(Criterion::default().with_measurement(VirtualTime))
         .warm_up_time(Duration::from_millis(50))
         .measurement_time(Duration::from_millis(300))
         .sample_size(10)

@@ -38,11 +38,11 @@ impl Measurement for VirtualTime {
 
 struct Milliseconds;
 
-const PER_MILLISECOND: f64 = 1e-6;
+const MILLIS_PER_NANO: f64 = 1e-6;
 
 impl ValueFormatter for Milliseconds {
     fn scale_values(&self, _typical: f64, values: &mut [f64]) -> &'static str {
-        scale(values)
+        scale_to_millis(values)
     }
 
     fn scale_throughputs(
@@ -51,17 +51,17 @@ impl ValueFormatter for Milliseconds {
         _throughput: &Throughput,
         values: &mut [f64],
     ) -> &'static str {
-        scale(values)
+        scale_to_millis(values)
     }
 
     fn scale_for_machines(&self, values: &mut [f64]) -> &'static str {
-        scale(values)
+        scale_to_millis(values)
     }
 }
 
-fn scale(values: &mut [f64]) -> &'static str {
+fn scale_to_millis(values: &mut [f64]) -> &'static str {
     for value in values {
-        *value *= PER_MILLISECOND;
+        *value *= MILLIS_PER_NANO;
     }
     "ms (virtual)"
 }

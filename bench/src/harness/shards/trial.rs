@@ -10,13 +10,13 @@ use consensus_core::{
 use std::time::Duration;
 
 /// Longer than any election with default options.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// The same for groups with a very long heartbeat interval.
-const SETTLE_QUIET: Duration = Duration::from_secs(1_990);
+const QUIET_SETTLE_TIME: Duration = Duration::from_secs(1_990);
 /// A transaction is completely finished after this many delays.
 const COMPLETION_DELAYS: u32 = 15;
 /// Maximum seeds to try until the leaders are on the machines that a subject needs.
-const SEEDS: u64 = 100;
+const MAX_SEEDS: u64 = 100;
 
 /// The client whose transaction is measured, and the client that follows it.
 const CLIENTS: [ClientId; 2] = [ClientId(1), ClientId(2)];
@@ -34,7 +34,7 @@ pub(super) trait Subject {
     }
 
     /// Options under which only the transaction's own messages are sent.
-    fn quiet(&self) -> Options<Self>;
+    fn quiet_options(&self) -> Options<Self>;
 
     /// The machine to call. `None` if the leaders are not placed as needed.
     fn coordinator(&self, world: &World<Self::Algorithm>) -> Option<NodeId>;
@@ -47,11 +47,11 @@ pub(super) trait Subject {
 
 /// The cost of the transaction in an otherwise idle cluster.
 pub(super) fn cost(subject: &impl Subject) -> Result<Cost, String> {
-    let mut trial = Trial::new(subject, &subject.quiet(), SETTLE_QUIET, 0)?;
-    let before = trial.world.counts();
+    let mut trial = Trial::new(subject, &subject.quiet_options(), QUIET_SETTLE_TIME, 0)?;
+    let counts_before = trial.world.counts();
     let latency = trial.transact()?;
-    trial.pass(SETTLE / 2)?;
-    Ok(Cost::of(latency, trial.world.counts().since(before)))
+    trial.run_for(SETTLE_TIME / 2)?;
+    Ok(Cost::of(latency, trial.world.counts().since(counts_before)))
 }
 
 pub(super) struct Trial<'a, S: Subject> {
@@ -63,22 +63,22 @@ pub(super) struct Trial<'a, S: Subject> {
 }
 
 impl<'a, S: Subject> Trial<'a, S> {
-    /// Uses default options, and the first seed from `first` on that places the leaders as needed.
-    pub(super) fn start_stable(subject: &'a S, first: u64) -> Result<Self, String> {
-        Self::new(subject, &subject.options(), SETTLE, first)
+    /// Uses default options, and the first seed from `first_seed` on that places the leaders as needed.
+    pub(super) fn start_stable(subject: &'a S, first_seed: u64) -> Result<Self, String> {
+        Self::new(subject, &subject.options(), SETTLE_TIME, first_seed)
     }
 
     /// Creates a cluster and runs a warm-up transaction, so that the nodes know each other.
     fn new(
         subject: &'a S,
         options: &Options<S>,
-        settle: Duration,
-        first: u64,
+        settle_time: Duration,
+        first_seed: u64,
     ) -> Result<Self, String> {
         let members = Members::new((1..=subject.nodes()).map(NodeId));
         let members = members.map_err(|error| error.to_string())?;
-        for seed in first..first + SEEDS {
-            let mut config = WorldConfig::constant(DELAY, crate::cost::SYNC);
+        for seed in first_seed..first_seed + MAX_SEEDS {
+            let mut config = WorldConfig::constant(DELAY, crate::cost::SYNC_TIME);
             config.wire = true;
             let mut trial = Self {
                 subject,
@@ -93,12 +93,12 @@ impl<'a, S: Subject> Trial<'a, S> {
                     .start(node_index)
                     .map_err(|cause| cause.to_string())?;
             }
-            trial.pass(settle)?;
+            trial.run_for(settle_time)?;
             if let Some(coordinator) = subject.coordinator(&trial.world) {
                 trial.coordinator = coordinator;
                 trial.open_sessions()?;
                 trial.transact()?;
-                trial.pass(SETTLE / 4)?;
+                trial.run_for(SETTLE_TIME / 4)?;
                 return Ok(trial);
             }
         }
@@ -111,7 +111,7 @@ impl<'a, S: Subject> Trial<'a, S> {
                 self.send(self.coordinator, client, Sequence(0), Bytes::new())?;
             }
         }
-        self.pass(DELAY * COMPLETION_DELAYS)
+        self.run_for(DELAY * COMPLETION_DELAYS)
     }
 
     fn send(
@@ -147,8 +147,8 @@ impl<'a, S: Subject> Trial<'a, S> {
         Ok(is_due)
     }
 
-    fn pass(&mut self, time: Duration) -> Result<(), String> {
-        let end = self.world.now() + time;
+    fn run_for(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.world.now() + duration;
         // Schedule an event, because the clock only advances to events.
         self.world.call_at(end, 0);
         while self.step(end)? {}
@@ -156,7 +156,7 @@ impl<'a, S: Subject> Trial<'a, S> {
     }
 
     /// Runs until the call completes or `end`. Returns whether it succeeded.
-    fn is_done(&mut self, call: CallId, end: Time) -> Result<bool, String> {
+    fn wait_for_success(&mut self, call: CallId, end: Time) -> Result<bool, String> {
         loop {
             let mut responses = self.world.take_answers().into_iter();
             if let Some((_, _, response)) = responses.find(|(_, id, _)| *id == call) {
@@ -172,7 +172,7 @@ impl<'a, S: Subject> Trial<'a, S> {
     fn transact(&mut self) -> Result<Duration, String> {
         let started_at = self.world.now();
         let call = self.call(self.coordinator, CLIENTS[0])?;
-        match self.is_done(call, started_at + SETTLE)? {
+        match self.wait_for_success(call, started_at + SETTLE_TIME)? {
             true => Ok(self.world.now().since(started_at)),
             false => Err("a transaction has failed although no machine has".to_owned()),
         }
@@ -198,33 +198,38 @@ impl<'a, S: Subject> Trial<'a, S> {
     }
 
     /// The time that the second client needs for the transaction, trying the running machines in
-    /// turn. `None` if it exceeds `limit`.
-    pub(super) fn write_again(&mut self, limit: Duration) -> Result<Option<Duration>, String> {
+    /// turn. `None` if it exceeds `timeout`.
+    pub(super) fn time_until_writable(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<Option<Duration>, String> {
         let started_at = self.world.now();
-        for node in self.running().into_iter().cycle() {
+        for node in self.running_nodes().into_iter().cycle() {
             let call = self.call(node, CLIENTS[1])?;
-            let is_done = self.is_done(call, started_at + limit)?;
+            let is_done = self.wait_for_success(call, started_at + timeout)?;
             let waited = self.world.now().since(started_at);
             if is_done {
                 return Ok(Some(waited));
             }
-            if waited >= limit {
+            if waited >= timeout {
                 break;
             }
             // The pauses add at most 1 % to the measurement.
-            self.pass(DELAY.max(waited / 100))?;
+            self.run_for(DELAY.max(waited / 100))?;
         }
         Ok(None)
     }
 
-    fn running(&self) -> Vec<NodeId> {
-        let all = self.world.members().iter();
-        all.filter(|node| self.world.is_running(*node)).collect()
+    fn running_nodes(&self) -> Vec<NodeId> {
+        let members = self.world.members().iter();
+        members
+            .filter(|node| self.world.is_running(*node))
+            .collect()
     }
 
     /// How many machines have a transaction in doubt.
-    pub(super) fn in_doubt(&self) -> usize {
-        let running = self.running().into_iter();
+    pub(super) fn count_nodes_in_doubt(&self) -> usize {
+        let running = self.running_nodes().into_iter();
         let unresolved = running.filter_map(|node| self.world.protocol(node)?.unresolved());
         unresolved
             .filter(|shard_status| shard_status.in_doubt > 0)

@@ -1,12 +1,12 @@
 //! The compared metrics: figures of whole runs, and per-second figures where the timeline has them.
 
-use super::{ALPHA, Call, Group, SEED, Side};
+use super::{ALPHA, Call, Direction, RunGroup, SEED};
 use crate::{
     report::{
         group::{TAIL_SCATTER, THROUGHPUT_SCATTER},
-        missing::figure,
+        missing::figure_or_nan,
         model::{FaultReport, Latency, Run, TimelinePoint},
-        number::{decimals, grouped, micros, percent, rate},
+        number::{decimals, format_rate, format_thousands, micros, percent},
     },
     statistics::{self, Estimate, student::critical_value},
 };
@@ -17,21 +17,21 @@ const CONFIDENCE: f64 = 0.99;
 const MAJORITY_SHARE: f64 = 0.75;
 /// The minimum number of seconds on each side for an interval. One from two samples covers only
 /// half of all cases.
-const SECONDS: usize = 5;
+const MIN_SAMPLE_SECONDS: usize = 5;
 
 /// One figure of a run.
 pub(super) struct Metric {
     pub(super) name: &'static str,
     /// Whether higher is better.
-    pub(super) gain: bool,
+    pub(super) is_higher_better: bool,
     pub(super) select: fn(&Run) -> f64,
     by_second: Option<BySecond>,
     /// Single runs of the same system differ by less than this factor.
-    large: f64,
+    noise_factor: f64,
     /// A smaller absolute difference is never large, whatever its factor.
     min_difference: f64,
     /// A smaller absolute difference never counts, however steady it is.
-    pub(super) negligible: f64,
+    pub(super) negligible_difference: f64,
     pub(super) format: fn(f64) -> String,
 }
 
@@ -48,24 +48,24 @@ impl Metric {
     const fn new(
         name: &'static str,
         format: fn(f64) -> String,
-        large: f64,
+        noise_factor: f64,
         select: fn(&Run) -> f64,
     ) -> Self {
         Self {
             name,
-            gain: false,
+            is_higher_better: false,
             select,
             by_second: None,
-            large,
+            noise_factor,
             min_difference: 0.0,
-            negligible: 0.0,
+            negligible_difference: 0.0,
             format,
         }
     }
 
-    const fn with_by_second(self, second: BySecond) -> Self {
+    const fn with_by_second(self, aggregation: BySecond) -> Self {
         Self {
-            by_second: Some(second),
+            by_second: Some(aggregation),
             ..self
         }
     }
@@ -73,14 +73,20 @@ impl Metric {
     /// This metric's part of [`ALPHA`] in one of `rows` rows: a weighted Bonferroni correction.
     /// Throughput, the only gain, gets half, so that the many other figures do not blunt its test.
     pub(super) fn alpha(&self, rows: usize) -> f64 {
-        let metrics = if self.gain { 1 } else { METRICS.len() - 1 };
+        let metrics = if self.is_higher_better {
+            1
+        } else {
+            METRICS.len() - 1
+        };
         ALPHA / (2 * rows * metrics) as f64
     }
 
-    pub(super) fn call(&self, side: Option<Side>) -> Call {
-        match side {
+    pub(super) fn verdict(&self, direction: Option<Direction>) -> Call {
+        match direction {
             None => Call::Open,
-            Some(side) if (side == Side::More) == self.gain => Call::Better,
+            Some(direction) if (direction == Direction::Higher) == self.is_higher_better => {
+                Call::Better
+            }
             Some(_) => Call::Worse,
         }
     }
@@ -91,27 +97,33 @@ impl Metric {
         let quantile = |rows: usize| critical_value(8, ALPHA / rows as f64);
         let (lower, higher) = (old.min(new), old.max(new));
         higher - lower > self.min_difference
-            && higher > self.large * lower
-            && higher > self.large.powf(quantile(rows) / quantile(1)) * lower
+            && higher > self.noise_factor * lower
+            && higher > self.noise_factor.powf(quantile(rows) / quantile(1)) * lower
     }
 
     /// Whether most pairs of one run from each report differ by a large factor in the same
     /// direction. If runs vary widely by themselves, the medians alone may differ that much by
     /// chance.
-    pub(super) fn is_mostly_large(&self, before: &[f64], after: &[f64], side: Side) -> bool {
+    pub(super) fn is_mostly_large(
+        &self,
+        before: &[f64],
+        after: &[f64],
+        direction: Direction,
+    ) -> bool {
         let pairs = before
             .iter()
             .flat_map(|old| after.iter().map(move |new| (*old, *new)));
-        let large =
-            pairs.filter(|(old, new)| self.is_large(*old, *new, 1) && Side::of(*old, *new) == side);
-        large.count() as f64 >= MAJORITY_SHARE * (before.len() * after.len()) as f64
+        let noise_factor = pairs.filter(|(old, new)| {
+            self.is_large(*old, *new, 1) && Direction::of(*old, *new) == direction
+        });
+        noise_factor.count() as f64 >= MAJORITY_SHARE * (before.len() * after.len()) as f64
     }
 
     /// The ratio of two groups, from the seconds of their runs. None when there are too few seconds.
-    pub(super) fn ratio_of_seconds(&self, a: &Group<'_>, b: &Group<'_>) -> Option<Estimate> {
-        let second = self.by_second?;
-        let (BySecond::Mean(select) | BySecond::Median(select)) = second;
-        let seconds = |group: &Group<'_>| -> Vec<f64> {
+    pub(super) fn ratio_of_seconds(&self, a: &RunGroup<'_>, b: &RunGroup<'_>) -> Option<Estimate> {
+        let aggregation = self.by_second?;
+        let (BySecond::Mean(select) | BySecond::Median(select)) = aggregation;
+        let seconds = |group: &RunGroup<'_>| -> Vec<f64> {
             let points = group.runs.iter().flat_map(|run| {
                 let points = run.timeline.iter();
                 points.map(move |point| select(run, point))
@@ -119,10 +131,10 @@ impl Metric {
             points.filter(|figure| !figure.is_nan()).collect()
         };
         let (after, before) = (seconds(b), seconds(a));
-        if after.len().min(before.len()) < SECONDS {
+        if after.len().min(before.len()) < MIN_SAMPLE_SECONDS {
             return None;
         }
-        match second {
+        match aggregation {
             BySecond::Mean(_) => statistics::ratio_of_means(&after, &before, CONFIDENCE, SEED),
             BySecond::Median(_) => statistics::ratio(&after, &before, CONFIDENCE, SEED),
         }
@@ -130,8 +142,8 @@ impl Metric {
 }
 
 pub(super) const THROUGHPUT: Metric = Metric {
-    gain: true,
-    ..Metric::new("operations/s", rate, THROUGHPUT_SCATTER, |run| {
+    is_higher_better: true,
+    ..Metric::new("operations/s", format_rate, THROUGHPUT_SCATTER, |run| {
         run.throughput_ops
     })
 }
@@ -144,28 +156,28 @@ pub(super) const THROUGHPUT: Metric = Metric {
 pub(super) const METRICS: [Metric; 13] = [
     THROUGHPUT,
     Metric::new("p50", micros, 2.0, |run| {
-        response(run, |latency| latency.p50)
+        response_time(run, |latency| latency.p50)
     })
-    .with_by_second(BySecond::Median(|_, point| time(point.p50))),
+    .with_by_second(BySecond::Median(|_, point| micros_or_nan(point.p50))),
     Metric::new("p99", micros, TAIL_SCATTER, |run| {
-        response(run, |latency| latency.p99)
+        response_time(run, |latency| latency.p99)
     })
-    .with_by_second(BySecond::Median(|_, point| time(point.p99))),
+    .with_by_second(BySecond::Median(|_, point| micros_or_nan(point.p99))),
     // A single pause of the machine can determine this percentile.
     Metric::new("p99.9", micros, f64::INFINITY, |run| {
-        response(run, |latency| latency.p999)
+        response_time(run, |latency| latency.p999)
     }),
-    Metric::new("messages/op", count, 2.0, |run| {
-        figure(&run.per_operation, |cost| cost.messages)
+    Metric::new("messages/op", format_count, 2.0, |run| {
+        figure_or_nan(&run.per_operation, |cost| cost.messages)
     }),
-    Metric::new("bytes/op", grouped, 2.0, |run| {
-        figure(&run.per_operation, |cost| cost.bytes)
+    Metric::new("bytes/op", format_thousands, 2.0, |run| {
+        figure_or_nan(&run.per_operation, |cost| cost.bytes)
     }),
-    Metric::new("syncs/op", count, 2.0, |run| {
-        figure(&run.per_operation, |cost| cost.syncs)
+    Metric::new("syncs/op", format_count, 2.0, |run| {
+        figure_or_nan(&run.per_operation, |cost| cost.syncs)
     }),
     Metric::new("CPU/op", micros, 2.0, |run| {
-        figure(&run.per_operation, |cost| cost.cpu_us)
+        figure_or_nan(&run.per_operation, |cost| cost.cpu_us)
     }),
     // In percent of a core. On a busy machine, one second of idle CPU varies by that much.
     Metric {
@@ -180,31 +192,31 @@ pub(super) const METRICS: [Metric; 13] = [
     // An election waits for a random time, and may be repeated.
     Metric {
         min_difference: 500.0,
-        ..Metric::new("outage", outage_text, 3.0, outage)
+        ..Metric::new("outage", outage_text, 3.0, total_outage_ms)
     },
-    outcome("failed or timed out", |run| {
+    outcome_share_metric("failed or timed out", |run| {
         (run.failed + run.timeouts) as f64 / run.attempts() as f64
     }),
-    outcome("aborted", Run::abort_share),
+    outcome_share_metric("aborted", Run::abort_share),
     Metric::new(
         "memory",
         |mib| format!("{mib:.1} MiB"),
         2.0,
-        |run| figure(&run.rss_bytes_max, |bytes| *bytes as f64 / 1_048_576.0),
+        |run| figure_or_nan(&run.rss_bytes_max, |bytes| *bytes as f64 / 1_048_576.0),
     ),
 ];
 
 /// The share of the operations that had one outcome. A single stall can fail one operation of each
 /// client, so a few failures are no regression.
-const fn outcome(name: &'static str, select: fn(&Run) -> f64) -> Metric {
+const fn outcome_share_metric(name: &'static str, select: fn(&Run) -> f64) -> Metric {
     Metric {
         min_difference: 0.005,
-        negligible: 0.001,
+        negligible_difference: 0.001,
         ..Metric::new(name, percent, TAIL_SCATTER, select)
     }
 }
 
-fn count(per_operation: f64) -> String {
+fn format_count(per_operation: f64) -> String {
     decimals(per_operation, 3)
 }
 
@@ -215,16 +227,19 @@ fn outage_text(ms: f64) -> String {
     }
 }
 
-fn response(run: &Run, select: fn(&Latency) -> u64) -> f64 {
-    figure(&run.latency_us, |latency| select(latency) as f64)
+fn response_time(run: &Run, select: fn(&Latency) -> u64) -> f64 {
+    figure_or_nan(&run.latency_us, |latency| select(latency) as f64)
 }
 
-fn time(microseconds: u64) -> f64 {
-    figure(&microseconds, |microseconds| *microseconds as f64)
+fn micros_or_nan(microseconds: u64) -> f64 {
+    figure_or_nan(&microseconds, |microseconds| *microseconds as f64)
 }
 
 /// The sum of a run's outages in milliseconds: infinite if the last one did not end, `NaN` if a
 /// fault had no target.
-fn outage(run: &Run) -> f64 {
-    run.faults.iter().map(FaultReport::away_ms).sum()
+fn total_outage_ms(run: &Run) -> f64 {
+    run.faults
+        .iter()
+        .map(FaultReport::effective_outage_ms)
+        .sum()
 }

@@ -1,11 +1,11 @@
 //! Comparison of searches: the rates that they found, once for each algorithm.
 
-use super::{Change, Diff, REPETITIONS, Side, Subject, THROUGHPUT};
+use super::{Change, Diff, Direction, MIN_REPETITIONS, Subject, THROUGHPUT};
 use crate::{
     report::{
-        group::{THROUGHPUT_SCATTER, is_same},
+        group::{THROUGHPUT_SCATTER, is_repetition},
         model::{Report, Run},
-        number::{grouped, micros},
+        number::{format_thousands, micros},
         search::{SearchResult, search_results},
         table::placement_of,
     },
@@ -18,16 +18,16 @@ const RESOLUTION: f64 = 1.12;
 
 /// The algorithms for which the first report found a rate within the bound, and the second none.
 pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
-    let lost = pairs(first, second)
+    let lost = matching_searches(first, second)
         .into_iter()
         .filter_map(|(before, after)| {
             let (rate, None) = (before.rate?, after.rate) else {
                 return None;
             };
             // Rates measured under different conditions are not comparable.
-            common(first, second, before.algorithm)?;
-            let (bound, old_rate) = (micros(after.bound_us as f64), grouped(rate));
-            let description = match after.is_open() {
+            comparable_run(first, second, before.algorithm)?;
+            let (bound, old_rate) = (micros(after.bound_us as f64), format_thousands(rate));
+            let description = match after.is_limit_unknown() {
                 true => {
                     format!("a search could not measure whether any rate keeps p99 within {bound}")
                 }
@@ -47,14 +47,14 @@ pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
 
 /// Adds the differences between the rates that were found.
 pub(super) fn compare(first: &Report, second: &Report, alpha: f64, comparison: &mut Diff) {
-    for (before, after) in pairs(first, second) {
-        let Some(run) = common(first, second, before.algorithm) else {
+    for (before, after) in matching_searches(first, second) {
+        let Some(run) = comparable_run(first, second, before.algorithm) else {
             // The comparison of the runs already reports the differing settings.
             continue;
         };
         let bound = micros(before.bound_us as f64);
         let subject = format!("{}, {}, p99 within {bound}", run.title(), placement_of(run));
-        match difference(&subject, &before, &after, alpha) {
+        match rate_change(&subject, &before, &after, alpha) {
             Some(difference) => comparison.differences.push(difference),
             None => {
                 let (old, new) = (before.rate_text(), after.rate_text());
@@ -67,30 +67,33 @@ pub(super) fn compare(first: &Report, second: &Report, alpha: f64, comparison: &
 
 /// The number of searched rates that are compared.
 pub(super) fn count(first: &Report, second: &Report) -> usize {
-    pairs(first, second).len()
+    matching_searches(first, second).len()
 }
 
 /// Searches of both reports for the same algorithm and bound.
-fn pairs<'a>(first: &'a Report, second: &'a Report) -> Vec<(SearchResult<'a>, SearchResult<'a>)> {
-    let mut theirs = search_results(second);
+fn matching_searches<'a>(
+    first: &'a Report,
+    second: &'a Report,
+) -> Vec<(SearchResult<'a>, SearchResult<'a>)> {
+    let mut second_results = search_results(second);
     let pairs = search_results(first).into_iter().filter_map(|before| {
         let key = (before.algorithm, before.bound_us);
         let is_same = |after: &SearchResult<'_>| (after.algorithm, after.bound_us) == key;
-        let index = theirs.iter().position(is_same)?;
-        Some((before, theirs.swap_remove(index)))
+        let index = second_results.iter().position(is_same)?;
+        Some((before, second_results.swap_remove(index)))
     });
     pairs.collect()
 }
 
 /// A run of the algorithm under conditions that both reports have.
-fn common<'a>(first: &'a Report, second: &Report, algorithm: &str) -> Option<&'a Run> {
+fn comparable_run<'a>(first: &'a Report, second: &Report, algorithm: &str) -> Option<&'a Run> {
     let mut runs = first.runs.iter().filter(|run| run.algorithm == algorithm);
-    runs.find(|a| second.runs.iter().any(|b| is_same(a, b)))
+    runs.find(|a| second.runs.iter().any(|b| is_repetition(a, b)))
 }
 
 /// Returns `None` if a search found no rate, or stopped at a rate that could not be measured, so
 /// that neither system is known to be better.
-fn difference(
+fn rate_change(
     subject: &str,
     before: &SearchResult<'_>,
     after: &SearchResult<'_>,
@@ -102,50 +105,51 @@ fn difference(
         searches.filter_map(|search| search.rate).collect()
     };
     let (old, new) = (rates(before), rates(after));
-    let repeated = old.len().min(new.len()) >= REPETITIONS;
+    let has_enough_repetitions = old.len().min(new.len()) >= MIN_REPETITIONS;
     let ratio = student::ratio(&new, &old, alpha)
-        .filter(|_| repeated)
+        .filter(|_| has_enough_repetitions)
         .unwrap_or(Estimate {
             value: medians[1] / medians[0],
             interval: None,
         });
-    let side = side_of(&ratio);
+    let direction = direction_beyond_noise(&ratio);
     // A search that could not measure a rate may have stopped too low. Its true limit is still
     // below the next rate that failed.
-    let at_best = match side {
-        Some(Side::Less) => (after.most_possible(), old.clone()),
-        Some(Side::More) => (new.clone(), before.most_possible()),
+    let conservative_estimate = match direction {
+        Some(Direction::Lower) => (after.max_possible_rate(), old.clone()),
+        Some(Direction::Higher) => (new.clone(), before.max_possible_rate()),
         None => (new.clone(), old.clone()),
     };
-    let value = median(&at_best.0)? / median(&at_best.1)?;
-    let at_best = Estimate {
+    let value = median(&conservative_estimate.0)? / median(&conservative_estimate.1)?;
+    let conservative_estimate = Estimate {
         value,
         interval: ratio.interval.map(|_| (value, value)),
     };
-    let is_certain = side.is_none() || side_of(&at_best) == side;
+    let is_certain =
+        direction.is_none() || direction_beyond_noise(&conservative_estimate) == direction;
     is_certain.then(|| Change {
         what: subject.to_owned(),
         metric: "highest rate",
         ratio,
         repetitions: (old.len(), new.len()),
         by_second: false,
-        call: THROUGHPUT.call(side),
+        call: THROUGHPUT.verdict(direction),
         subject: Subject::Algorithm,
-        medians: Some(medians.map(grouped)),
+        medians: Some(medians.map(format_thousands)),
         loss: 1.0 - ratio.value,
     })
 }
 
 /// The side of 1 on which a ratio lies, if it differs by more than noise.
-fn side_of(ratio: &Estimate) -> Option<Side> {
+fn direction_beyond_noise(ratio: &Estimate) -> Option<Direction> {
     let (low, high, noise_margin) = match ratio.interval {
         Some((low, high)) => (low, high, RESOLUTION),
         None => (ratio.value, ratio.value, THROUGHPUT_SCATTER),
     };
     if low > noise_margin {
-        Some(Side::More)
+        Some(Direction::Higher)
     } else if high < 1.0 / noise_margin {
-        Some(Side::Less)
+        Some(Direction::Lower)
     } else {
         None
     }

@@ -9,9 +9,9 @@ use rand_pcg::Pcg64;
 
 const SAMPLE: &str = include_str!("../../../testdata/report.json");
 
-/// Builds runs that are slowed by the factor `slower`. Both the runs and their seconds vary by
+/// Builds runs that are slowed by the factor `slowdown`. Both the runs and their seconds vary by
 /// `noise`.
-fn report(repetitions: u32, slower: f64, noise: f64, seed: u64) -> Report {
+fn report(repetitions: u32, slowdown: f64, noise: f64, seed: u64) -> Report {
     let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
     let mut run = report.runs.swap_remove(0);
     run.verdict.valid = true;
@@ -22,11 +22,11 @@ fn report(repetitions: u32, slower: f64, noise: f64, seed: u64) -> Report {
         .map(|repetition| {
             let mut run = run.clone();
             run.repetition = repetition;
-            let level = slower * scatter.sample(&mut rng);
+            let level = slowdown * scatter.sample(&mut rng);
             run.throughput_ops /= level;
             let latency = &mut run.latency_us;
-            for part in [&mut latency.p50, &mut latency.p99, &mut latency.p999] {
-                *part = (*part as f64 * level) as u64;
+            for percentile in [&mut latency.p50, &mut latency.p99, &mut latency.p999] {
+                *percentile = (*percentile as f64 * level) as u64;
             }
             run.timeline = (0..30)
                 .map(|second| {
@@ -47,32 +47,48 @@ fn report(repetitions: u32, slower: f64, noise: f64, seed: u64) -> Report {
 }
 
 /// How many of ten comparisons fail above 5 %, and how many report any metric as worse.
-fn tries(repetitions: u32, slower: f64, noise: f64) -> (usize, usize) {
-    let compared: Vec<_> = (0..10)
+fn count_failures_and_regressions(repetitions: u32, slowdown: f64, noise: f64) -> (usize, usize) {
+    let comparisons: Vec<_> = (0..10)
         .map(|seed| {
             let first = report(repetitions, 1.0, noise, 2 * seed);
-            let second = report(repetitions, slower, noise, 2 * seed + 1);
+            let second = report(repetitions, slowdown, noise, 2 * seed + 1);
             Diff::between(&first, &second)
         })
         .collect();
-    let failed = compared.iter().filter(|c| c.worse_by(0.05).count() > 0);
-    let regressions = compared.iter().filter(|c| c.worse_by(0.0).count() > 0);
+    let failed = comparisons.iter().filter(|c| c.worse_by(0.05).count() > 0);
+    let regressions = comparisons.iter().filter(|c| c.worse_by(0.0).count() > 0);
     (failed.count(), regressions.count())
 }
 
 #[test]
 fn repetitions_detect_ten_percent_and_single_runs_fifty() {
-    assert_eq!(tries(7, 1.1, 0.02), (10, 10), "seven runs");
-    assert_eq!(tries(1, 1.5, 0.02), (10, 10), "one run");
+    assert_eq!(
+        count_failures_and_regressions(7, 1.1, 0.02),
+        (10, 10),
+        "seven runs"
+    );
+    assert_eq!(
+        count_failures_and_regressions(1, 1.5, 0.02),
+        (10, 10),
+        "one run"
+    );
 }
 
 /// The seconds of a run scatter around its own level, so their interval is narrower than the difference of two runs.
 #[test]
 fn equal_runs_are_never_reported_as_different() {
     for repetitions in [1, 3, 7] {
-        assert_eq!(tries(repetitions, 1.0, 0.02), (0, 0), "{repetitions} runs");
+        assert_eq!(
+            count_failures_and_regressions(repetitions, 1.0, 0.02),
+            (0, 0),
+            "{repetitions} runs"
+        );
     }
-    assert_eq!(tries(1, 1.0, 0.08), (0, 0), "runs that differ by a tenth");
+    assert_eq!(
+        count_failures_and_regressions(1, 1.0, 0.08),
+        (0, 0),
+        "runs that differ by a tenth"
+    );
 }
 
 #[test]
@@ -293,12 +309,12 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
         report_with([94_000, 95_000]),
     );
     let comparison = Diff::between(&first, &second);
-    let calls: Vec<_> = comparison.differences.iter().map(|d| d.call).collect();
-    assert!(!calls.is_empty() && calls.iter().all(|call| *call == Call::Open));
+    let verdicts: Vec<_> = comparison.differences.iter().map(|d| d.call).collect();
+    assert!(!verdicts.is_empty() && verdicts.iter().all(|call| *call == Call::Open));
 }
 
 /// The verdict on outages; each report has one run for each.
-fn call_of_outages(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call> {
+fn outage_verdict(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call> {
     let report_with = |outages: &[Option<f64>]| {
         let repetitions = u32::try_from(outages.len()).unwrap();
         let mut report = report(repetitions, 1.0, 0.02, 1);
@@ -324,10 +340,7 @@ fn call_of_outages(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call
 #[test]
 fn service_that_does_not_come_back_in_four_of_five_runs_is_worse() {
     let after = [None, None, None, None, Some(300.0)];
-    assert_eq!(
-        call_of_outages(&[Some(300.0); 5], &after),
-        Some(Call::Worse)
-    );
+    assert_eq!(outage_verdict(&[Some(300.0); 5], &after), Some(Call::Worse));
 }
 
 #[test]
@@ -337,11 +350,11 @@ fn difference_within_the_variation_between_runs_is_inconclusive() {
         [short, short, short, long, long],
         [long, long, long, short, short],
     );
-    assert_eq!(call_of_outages(&before, &after), Some(Call::Open));
+    assert_eq!(outage_verdict(&before, &after), Some(Call::Open));
 }
 
 /// A report of searches that found these rates, each ended by a step for this reason, and of runs at all of the rate.
-fn searched(rates: &[Option<f64>], reason: &str) -> Report {
+fn search_report(rates: &[Option<f64>], reason: &str) -> Report {
     let repetitions = u32::try_from(rates.len()).unwrap();
     let mut report = report(repetitions, 1.0, 0.02, 1);
     for (run, rate) in report.runs.iter_mut().zip(rates) {
@@ -364,27 +377,27 @@ fn searched(rates: &[Option<f64>], reason: &str) -> Report {
     report
 }
 
-const SLOW: &str = "p99 is 12000 µs";
-const STARVED: &str = "starved: free clients sent up to 5000 µs late";
+const SLOW_REASON: &str = "p99 is 12000 µs";
+const STARVED_REASON: &str = "starved: free clients sent up to 5000 µs late";
 
 /// Other programs were busy for a moment, which must not hide that the system has become slower.
 #[test]
 fn starved_attempt_does_not_hide_a_proven_regression() {
-    let calls = |before: &Report, after: &Report| calls_of_searches(before, after).0;
-    let five = |rate| searched(&[Some(rate); 5], SLOW);
-    let mut slower = five(3_000.0);
-    slower.searches[4].steps[0].why = STARVED.into();
-    assert_eq!(calls(&five(5_000.0), &slower), [Call::Worse]);
+    let verdicts = |before: &Report, after: &Report| search_verdicts(before, after).0;
+    let five_searches = |rate| search_report(&[Some(rate); 5], SLOW_REASON);
+    let mut slower = five_searches(3_000.0);
+    slower.searches[4].steps[0].why = STARVED_REASON.into();
+    assert_eq!(verdicts(&five_searches(5_000.0), &slower), [Call::Worse]);
 
-    let single_search = |rate| searched(&[Some(rate)], SLOW);
+    let single_search = |rate| search_report(&[Some(rate)], SLOW_REASON);
     let mut slower = single_search(950.0);
     let mut starved = slower.searches[0].steps[0].clone();
-    (starved.rate, starved.why) = (1_000.0, STARVED.into());
+    (starved.rate, starved.why) = (1_000.0, STARVED_REASON.into());
     slower.searches[0].steps[0].rate = 1_050.0;
     slower.searches[0].steps.push(starved);
-    assert_eq!(calls(&single_search(5_000.0), &slower), [Call::Worse]);
+    assert_eq!(verdicts(&single_search(5_000.0), &slower), [Call::Worse]);
     assert_eq!(
-        calls(&single_search(1_200.0), &slower),
+        verdicts(&single_search(1_200.0), &slower),
         [],
         "it may hold 1,050"
     );
@@ -393,55 +406,67 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
 #[test]
 fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     let invalidated = |before, after, reason| {
-        let (before, after) = (searched(&[before], SLOW), searched(&[after], reason));
+        let (before, after) = (
+            search_report(&[before], SLOW_REASON),
+            search_report(&[after], reason),
+        );
         Diff::invalidated(&before, &after)
     };
-    let messages = invalidated(Some(5_000.0), None, SLOW);
+    let messages = invalidated(Some(5_000.0), None, SLOW_REASON);
     assert_eq!(messages.len(), 1);
     assert!(messages[0].starts_with("raft: a search found no rate"));
-    let messages = invalidated(Some(5_000.0), None, STARVED);
+    let messages = invalidated(Some(5_000.0), None, STARVED_REASON);
     assert!(
         messages[0].starts_with("raft: a search could not measure")
-            && messages[0].contains(STARVED),
+            && messages[0].contains(STARVED_REASON),
         "{messages:?}"
     );
-    assert!(invalidated(None, Some(5_000.0), SLOW).is_empty());
-    assert!(invalidated(None, None, SLOW).is_empty(), "it was so before");
-    let (before, mut after) = (searched(&[Some(5_000.0)], SLOW), searched(&[None], SLOW));
+    assert!(invalidated(None, Some(5_000.0), SLOW_REASON).is_empty());
+    assert!(
+        invalidated(None, None, SLOW_REASON).is_empty(),
+        "it was so before"
+    );
+    let (before, mut after) = (
+        search_report(&[Some(5_000.0)], SLOW_REASON),
+        search_report(&[None], SLOW_REASON),
+    );
     after.runs[0].nodes += 2;
     let invalidated = Diff::invalidated(&before, &after);
     assert!(invalidated.is_empty(), "more nodes hold less");
 }
 
 /// The verdicts on the searched rate, and on the other metrics.
-fn calls_of_searches(first: &Report, second: &Report) -> (Vec<Call>, usize) {
+fn search_verdicts(first: &Report, second: &Report) -> (Vec<Call>, usize) {
     let comparison = Diff::between(first, second);
-    let (rates, others): (Vec<_>, Vec<_>) = comparison
+    let (rates, other_metrics): (Vec<_>, Vec<_>) = comparison
         .differences
         .iter()
         .partition(|difference| difference.metric == "highest rate");
-    (rates.iter().map(|rate| rate.call).collect(), others.len())
+    (
+        rates.iter().map(|rate| rate.call).collect(),
+        other_metrics.len(),
+    )
 }
 
 /// A search run's throughput is just the requested rate, and its latency depends on that rate.
 #[test]
 fn searches_compare_the_rate_once_and_latencies_only_at_equal_rates() {
-    let single_search = |rate| searched(&[Some(rate)], SLOW);
+    let single_search = |rate| search_report(&[Some(rate)], SLOW_REASON);
     let compare_rates =
-        |first, second| calls_of_searches(&single_search(first), &single_search(second));
+        |first, second| search_verdicts(&single_search(first), &single_search(second));
     assert_eq!(compare_rates(5_000.0, 4_560.0), (vec![Call::Open], 0));
     assert_eq!(compare_rates(5_000.0, 8_000.0), (vec![Call::Better], 0));
     assert_eq!(compare_rates(5_000.0, 3_000.0), (vec![Call::Worse], 0));
-    let (rate, others) = compare_rates(5_000.0, 5_000.0);
+    let (rate, other_metrics) = compare_rates(5_000.0, 5_000.0);
     assert_eq!(rate, [Call::Open]);
-    assert!(others > 3, "latencies and costs");
-    let five = |rate: f64| {
-        searched(
+    assert!(other_metrics > 3, "latencies and costs");
+    let five_searches = |rate: f64| {
+        search_report(
             &[0.99, 1.0, 1.0, 1.0, 1.01].map(|factor| Some(factor * rate)),
-            SLOW,
+            SLOW_REASON,
         )
     };
-    let compare_rates = |second| calls_of_searches(&five(5_000.0), &five(second)).0;
+    let compare_rates = |second| search_verdicts(&five_searches(5_000.0), &five_searches(second)).0;
     assert_eq!(
         compare_rates(4_560.0),
         [Call::Open],
@@ -453,10 +478,10 @@ fn searches_compare_the_rate_once_and_latencies_only_at_equal_rates() {
 #[test]
 fn rate_limited_by_the_clients_is_not_a_regression() {
     let (fast, starved) = (
-        searched(&[Some(5_000.0)], SLOW),
-        searched(&[Some(3_000.0)], STARVED),
+        search_report(&[Some(5_000.0)], SLOW_REASON),
+        search_report(&[Some(3_000.0)], STARVED_REASON),
     );
-    assert_eq!(calls_of_searches(&fast, &starved).0, []);
+    assert_eq!(search_verdicts(&fast, &starved).0, []);
     let text = Diff::between(&fast, &starved).render();
     assert!(
         text.contains("5 000 in the first, at least 3 000 in the second"),
@@ -464,21 +489,25 @@ fn rate_limited_by_the_clients_is_not_a_regression() {
     );
     // The second result is a regression from a rate of at least 5,000.
     let (starved, slow) = (
-        searched(&[Some(5_000.0)], STARVED),
-        searched(&[Some(3_000.0)], SLOW),
+        search_report(&[Some(5_000.0)], STARVED_REASON),
+        search_report(&[Some(3_000.0)], SLOW_REASON),
     );
-    assert_eq!(calls_of_searches(&starved, &slow).0, [Call::Worse]);
+    assert_eq!(search_verdicts(&starved, &slow).0, [Call::Worse]);
 }
 
 #[test]
-fn a_longer_outage_is_worse_and_one_that_does_not_end_is_the_longest() {
-    let call = |before, after| call_of_outages(&[before], &[after]);
-    assert_eq!(call(Some(300.0), Some(6_000.0)), Some(Call::Worse));
-    assert_eq!(call(Some(300.0), None), Some(Call::Worse));
-    assert_eq!(call(None, Some(300.0)), Some(Call::Better));
-    assert_eq!(call(Some(300.0), Some(500.0)), Some(Call::Open));
-    assert_eq!(call(Some(2.0), Some(20.0)), Some(Call::Open));
-    assert_eq!(call(None, None), None, "neither outage has a known length");
+fn a_longer_outage_is_worse_and_an_unending_outage_is_the_longest() {
+    let verdict = |before, after| outage_verdict(&[before], &[after]);
+    assert_eq!(verdict(Some(300.0), Some(6_000.0)), Some(Call::Worse));
+    assert_eq!(verdict(Some(300.0), None), Some(Call::Worse));
+    assert_eq!(verdict(None, Some(300.0)), Some(Call::Better));
+    assert_eq!(verdict(Some(300.0), Some(500.0)), Some(Call::Open));
+    assert_eq!(verdict(Some(2.0), Some(20.0)), Some(Call::Open));
+    assert_eq!(
+        verdict(None, None),
+        None,
+        "neither outage has a known length"
+    );
 }
 
 #[test]
@@ -514,17 +543,21 @@ fn new_failures_aborts_and_memory_are_regressions() {
 #[test]
 fn missing_algorithm_is_reported_unlike_a_missing_baseline_or_a_new_row() {
     let small_report = report(5, 1.0, 0.02, 1);
-    let mut all = small_report.clone();
-    all.runs.extend(["paxos", "echo"].map(|name| Run {
+    let mut full_report = small_report.clone();
+    full_report.runs.extend(["paxos", "echo"].map(|name| Run {
         algorithm: name.into(),
         ..small_report.runs[0].clone()
     }));
-    let missing = Diff::between(&all, &small_report).missing;
+    let missing = Diff::between(&full_report, &small_report).missing;
     assert!(
         matches!(&missing[..], [row] if row.starts_with("paxos")),
         "{missing:?}"
     );
-    assert!(Diff::between(&small_report, &all).missing.is_empty());
+    assert!(
+        Diff::between(&small_report, &full_report)
+            .missing
+            .is_empty()
+    );
 }
 
 #[test]

@@ -2,34 +2,37 @@
 
 use super::costs;
 use crate::report::{
-    group::{Group, REPETITIONS, THROUGHPUT_SCATTER},
+    group::{MIN_REPETITIONS, RunGroup, THROUGHPUT_SCATTER},
     model::Environment,
-    number::{factor, listed, micros, percent, rate},
+    number::{format_factor, format_rate, join_with_and, micros, percent},
     search::SearchResult,
 };
 
 /// The figure by which a group is ranked, with its unit.
-pub(super) fn headline(group: &Group<'_>) -> String {
-    match (group.first().rate, group.lost_share()) {
-        (None, _) => format!("{} operations/s", rate(group.goodput())),
-        (Some(_), None) => format!("a p99 of {}", micros(group.response(|latency| latency.p99))),
+pub(super) fn ranking_figure(group: &RunGroup<'_>) -> String {
+    match (group.first().rate, group.incomplete_share()) {
+        (None, _) => format!("{} operations/s", format_rate(group.goodput())),
+        (Some(_), None) => format!(
+            "a p99 of {}",
+            micros(group.response_time(|latency| latency.p99))
+        ),
         (Some(_), Some(lost)) => format!("{} of its operations not completed", percent(lost)),
     }
 }
 
 /// `raft (54 182 operations/s, p50 890 µs)`.
-fn described(group: &Group<'_>) -> String {
+fn describe_group(group: &RunGroup<'_>) -> String {
     let p50 = match group.percentile(0.5, |run| Some(run.latency_us), |latency| latency.p50) {
         _ if group.goodput() == 0.0 => String::new(),
         p50 => format!(", p50 {p50}"),
     };
-    format!("{} ({}{p50})", group.first().title(), headline(group))
+    format!("{} ({}{p50})", group.first().title(), ranking_figure(group))
 }
 
 /// How many times better `faster` is; none if the two figures have no ratio.
-fn ratio(faster: &Group<'_>, slower: &Group<'_>) -> Option<f64> {
-    let p99 = |group: &Group<'_>| group.response(|latency| latency.p99);
-    let ratio = match (faster.first().rate, slower.lost_share()) {
+fn ratio(faster: &RunGroup<'_>, slower: &RunGroup<'_>) -> Option<f64> {
+    let p99 = |group: &RunGroup<'_>| group.response_time(|latency| latency.p99);
+    let ratio = match (faster.first().rate, slower.incomplete_share()) {
         (None, _) => faster.goodput() / slower.goodput(),
         (Some(_), None) => p99(slower) / p99(faster),
         (Some(_), Some(_)) => return None,
@@ -39,105 +42,105 @@ fn ratio(faster: &Group<'_>, slower: &Group<'_>) -> Option<f64> {
 
 /// `ranked` has at least one group, the best first. `with_explanation`: whether to name the cause as well.
 pub(super) fn sentence(
-    ranked: &[&Group<'_>],
+    ranked: &[&RunGroup<'_>],
     environment: &Environment,
     with_explanation: bool,
 ) -> String {
     let best = ranked[0];
     if ranked.iter().all(|group| group.goodput() == 0.0) {
         let names: Vec<_> = ranked.iter().map(|group| group.first().title()).collect();
-        return format!("{} completed no operation.", listed(&names));
+        return format!("{} completed no operation.", join_with_and(&names));
     }
     let (tied, slower) = ranked.split_at(ranked.partition_point(|group| group.rank == best.rank));
     let mut text = match (tied, slower) {
         ([_], []) => {
             return format!(
                 "{} has no rival under the same conditions.",
-                described(best)
+                describe_group(best)
             );
         }
-        ([_], _) => format!("{} leads.", described(best)),
-        _ => tie(tied),
+        ([_], _) => format!("{} leads.", describe_group(best)),
+        _ => tie_sentence(tied),
     };
     // A leader with noisy runs may be ahead of nobody, so name only pairs that are resolved.
     let winner = slower
         .first()
-        .and_then(|next| tied.iter().find(|group| group.is_ahead_of(next)));
+        .and_then(|runner_up| tied.iter().find(|group| group.is_ahead_of(runner_up)));
     let Some(winner) = winner else {
         return text;
     };
-    let next = slower[0];
-    let last = slower[1..]
+    let runner_up = slower[0];
+    let slowest = slower[1..]
         .iter()
         .copied()
         .rfind(|group| winner.is_ahead_of(group));
-    let margin = |other: &Group<'_>| match ratio(winner, other) {
+    let margin = |other: &RunGroup<'_>| match ratio(winner, other) {
         Some(ratio) => format!(
             "{} by a factor of {}",
-            described(other),
-            factor(ratio).trim_end_matches('×')
+            describe_group(other),
+            format_factor(ratio).trim_end_matches('×')
         ),
-        None => described(other),
+        None => describe_group(other),
     };
-    let margins: Vec<_> = [next].into_iter().chain(last).map(margin).collect();
+    let margins: Vec<_> = [runner_up].into_iter().chain(slowest).map(margin).collect();
     let subject = if tied.len() == 1 {
         "It".to_owned()
     } else {
         winner.first().title()
     };
     // Without repetitions the noise was not measured, and the ranks rest on its usual size.
-    let noise = match winner.runs.len().min(next.runs.len()) {
+    let noise = match winner.runs.len().min(runner_up.runs.len()) {
         1 => "the usual noise of single runs",
         _ => "the noise between the repetitions",
     };
     text.push_str(&format!(
         " {subject} beats {}, which exceeds {noise}.",
-        listed(&margins)
+        join_with_and(&margins)
     ));
     if with_explanation {
         text.push(' ');
         text.push_str(&costs::explanation(
             winner,
-            last.unwrap_or(next),
+            slowest.unwrap_or(runner_up),
             environment,
         ));
     }
     text
 }
 
-fn tie(tied: &[&Group<'_>]) -> String {
-    let names: Vec<_> = tied.iter().map(|group| described(group)).collect();
+fn tie_sentence(tied: &[&RunGroup<'_>]) -> String {
+    let names: Vec<_> = tied.iter().map(|group| describe_group(group)).collect();
     let gap = ratio(tied[0], tied[tied.len() - 1]).map(|ratio| match ratio < 2.0 {
         true => format!(" of {}", percent(ratio - 1.0)),
-        false => format!(" of {}", factor(ratio)),
+        false => format!(" of {}", format_factor(ratio)),
     });
-    let remedy = match tied.iter().any(|group| group.runs.len() < REPETITIONS) {
-        true => format!(" (--repeat {REPETITIONS} resolves smaller differences)"),
+    let remedy = match tied.iter().any(|group| group.runs.len() < MIN_REPETITIONS) {
+        true => format!(" (--repeat {MIN_REPETITIONS} resolves smaller differences)"),
         false => String::new(),
     };
     format!(
         "The order of {} is not resolved: their difference{} is within the noise{remedy}.",
-        listed(&names),
+        join_with_and(&names),
         gap.unwrap_or_default()
     )
 }
 
 /// The same for the two highest rates that searches found, as a sentence with a space in front.
-pub(super) fn of_searches(first: &SearchResult<'_>, second: &SearchResult<'_>) -> String {
-    let Some((best, next)) = first.rate.zip(second.rate) else {
+pub(super) fn search_lead_sentence(first: &SearchResult<'_>, second: &SearchResult<'_>) -> String {
+    let Some((best, runner_up)) = first.rate.zip(second.rate) else {
         return String::new();
     };
-    if second.is_open() {
+    if second.is_limit_unknown() {
         return format!(
             " The limit of {} was not reached, so the order is unknown.",
             second.algorithm
         );
     }
-    match best > THROUGHPUT_SCATTER * next && first.range.0 > second.range.1 {
+    match best > THROUGHPUT_SCATTER * runner_up && first.range.0 > second.range.1 {
         true => format!(
             " {} leads by {}, which exceeds the noise.",
             first.algorithm,
-            factor(best / next)
+            format_factor(best / runner_up)
         ),
         false => " The order of the first two is not resolved.".to_owned(),
     }

@@ -37,7 +37,7 @@ fn run(algorithm: &str, throughput_ops: f64) -> Run {
     }
 }
 
-fn with(mut run: Run, change: impl FnOnce(&mut Run)) -> Run {
+fn modified_run(mut run: Run, change: impl FnOnce(&mut Run)) -> Run {
     change(&mut run);
     run
 }
@@ -88,7 +88,10 @@ fn a_difference_that_no_cost_explains_gets_no_cause() {
 #[test]
 fn a_cost_is_the_cause_only_if_it_accounts_for_the_size_of_the_gap() {
     let check = |change: fn(&mut Run), phrase| {
-        let runs = [with(run("paxos", 10_000.0), change), run("raft", 140_000.0)];
+        let runs = [
+            modified_run(run("paxos", 10_000.0), change),
+            run("raft", 140_000.0),
+        ];
         assert_concludes(&report(runs), &[phrase]);
     };
     check(
@@ -111,9 +114,9 @@ fn a_cost_is_the_cause_only_if_it_accounts_for_the_size_of_the_gap() {
 
 #[test]
 fn noise_that_hides_the_difference_is_the_conclusion() {
-    let single = report([run("raft", 10_400.0), run("multipaxos", 10_000.0)]);
+    let single_runs = report([run("raft", 10_400.0), run("multipaxos", 10_000.0)]);
     assert_concludes(
-        &single,
+        &single_runs,
         &["difference of 4 % is within the noise (--repeat 5"],
     );
     // 26 and 18 operations in all.
@@ -121,8 +124,8 @@ fn noise_that_hides_the_difference_is_the_conclusion() {
     assert_concludes(&low_throughput, &["of 44 % is within the noise"]);
     // The medians differ by half, but the repetitions differ by more.
     let raft = [6_000.0, 15_000.0, 16_000.0].map(|ops| run("raft", ops));
-    let other = [9_000.0, 10_000.0, 17_000.0].map(|ops| run("multipaxos", ops));
-    let noisy = report(raft.into_iter().chain(other));
+    let multipaxos = [9_000.0, 10_000.0, 17_000.0].map(|ops| run("multipaxos", ops));
+    let noisy = report(raft.into_iter().chain(multipaxos));
     assert_concludes(&noisy, &["is not resolved", "of 50 % is within the noise"]);
     assert!(!noisy.conclusions().concat().contains("beats"));
 }
@@ -164,14 +167,17 @@ fn the_latency_of_the_few_transactions_that_committed_is_marked() {
 
 #[test]
 fn an_algorithm_that_ignored_the_read_ratio_is_not_ranked() {
-    let mut warned = run("twophase", 90_000.0);
-    warned.add_caveats(0.9);
+    let mut run_with_warning = run("twophase", 90_000.0);
+    run_with_warning.add_caveats(0.9);
     let raft = Run {
         read_ratio: 0.9,
         ..run("raft", 20_000.0)
     };
     // The second is a report of an older release, which has no warning.
-    for report in [report([warned]), report([run("twophase", 90_000.0), raft])] {
+    for report in [
+        report([run_with_warning]),
+        report([run("twophase", 90_000.0), raft]),
+    ] {
         assert_concludes(&report, &["twophase ignored --read-ratio"]);
         let row = row(&report, "twophase");
         assert!(row.contains("writes only") && !row.contains('#'), "{row}");
@@ -209,12 +215,14 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
         ..run("paxos", 1_000.0)
     };
     // The cache holds about 65,536 of the keys.
-    let cold = report([with(paxos(150_000, 0.0), |run| run.preloaded = true)]);
+    let cold = report([modified_run(paxos(150_000, 0.0), |run| {
+        run.preloaded = true
+    })]);
     assert_concludes(
         &cold,
         &["extra round trip for a cold key", "estimated 56 %"],
     );
-    let preloaded = with(paxos(10_000, 0.0), |run| run.preloaded = true);
+    let preloaded = modified_run(paxos(10_000, 0.0), |run| run.preloaded = true);
     for warm in [
         preloaded,
         paxos(100, 0.0),
@@ -263,13 +271,13 @@ fn clusters_of_different_sizes_are_not_compared_by_their_baselines() {
 }
 
 /// Paxos without back-off livelocks at three proposers, and Raft is unaffected.
-fn duel() -> Report {
+fn proposer_sweep_report() -> Report {
     let contended = |algorithm, proposers: u32, ops: f64, retries| {
         let run = Run {
             clients: 2 * proposers,
             ..run(algorithm, ops)
         };
-        with(run, |run| {
+        modified_run(run, |run| {
             if algorithm == "paxos" {
                 run.options.insert("backoff".into(), "none".into());
             }
@@ -294,7 +302,7 @@ fn duel() -> Report {
 
 #[test]
 fn a_sweep_has_a_trend_and_a_chart_along_its_setting() {
-    let report = duel();
+    let report = proposer_sweep_report();
     assert_concludes(
         &report,
         &[
@@ -325,12 +333,12 @@ fn a_sweep_has_a_trend_and_a_chart_along_its_setting() {
 
 #[test]
 fn no_algorithm_leads_without_progress_and_little_progress_is_not_zero() {
-    let stuck = report([run("twophase", 0.0), run("threephase", 0.0)]);
+    let no_progress = report([run("twophase", 0.0), run("threephase", 0.0)]);
     assert_eq!(
-        stuck.conclusions(),
+        no_progress.conclusions(),
         ["twophase and threephase completed no operation."]
     );
-    assert!(!stuck.to_text().contains('#'));
+    assert!(!no_progress.to_text().contains('#'));
     assert!(row(&report([run("paxos", 0.33)]), "paxos").contains(" 0.3 "));
 }
 
@@ -356,7 +364,7 @@ fn region_names_are_in_every_output_and_stay_text() {
         predicted_write_us: Some(p50 - 1_500),
         ..Site::default()
     };
-    let report = report([with(run("raft", 100.0), |run| {
+    let report = report([modified_run(run("raft", 100.0), |run| {
         run.regions = names.map(String::from).into();
         run.sites = names.into_iter().zip([70_000, 250_000]).map(site).collect();
     })]);
@@ -378,9 +386,9 @@ fn region_names_are_in_every_output_and_stay_text() {
     );
     let page = report.plain_html();
     assert!(page.contains("Clients in &lt;b&gt;são") && !page.contains("<b>são"));
-    assert!(csv::runs(&report).contains(",\"'=1+1; <b>são, \"\"paulo\"\""));
+    assert!(csv::render_runs(&report).contains(",\"'=1+1; <b>são, \"\"paulo\"\""));
     assert!(
-        csv::sites(&report)
+        csv::render_sites(&report)
             .unwrap()
             .contains("\n0,raft,0,'=1+1,0,,,,,70000,")
     );
@@ -389,7 +397,12 @@ fn region_names_are_in_every_output_and_stay_text() {
 #[test]
 fn a_study_has_the_conclusions_of_each_section_and_explains_a_term_once() {
     let sections = [
-        Experiment::new("contention", "Contention", "Who <wins>?", duel()),
+        Experiment::new(
+            "contention",
+            "Contention",
+            "Who <wins>?",
+            proposer_sweep_report(),
+        ),
         Experiment::new(
             "latency",
             "Latency",
@@ -405,7 +418,10 @@ fn a_study_has_the_conclusions_of_each_section_and_explains_a_term_once() {
     let json: serde_json::Value = serde_json::from_str(&study.to_json()).unwrap();
     let conclusion = &sections[1].report.conclusions()[0];
     assert_eq!(json["studies"][1]["conclusions"][0], **conclusion);
-    let all = json["conclusions"].as_array().unwrap();
-    assert_eq!(*all.last().unwrap(), format!("Latency: {conclusion}"));
+    let all_conclusions = json["conclusions"].as_array().unwrap();
+    assert_eq!(
+        *all_conclusions.last().unwrap(),
+        format!("Latency: {conclusion}")
+    );
     assert!(study.to_text().contains("\n== Latency ==\nHow fast?\n"));
 }

@@ -1,6 +1,6 @@
 //! Ranks among groups that did the same work. Groups whose order is not resolved share a rank.
 
-use super::{CONFIDENCE, Group};
+use super::{CONFIDENCE, RunGroup};
 use crate::{
     report::model::{Loop, Run},
     statistics::{self, student},
@@ -13,68 +13,72 @@ pub(in crate::report) const THROUGHPUT_SCATTER: f64 = 1.25;
 /// fault prevents.
 pub(in crate::report) const TAIL_SCATTER: f64 = 3.0;
 /// With this many repetitions, their intervals can show smaller differences.
-pub(in crate::report) const REPETITIONS: usize = 5;
+pub(in crate::report) const MIN_REPETITIONS: usize = 5;
 /// The fewest rounds for a paired test.
-const ROUNDS: usize = 3;
+const MIN_PAIRED_ROUNDS: usize = 3;
 /// A smaller factor is no lead, however steady: it may come from the order of the runs.
-const NEGLIGIBLE: f64 = 1.01;
+const MIN_LEAD_FACTOR: f64 = 1.01;
 /// Open loops are ranked by latency if at most this fraction of their operations failed.
-const LOST: f64 = 0.02;
+const MAX_INCOMPLETE_SHARE: f64 = 0.02;
 
 /// The figure by which a group is ranked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RankCriterion {
     Throughput,
     P99,
-    Lost,
+    IncompleteShare,
 }
 
 impl RankCriterion {
-    fn of(self, run: &Run) -> f64 {
+    fn value_of(self, run: &Run) -> f64 {
         match self {
             Self::Throughput => run.throughput_ops,
             Self::P99 if run.latency_us.p99 == 0 => f64::NAN,
             Self::P99 => run.latency_us.p99 as f64,
-            Self::Lost => lost(run),
+            Self::IncompleteShare => incomplete_fraction(run),
         }
     }
 
     /// The median; lower is better. An unmeasured figure ranks last.
-    fn figure(self, group: &Group<'_>) -> f64 {
-        let median = statistics::median(&group.samples(|run| self.of(run)));
+    fn median_score(self, group: &RunGroup<'_>) -> f64 {
+        let median = statistics::median(&group.samples(|run| self.value_of(run)));
         median.map_or(f64::INFINITY, |median| match self {
             Self::Throughput => 1.0 / median,
-            Self::P99 | Self::Lost => median,
+            Self::P99 | Self::IncompleteShare => median,
         })
     }
 
     const fn scatter(self) -> f64 {
         match self {
             Self::Throughput => THROUGHPUT_SCATTER,
-            Self::P99 | Self::Lost => TAIL_SCATTER,
+            Self::P99 | Self::IncompleteShare => TAIL_SCATTER,
         }
     }
 }
 
-impl Group<'_> {
+impl RunGroup<'_> {
     /// If an open loop completes everything, its throughput is the requested rate, and differences
     /// are noise.
     fn ranked_by(&self) -> RankCriterion {
         match self.first().mode {
             Loop::Closed => RankCriterion::Throughput,
-            Loop::Open if RankCriterion::Lost.figure(self) <= LOST => RankCriterion::P99,
-            Loop::Open => RankCriterion::Lost,
+            Loop::Open
+                if RankCriterion::IncompleteShare.median_score(self) <= MAX_INCOMPLETE_SHARE =>
+            {
+                RankCriterion::P99
+            }
+            Loop::Open => RankCriterion::IncompleteShare,
         }
     }
 
     /// The sort key, compared lexicographically.
     fn score(&self) -> [f64; 2] {
         match self.ranked_by() {
-            RankCriterion::Lost => [
-                RankCriterion::Lost.figure(self),
-                RankCriterion::P99.figure(self),
+            RankCriterion::IncompleteShare => [
+                RankCriterion::IncompleteShare.median_score(self),
+                RankCriterion::P99.median_score(self),
             ],
-            criterion => [0.0, criterion.figure(self)],
+            criterion => [0.0, criterion.median_score(self)],
         }
     }
 
@@ -83,29 +87,30 @@ impl Group<'_> {
         let suffix = match self.ranked_by() {
             RankCriterion::Throughput => "",
             RankCriterion::P99 => " by p99",
-            RankCriterion::Lost => " by operations not done",
+            RankCriterion::IncompleteShare => " by operations not done",
         };
         self.rank.map(|rank| format!("#{rank}{suffix}"))
     }
 
     /// The share of operations that an open loop did not complete, if it is ranked by that.
-    pub(in crate::report) fn lost_share(&self) -> Option<f64> {
-        (self.ranked_by() == RankCriterion::Lost).then(|| RankCriterion::Lost.figure(self))
+    pub(in crate::report) fn incomplete_share(&self) -> Option<f64> {
+        (self.ranked_by() == RankCriterion::IncompleteShare)
+            .then(|| RankCriterion::IncompleteShare.median_score(self))
     }
 
     /// Whether it is better than another group by more than the noise explains.
     pub(in crate::report) fn is_ahead_of(&self, other: &Self) -> bool {
         let criterion = other.ranked_by();
-        if order(self, other) != Ordering::Less {
+        if compare_scores(self, other) != Ordering::Less {
             return false;
         }
-        let value_of = |run: &Run| criterion.of(run);
+        let value_of = |run: &Run| criterion.value_of(run);
         match criterion {
             RankCriterion::Throughput if !self.counts_differ(other) => {
                 other.is_lower_than(self, value_of, f64::INFINITY)
             }
             RankCriterion::Throughput => other.is_lower_than(self, value_of, criterion.scatter()),
-            RankCriterion::P99 | RankCriterion::Lost => {
+            RankCriterion::P99 | RankCriterion::IncompleteShare => {
                 self.is_lower_than(other, value_of, criterion.scatter())
             }
         }
@@ -126,19 +131,19 @@ impl Group<'_> {
             return true;
         }
         // Bonferroni's correction: the confidence holds for the whole ranking.
-        let alpha = (1.0 - CONFIDENCE) / self.tests.max(other.tests) as f64;
+        let alpha = (1.0 - CONFIDENCE) / self.pairwise_tests.max(other.pairwise_tests) as f64;
         let rounds = |group: &Self| -> Vec<u32> {
             let measured = group.runs.iter().filter(|run| !select(run).is_nan());
             measured.map(|run| run.repetition).collect()
         };
         let ratio = match ours.len().min(theirs.len()) {
-            ROUNDS.. if rounds(self) == rounds(other) => {
+            MIN_PAIRED_ROUNDS.. if rounds(self) == rounds(other) => {
                 student::paired_ratio(&theirs, &ours, alpha)
             }
-            REPETITIONS.. => student::ratio(&theirs, &ours, alpha),
+            MIN_REPETITIONS.. => student::ratio(&theirs, &ours, alpha),
             _ => None,
         };
-        ratio.is_some_and(|ratio| ratio.is_above(1.0) && ratio.value > NEGLIGIBLE)
+        ratio.is_some_and(|ratio| ratio.is_above(1.0) && ratio.value > MIN_LEAD_FACTOR)
     }
 
     /// Whether the numbers of completed operations differ by more than two standard deviations of
@@ -151,21 +156,21 @@ impl Group<'_> {
 }
 
 /// Orders the better group first.
-pub(super) fn order(a: &Group<'_>, b: &Group<'_>) -> Ordering {
+pub(super) fn compare_scores(a: &RunGroup<'_>, b: &RunGroup<'_>) -> Ordering {
     let (a, b) = (a.score(), b.score());
     a[0].total_cmp(&b[0]).then(a[1].total_cmp(&b[1]))
 }
 
 /// The fraction of operations that did not complete.
-fn lost(run: &Run) -> f64 {
-    let lost = run.failed + run.aborted + run.timeouts;
-    lost as f64 / (run.operations + lost) as f64
+fn incomplete_fraction(run: &Run) -> f64 {
+    let incomplete = run.failed + run.aborted + run.timeouts;
+    incomplete as f64 / (run.operations + incomplete) as f64
 }
 
 /// Ranks all groups. "Not resolved" is not transitive, so each rank goes to the groups that none of
 /// the remaining ones is ahead of.
-pub(super) fn rank(groups: &mut [Group<'_>]) {
-    let is_rankable = |group: &Group<'_>| {
+pub(super) fn assign_ranks(groups: &mut [RunGroup<'_>]) {
+    let is_rankable = |group: &RunGroup<'_>| {
         let run = group.first();
         let is_result = group.is_valid() && group.is_safe() && !group.ignores_reads;
         is_result && !run.is_baseline() && run.share.is_none()
@@ -175,25 +180,28 @@ pub(super) fn rank(groups: &mut [Group<'_>]) {
         .collect();
     while let Some(first) = unranked.first().copied() {
         let is_same_work = |index: &usize| groups[*index].cohort() == groups[first].cohort();
-        let (mut same, others): (Vec<_>, Vec<_>) = unranked.into_iter().partition(is_same_work);
+        let (mut remaining, others): (Vec<_>, Vec<_>) =
+            unranked.into_iter().partition(is_same_work);
         unranked = others;
-        let pairs = same.len() * (same.len() - 1) / 2;
-        for index in &same {
-            groups[*index].tests = pairs.max(1);
+        let pairs = remaining.len() * (remaining.len() - 1) / 2;
+        for index in &remaining {
+            groups[*index].pairwise_tests = pairs.max(1);
         }
         let mut rank = 1;
         // This ends because no group is ahead of the one with the best median.
-        while !same.is_empty() {
+        while !remaining.is_empty() {
             let is_beaten = |index: &usize| {
-                same.iter()
+                remaining
+                    .iter()
                     .any(|rival| groups[*rival].is_ahead_of(&groups[*index]))
             };
-            let (beaten, unbeaten): (Vec<_>, Vec<_>) = same.iter().copied().partition(is_beaten);
+            let (beaten, unbeaten): (Vec<_>, Vec<_>) =
+                remaining.iter().copied().partition(is_beaten);
             for index in &unbeaten {
                 groups[*index].rank = Some(rank);
             }
             rank += unbeaten.len();
-            same = beaten;
+            remaining = beaten;
         }
     }
 }

@@ -34,7 +34,7 @@ fn an_open_loop_is_ranked_by_latency() {
         report_with("raft", 2_000.0, 2_000),
     ];
     let report = report_of(runs.into_iter());
-    let ranks: Vec<_> = groups(&report).iter().map(Group::rank_label).collect();
+    let ranks: Vec<_> = groups(&report).iter().map(RunGroup::rank_label).collect();
     let expected = ["#2 by p99", "#1 by p99"].map(|rank| Some(rank.to_owned()));
     assert_eq!(ranks, expected);
 }
@@ -63,7 +63,7 @@ fn failures_in_few_repetitions_are_shown() {
 }
 
 /// A group of runs with these throughputs.
-fn repeated<'a>(algorithm: &'a str, ops: &'a [f64]) -> impl Iterator<Item = Run> + 'a {
+fn repeated_runs<'a>(algorithm: &'a str, ops: &'a [f64]) -> impl Iterator<Item = Run> + 'a {
     (0..).zip(ops).map(move |(repetition, ops)| Run {
         algorithm: algorithm.into(),
         repetition,
@@ -79,26 +79,30 @@ fn ranks(runs: impl Iterator<Item = Run>) -> Vec<Option<usize>> {
 
 #[test]
 fn single_runs_that_differ_within_noise_share_a_rank() {
-    let single = |ops: [f64; 4]| {
+    let single_run_ranks = |ops: [f64; 4]| {
         let names = ["paxos", "raft", "multipaxos", "etcd"];
         let runs = names.into_iter().zip(ops);
-        let runs = runs.flat_map(|(name, ops)| repeated(name, &[ops]).collect::<Vec<_>>());
+        let runs = runs.flat_map(|(name, ops)| repeated_runs(name, &[ops]).collect::<Vec<_>>());
         ranks(runs).into_iter().flatten().collect::<Vec<_>>()
     };
-    assert_eq!(single([29_673.0, 28_815.0, 9_000.0, 8_900.0]), [1, 1, 3, 3]);
+    assert_eq!(
+        single_run_ranks([29_673.0, 28_815.0, 9_000.0, 8_900.0]),
+        [1, 1, 3, 3]
+    );
     // Each is close to the next one, and the last far from the first.
-    assert_eq!(single([70.0, 85.0, 100.0, 60.0]), [3, 1, 1, 3]);
+    assert_eq!(single_run_ranks([70.0, 85.0, 100.0, 60.0]), [3, 1, 1, 3]);
 }
 
 #[test]
 fn five_repetitions_show_a_small_difference_unless_the_rounds_disagree() {
-    let pair = |a: &[f64], b: &[f64]| ranks(repeated("paxos", a).chain(repeated("raft", b)));
+    let pair_ranks =
+        |a: &[f64], b: &[f64]| ranks(repeated_runs("paxos", a).chain(repeated_runs("raft", b)));
     let faster = [104.0, 105.0, 106.0, 107.0, 108.0];
     let slower = [99.0, 100.0, 101.0, 102.0, 103.0];
-    assert_eq!(pair(&slower, &faster), [Some(2), Some(1)]);
-    assert_eq!(pair(&slower[..4], &faster), [Some(1); 2]);
-    let wider = [105.0, 100.0, 107.0, 99.0, 101.0];
-    assert_eq!(pair(&wider, &faster), [Some(1); 2]);
+    assert_eq!(pair_ranks(&slower, &faster), [Some(2), Some(1)]);
+    assert_eq!(pair_ranks(&slower[..4], &faster), [Some(1); 2]);
+    let noisier = [105.0, 100.0, 107.0, 99.0, 101.0];
+    assert_eq!(pair_ranks(&noisier, &faster), [Some(1); 2]);
 }
 
 #[test]
@@ -112,12 +116,13 @@ fn winning_every_round_is_a_lead_although_the_machine_drifts() {
         .zip(gains)
         .map(|(ops, gain)| ops * gain)
         .collect();
-    let pair =
-        |faster: &[f64]| ranks(repeated("twophase", faster).chain(repeated("threephase", &slower)));
-    assert_eq!(pair(&faster), [Some(1), Some(2)]);
+    let pair_ranks = |faster: &[f64]| {
+        ranks(repeated_runs("twophase", faster).chain(repeated_runs("threephase", &slower)))
+    };
+    assert_eq!(pair_ranks(&faster), [Some(1), Some(2)]);
     faster.reverse();
     assert_eq!(
-        pair(&faster),
+        pair_ranks(&faster),
         [Some(1); 2],
         "the same figures in other rounds"
     );
@@ -126,12 +131,12 @@ fn winning_every_round_is_a_lead_although_the_machine_drifts() {
 #[test]
 fn one_slow_run_of_the_leader_does_not_promote_a_beaten_algorithm() {
     let runs = || {
-        repeated("raft", &[44_000.0, 44_100.0, 43_900.0, 44_200.0, 16_500.0])
-            .chain(repeated(
+        repeated_runs("raft", &[44_000.0, 44_100.0, 43_900.0, 44_200.0, 16_500.0])
+            .chain(repeated_runs(
                 "multipaxos",
                 &[43_000.0, 43_100.0, 42_900.0, 43_200.0, 42_800.0],
             ))
-            .chain(repeated(
+            .chain(repeated_runs(
                 "paxos",
                 &[17_000.0, 16_900.0, 17_100.0, 16_800.0, 17_200.0],
             ))
@@ -150,7 +155,7 @@ fn equal_algorithms_are_rarely_ranked_apart() {
     let mut rng = rand_pcg::Pcg64::new(1, 1);
     let noise = LogNormal::new(10.0, 0.1).unwrap();
     let names = ["a", "b", "c", "d", "e"].into_iter();
-    let mut report = report_of(names.flat_map(|name| repeated(name, &[0.0; 5])));
+    let mut report = report_of(names.flat_map(|name| repeated_runs(name, &[0.0; 5])));
     let separated = (0..400).filter(|_| {
         for run in &mut report.runs {
             run.throughput_ops = noise.sample(&mut rng);
@@ -168,14 +173,17 @@ fn interval_shows_its_run_count_and_is_a_plain_range_for_few_runs() {
     let ops = [9.0, 10.0, 11.0, 10.0, 10.0, 10.0, 10.0];
     let (range, interval) = ("the range of the runs", "the 95 % interval of the median");
     for (runs, kind, other) in [(3, range, interval), (7, interval, range)] {
-        let report = report_of(repeated("raft", &ops[..runs]));
+        let report = report_of(repeated_runs("raft", &ops[..runs]));
         for text in [report.to_text(), report.plain_html()] {
             assert!(text.contains(&format!("], {runs} runs")), "{text}");
             assert!(text.contains(kind) && !text.contains(other), "{text}");
         }
     }
-    let single = report_of(repeated("raft", &ops[..1])).to_text();
-    assert!(!single.contains("in brackets"), "{single}");
+    let single_run_text = report_of(repeated_runs("raft", &ops[..1])).to_text();
+    assert!(
+        !single_run_text.contains("in brackets"),
+        "{single_run_text}"
+    );
 }
 
 #[test]
@@ -202,7 +210,7 @@ fn open_loop_with_failures_is_ranked_by_its_completed_share() {
     let report = report_of(runs.into_iter());
     let ranks: Vec<_> = groups(&report)
         .iter()
-        .filter_map(Group::rank_label)
+        .filter_map(RunGroup::rank_label)
         .collect();
     assert_eq!(
         ranks,

@@ -1,30 +1,30 @@
 //! The first table of a report, and the table of the clients' locations.
 
-use super::grid::{Grid, bar, row_label, text};
+use super::grid::{Grid, bar, row_label, text_cell};
 use crate::report::{
     conditions,
-    group::{Family, Group, brackets, cohorts, sorted},
+    group::{Family, RunGroup, cohorts, range_description, sorted},
     model::Run,
     number::{decimals, micros},
     sites, summary,
-    table::{load, placement_of, rank_cell, setting},
+    table::{describe_load, placement_of, rank_cell, setting},
 };
 use maud::{Markup, html};
 
 /// A column's title, whether a group needs it, and its cell.
 type Column = (
     &'static str,
-    fn(&Group<'_>) -> bool,
-    fn(&Group<'_>) -> String,
+    fn(&RunGroup<'_>) -> bool,
+    fn(&RunGroup<'_>) -> String,
 );
 
-const ALWAYS: fn(&Group<'_>) -> bool = |_| true;
-const HAS_FAULTS: fn(&Group<'_>) -> bool = |group| !group.first().faults.is_empty();
-const HAS_READS: fn(&Group<'_>) -> bool = |group| group.has_reads();
-const IS_CONTENDED: fn(&Group<'_>) -> bool = |group| group.is_contended();
+const ALWAYS: fn(&RunGroup<'_>) -> bool = |_| true;
+const HAS_FAULTS: fn(&RunGroup<'_>) -> bool = |group| !group.first().faults.is_empty();
+const HAS_READS: fn(&RunGroup<'_>) -> bool = |group| group.has_reads();
+const IS_CONTENDED: fn(&RunGroup<'_>) -> bool = |group| group.is_contended();
 
 const COLUMNS: [Column; 14] = [
-    ("outage", HAS_FAULTS, summary::outages),
+    ("outage", HAS_FAULTS, summary::format_outages),
     ("p50", ALWAYS, |g| {
         g.percentile(0.5, |run| Some(run.latency_us), |l| l.p50)
     }),
@@ -43,15 +43,15 @@ const COLUMNS: [Column; 14] = [
     ("write p99", HAS_READS, |g| {
         g.percentile(0.99, |run| run.writes_us, |l| l.p99)
     }),
-    ("max", ALWAYS, |g| micros(g.response(|l| l.max))),
+    ("max", ALWAYS, |g| micros(g.response_time(|l| l.max))),
     ("retries/op", IS_CONTENDED, |g| {
-        decimals(g.detail(|run| run.per_operation.retries), 2)
+        decimals(g.optional_median(|run| run.per_operation.retries), 2)
     }),
     ("longest stall", IS_CONTENDED, |g| {
-        micros(g.detail(|run| run.longest_stall_ms) * 1e3)
+        micros(g.optional_median(|run| run.longest_stall_ms) * 1e3)
     }),
     ("fairness", IS_CONTENDED, |g| {
-        decimals(g.detail(|run| run.fairness), 2)
+        decimals(g.optional_median(|run| run.fairness), 2)
     }),
     ("failed", ALWAYS, |g| g.count(|run| run.failed).to_string()),
     ("aborted", ALWAYS, |g| {
@@ -63,14 +63,14 @@ const COLUMNS: [Column; 14] = [
 ];
 
 /// The load, if it is the same for all groups.
-fn shared_load(groups: &[Group<'_>]) -> Option<String> {
-    let mut loads = groups.iter().map(|group| load(group.first()));
+fn shared_load(groups: &[RunGroup<'_>]) -> Option<String> {
+    let mut loads = groups.iter().map(|group| describe_load(group.first()));
     let first = loads.next()?;
     loads.all(|load| load == first).then_some(first)
 }
 
 /// A run's setting, without the load if that is stated once for all rows.
-pub(in crate::report) fn own_setting(groups: &[Group<'_>], run: &Run) -> String {
+pub(in crate::report) fn row_setting(groups: &[RunGroup<'_>], run: &Run) -> String {
     match shared_load(groups) {
         Some(_) => placement_of(run),
         None => setting(run),
@@ -78,25 +78,25 @@ pub(in crate::report) fn own_setting(groups: &[Group<'_>], run: &Run) -> String 
 }
 
 /// The heading of a group's row: the kind of algorithm, and the setting.
-pub(super) fn heading(groups: &[Group<'_>], group: &Group<'_>) -> String {
+pub(super) fn heading(groups: &[RunGroup<'_>], group: &RunGroup<'_>) -> String {
     let run = group.first();
     match (run.is_baseline(), shared_load(groups)) {
         (true, Some(_)) => "Baselines: one node".to_owned(),
-        (true, None) => format!("Baselines: one node, {}", load(run)),
-        (false, _) => format!("{}: {}", group.family.title(), own_setting(groups, run)),
+        (true, None) => format!("Baselines: one node, {}", describe_load(run)),
+        (false, _) => format!("{}: {}", group.family.title(), row_setting(groups, run)),
     }
 }
 
 /// Keeps a number and its unit on one line.
-fn figure(figure: &str) -> Markup {
+fn unbreakable_figure(figure: &str) -> Markup {
     html! { @for (at, part) in figure.split(", ").filter(|part| !part.is_empty()).enumerate() {
         @if at > 0 { ", " }
         span.whole { (part) }
     } }
 }
 
-pub(super) fn comparison(groups: &[Group<'_>]) -> Markup {
-    let has_reads = groups.iter().any(Group::has_reads);
+pub(super) fn comparison(groups: &[RunGroup<'_>]) -> Markup {
+    let has_reads = groups.iter().any(RunGroup::has_reads);
     // Percentiles over reads and writes together describe neither.
     let is_shown = |(title, is_needed, _): &&Column| {
         groups.iter().any(is_needed) && !(has_reads && title.starts_with('p'))
@@ -108,48 +108,52 @@ pub(super) fn comparison(groups: &[Group<'_>]) -> Markup {
         .chain(titles);
     let mut grid = Grid::new("Comparison", titles, 0);
     for cohort in cohorts(groups) {
-        let safe = cohort.iter().filter(|group| group.is_safe());
-        let best = safe.map(|group| group.goodput()).fold(0.0, f64::max);
+        let safe_groups = cohort.iter().filter(|group| group.is_safe());
+        let best_goodput = safe_groups.map(|group| group.goodput()).fold(0.0, f64::max);
         for group in cohort {
             let run = group.first();
             let is_bad = !group.is_valid() || group.livelocks() > 0;
             let mut cells =
                 vec![html! { span class=[is_bad.then_some("bad")] { (rank_cell(group)) } }];
             if group.is_safe() {
-                let throughput = group.throughput();
+                let throughput = group.throughput_text();
                 let (median, range) =
                     throughput.split_at(throughput.find(" [").unwrap_or(throughput.len()));
                 cells.push(html! {
-                    (figure(median))
+                    (unbreakable_figure(median))
                     @if !range.is_empty() { small { (range) } }
-                    @if !run.is_baseline() { (bar(run, group.goodput() / best)) }
+                    @if !run.is_baseline() { (bar(run, group.goodput() / best_goodput)) }
                 });
-                cells.extend(columns.iter().map(|column| figure(&column.2(group))));
+                cells.extend(
+                    columns
+                        .iter()
+                        .map(|column| unbreakable_figure(&column.2(group))),
+                );
             } else {
-                cells.push(text("no figures: a safety property was broken"));
+                cells.push(text_cell("no figures: a safety property was broken"));
             }
-            grid.heading(&heading(groups, group));
-            grid.row(&row_label(run, &run.title()), group.is_valid(), &cells);
+            grid.set_heading(&heading(groups, group));
+            grid.add_row(&row_label(run, &run.title()), group.is_valid(), &cells);
         }
     }
     html! {
         @if let Some(load) = shared_load(groups) { p { "All under the same load: " (load) "." } }
-        @for regions in conditions::regions(groups) { p { "Regions: " (regions) "." } }
+        @for regions in conditions::region_placements(groups) { p { "Regions: " (regions) "." } }
         (grid.finish())
         p.faint {
-            @if let Some(brackets) = brackets(groups) {
+            @if let Some(brackets) = range_description(groups) {
                 "Figures are medians of the repetitions; in brackets: " (brackets) ". "
             }
             @if Family::are_mixed(groups) { "Ranks apply within each heading. " }
-            @for note in summary::marks(groups) { (note) ". " }
+            @for note in summary::percentile_footnotes(groups) { (note) ". " }
         }
     }
 }
 
 /// Latency by the clients' location; none if they have no location.
-pub(super) fn sites(groups: &[Group<'_>]) -> Option<Markup> {
+pub(super) fn sites(groups: &[RunGroup<'_>]) -> Option<Markup> {
     let rows = sites::rows(&sorted(groups));
-    let columns = sites::Column::all(&rows);
+    let columns = sites::Column::with_values(&rows);
     let titles = columns.iter().map(|column| column.title.as_str());
     let mut grid = Grid::new(
         "Latency by location",
@@ -159,26 +163,26 @@ pub(super) fn sites(groups: &[Group<'_>]) -> Option<Markup> {
     let is_median = |column: &&sites::Column| column.title.ends_with("p50");
     let medians = columns.iter().filter(is_median);
     let medians = medians.flat_map(|column| rows.iter().map(|(_, row)| column.value(row)));
-    let longest = medians.fold(0.0, f64::max);
+    let max_median = medians.fold(0.0, f64::max);
     for (group, row) in &rows {
         let run = group.first();
         let cell = |column: &sites::Column| {
             html! {
                 (micros(column.value(row)))
-                @if is_median(&column) { (bar(run, column.value(row) / longest)) }
+                @if is_median(&column) { (bar(run, column.value(row) / max_median)) }
             }
         };
         let cells: Vec<_> = columns.iter().map(cell).collect();
         let name = crate::report::table::distinct_title(groups, run);
-        grid.heading(&format!("Clients in {}", conditions::printable(&row.name)));
-        grid.row(&row_label(run, &name), group.is_valid(), &cells);
+        grid.set_heading(&format!("Clients in {}", conditions::printable(&row.name)));
+        grid.add_row(&row_label(run, &name), group.is_valid(), &cells);
     }
-    let has_model = columns
+    let has_prediction = columns
         .iter()
         .any(|column| column.title.ends_with("predicted"));
     (!columns.is_empty()).then(|| html! {
         (grid.finish())
-        @if has_model { p.faint {
+        @if has_prediction { p.faint {
             "Predicted: the network time of an uncontended operation, computed from the round-trip times between the regions."
         } }
     })

@@ -31,21 +31,21 @@ impl Grid {
     }
 
     /// Puts the following rows under a heading, unless they are already.
-    pub(super) fn heading(&mut self, heading: &str) {
+    pub(super) fn set_heading(&mut self, heading: &str) {
         if self.bodies.last().is_none_or(|(last, _)| last != heading) {
             self.bodies.push((heading.to_owned(), Vec::new()));
         }
     }
 
     /// Adds a row. With fewer cells than columns, the last cell spans the rest.
-    pub(super) fn row(&mut self, name: &Markup, is_valid: bool, cells: &[Markup]) {
-        let missing = self.columns.len() - 1 - cells.len();
+    pub(super) fn add_row(&mut self, name: &Markup, is_valid: bool, cells: &[Markup]) {
+        let missing_cells = self.columns.len() - 1 - cells.len();
         let row = html! {
             tr class=[(!is_valid).then_some("invalid")] {
                 th scope="row" { (name) }
                 @for (at, (cell, column)) in cells.iter().zip(&self.columns[1..]).enumerate() {
-                    @if missing > 0 && at + 1 == cells.len() {
-                        td.text colspan=(missing + 1) { (cell) }
+                    @if missing_cells > 0 && at + 1 == cells.len() {
+                        td.text colspan=(missing_cells + 1) { (cell) }
                     } @else {
                         td class=[(at < self.text_columns).then_some("text")] data-label=(column) { (cell) }
                     }
@@ -80,7 +80,7 @@ impl Grid {
 }
 
 /// A cell with text.
-pub(super) fn text(text: impl AsRef<str>) -> Markup {
+pub(super) fn text_cell(text: impl AsRef<str>) -> Markup {
     html! { (text.as_ref()) }
 }
 

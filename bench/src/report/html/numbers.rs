@@ -2,18 +2,20 @@
 
 const UNITS: [&str; 9] = ["µs", "ms", "s", "%", "/s", "B", "KiB", "MiB", "GiB"];
 /// Elements whose text is code, and must stay as it is.
-const VERBATIM: [&str; 2] = ["code", "style"];
+const VERBATIM_ELEMENTS: [&str; 2] = ["code", "style"];
 
 /// Replaces the spaces within numbers by no-break spaces. In `page`, every `<` must start a tag.
-pub(super) fn keep_whole(page: &str) -> String {
+pub(super) fn prevent_line_breaks(page: &str) -> String {
     let element = |part: &str| match part.split_once('>') {
-        Some((tag, text)) if !VERBATIM.contains(&tag) => format!("{tag}>{}", in_text(text)),
+        Some((tag, text)) if !VERBATIM_ELEMENTS.contains(&tag) => {
+            format!("{tag}>{}", prevent_breaks_in_text(text))
+        }
         _ => part.to_owned(),
     };
     page.split('<').map(element).collect::<Vec<_>>().join("<")
 }
 
-fn in_text(text: &str) -> String {
+fn prevent_breaks_in_text(text: &str) -> String {
     let mut words = text.split(' ');
     let mut joined = words.next().unwrap_or_default().to_owned();
     for word in words {
@@ -43,7 +45,7 @@ mod tests {
     fn only_numbers_in_text_change() {
         let page = "<p id=\"1 000\">1 234 567 in 2.5 ms, 3 sites</p><code>--keys 1 000</code>";
         assert_eq!(
-            keep_whole(page).replace('\u{a0}', "_"),
+            prevent_line_breaks(page).replace('\u{a0}', "_"),
             "<p id=\"1 000\">1_234_567 in 2.5_ms, 3 sites</p><code>--keys 1 000</code>"
         );
     }

@@ -3,14 +3,14 @@
 use super::{
     Part,
     comparison::heading,
-    grid::{Grid, row_label, text},
+    grid::{Grid, row_label, text_cell},
     part,
 };
 use crate::report::{
-    group::{Group, sorted},
-    missing::figure,
+    group::{RunGroup, sorted},
+    missing::figure_or_nan,
     model::{Latency, Stages},
-    number::{decimals, grouped, micros},
+    number::{decimals, format_thousands, micros},
     outages,
     search::SearchResult,
     summary,
@@ -19,39 +19,42 @@ use crate::report::{
 use maud::{Markup, html};
 
 /// All tables except those of searches.
-pub(super) fn all(groups: &[Group<'_>]) -> Vec<Part> {
+pub(super) fn detail_tables(groups: &[RunGroup<'_>]) -> Vec<Part> {
     vec![
         part("Faults", faults(groups)),
-        part("What a closed loop would not have seen", omissions(groups)),
+        part(
+            "What a closed loop would not have seen",
+            coordinated_omission(groups),
+        ),
         part("Latency of all operations", percentiles(groups)),
         part("Cost of one operation, all nodes together", costs(groups)),
-        part("One commit and its lower bound", floors(groups)),
+        part("One commit and its lower bound", lower_bounds(groups)),
     ]
 }
 
 /// A table with one row for each group that has figures, in the order of the comparison.
-fn per_group<const N: usize>(
-    groups: &[Group<'_>],
+fn table_per_group<const N: usize>(
+    groups: &[RunGroup<'_>],
     name: &'static str,
     columns: [&str; N],
-    cells: impl Fn(&Group<'_>) -> [String; N],
+    cells: impl Fn(&RunGroup<'_>) -> [String; N],
 ) -> Markup {
     let mut grid = Grid::new(name, ["algorithm"].into_iter().chain(columns), 0);
     for group in sorted(groups).into_iter().filter(|group| group.is_safe()) {
         let run = group.first();
-        grid.heading(&heading(groups, group));
-        grid.row(
+        grid.set_heading(&heading(groups, group));
+        grid.add_row(
             &row_label(run, &run.title()),
             group.is_valid(),
-            &cells(group).map(text),
+            &cells(group).map(text_cell),
         );
     }
     grid.finish()
 }
 
-fn percentiles(groups: &[Group<'_>]) -> Markup {
+fn percentiles(groups: &[RunGroup<'_>]) -> Markup {
     let columns = ["p50", "p90", "p99", "p99.9", "max", "service p50"];
-    let table = per_group(groups, "Latency of all operations", columns, |group| {
+    let table = table_per_group(groups, "Latency of all operations", columns, |group| {
         let time = |share, select: fn(&Latency) -> u64| {
             group.percentile(share, |run| Some(run.latency_us), select)
         };
@@ -60,8 +63,8 @@ fn percentiles(groups: &[Group<'_>]) -> Markup {
             time(0.9, |latency| latency.p90),
             time(0.99, |latency| latency.p99),
             time(0.999, |latency| latency.p999),
-            micros(group.response(|latency| latency.max)),
-            micros(group.service(|latency| latency.p50)),
+            micros(group.response_time(|latency| latency.max)),
+            micros(group.service_time(|latency| latency.p50)),
         ]
     });
     html! {
@@ -73,7 +76,7 @@ fn percentiles(groups: &[Group<'_>]) -> Markup {
     }
 }
 
-fn costs(groups: &[Group<'_>]) -> Markup {
+fn costs(groups: &[RunGroup<'_>]) -> Markup {
     let columns = [
         "messages",
         "bytes",
@@ -86,21 +89,22 @@ fn costs(groups: &[Group<'_>]) -> Markup {
         "apply",
         "largest node",
     ];
-    let table = per_group(groups, "Cost of one operation", columns, |group| {
-        let stage =
-            |select: fn(&Stages) -> f64| micros(group.median(|run| figure(&run.stages_us, select)));
-        let memory = group.median(|run| figure(&run.rss_bytes_max, |bytes| *bytes as f64));
+    let table = table_per_group(groups, "Cost of one operation", columns, |group| {
+        let stage = |select: fn(&Stages) -> f64| {
+            micros(group.median(|run| figure_or_nan(&run.stages_us, select)))
+        };
+        let memory = group.median(|run| figure_or_nan(&run.rss_bytes_max, |bytes| *bytes as f64));
         [
             decimals(group.cost(|cost| cost.messages), 2),
-            grouped(group.cost(|cost| cost.bytes)),
+            format_thousands(group.cost(|cost| cost.bytes)),
             decimals(group.cost(|cost| cost.syncs), 3),
             micros(group.cost(|cost| cost.cpu_us)),
-            group.idle().unwrap_or_else(|| "–".to_owned()),
+            group.idle_cpu_text().unwrap_or_else(|| "–".to_owned()),
             stage(|stages| stages.queue),
             stage(|stages| stages.sync),
             stage(|stages| stages.network),
             stage(|stages| stages.apply),
-            format!("{} MiB", grouped(memory / 1_048_576.0)),
+            format!("{} MiB", format_thousands(memory / 1_048_576.0)),
         ]
     });
     html! {
@@ -114,7 +118,7 @@ fn costs(groups: &[Group<'_>]) -> Markup {
 }
 
 /// The lower bound of one client's commit, where that was measured.
-fn floors(groups: &[Group<'_>]) -> Option<Markup> {
+fn lower_bounds(groups: &[RunGroup<'_>]) -> Option<Markup> {
     let runs = groups.iter().flat_map(|group| &group.runs);
     let rows: Vec<_> = runs
         .filter_map(|run| Some((*run, run.floor.as_ref()?)))
@@ -125,7 +129,7 @@ fn floors(groups: &[Group<'_>]) -> Option<Markup> {
 }
 
 /// Every fault of every run, with the phases of the recovery where the nodes reported them.
-fn faults(groups: &[Group<'_>]) -> Option<Markup> {
+fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
     let columns = [
         "algorithm",
         "fault",
@@ -142,23 +146,23 @@ fn faults(groups: &[Group<'_>]) -> Option<Markup> {
     let ms = |ms: Option<f64>| ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms:.0} ms"));
     for run in sorted(groups).into_iter().flat_map(|group| &group.runs) {
         for fault in &run.faults {
-            let measured = Some(fault).filter(|_| run.has_figures() && run.is_safe());
-            let outage = measured.map_or(f64::NAN, |fault| fault.away_ms());
+            let measured_fault = Some(fault).filter(|_| run.has_figures() && run.is_safe());
+            let outage = measured_fault.map_or(f64::NAN, |fault| fault.effective_outage_ms());
             let mut cells = vec![
                 summary::describe_fault(fault),
                 run.repetition.to_string(),
-                summary::outage(run, fault, outage),
-                ms(measured.and_then(|fault| fault.served_ms)),
+                summary::format_outage(run, fault, outage),
+                ms(measured_fault.and_then(|fault| fault.served_ms)),
             ];
-            let phases = measured
-                .and_then(summary::recovery)
+            let phases = measured_fault
+                .and_then(summary::recovery_phases)
                 .unwrap_or([("", None); 4]);
             cells.extend(phases.map(|(_, phase)| ms(phase)));
             cells.push(ms(
-                measured.and_then(|fault| Some(fault.recovery?.resolution_ms))
+                measured_fault.and_then(|fault| Some(fault.recovery?.resolution_ms))
             ));
-            let cells: Vec<_> = cells.into_iter().map(text).collect();
-            grid.row(
+            let cells: Vec<_> = cells.into_iter().map(text_cell).collect();
+            grid.add_row(
                 &row_label(run, &distinct_title(groups, run)),
                 run.verdict.valid,
                 &cells,
@@ -167,8 +171,8 @@ fn faults(groups: &[Group<'_>]) -> Option<Markup> {
     }
     let mut medians = Grid::new("Outages", outages::COLUMNS, 2);
     for (group, row) in outages::rows(groups) {
-        let cells: Vec<_> = row[1..].iter().cloned().map(text).collect();
-        medians.row(
+        let cells: Vec<_> = row[1..].iter().cloned().map(text_cell).collect();
+        medians.add_row(
             &row_label(group.first(), &row[0]),
             group.first().verdict.valid,
             &cells,
@@ -203,14 +207,14 @@ pub(super) fn searches(found: &[SearchResult<'_>]) -> Part {
     for found in found {
         let cells = [
             html! { (found.searches.iter().map(|search| search.steps.len()).sum::<usize>()) },
-            text(found.rate_text()),
+            text_cell(found.rate_text()),
             html! { @for share in &found.shares { (share.percent) " %" br; } },
             html! { @for share in &found.shares { (micros(share.p50)) br; } },
             html! { @for share in &found.shares { (micros(share.p99)) br; } },
         ];
-        grid.row(&text(found.algorithm), true, &cells);
+        grid.add_row(&text_cell(found.algorithm), true, &cells);
     }
-    let steps = found.iter().flat_map(|found| &found.searches);
+    let all_searches = found.iter().flat_map(|found| &found.searches);
     let content = html! {
         (grid.finish())
         ul { @for found in found { @if let Some(ending) = found.stop_reason() {
@@ -218,9 +222,9 @@ pub(super) fn searches(found: &[SearchResult<'_>]) -> Part {
         } } }
         details {
             summary { "Every rate that was tried" }
-            ul { @for search in steps { @for step in &search.steps {
+            ul { @for search in all_searches { @for step in &search.steps {
                 li {
-                    (search.algorithm) ", " (grouped(step.rate)) " /s: p99 " (micros(figure(&step.p99_us, |us| *us as f64)))
+                    (search.algorithm) ", " (format_thousands(step.rate)) " /s: p99 " (micros(figure_or_nan(&step.p99_us, |us| *us as f64)))
                     @if step.held { ", held" }
                     @else if step.is_measured() { ", did not hold: " (step.why) }
                     @else { ", not measured: " (step.why) }
@@ -236,24 +240,24 @@ pub(super) fn searches(found: &[SearchResult<'_>]) -> Part {
 }
 
 /// Response and service time of open loops side by side.
-fn omissions(groups: &[Group<'_>]) -> Option<Markup> {
-    let safe = groups.iter().filter(|group| group.is_safe());
-    let rows: Vec<_> = safe
-        .filter_map(|group| Some((group, summary::gaps(group)?, summary::omission(group)?)))
+fn coordinated_omission(groups: &[RunGroup<'_>]) -> Option<Markup> {
+    let safe_groups = groups.iter().filter(|group| group.is_safe());
+    let rows: Vec<_> = safe_groups
+        .filter_map(|group| Some((group, summary::gaps(group)?, summary::widest_gap(group)?)))
         .collect();
     let columns = ["counted from", "p50", "p90", "p99", "p99.9"];
     let mut grid = Grid::new("Response and service time", columns, 0);
     for (group, gaps, _) in &rows {
-        grid.heading(&distinct_title(groups, group.first()));
-        grid.row(
-            &text("the intended start"),
+        grid.set_heading(&distinct_title(groups, group.first()));
+        grid.add_row(
+            &text_cell("the intended start"),
             true,
-            &gaps.map(|gap| text(micros(gap.response_us))),
+            &gaps.map(|gap| text_cell(micros(gap.response_us))),
         );
-        grid.row(
-            &text("the sending"),
+        grid.add_row(
+            &text_cell("the sending"),
             true,
-            &gaps.map(|gap| text(micros(gap.service_us))),
+            &gaps.map(|gap| text_cell(micros(gap.service_us))),
         );
     }
     (!rows.is_empty()).then(|| html! {

@@ -1,13 +1,13 @@
 //! Explains the terms of a report below its first table.
 
 use crate::report::{
-    group::Group,
+    group::RunGroup,
     model::{Durability, Loop},
 };
 use maud::{Markup, html};
 
 /// A term, whether a group uses it, and its meaning.
-type Term = (&'static str, fn(&Group<'_>) -> bool, &'static str);
+type Term = (&'static str, fn(&RunGroup<'_>) -> bool, &'static str);
 
 const TERMS: [Term; 19] = [
     (
@@ -120,17 +120,17 @@ const TERMS: [Term; 19] = [
 
 /// The terms that a page has explained so far.
 #[derive(Default)]
-pub(super) struct Terms(Vec<&'static str>);
+pub(super) struct ExplainedTerms(Vec<&'static str>);
 
-impl Terms {
+impl ExplainedTerms {
     /// Explains the terms of these groups that are new to the page.
-    pub(super) fn explain(&mut self, groups: &[Group<'_>]) -> Markup {
+    pub(super) fn explain(&mut self, groups: &[RunGroup<'_>]) -> Markup {
         let is_new =
             |(term, is_used, _): &&Term| !self.0.contains(term) && groups.iter().any(is_used);
-        let new: Vec<_> = TERMS.iter().filter(is_new).collect();
-        self.0.extend(new.iter().map(|term| term.0));
-        html! { @if !new.is_empty() {
-            dl.terms { @for (term, _, meaning) in new { div { dt { (term) } " " dd { (meaning) } } } }
+        let new_terms: Vec<_> = TERMS.iter().filter(is_new).collect();
+        self.0.extend(new_terms.iter().map(|term| term.0));
+        html! { @if !new_terms.is_empty() {
+            dl.terms { @for (term, _, meaning) in new_terms { div { dt { (term) } " " dd { (meaning) } } } }
         } }
     }
 }

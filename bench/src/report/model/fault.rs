@@ -107,7 +107,7 @@ impl FaultReport {
 
     /// The outage in milliseconds: infinite if it did not end, `NaN` if the fault was never
     /// injected.
-    pub(in crate::report) fn away_ms(&self) -> f64 {
+    pub(in crate::report) fn effective_outage_ms(&self) -> f64 {
         match self.skipped {
             true => f64::NAN,
             false => self.outage_ms.unwrap_or(f64::INFINITY),

@@ -62,11 +62,12 @@ impl Load {
     #[must_use]
     #[inline]
     pub fn differences(&self, other: &Self) -> Vec<String> {
-        let both = [self, other].map(|load| serde_json::to_value(load).expect("names are strings"));
-        let objects = both.iter().filter_map(serde_json::Value::as_object);
+        let json_loads =
+            [self, other].map(|load| serde_json::to_value(load).expect("names are strings"));
+        let objects = json_loads.iter().filter_map(serde_json::Value::as_object);
         let names: BTreeSet<_> = objects.flat_map(serde_json::Map::keys).collect();
         let describe = |name: &String| {
-            let [ours, theirs] = both.each_ref().map(|load| {
+            let [ours, theirs] = json_loads.each_ref().map(|load| {
                 load.get(name)
                     .map_or_else(|| "default".to_owned(), ToString::to_string)
             });

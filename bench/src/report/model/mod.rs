@@ -123,15 +123,15 @@ mod tests {
     fn report_round_trips_through_json() {
         let report: Report = serde_json::from_str(SAMPLE).unwrap();
         assert_eq!(report.schema, SCHEMA);
-        let ours: serde_json::Value = serde_json::to_value(&report).unwrap();
-        let theirs: serde_json::Value = serde_json::from_str(SAMPLE).unwrap();
-        assert_eq!(ours, theirs);
+        let serialized: serde_json::Value = serde_json::to_value(&report).unwrap();
+        let original: serde_json::Value = serde_json::from_str(SAMPLE).unwrap();
+        assert_eq!(serialized, original);
     }
 
     #[test]
     fn a_missing_field_is_an_error_and_not_a_zero() {
-        let cut = SAMPLE.replacen("\"timeouts\"", "\"time_outs\"", 1);
-        let error = serde_json::from_str::<Report>(&cut).unwrap_err();
+        let without_field = SAMPLE.replacen("\"timeouts\"", "\"time_outs\"", 1);
+        let error = serde_json::from_str::<Report>(&without_field).unwrap_err();
         assert!(error.to_string().contains("timeouts"), "{error}");
     }
 
@@ -154,9 +154,9 @@ mod tests {
             assert!(first[name].is_null(), "{name}");
         }
         assert!(first["timeline"][0]["p50"].is_null());
-        let read: Report = serde_json::from_value(value).unwrap();
-        assert!(read.runs[0].throughput_ops.is_nan());
-        assert_eq!(read.runs[0].latency_us, Latency::default());
+        let parsed: Report = serde_json::from_value(value).unwrap();
+        assert!(parsed.runs[0].throughput_ops.is_nan());
+        assert_eq!(parsed.runs[0].latency_us, Latency::default());
     }
 
     #[test]
@@ -175,8 +175,8 @@ mod tests {
                 why: "not linearizable: a stale read".into(),
             }],
         }];
-        let read: Report = serde_json::from_str(&report.to_json()).unwrap();
-        let step = &read.searches[0].steps[0];
+        let parsed: Report = serde_json::from_str(&report.to_json()).unwrap();
+        let step = &parsed.searches[0].steps[0];
         assert!(step.throughput_ops.is_nan() && step.rate == 500.0);
     }
 

@@ -112,17 +112,22 @@ struct SplitFields {
     shards: Option<u32>,
 }
 
-pub(super) fn serialize_split<S: Serializer>(split: &Split, to: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize_split<S: Serializer>(
+    split: &Split,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     let (groups, shards) = match *split {
         Split::Whole => (None, None),
         Split::Groups(count) => (Some(count), None),
         Split::Shards(count) => (None, Some(count)),
     };
-    SplitFields { groups, shards }.serialize(to)
+    SplitFields { groups, shards }.serialize(serializer)
 }
 
-pub(super) fn deserialize_split<'de, D: Deserializer<'de>>(from: D) -> Result<Split, D::Error> {
-    let fields = SplitFields::deserialize(from)?;
+pub(super) fn deserialize_split<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Split, D::Error> {
+    let fields = SplitFields::deserialize(deserializer)?;
     Ok(match (fields.groups, fields.shards) {
         (_, Some(count)) => Split::Shards(count),
         (None | Some(1), None) => Split::Whole,

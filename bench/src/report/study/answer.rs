@@ -6,9 +6,9 @@ use super::{
 };
 use crate::report::{
     conditions::{phrase, printable},
-    group::{Family, Group, groups},
+    group::{Family, RunGroup, groups},
     model::{Report, Run, Setting},
-    number::{count_with_noun, listed, percent, short_time},
+    number::{count_with_noun, join_with_and, percent, short_time},
 };
 
 /// Explains the notation of the answers.
@@ -32,7 +32,7 @@ pub(in crate::report) struct Column {
 pub(in crate::report) struct Cell {
     pub(in crate::report) text: String,
     /// The length of its bar, from 0 to 1; `NaN` without a value.
-    pub(in crate::report) share: f64,
+    pub(in crate::report) bar_length: f64,
 }
 
 impl<'a> Answer<'a> {
@@ -45,9 +45,9 @@ impl<'a> Answer<'a> {
             Topic::Contention => results.contention(),
             Topic::Failover { downtime_ms } => results.failover(downtime_ms),
             Topic::Regions => results.regions(),
-            Topic::Size => results.size(report.environment.hosts.len()),
+            Topic::Size => results.cluster_size(report.environment.hosts.len()),
         };
-        sentences.extend(results.problems());
+        sentences.extend(results.missing_figure_sentences());
         let sentences: Vec<_> = sentences.into_iter().flatten().collect();
         Self {
             text: match sentences.is_empty() {
@@ -67,7 +67,7 @@ type Draft = (Vec<Option<String>>, Vec<ColumnSpec>);
 
 /// The groups of a report, by variant and by the value of the swept setting.
 struct Results<'g, 'a> {
-    rows: Vec<Vec<&'g Group<'a>>>,
+    rows: Vec<Vec<&'g RunGroup<'a>>>,
     axis: Setting,
     /// The values of the setting, ascending. A question without a sweep has one.
     values: Vec<f64>,
@@ -76,13 +76,13 @@ struct Results<'g, 'a> {
 }
 
 impl<'g, 'a> Results<'g, 'a> {
-    fn new(topic: Topic, groups: &'g [Group<'a>]) -> Self {
+    fn new(topic: Topic, groups: &'g [RunGroup<'a>]) -> Self {
         let axis = match topic {
             Topic::Contention => Setting::Proposers,
             Topic::Size => Setting::Nodes,
             _ => Setting::Clients,
         };
-        let (mut rows, mut values) = (Vec::<Vec<&Group<'_>>>::new(), Vec::new());
+        let (mut rows, mut values) = (Vec::<Vec<&RunGroup<'_>>>::new(), Vec::new());
         for group in groups.iter().filter(|group| !group.first().is_baseline()) {
             let title = group.first().title();
             match rows.iter_mut().find(|row| row[0].first().title() == title) {
@@ -107,15 +107,15 @@ impl<'g, 'a> Results<'g, 'a> {
     fn throughput(&self) -> Draft {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
         (
-            vec![self.ranking(&subject, Measure::Goodput, self.representatives())],
-            self.goodputs(),
+            vec![self.ranking_sentence(&subject, Measure::Goodput, self.representatives())],
+            self.goodput_columns(),
         )
     }
 
     fn latency(&self) -> Draft {
         (
-            vec![self.ranking("Median write", Measure::Write, self.representatives())],
-            self.specs(&[
+            vec![self.ranking_sentence("Median write", Measure::Write, self.representatives())],
+            self.columns_at_highest(&[
                 ("write, median", Measure::Write),
                 ("write, p90", Measure::WriteTail),
                 ("read, median", Measure::Read),
@@ -125,20 +125,20 @@ impl<'g, 'a> Results<'g, 'a> {
 
     fn contention(&self) -> Draft {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
-        let livelocked = self.rows_with(|group| is_usable(group) && group.livelocks() > 0);
+        let livelocked_runs = self.rows_with(|group| is_usable(group) && group.livelocks() > 0);
         let lacks_backoff = |run: &&Run| {
             run.options
                 .get("backoff")
                 .is_some_and(|policy| policy == "none")
         };
-        let livelocks = match livelocked.iter().all(lacks_backoff) {
-            true if livelocked.is_empty() => None,
+        let livelocks = match livelocked_runs.iter().all(lacks_backoff) {
+            true if livelocked_runs.is_empty() => None,
             true => Some("Livelock only without back-off.".to_owned()),
-            false => self.list("Livelock", &livelocked),
+            false => self.list_sentence("Livelock", &livelocked_runs),
         };
-        let mut columns = self.goodputs();
+        let mut columns = self.goodput_columns();
         columns.retain(|(_, _, value)| [self.lowest, self.highest].contains(value));
-        columns.extend(self.specs(&[
+        columns.extend(self.columns_at_highest(&[
             (
                 &format!("retries per write with {}", self.highest),
                 Measure::Retries,
@@ -150,7 +150,7 @@ impl<'g, 'a> Results<'g, 'a> {
         ]));
         (
             vec![
-                self.ranking(&subject, Measure::Goodput, self.representatives()),
+                self.ranking_sentence(&subject, Measure::Goodput, self.representatives()),
                 livelocks,
             ],
             columns,
@@ -158,21 +158,21 @@ impl<'g, 'a> Results<'g, 'a> {
     }
 
     fn failover(&self, downtime_ms: u64) -> Draft {
-        let kills = |group: &Group<'_>| -> usize {
+        let kills = |group: &RunGroup<'_>| -> usize {
             group
                 .runs
                 .iter()
                 .map(|run| Measure::WriteOutage.samples(run).len())
                 .sum()
         };
-        let fewest = self
-            .at_highest()
+        let min_kills = self
+            .groups_at_highest()
             .filter(|group| is_usable(group))
             .map(kills)
             .min();
         let outage = format!(
             "Write outage, median of {}",
-            count_with_noun(fewest.unwrap_or(0) as f64, "kill")
+            count_with_noun(min_kills.unwrap_or(0) as f64, "kill")
         );
         let in_doubt = format!(
             "Locks in doubt, with a restart after {}",
@@ -180,14 +180,14 @@ impl<'g, 'a> Results<'g, 'a> {
         );
         // The outage of transactions is the downtime of their participant, which the study chose.
         let replicas = self
-            .at_highest()
+            .groups_at_highest()
             .filter(|group| group.family == Family::Replication);
         (
             vec![
-                self.ranking(&outage, Measure::WriteOutage, replicas),
-                self.ranking(&in_doubt, Measure::InDoubt, self.at_highest()),
+                self.ranking_sentence(&outage, Measure::WriteOutage, replicas),
+                self.ranking_sentence(&in_doubt, Measure::InDoubt, self.groups_at_highest()),
             ],
-            self.specs(&[
+            self.columns_at_highest(&[
                 ("write outage", Measure::WriteOutage),
                 ("read outage", Measure::ReadOutage),
                 ("nodes' recovery", Measure::Recovery),
@@ -198,7 +198,7 @@ impl<'g, 'a> Results<'g, 'a> {
 
     fn regions(&self) -> Draft {
         let region = self
-            .at_highest()
+            .groups_at_highest()
             .find_map(|group| group.first().regions.first());
         let leader = region.map_or("on node 1".to_owned(), |region| {
             format!("in {}", printable(region))
@@ -206,21 +206,25 @@ impl<'g, 'a> Results<'g, 'a> {
         let writes = format!("Writes, mean of the sites, any leader {leader}");
         (
             vec![
-                self.ranking(&writes, Measure::SiteWrite, self.representatives()),
-                self.ranking("Reads", Measure::SiteRead, self.at_highest()),
+                self.ranking_sentence(&writes, Measure::SiteWrite, self.representatives()),
+                self.ranking_sentence("Reads", Measure::SiteRead, self.groups_at_highest()),
             ],
-            self.specs(&[
+            self.columns_at_highest(&[
                 ("write, mean of the sites", Measure::SiteWrite),
                 ("read, mean of the sites", Measure::SiteRead),
             ]),
         )
     }
 
-    fn size(&self, hosts: usize) -> Draft {
-        let share = |row: &Vec<&'g Group<'a>>| {
-            let goodput = |nodes| Measure::Goodput.of(self.at(row, nodes)?);
+    fn cluster_size(&self, hosts: usize) -> Draft {
+        let share = |row: &Vec<&'g RunGroup<'a>>| {
+            let goodput = |nodes| Measure::Goodput.median_of(self.group_at(row, nodes)?);
             let share = goodput(self.highest)? / goodput(self.lowest).filter(|rate| *rate > 0.0)?;
-            Some(format!("{} {}", self.name(row[0].first()), percent(share)))
+            Some(format!(
+                "{} {}",
+                self.short_name(row[0].first()),
+                percent(share)
+            ))
         };
         let shares: Vec<_> = self.rows.iter().filter_map(share).collect();
         let sentence = format!(
@@ -232,18 +236,18 @@ impl<'g, 'a> Results<'g, 'a> {
         );
         (
             vec![(!shares.is_empty()).then_some(sentence)],
-            self.goodputs(),
+            self.goodput_columns(),
         )
     }
 
     /// Names the rows that lack figures, so that no answer looks complete without them.
-    fn problems(&self) -> [Option<String>; 2] {
+    fn missing_figure_sentences(&self) -> [Option<String>; 2] {
         [
-            self.list(
+            self.list_sentence(
                 "Failed the safety check",
                 &self.rows_with(|group| !group.is_safe()),
             ),
-            self.list(
+            self.list_sentence(
                 "Invalid runs",
                 &self.rows_with(|group| group.is_safe() && !group.is_valid()),
             ),
@@ -251,48 +255,48 @@ impl<'g, 'a> Results<'g, 'a> {
     }
 
     /// `subject: a 9 > b 5 ≈ c 4; d 2.`, with one chain for each family.
-    fn ranking(
+    fn ranking_sentence(
         &self,
         subject: &str,
         measure: Measure,
-        groups: impl Iterator<Item = &'g Group<'a>>,
+        groups: impl Iterator<Item = &'g RunGroup<'a>>,
     ) -> Option<String> {
-        let (sign, better) = match measure {
+        let (sign, better_separator) = match measure {
             Measure::Goodput => (-1.0, " > "),
             _ => (1.0, " < "),
         };
         let mut ranked: Vec<_> = groups
-            .filter_map(|group| Some((group, measure.of(group)?)))
+            .filter_map(|group| Some((group, measure.median_of(group)?)))
             .collect();
         ranked.sort_by(|(a, x), (b, y)| {
             a.family
                 .cmp(&b.family)
                 .then((sign * x).total_cmp(&(sign * y)))
         });
-        let (mut text, mut previous) = (subject.to_owned(), None::<&Group<'_>>);
+        let (mut text, mut previous) = (subject.to_owned(), None::<&RunGroup<'_>>);
         for (group, value) in ranked {
             text.push_str(match previous.replace(group) {
                 None => ": ",
                 Some(previous) if previous.family != group.family => "; ",
-                Some(previous) if measure.is_better(previous, group) => better,
+                Some(previous) if measure.is_better(previous, group) => better_separator,
                 Some(_) => " ≈ ",
             });
             text.push_str(&format!(
                 "{} {}",
-                self.name(group.first()),
-                measure.text(value)
+                self.short_name(group.first()),
+                measure.format_value(value)
             ));
         }
         previous.map(|_| text + ".")
     }
 
-    fn list(&self, subject: &str, runs: &[&Run]) -> Option<String> {
-        let names: Vec<_> = runs.iter().map(|run| self.name(run)).collect();
-        (!names.is_empty()).then(|| format!("{subject}: {}.", listed(&names)))
+    fn list_sentence(&self, subject: &str, runs: &[&Run]) -> Option<String> {
+        let names: Vec<_> = runs.iter().map(|run| self.short_name(run)).collect();
+        (!names.is_empty()).then(|| format!("{subject}: {}.", join_with_and(&names)))
     }
 
     /// The name of a row without the options that only prepare its algorithm for the study.
-    fn name(&self, run: &Run) -> String {
+    fn short_name(&self, run: &Run) -> String {
         let is_common = |option: &String| {
             let mut others = self.rows.iter().map(|row| row[0].first());
             others.all(|other| {
@@ -300,18 +304,18 @@ impl<'g, 'a> Results<'g, 'a> {
                     || other.options.get(option) == run.options.get(option)
             })
         };
-        let mut short = run.clone();
-        short.options.retain(|option, _| {
+        let mut shortened_run = run.clone();
+        shortened_run.options.retain(|option, _| {
             !(["mode", "coordinator"].contains(&option.as_str()) && is_common(option))
         });
         match &run.coordinator {
-            Some(placement) => format!("{} ({placement})", short.variant()),
-            None => short.title(),
+            Some(placement) => format!("{} ({placement})", shortened_run.variant()),
+            None => shortened_run.title(),
         }
     }
 
     /// The first run of each row in which some group matches.
-    fn rows_with(&self, matches: impl Fn(&Group<'_>) -> bool) -> Vec<&'a Run> {
+    fn rows_with(&self, matches: impl Fn(&RunGroup<'_>) -> bool) -> Vec<&'a Run> {
         let rows = self
             .rows
             .iter()
@@ -319,36 +323,36 @@ impl<'g, 'a> Results<'g, 'a> {
         rows.map(|row| row[0].runs[0]).collect()
     }
 
-    fn at(&self, row: &[&'g Group<'a>], value: f64) -> Option<&'g Group<'a>> {
+    fn group_at(&self, row: &[&'g RunGroup<'a>], value: f64) -> Option<&'g RunGroup<'a>> {
         row.iter()
             .copied()
             .find(|group| group.first().setting(self.axis) == value)
     }
 
-    fn at_highest(&self) -> impl Iterator<Item = &'g Group<'a>> {
+    fn groups_at_highest(&self) -> impl Iterator<Item = &'g RunGroup<'a>> {
         self.rows
             .iter()
-            .filter_map(|row| self.at(row, self.highest))
+            .filter_map(|row| self.group_at(row, self.highest))
     }
 
     /// The first variant of each algorithm, or all variants if there is only one algorithm.
-    fn representatives(&self) -> impl Iterator<Item = &'g Group<'a>> {
-        let mut firsts: Vec<&Group<'_>> = Vec::new();
-        for group in self.at_highest() {
-            if firsts
+    fn representatives(&self) -> impl Iterator<Item = &'g RunGroup<'a>> {
+        let mut first_variants: Vec<&RunGroup<'_>> = Vec::new();
+        for group in self.groups_at_highest() {
+            if first_variants
                 .iter()
                 .all(|first| first.first().algorithm != group.first().algorithm)
             {
-                firsts.push(group);
+                first_variants.push(group);
             }
         }
-        if firsts.len() == 1 {
-            firsts = self.at_highest().collect();
+        if first_variants.len() == 1 {
+            first_variants = self.groups_at_highest().collect();
         }
-        firsts.into_iter()
+        first_variants.into_iter()
     }
 
-    fn goodputs(&self) -> Vec<ColumnSpec> {
+    fn goodput_columns(&self) -> Vec<ColumnSpec> {
         let spec = |value: &f64| {
             (
                 format!("writes/s, {}", phrase(self.axis, *value)),
@@ -359,7 +363,7 @@ impl<'g, 'a> Results<'g, 'a> {
         self.values.iter().map(spec).collect()
     }
 
-    fn specs(&self, columns: &[(&str, Measure)]) -> Vec<ColumnSpec> {
+    fn columns_at_highest(&self, columns: &[(&str, Measure)]) -> Vec<ColumnSpec> {
         columns
             .iter()
             .map(|(title, measure)| ((*title).to_owned(), *measure, self.highest))
@@ -377,7 +381,7 @@ impl<'g, 'a> Results<'g, 'a> {
             let values = same_unit.flat_map(|(_, measure, axis_value)| {
                 self.rows
                     .iter()
-                    .filter_map(|row| measure.of(self.at(row, *axis_value)?))
+                    .filter_map(|row| measure.median_of(self.group_at(row, *axis_value)?))
             });
             let scale = values
                 .filter(|value| value.is_finite())
@@ -385,7 +389,7 @@ impl<'g, 'a> Results<'g, 'a> {
             let cells = self
                 .rows
                 .iter()
-                .map(|row| Cell::new(self.at(row, *axis_value), *measure, scale));
+                .map(|row| Cell::new(self.group_at(row, *axis_value), *measure, scale));
             Column {
                 title: title.clone(),
                 cells: cells.collect(),
@@ -396,17 +400,17 @@ impl<'g, 'a> Results<'g, 'a> {
 }
 
 impl Cell {
-    fn new(group: Option<&Group<'_>>, measure: Measure, scale: f64) -> Self {
-        let value = group.and_then(|group| measure.of(group));
+    fn new(group: Option<&RunGroup<'_>>, measure: Measure, scale: f64) -> Self {
+        let value = group.and_then(|group| measure.median_of(group));
         let text = match (group, value) {
             (Some(group), None) if !is_usable(group) => "invalid".to_owned(),
             (_, None) => "–".to_owned(),
             (Some(group), Some(value)) if measure == Measure::Goodput && group.livelocks() > 0 => {
-                format!("{} (livelock)", measure.text(value))
+                format!("{} (livelock)", measure.format_value(value))
             }
-            (_, Some(value)) => measure.text(value),
+            (_, Some(value)) => measure.format_value(value),
         };
-        let share = value.map_or(f64::NAN, |value| (value / scale).min(1.0));
-        Self { text, share }
+        let bar_length = value.map_or(f64::NAN, |value| (value / scale).min(1.0));
+        Self { text, bar_length }
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::{
     report::{
-        group::{Group, THROUGHPUT_SCATTER},
+        group::{RunGroup, THROUGHPUT_SCATTER},
         model::{FaultReport, Latency, Run, Site},
-        number::{decimals, micros, rate},
+        number::{decimals, format_rate, micros},
     },
     statistics::median,
 };
@@ -35,13 +35,13 @@ impl Measure {
     /// One value for the run, or one for each of its faults.
     pub(super) fn samples(self, run: &Run) -> Vec<f64> {
         let p50 = |latency: Option<Latency>| latency.map(|latency| latency.p50 as f64);
-        let over_sites = |select: fn(&Site) -> Option<Latency>| {
+        let mean_over_sites = |select: fn(&Site) -> Option<Latency>| {
             let sum: Option<f64> = run.sites.iter().map(|site| p50(select(site))).sum();
             Some(sum? / run.sites.len() as f64)
         };
         let per_fault = |select: fn(&FaultReport) -> Option<Option<f64>>| {
-            let injected = run.faults.iter().filter(|fault| !fault.skipped);
-            let times = injected.filter_map(select);
+            let injected_faults = run.faults.iter().filter(|fault| !fault.skipped);
+            let times = injected_faults.filter_map(select);
             times
                 .map(|ms| ms.map_or(f64::INFINITY, |ms| ms * 1e3))
                 .collect()
@@ -53,8 +53,8 @@ impl Measure {
             Self::Write => p50(run.writes_us),
             Self::WriteTail => run.writes_us.map(|latency| latency.p90 as f64),
             Self::Read => p50(run.reads_us),
-            Self::SiteWrite => over_sites(|site| site.writes_us),
-            Self::SiteRead => over_sites(|site| site.reads_us),
+            Self::SiteWrite => mean_over_sites(|site| site.writes_us),
+            Self::SiteRead => mean_over_sites(|site| site.reads_us),
             Self::WriteOutage => return per_fault(|fault| Some(fault.writes?.ms)),
             Self::ReadOutage => return per_fault(|fault| Some(fault.reads?.ms)),
             Self::Recovery => return per_fault(|fault| Some(fault.nodes_ms)),
@@ -74,7 +74,7 @@ impl Measure {
     }
 
     /// The median of all samples. None if there are none, or a run is invalid.
-    pub(super) fn of(self, group: &Group<'_>) -> Option<f64> {
+    pub(super) fn median_of(self, group: &RunGroup<'_>) -> Option<f64> {
         let samples: Vec<_> = group
             .runs
             .iter()
@@ -84,7 +84,7 @@ impl Measure {
     }
 
     /// Whether `a` is better than `b` by more than the noise explains.
-    pub(super) fn is_better(self, a: &Group<'_>, b: &Group<'_>) -> bool {
+    pub(super) fn is_better(self, a: &RunGroup<'_>, b: &RunGroup<'_>) -> bool {
         let median_of = |run: &Run| median(&self.samples(run)).unwrap_or(f64::NAN);
         match self {
             Self::Goodput => a.is_ahead_of(b),
@@ -94,9 +94,9 @@ impl Measure {
         }
     }
 
-    pub(super) fn text(self, value: f64) -> String {
+    pub(super) fn format_value(self, value: f64) -> String {
         match self {
-            Self::Goodput => rate(value),
+            Self::Goodput => format_rate(value),
             Self::Retries => decimals(value, usize::from(value < 100.0)),
             Self::Fairness => decimals(value, 2),
             _ if value.is_infinite() => "until the end".to_owned(),
@@ -107,6 +107,6 @@ impl Measure {
 }
 
 /// Whether the figures of a group may be part of an answer.
-pub(super) fn is_usable(group: &Group<'_>) -> bool {
+pub(super) fn is_usable(group: &RunGroup<'_>) -> bool {
     group.is_valid() && group.is_safe()
 }

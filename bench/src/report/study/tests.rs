@@ -96,7 +96,7 @@ fn every_output_opens_with_the_answer_and_names_invalid_runs() {
 
 #[test]
 fn failover_counts_endless_outages_and_ignores_kills_that_left_nothing_in_doubt() {
-    let killed = |name, kills: [(Option<f64>, u64); 3]| {
+    let run_with_kills = |name, kills: [(Option<f64>, u64); 3]| {
         let fault = |(ms, transactions)| FaultReport {
             writes: Some(Outage { ms }),
             in_doubt: Some(InDoubt {
@@ -109,13 +109,13 @@ fn failover_counts_endless_outages_and_ignores_kills_that_left_nothing_in_doubt(
         run(name, |run| run.faults = kills.map(fault).into())
     };
     let runs = [
-        killed("paxos", [(Some(10.0), 0), (None, 0), (None, 0)]),
-        killed("raft", [(Some(200.0), 0); 3]),
-        killed(
+        run_with_kills("paxos", [(Some(10.0), 0), (None, 0), (None, 0)]),
+        run_with_kills("raft", [(Some(200.0), 0); 3]),
+        run_with_kills(
             "twophase",
             [(Some(0.0), 0), (Some(0.0), 0), (Some(1_600.0), 4)],
         ),
-        killed("threephase:bound=40ms", [(Some(400.0), 4); 3]),
+        run_with_kills("threephase:bound=40ms", [(Some(400.0), 4); 3]),
     ];
     assert_eq!(
         answer(Topic::Failover { downtime_ms: 1_500 }, runs),

@@ -4,21 +4,21 @@
 use super::{Figure, Panel, Series, Sweep};
 use crate::{
     report::{
-        chart::{Axis, SIZE, Style, standalone_svg, svg},
+        chart::{Axis, CHART_SIZE, Style, render_svg, standalone_svg},
         conditions::phrase,
         model::Setting,
-        number::grouped,
+        number::format_thousands,
     },
     statistics::median,
 };
 use maud::{Markup, html};
 use plotters::style::Color as _;
 
-const WIDTH: f64 = SIZE.0 as f64;
+const WIDTH: f64 = CHART_SIZE.0 as f64;
 /// Positive values that span more than this factor get a logarithmic axis.
-const LINEAR_SPAN: f64 = 20.0;
+const MAX_LINEAR_SPAN: f64 = 20.0;
 /// A logarithmic axis ends here. Smaller values are drawn at the tick for zero.
-const SMALLEST: f64 = 0.01;
+const LOG_AXIS_MIN: f64 = 0.01;
 
 /// The median of the repetitions at one value of the setting, and their range.
 struct Point {
@@ -31,8 +31,8 @@ struct Point {
 
 fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> {
     let point = |(position, value): (usize, &f64)| {
-        let group = series.at(*value).filter(|group| group.is_valid())?;
-        let samples = group.runs.iter().map(|run| figure.of(run));
+        let group = series.group_at(*value).filter(|group| group.is_valid())?;
+        let samples = group.runs.iter().map(|run| figure.value_of(run));
         let mut samples: Vec<_> = samples.filter(|sample| sample.is_finite()).collect();
         samples.sort_by(f64::total_cmp);
         Some(Point {
@@ -54,11 +54,17 @@ struct Scale {
 impl Scale {
     fn covering(values: &[f64]) -> Self {
         let highest = values.iter().copied().fold(0.0, f64::max);
-        let positive = values.iter().copied().filter(|value| *value >= SMALLEST);
+        let positive = values
+            .iter()
+            .copied()
+            .filter(|value| *value >= LOG_AXIS_MIN);
         let lowest = positive.fold(highest, f64::min);
-        if highest > LINEAR_SPAN * lowest {
+        if highest > MAX_LINEAR_SPAN * lowest {
             let powers = lowest.log10().floor() as i32..=highest.log10().ceil() as i32;
-            let zero = values.iter().any(|value| *value < SMALLEST).then_some(0.0);
+            let zero = values
+                .iter()
+                .any(|value| *value < LOG_AXIS_MIN)
+                .then_some(0.0);
             return Self {
                 ticks: zero
                     .into_iter()
@@ -67,7 +73,7 @@ impl Scale {
                 is_logarithmic: true,
             };
         }
-        let highest = if highest < 5.0 * SMALLEST {
+        let highest = if highest < 5.0 * LOG_AXIS_MIN {
             1.0
         } else {
             highest
@@ -89,7 +95,7 @@ impl Scale {
         let intervals = (self.ticks.len() - 1) as f64;
         let top = self.ticks[self.ticks.len() - 1];
         let below_top = match self.is_logarithmic {
-            true if value < SMALLEST => 1.0,
+            true if value < LOG_AXIS_MIN => 1.0,
             true => (top / value).log10() / intervals,
             false => 1.0 - value / top,
         };
@@ -101,29 +107,29 @@ impl Scale {
 pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure) -> Option<String> {
     let series = panel.series.iter();
     let series: Vec<_> = series.map(|s| (s, points(panel, s, figure))).collect();
-    let all = series.iter().flat_map(|(_, points)| points);
-    let values: Vec<_> = all
+    let all_points = series.iter().flat_map(|(_, points)| points);
+    let values: Vec<_> = all_points
         .flat_map(|point| [point.range.0, point.range.1])
         .collect();
     if values.is_empty() {
         return None;
     }
-    let vertical = Scale::covering(&values);
-    let (columns, rows) = (panel.values.len(), vertical.ticks.len());
+    let y_scale = Scale::covering(&values);
+    let (columns, rows) = (panel.values.len(), y_scale.ticks.len());
     // Series are shifted by a few pixels, so that equal values do not hide each other.
     let at = |number: usize, point: &Point, value: f64| {
         let shift = (number as f64 - (series.len() - 1) as f64 / 2.0) * 4.0 / WIDTH;
         let x = point.position as f64 + shift * columns as f64;
-        (x, vertical.y(value))
+        (x, y_scale.y(value))
     };
     let x_text = |x: f64| match panel.values[x.round() as usize] {
-        value if value.fract() == 0.0 => grouped(value),
+        value if value.fract() == 0.0 => format_thousands(value),
         value => value.to_string(),
     };
-    let y_text = |y: f64| figure.text(vertical.ticks[y.round() as usize]);
+    let y_text = |y: f64| figure.format_value(y_scale.ticks[y.round() as usize]);
     let x = Axis(-0.45..columns as f64 - 0.55, columns, &x_text);
     let y = Axis(0.0..(rows - 1) as f64, rows, &y_text);
-    let scale = if vertical.is_logarithmic {
+    let scale = if y_scale.is_logarithmic {
         ", log scale"
     } else {
         ""
@@ -133,15 +139,15 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     let caption_size = ((WIDTH - 12.0) / (0.6 * panel.caption.chars().count() as f64))
         .floor()
         .min(14.0);
-    svg(&name, (42, 6), x, y, |chart| {
+    render_svg(&name, (42, 6), x, y, |chart| {
         for (number, (Series { style, .. }, points)) in series.iter().enumerate() {
             let medians = points.iter().map(|point| at(number, point, point.median));
-            chart.draw_series(style.line(medians.collect(), style.ink().stroke_width(2)))?;
+            chart.draw_series(style.line(medians.collect(), style.rgb().stroke_width(2)))?;
         }
         Ok(html! { g font-family="sans-serif" font-size="14" {
             text x="8" y="18" font-weight="bold" { (figure.title()) (scale) }
             text x="8" y="36" font-size=(caption_size) { (panel.caption) }
-            text x=(WIDTH / 2.0 + 25.0) y=(SIZE.1 - 6) text-anchor="middle" {
+            text x=(WIDTH / 2.0 + 25.0) y=(CHART_SIZE.1 - 6) text-anchor="middle" {
                 (axis.label()) @if axis == Setting::Payload { " (bytes)" }
             }
             @for (number, (series, points)) in series.iter().enumerate() {
@@ -151,7 +157,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
                     g stroke=(series.style.colour()) fill=(series.style.colour()) {
                         title {
                             (series.name) ", " (phrase(axis, panel.values[point.position])) ": "
-                            (figure.text(point.median))
+                            (figure.format_value(point.median))
                         }
                         line x1=(x) x2=(x) y1=(pixel(point.range.0).1) y2=(pixel(point.range.1).1) {}
                         (point_marker(series.style, point, x.into(), y.into()))
@@ -173,7 +179,7 @@ fn point_marker(style: Style, point: &Point, x: f64, y: f64) -> Markup {
 }
 
 /// All panels as one file, with a row of charts for each.
-pub(in crate::report) fn file(sweep: &Sweep<'_>, figures: &[Figure]) -> Option<String> {
+pub(in crate::report) fn render_file(sweep: &Sweep<'_>, figures: &[Figure]) -> Option<String> {
     let row = |panel| {
         let charts = figures
             .iter()
@@ -181,5 +187,5 @@ pub(in crate::report) fn file(sweep: &Sweep<'_>, figures: &[Figure]) -> Option<S
         Some(charts.flatten().collect::<Vec<_>>()).filter(|row| !row.is_empty())
     };
     let rows: Vec<_> = sweep.panels.iter().filter_map(row).collect();
-    (!rows.is_empty()).then(|| standalone_svg(&rows, &sweep.key, Some(&sweep.note())))
+    (!rows.is_empty()).then(|| standalone_svg(&rows, &sweep.legend, Some(&sweep.note())))
 }

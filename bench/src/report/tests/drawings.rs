@@ -39,19 +39,19 @@ fn an_outage_is_seen_beside_fast_baselines() {
     };
     let raft = run("raft", vec![second(0, 800), second(1, 0), second(2, 800)]);
     let echo = run("echo", vec![second(0, 100_000), second(1, 100_000)]);
-    let span = |report: &Report, hue| {
+    let vertical_span = |report: &Report, hue| {
         let heights = heights(&report.plain_html(), "Operations per second", hue);
         let highest = heights.iter().max().expect("it is drawn");
         highest - heights.iter().min().expect("it is drawn")
     };
     report.runs = vec![raft, echo.clone()];
-    assert!(span(&report, "#3377CC") > 340 / 2);
+    assert!(vertical_span(&report, "#3377CC") > 340 / 2);
     // An outage of 412 ms is too short for the line, so it has a bar with its length.
     let timeline = chart::throughput(&[(chart::Style::default(), &report.runs[0])]).unwrap();
     assert!(timeline.contains("<rect") && timeline.contains("412 ms"));
     // Baselines alone are drawn.
     report.runs = vec![echo];
-    assert_eq!(span(&report, "#969696"), 0);
+    assert_eq!(vertical_span(&report, "#969696"), 0);
 }
 
 /// `cluster --duration 1` produces such a run.
@@ -97,16 +97,16 @@ fn loads_with_different_numbers_of_clients_are_one_curve() {
 
 /// Checks that every tag is closed, in the right order.
 fn assert_is_xml(text: &str) {
-    let mut open = Vec::new();
+    let mut open_tags = Vec::new();
     for part in text.split('<').skip(1) {
         let tag = part.split('>').next().unwrap();
         match tag.strip_prefix('/') {
-            Some(name) => assert_eq!(open.pop(), Some(name), "{text}"),
+            Some(name) => assert_eq!(open_tags.pop(), Some(name), "{text}"),
             None if tag.ends_with('/') => {}
-            None => open.push(tag.split_whitespace().next().unwrap()),
+            None => open_tags.push(tag.split_whitespace().next().unwrap()),
         }
     }
-    assert!(open.is_empty(), "{open:?}");
+    assert!(open_tags.is_empty(), "{open_tags:?}");
 }
 
 #[test]
@@ -119,8 +119,8 @@ fn drawings_are_standalone_files() {
     other.link = Some("<delay> & more".into());
     report.runs.push(other);
     report.write(&dir).unwrap();
-    let written = report.write_drawings(&dir).unwrap();
-    let names: Vec<_> = written
+    let paths = report.write_drawings(&dir).unwrap();
+    let names: Vec<_> = paths
         .iter()
         .map(|path| path.strip_prefix(&dir).unwrap().to_str().unwrap())
         .collect();
@@ -132,13 +132,13 @@ fn drawings_are_standalone_files() {
             "report-timeline.svg"
         ]
     );
-    let texts: Vec<_> = written
+    let texts: Vec<_> = paths
         .iter()
         .map(|path| fs::read_to_string(path).unwrap())
         .collect();
     // Drawings left by an earlier report would be mistaken for this report's.
     report.write(&dir).unwrap();
-    assert!(!written.iter().any(|path| path.exists()));
+    assert!(!paths.iter().any(|path| path.exists()));
     for text in texts {
         assert_is_xml(&text);
         assert!(text.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\""));
@@ -154,7 +154,7 @@ fn drawings_are_standalone_files() {
 
 #[test]
 fn response_times_have_labels_in_every_range() {
-    for (fast, slow, labels) in [
+    for (p50, p99, labels) in [
         (200.0, 500.0, "100 µs,200 µs,500 µs,1.00 ms"),
         (
             1_960.0,
@@ -168,8 +168,9 @@ fn response_times_have_labels_in_every_range() {
             "10 µs,100 µs,1.00 ms,10.00 ms,100.00 ms,1.00 s,10.00 s",
         ),
     ] {
-        let points = vec![(1_000.0, fast, slow)];
-        let svg = chart::load(&[(chart::Style::default(), points)]).expect("it has a point");
+        let points = vec![(1_000.0, p50, p99)];
+        let svg = chart::latency_over_throughput(&[(chart::Style::default(), points)])
+            .expect("it has a point");
         let texts = svg
             .split("</text>")
             .filter_map(|text| text.rsplit('>').next());
@@ -182,7 +183,7 @@ fn response_times_have_labels_in_every_range() {
 }
 
 #[test]
-fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
+fn an_algorithm_has_one_hue_and_each_load_a_distinct_line() {
     let mut report = report();
     let run = report.runs[0].clone();
     let names = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
@@ -202,9 +203,9 @@ fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
         })
         .collect();
     let page = report.plain_html();
-    let (_, key) = page.split_once("class=\"key\"").expect("there is a key");
-    let (key, _) = key.split_once("</p>").expect("it ends");
-    let entries: Vec<(&str, &str)> = key
+    let (_, legend) = page.split_once("class=\"key\"").expect("there is a key");
+    let (legend, _) = legend.split_once("</p>").expect("it ends");
+    let entries: Vec<(&str, &str)> = legend
         .split("background: ")
         .skip(1)
         .filter_map(|entry| {
@@ -214,10 +215,10 @@ fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
         .collect();
     assert_eq!(entries.len(), 2 * names.len(), "{entries:?}");
     for (index, (style, name)) in entries.iter().enumerate() {
-        for (other, its_name) in &entries[..index] {
-            assert_ne!(style, other, "{name}, {its_name}");
+        for (other, other_name) in &entries[..index] {
+            assert_ne!(style, other, "{name}, {other_name}");
             let hue = |style: &str| Some(style.split("rgb(").nth(1)?.split(')').next()?.to_owned());
-            assert_eq!(name == its_name, hue(style) == hue(other), "{entries:?}");
+            assert_eq!(name == other_name, hue(style) == hue(other), "{entries:?}");
         }
     }
 }

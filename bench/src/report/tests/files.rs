@@ -35,7 +35,7 @@ fn a_directory_is_written_and_read_back() {
 }
 
 #[test]
-fn all_runs_are_a_table_for_other_programs() {
+fn all_runs_are_exported_as_csv() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("table");
     let mut report = report();
@@ -89,15 +89,15 @@ fn a_report_under_another_name_has_a_page_of_its_own() {
     report().write(&dir).unwrap();
     let page = |name: &str| fs::read(dir.join(name)).unwrap();
     let default_page = page("report.html");
-    let before = dir.join("before.json");
-    fs::write(&before, sample().to_json()).unwrap();
-    Report::rebuild(&before).unwrap();
+    let renamed_report = dir.join("before.json");
+    fs::write(&renamed_report, sample().to_json()).unwrap();
+    Report::rebuild(&renamed_report).unwrap();
     assert!(page("report.html") == default_page);
     assert!(page("before.html") != default_page);
 }
 
 #[test]
-fn a_line_that_was_edited_wrongly_is_named() {
+fn a_parse_error_names_the_line() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let file = temporary.path().join("edited.json");
     let report = report().to_json();
@@ -137,14 +137,17 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
     let files = fs::read_dir(dir.join("runs")).unwrap();
     let files = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let files: SortedSet<String> = files.collect();
-    let ours = ["000-raft-0.json", "000-raft-0.timeline.csv"];
-    let expected = user_files.into_iter().chain(ours).map(str::to_owned);
+    let report_files = ["000-raft-0.json", "000-raft-0.timeline.csv"];
+    let expected = user_files
+        .into_iter()
+        .chain(report_files)
+        .map(str::to_owned);
     assert_eq!(files, expected.collect());
 }
 
 /// For example, a saved baseline that a wrong `--out` points to.
 #[test]
-fn a_write_protected_file_stays_as_it_was() {
+fn a_write_protected_file_is_left_unchanged() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let file = temporary.path().join("protected");
     write(&file, "before").unwrap();
@@ -153,8 +156,8 @@ fn a_write_protected_file_stays_as_it_was() {
     fs::set_permissions(&file, permissions).unwrap();
     // The superuser may write it.
     let is_writable = fs::File::options().write(true).open(&file).is_ok();
-    let written = write(&file, "after");
+    let write_result = write(&file, "after");
     let text = fs::read_to_string(&file).unwrap();
-    assert_eq!(written.is_ok(), is_writable);
+    assert_eq!(write_result.is_ok(), is_writable);
     assert_eq!(text, if is_writable { "after" } else { "before" });
 }

@@ -2,7 +2,7 @@
 //!
 //! Replicas of different releases compare these hashes, so the function must never change.
 
-use crate::application::checksum::{ChecksumError, Digest, Sip};
+use crate::application::checksum::{ChecksumError, Digest, StableHasher};
 use core::{any::type_name, fmt::Display, hash::Hasher as _};
 use serde::{Serialize, ser};
 
@@ -26,7 +26,7 @@ impl ser::Error for Error {
 type Hashed = Result<u64, Error>;
 
 fn hash_bytes(bytes: &[u8]) -> u64 {
-    let mut hasher = Sip::default();
+    let mut hasher = StableHasher::default();
     hasher.write(bytes);
     hasher.finish()
 }
@@ -49,13 +49,13 @@ impl<'a> Hasher<'a> {
     fn compound(self, label: &str) -> Compound<'a> {
         Compound {
             hasher: self,
-            ordered: hash_bytes(label.as_bytes()),
-            unordered: 0,
-            key: 0,
+            ordered_hash: hash_bytes(label.as_bytes()),
+            unordered_sum: 0,
+            pending_key_hash: 0,
         }
     }
 
-    fn labeled<T: Serialize + ?Sized>(self, label: &str, value: &T) -> Hashed {
+    fn hash_with_label<T: Serialize + ?Sized>(self, label: &str, value: &T) -> Hashed {
         Ok(hash_pair(
             hash_bytes(label.as_bytes()),
             value.serialize(self)?,
@@ -67,27 +67,31 @@ impl<'a> Hasher<'a> {
 struct Compound<'a> {
     hasher: Hasher<'a>,
     /// The hash chain of the ordered items.
-    ordered: u64,
+    ordered_hash: u64,
     /// The sum of the hashes of the other items.
-    unordered: u64,
+    unordered_sum: u64,
     /// The hash of the map key whose value comes next.
-    key: u64,
+    pending_key_hash: u64,
 }
 
 impl Compound<'_> {
     fn push<T: Serialize + ?Sized>(&mut self, item: &T) -> Result<(), Error> {
-        self.ordered = hash_pair(self.ordered, item.serialize(self.hasher)?);
+        self.ordered_hash = hash_pair(self.ordered_hash, item.serialize(self.hasher)?);
         Ok(self.hasher.0.check_cancelled()?)
     }
 
-    fn insert<T: Serialize + ?Sized>(&mut self, key: u64, value: &T) -> Result<(), Error> {
-        let entry = hash_pair(key, value.serialize(self.hasher)?);
-        self.unordered = self.unordered.wrapping_add(entry);
+    fn insert<T: Serialize + ?Sized>(
+        &mut self,
+        pending_key_hash: u64,
+        value: &T,
+    ) -> Result<(), Error> {
+        let entry = hash_pair(pending_key_hash, value.serialize(self.hasher)?);
+        self.unordered_sum = self.unordered_sum.wrapping_add(entry);
         Ok(self.hasher.0.check_cancelled()?)
     }
 
     fn finish(self) -> Hashed {
-        Ok(hash_pair(self.ordered, self.unordered))
+        Ok(hash_pair(self.ordered_hash, self.unordered_sum))
     }
 }
 
@@ -129,7 +133,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
 
     fn serialize_f64(self, value: f64) -> Hashed {
         // The bits of a NaN depend on the processor.
-        self.labeled("float", &(!value.is_nan()).then(|| value.to_bits()))
+        self.hash_with_label("float", &(!value.is_nan()).then(|| value.to_bits()))
     }
 
     fn serialize_char(self, value: char) -> Hashed {
@@ -149,7 +153,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Hashed {
-        self.labeled("some", value)
+        self.hash_with_label("some", value)
     }
 
     fn serialize_unit(self) -> Hashed {
@@ -161,7 +165,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
     }
 
     fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Hashed {
-        self.labeled(variant, &())
+        self.hash_with_label(variant, &())
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Hashed {
@@ -175,7 +179,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
         variant: &'static str,
         value: &T,
     ) -> Hashed {
-        self.labeled(variant, value)
+        self.hash_with_label(variant, value)
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Compound<'a>, Error> {
@@ -279,13 +283,13 @@ impl ser::SerializeMap for Compound<'_> {
     type Ok = u64;
     type Error = Error;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = key.serialize(self.hasher)?;
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, pending_key_hash: &T) -> Result<(), Error> {
+        self.pending_key_hash = pending_key_hash.serialize(self.hasher)?;
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.insert(self.key, value)
+        self.insert(self.pending_key_hash, value)
     }
 
     fn end(self) -> Hashed {

@@ -34,20 +34,20 @@ pub trait Resource {
 #[derive(Clone, Debug)]
 pub struct Bank {
     node: NodeId,
-    initial: i64,
+    initial_balance: i64,
     /// Each account's difference from the initial balance. Absent if it is zero.
-    changed: SequenceMap<u64, i64>,
+    balance_deltas: SequenceMap<u64, i64>,
     prepared: SequenceMap<Transaction, Work>,
     locks: Locks,
     /// The lock table's output. Empty between calls.
     verdicts: Vec<Verdict>,
     /// Scratch space for the updates of one transaction.
-    sorted: Vec<Update>,
+    sorted_updates: Vec<Update>,
     /// The transactions committed since the last checkpoint, to ignore duplicate commits.
-    applied: SequenceSet<Transaction>,
+    applied_since_checkpoint: SequenceSet<Transaction>,
     /// The transactions committed between the last two checkpoints. A duplicate commit may have
     /// been in flight when the last checkpoint was taken.
-    covered: SequenceSet<Transaction>,
+    applied_before_checkpoint: SequenceSet<Transaction>,
     checkpoint_every: usize,
     /// The size of the last checkpoint.
     checkpoint_bytes: usize,
@@ -57,20 +57,25 @@ pub struct Bank {
 const COMMIT_BYTES: usize = 128;
 
 impl Bank {
-    /// Creates a bank whose accounts all hold `initial`, and that requests a checkpoint after every
+    /// Creates a bank whose accounts all hold `initial_balance`, and that requests a checkpoint after every
     /// `checkpoint_every` commits, or less often if checkpoints are large.
     #[must_use]
-    pub fn new(node: NodeId, initial: i64, policy: LockPolicy, checkpoint_every: usize) -> Self {
+    pub fn new(
+        node: NodeId,
+        initial_balance: i64,
+        policy: LockPolicy,
+        checkpoint_every: usize,
+    ) -> Self {
         Self {
             node,
-            initial,
-            changed: SequenceMap::new(),
+            initial_balance,
+            balance_deltas: SequenceMap::new(),
             prepared: SequenceMap::new(),
             locks: Locks::new(policy),
             verdicts: Vec::new(),
-            sorted: Vec::new(),
-            applied: SequenceSet::default(),
-            covered: SequenceSet::default(),
+            sorted_updates: Vec::new(),
+            applied_since_checkpoint: SequenceSet::default(),
+            applied_before_checkpoint: SequenceSet::default(),
             checkpoint_every,
             checkpoint_bytes: 0,
         }
@@ -85,7 +90,7 @@ impl Bank {
     /// The accounts that differ from the initial balance, and the prepared transactions.
     #[must_use]
     pub fn holdings(&self) -> (Vec<Update>, Vec<(Transaction, Vec<Update>)>) {
-        let changed = self.changed.iter().map(|(account, delta)| Update {
+        let balance_deltas = self.balance_deltas.iter().map(|(account, delta)| Update {
             node: self.node,
             account: *account,
             delta: *delta,
@@ -94,7 +99,7 @@ impl Bank {
             .prepared
             .iter()
             .map(|(t, work)| (*t, work.updates.clone()));
-        (changed.collect(), prepared.collect())
+        (balance_deltas.collect(), prepared.collect())
     }
 
     /// The number of locks held.
@@ -112,22 +117,26 @@ impl Bank {
         if work.updates.iter().all(|update| update.delta == 0) {
             return Vote::ReadOnly;
         }
-        self.sorted.clone_from(&work.updates);
-        self.sorted.sort_by_key(|update| update.account);
+        self.sorted_updates.clone_from(&work.updates);
+        self.sorted_updates.sort_by_key(|update| update.account);
         let mut is_overdrawn = false;
         for updates in self
-            .sorted
+            .sorted_updates
             .chunk_by(|one, next| one.account == next.account)
         {
-            let before = self.changed.get(&updates[0].account).copied().unwrap_or(0);
+            let old_delta = self
+                .balance_deltas
+                .get(&updates[0].account)
+                .copied()
+                .unwrap_or(0);
             let mut deltas = updates.iter().map(|update| update.delta);
-            let Some(after) = deltas.try_fold(before, i64::checked_add) else {
+            let Some(new_delta) = deltas.try_fold(old_delta, i64::checked_add) else {
                 // Saturating here would create or lose money.
                 return Vote::No {
                     reason: Bytes::from_static(refusal::OVERFLOW),
                 };
             };
-            is_overdrawn |= self.initial.saturating_add(after) < 0;
+            is_overdrawn |= self.initial_balance.saturating_add(new_delta) < 0;
         }
         if is_overdrawn {
             return Vote::No {
@@ -141,10 +150,10 @@ impl Bank {
 
     /// Turns the lock table's verdicts into votes. Any vote but yes releases its locks, which may
     /// produce further verdicts.
-    fn settle(&mut self, votes: &mut Votes) {
-        let mut next = 0;
-        while let Some(verdict) = self.verdicts.get(next).cloned() {
-            next += 1;
+    fn process_lock_verdicts(&mut self, votes: &mut Votes) {
+        let mut verdict_index = 0;
+        while let Some(verdict) = self.verdicts.get(verdict_index).cloned() {
+            verdict_index += 1;
             let (transaction, vote) = match verdict {
                 Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
                 Verdict::Refused(transaction) => (
@@ -184,7 +193,7 @@ impl Resource for Bank {
         self.prepared.insert(transaction, work);
         self.locks
             .acquire(transaction, age, needed_accounts, &mut self.verdicts);
-        self.settle(votes);
+        self.process_lock_verdicts(votes);
     }
 
     fn recovered(&mut self, transaction: Transaction, redo: Bytes) {
@@ -198,38 +207,40 @@ impl Resource for Bank {
     fn commit(&mut self, transaction: Transaction, redo: Bytes, votes: &mut Votes) {
         let prepared = self.prepared.remove(&transaction);
         if let Some(work) = prepared.or_else(|| Work::decode(redo).ok())
-            && !self.covered.contains(&transaction)
-            && self.applied.insert(transaction)
+            && !self.applied_before_checkpoint.contains(&transaction)
+            && self.applied_since_checkpoint.insert(transaction)
         {
             for update in &work.updates {
-                let net_change = self.changed.get_or_insert_with(update.account, || 0);
+                let net_change = self.balance_deltas.get_or_insert_with(update.account, || 0);
                 // Saturates only for work that was prepared by a version that did not reject
                 // overflows.
                 *net_change = net_change.saturating_add(update.delta);
                 if *net_change == 0 {
-                    self.changed.remove(&update.account);
+                    self.balance_deltas.remove(&update.account);
                 }
             }
         }
         self.locks.release(transaction, &mut self.verdicts);
-        self.settle(votes);
+        self.process_lock_verdicts(votes);
     }
 
     fn abort(&mut self, transaction: Transaction, votes: &mut Votes) {
         self.prepared.remove(&transaction);
         self.locks.release(transaction, &mut self.verdicts);
-        self.settle(votes);
+        self.process_lock_verdicts(votes);
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
-        let commits_min = crate::log::growth::by_default(self.checkpoint_bytes) / COMMIT_BYTES;
-        if self.applied.len() < self.checkpoint_every.max(commits_min) {
+        let commits_min =
+            crate::log::growth::default_log_bytes_before_rewrite(self.checkpoint_bytes)
+                / COMMIT_BYTES;
+        if self.applied_since_checkpoint.len() < self.checkpoint_every.max(commits_min) {
             return None;
         }
-        self.covered = core::mem::take(&mut self.applied);
+        self.applied_before_checkpoint = core::mem::take(&mut self.applied_since_checkpoint);
         let mut out = Vec::with_capacity(self.checkpoint_bytes + self.checkpoint_bytes / 8);
-        (self.changed.len() as u64).put(&mut out);
-        for (&account, &delta) in self.changed.iter() {
+        (self.balance_deltas.len() as u64).put(&mut out);
+        for (&account, &delta) in self.balance_deltas.iter() {
             let node = self.node;
             Update {
                 node,
@@ -244,8 +255,11 @@ impl Resource for Bank {
 
     fn restore(&mut self, state: Bytes) {
         self.checkpoint_bytes = state.len();
-        if let Ok(changed) = Vec::<Update>::take(&mut Decoder::new(state)) {
-            self.changed = changed.into_iter().map(|u| (u.account, u.delta)).collect();
+        if let Ok(balance_deltas) = Vec::<Update>::take(&mut Decoder::new(state)) {
+            self.balance_deltas = balance_deltas
+                .into_iter()
+                .map(|u| (u.account, u.delta))
+                .collect();
         }
     }
 }
@@ -256,7 +270,7 @@ mod tests {
     use crate::Boot;
     use alloc::vec;
 
-    fn t(sequence: u64) -> Transaction {
+    fn transaction_id(sequence: u64) -> Transaction {
         Transaction {
             coordinator: NodeId(1),
             boot: Boot(1),
@@ -291,37 +305,38 @@ mod tests {
     #[test]
     fn repeated_commit_changes_nothing_even_after_a_checkpoint() {
         let (mut bank, mut votes) = (bank(), Votes::new());
-        let Vote::Yes { redo } = prepare(&mut bank, t(1), work(5, 3)) else {
+        let Vote::Yes { redo } = prepare(&mut bank, transaction_id(1), work(5, 3)) else {
             panic!("nothing stands in the way")
         };
-        bank.commit(t(1), redo.clone(), &mut votes);
+        bank.commit(transaction_id(1), redo.clone(), &mut votes);
         assert!(bank.checkpoint().is_some());
-        bank.commit(t(1), redo, &mut votes);
+        bank.commit(transaction_id(1), redo, &mut votes);
         assert_eq!(bank.holdings().0[0].delta, 3);
     }
 
     #[test]
     fn in_doubt_transaction_holds_its_locks_after_a_restart() {
-        let mut before = bank();
-        let Vote::Yes { redo } = prepare(&mut before, t(1), work(5, -3)) else {
+        let mut bank_before_restart = bank();
+        let Vote::Yes { redo } = prepare(&mut bank_before_restart, transaction_id(1), work(5, -3))
+        else {
             panic!("nothing stands in the way")
         };
         let mut bank = bank();
-        bank.recovered(t(1), redo);
-        let vote = prepare(&mut bank, t(2), work(5, 1));
+        bank.recovered(transaction_id(1), redo);
+        let vote = prepare(&mut bank, transaction_id(2), work(5, 1));
         assert!(matches!(vote, Vote::No { reason } if reason == refusal::LOCKED));
-        bank.abort(t(1), &mut Votes::new());
+        bank.abort(transaction_id(1), &mut Votes::new());
         assert_eq!((bank.locks_held(), bank.holdings().0), (0, vec![]));
     }
 
     #[test]
     fn overflowing_amount_is_rejected_and_not_truncated() {
         let (mut bank, mut votes) = (bank(), Votes::new());
-        let Vote::Yes { redo } = prepare(&mut bank, t(1), work(5, i64::MAX)) else {
+        let Vote::Yes { redo } = prepare(&mut bank, transaction_id(1), work(5, i64::MAX)) else {
             panic!("it can be counted")
         };
-        bank.commit(t(1), redo, &mut votes);
-        let vote = prepare(&mut bank, t(2), work(5, 1));
+        bank.commit(transaction_id(1), redo, &mut votes);
+        let vote = prepare(&mut bank, transaction_id(2), work(5, 1));
         assert!(matches!(vote, Vote::No { reason } if reason == refusal::OVERFLOW));
         assert_eq!(bank.holdings().0[0].delta, i64::MAX);
     }
@@ -329,11 +344,11 @@ mod tests {
     #[test]
     fn an_account_never_goes_below_zero() {
         let mut bank = bank();
-        let vote = prepare(&mut bank, t(1), work(5, -11));
+        let vote = prepare(&mut bank, transaction_id(1), work(5, -11));
         assert!(matches!(vote, Vote::No { reason } if reason == refusal::FUNDS));
         assert_eq!(bank.locks_held(), 0);
         assert!(matches!(
-            prepare(&mut bank, t(2), work(5, -10)),
+            prepare(&mut bank, transaction_id(2), work(5, -10)),
             Vote::Yes { .. }
         ));
     }

@@ -30,11 +30,11 @@ impl Field for Update {
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
         let node = NodeId::take(input)?;
         let account = u64::take(input)?;
-        let coded = u64::take(input)?;
+        let zigzag = u64::take(input)?;
         Ok(Self {
             node,
             account,
-            delta: (coded >> 1) as i64 ^ -((coded & 1) as i64),
+            delta: (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64),
         })
     }
 }
@@ -133,25 +133,29 @@ impl Work {
     /// Encodes the work.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(Self::bytes_max(&self.updates, &self.note));
+        let mut out = Vec::with_capacity(Self::max_encoded_len(&self.updates, &self.note));
         Self::put(self.age, &self.updates, &self.note, &mut out);
         out.into()
     }
 
     /// Encodes the work of each node of a transfer, in the order of the nodes.
-    pub(crate) fn split(age: u64, mut updates: Vec<Update>, note: &Bytes) -> Vec<(NodeId, Bytes)> {
+    pub(crate) fn encode_per_node(
+        age: u64,
+        mut updates: Vec<Update>,
+        note: &Bytes,
+    ) -> Vec<(NodeId, Bytes)> {
         updates.sort_by_key(|update| update.node);
-        let parts = updates.chunk_by(|one, next| one.node == next.node);
+        let updates_by_node = updates.chunk_by(|one, next| one.node == next.node);
         let encode = |updates: &[Update]| {
-            let mut out = Vec::with_capacity(Self::bytes_max(updates, note));
+            let mut out = Vec::with_capacity(Self::max_encoded_len(updates, note));
             Self::put(age, updates, note, &mut out);
             (updates[0].node, out.into())
         };
-        parts.map(encode).collect()
+        updates_by_node.map(encode).collect()
     }
 
     /// An upper bound on the encoded size, so that the buffer never grows.
-    const fn bytes_max(updates: &[Update], note: &[u8]) -> usize {
+    const fn max_encoded_len(updates: &[Update], note: &[u8]) -> usize {
         24 * (1 + updates.len()) + note.len()
     }
 

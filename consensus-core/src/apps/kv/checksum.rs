@@ -16,7 +16,7 @@ pub(super) fn of_snapshot(chunks: impl Iterator<Item = Bytes> + Send + 'static) 
         for chunk in chunks {
             let mut input = Decoder::new(chunk);
             while input.remaining() > 0 {
-                let (key, version, value) = entry(&mut input).map_err(ChecksumError::new)?;
+                let (key, version, value) = decode_entry(&mut input).map_err(ChecksumError::new)?;
                 encoded_version.clear();
                 version.put(&mut encoded_version);
                 digest.write_unordered(&[&key, &encoded_version, &value])?;
@@ -26,7 +26,7 @@ pub(super) fn of_snapshot(chunks: impl Iterator<Item = Bytes> + Send + 'static) 
     })
 }
 
-fn entry(input: &mut Decoder) -> Result<(Bytes, Version, Bytes), DecodeError> {
+fn decode_entry(input: &mut Decoder) -> Result<(Bytes, Version, Bytes), DecodeError> {
     Ok((
         Field::take(input)?,
         Field::take(input)?,

@@ -22,7 +22,7 @@ enum Buffer {
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) version: Version,
-    key_bytes: usize,
+    key_len: usize,
     /// The length of the key and the value.
     length: usize,
     buffer: Buffer,
@@ -40,7 +40,7 @@ impl Entry {
     pub(super) fn new(key: &[u8]) -> Self {
         Self {
             version: Version::ZERO,
-            key_bytes: key.len(),
+            key_len: key.len(),
             length: key.len(),
             buffer: Buffer::Owned(key.to_vec()),
         }
@@ -56,29 +56,29 @@ impl Entry {
 
     #[inline]
     pub(super) fn key(&self) -> &[u8] {
-        &self.bytes()[..self.key_bytes]
+        &self.bytes()[..self.key_len]
     }
 
     #[inline]
     pub(super) fn value(&self) -> &[u8] {
-        &self.bytes()[self.key_bytes..self.length]
+        &self.bytes()[self.key_len..self.length]
     }
 
     /// Sets the value and increments the version. Reuses the previous allocation unless a snapshot
     /// shares it or it is much too large, so a put on an existing key usually does not allocate.
     #[inline]
     pub(super) fn set(&mut self, value: &[u8]) {
-        let (start, length) = (self.key_bytes, self.key_bytes + value.len());
+        let (value_start, length) = (self.key_len, self.key_len + value.len());
         (self.version, self.length) = (self.version.next(), length);
         let is_short = value.len() < SHARED_BYTES_MIN;
         match &mut self.buffer {
             Buffer::Owned(bytes) if is_short => {
-                bytes.truncate(start);
+                bytes.truncate(value_start);
                 return bytes.extend_from_slice(value);
             }
             Buffer::Shared(bytes) if (bytes.len() / 2..=bytes.len()).contains(&length) => {
                 if let Some(bytes) = Arc::get_mut(bytes) {
-                    return bytes[start..length].copy_from_slice(value);
+                    return bytes[value_start..length].copy_from_slice(value);
                 }
             }
             Buffer::Owned(_) | Buffer::Shared(_) => {}
@@ -89,8 +89,8 @@ impl Entry {
             // Collecting allocates once. Converting a vector would allocate and copy twice.
             let mut shared: Arc<[u8]> = iter::repeat_n(0, length).collect();
             let bytes = Arc::make_mut(&mut shared);
-            bytes[..start].copy_from_slice(self.key());
-            bytes[start..].copy_from_slice(value);
+            bytes[..value_start].copy_from_slice(self.key());
+            bytes[value_start..].copy_from_slice(value);
             Buffer::Shared(shared)
         };
     }

@@ -102,8 +102,8 @@ impl Operation {
 #[must_use]
 pub fn as_put(body: &[u8]) -> Option<(&[u8], &[u8])> {
     let (key, rest) = wire::split_payload(body.strip_prefix(&[2])?)?;
-    let (value, end) = wire::split_payload(rest)?;
-    end.is_empty().then_some((key, value))
+    let (value, trailing) = wire::split_payload(rest)?;
+    trailing.is_empty().then_some((key, value))
 }
 
 /// Encodes a [`Put`](Operation::Put) with a single allocation.
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_short_cuts_agree_with_the_codec() {
+    fn the_fast_paths_agree_with_the_codec() {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(alloc::vec![7; 300]));
         let put = encode(&Operation::Put {
             key: key.clone(),
@@ -149,8 +149,8 @@ mod tests {
         });
         assert_eq!(as_put(&put), Some((&key[..], &value[..])));
         assert_eq!(super::put(&key, &value), put);
-        for cut in 0..put.len() {
-            assert_eq!(as_put(&put[..cut]), None, "{cut}");
+        for prefix_len in 0..put.len() {
+            assert_eq!(as_put(&put[..prefix_len]), None, "{prefix_len}");
         }
         assert_eq!(as_put(&encode(&Operation::Get { key })), None);
         assert_eq!(as_put(&[&put[..], &[0]].concat()), None);

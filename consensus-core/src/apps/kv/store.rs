@@ -16,54 +16,54 @@ use rustc_hash::FxHasher;
 /// The number of hash partitions. A snapshot shares all partitions, and a write to a shared
 /// partition copies it first. The longest pause is therefore the copy of one partition rather than
 /// of the whole state. A partition that is not shared is written in place.
-const PARTS: usize = 1024;
+const PARTITIONS: usize = 1024;
 /// A store with at most this many keys has a single partition. A node may have thousands of small
 /// stores, and the empty partitions alone would take 40 KiB per store.
-const SINGLE_PART_KEYS_MAX: usize = 256;
+const SINGLE_PARTITION_KEYS_MAX: usize = 256;
 
 /// A partition, and whether a snapshot may share it. An unshared partition needs no check of a
 /// reference count, which would be an atomic operation on memory that is rarely cached.
 #[derive(Clone)]
-enum PartSlot {
-    Owned(Part),
-    Shared(Arc<Part>),
+enum PartitionSlot {
+    Owned(Partition),
+    Shared(Arc<Partition>),
 }
 
-impl PartSlot {
+impl PartitionSlot {
     #[inline]
-    fn part(&self) -> &Part {
+    fn partition(&self) -> &Partition {
         match self {
-            Self::Owned(part) => part,
-            Self::Shared(part) => part,
+            Self::Owned(partition) => partition,
+            Self::Shared(partition) => partition,
         }
     }
 
     #[inline]
-    fn part_mut(&mut self) -> &mut Part {
-        if let Self::Shared(part) = self {
+    fn partition_mut(&mut self) -> &mut Partition {
+        if let Self::Shared(partition) = self {
             // Copies the partition if a snapshot still shares it.
-            *self = Self::Owned(Arc::unwrap_or_clone(core::mem::take(part)));
+            *self = Self::Owned(Arc::unwrap_or_clone(core::mem::take(partition)));
         }
         match self {
-            Self::Owned(part) => part,
-            Self::Shared(part) => Arc::make_mut(part),
+            Self::Owned(partition) => partition,
+            Self::Shared(partition) => Arc::make_mut(partition),
         }
     }
 
-    fn share(&mut self) -> Arc<Part> {
-        let part = match self {
-            Self::Owned(part) => Arc::new(core::mem::take(part)),
-            Self::Shared(part) => Arc::clone(part),
+    fn share(&mut self) -> Arc<Partition> {
+        let partition = match self {
+            Self::Owned(partition) => Arc::new(core::mem::take(partition)),
+            Self::Shared(partition) => Arc::clone(partition),
         };
-        *self = Self::Shared(Arc::clone(&part));
-        part
+        *self = Self::Shared(Arc::clone(&partition));
+        partition
     }
 }
 
 /// One partition of the keys. Iteration is always followed by a sort, so nothing depends on hash
 /// order.
 #[derive(Clone, Default)]
-struct Part(Table<Vec<u8>, Entry>);
+struct Partition(Table<Vec<u8>, Entry>);
 
 impl Keyed for Entry {
     type Key = [u8];
@@ -79,9 +79,9 @@ impl Keyed for Entry {
     }
 }
 
-impl Part {
-    fn sorted(&self) -> Vec<&Entry> {
-        self.0.sorted()
+impl Partition {
+    fn sorted_entries(&self) -> Vec<&Entry> {
+        self.0.sorted_entries()
     }
 
     #[inline]
@@ -95,17 +95,17 @@ impl Part {
     }
 }
 
-impl PartialEq for Part {
+impl PartialEq for Partition {
     fn eq(&self, other: &Self) -> bool {
-        self.0.len() == other.0.len() && self.sorted() == other.sorted()
+        self.0.len() == other.0.len() && self.sorted_entries() == other.sorted_entries()
     }
 }
 
-impl Eq for Part {}
+impl Eq for Partition {}
 
-impl fmt::Debug for Part {
+impl fmt::Debug for Partition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let entries = self.sorted().into_iter();
+        let entries = self.sorted_entries().into_iter();
         f.debug_map()
             .entries(entries.map(|entry| (entry.key(), (entry.version, entry.value()))))
             .finish()
@@ -116,24 +116,25 @@ impl fmt::Debug for Part {
 #[derive(Clone)]
 pub struct KeyValue {
     /// In a `RefCell` because taking a snapshot changes the representation, though not the value.
-    parts: RefCell<Vec<PartSlot>>,
+    partitions: RefCell<Vec<PartitionSlot>>,
 }
 
 impl Default for KeyValue {
     fn default() -> Self {
         Self {
-            parts: RefCell::new(vec![PartSlot::Owned(Part::default())]),
+            partitions: RefCell::new(vec![PartitionSlot::Owned(Partition::default())]),
         }
     }
 }
 
 impl PartialEq for KeyValue {
     fn eq(&self, other: &Self) -> bool {
-        let (own_parts, others) = (self.parts.borrow(), other.parts.borrow());
-        own_parts
+        let (own_partitions, other_partitions) =
+            (self.partitions.borrow(), other.partitions.borrow());
+        own_partitions
             .iter()
-            .map(PartSlot::part)
-            .eq(others.iter().map(PartSlot::part))
+            .map(PartitionSlot::partition)
+            .eq(other_partitions.iter().map(PartitionSlot::partition))
     }
 }
 
@@ -141,9 +142,9 @@ impl Eq for KeyValue {}
 
 impl fmt::Debug for KeyValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts = self.parts.borrow();
+        let partitions = self.partitions.borrow();
         f.debug_list()
-            .entries(parts.iter().map(PartSlot::part))
+            .entries(partitions.iter().map(PartitionSlot::partition))
             .finish()
     }
 }
@@ -157,20 +158,20 @@ fn hash(key: &[u8]) -> u64 {
 
 /// The partition for `hash`. Uses different bits than the partition's own hash table.
 #[inline]
-const fn part_index(hash: u64, parts: usize) -> usize {
-    (hash >> 12) as usize & (parts - 1)
+const fn partition_index(hash: u64, partitions: usize) -> usize {
+    (hash >> 12) as usize & (partitions - 1)
 }
 
-/// Distributes the entries of `only_part` over [`PARTS`] partitions.
+/// Distributes the entries of `only_partition` over [`PARTITIONS`] partitions.
 #[cold]
-fn split(only_part: Part) -> Vec<PartSlot> {
-    let mut parts = vec![PartSlot::Owned(Part::default()); PARTS];
-    for entry in only_part.0.into_unordered() {
+fn split(only_partition: Partition) -> Vec<PartitionSlot> {
+    let mut partitions = vec![PartitionSlot::Owned(Partition::default()); PARTITIONS];
+    for entry in only_partition.0.into_unordered() {
         let hash = entry.key_hash();
-        let Part(part) = parts[part_index(hash, PARTS)].part_mut();
-        part.insert_unique(hash, entry);
+        let Partition(partition) = partitions[partition_index(hash, PARTITIONS)].partition_mut();
+        partition.insert_unique(hash, entry);
     }
-    parts
+    partitions
 }
 
 impl KeyValue {
@@ -178,23 +179,25 @@ impl KeyValue {
     #[inline]
     fn with_entry<T>(&self, key: &[u8], f: impl FnOnce(Option<&Entry>) -> T) -> T {
         let hash = hash(key);
-        let parts = self.parts.borrow();
-        f(parts[part_index(hash, parts.len())].part().find(hash, key))
+        let partitions = self.partitions.borrow();
+        f(partitions[partition_index(hash, partitions.len())]
+            .partition()
+            .find(hash, key))
     }
 
     #[inline]
     fn entry(&mut self, key: &[u8]) -> &mut Entry {
         let hash = hash(key);
-        let parts = self.parts.get_mut();
+        let partitions = self.partitions.get_mut();
         // Split based on the number of keys alone, so that equal stores have equal partitions.
-        if let [only_part] = &mut parts[..]
-            && only_part.part().0.len() == SINGLE_PART_KEYS_MAX
-            && only_part.part().find(hash, key).is_none()
+        if let [only_partition] = &mut partitions[..]
+            && only_partition.partition().0.len() == SINGLE_PARTITION_KEYS_MAX
+            && only_partition.partition().find(hash, key).is_none()
         {
-            *parts = split(core::mem::take(only_part.part_mut()));
+            *partitions = split(core::mem::take(only_partition.partition_mut()));
         }
-        let part_index = part_index(hash, parts.len());
-        parts[part_index].part_mut().entry(hash, key)
+        let part_index = partition_index(hash, partitions.len());
+        partitions[part_index].partition_mut().entry(hash, key)
     }
 
     #[inline]
@@ -234,15 +237,15 @@ impl KeyValue {
                 expected,
                 value,
             }) => {
-                let newest = self.with_entry(&key, |stored| {
+                let current_version = self.with_entry(&key, |stored| {
                     stored.map_or(Version::ZERO, |entry| entry.version)
                 });
-                Some(if newest == expected {
+                Some(if current_version == expected {
                     self.write(index, &key, &value)
                 } else {
                     Outcome::Mismatch {
                         position: index.0,
-                        version: newest,
+                        version: current_version,
                     }
                 })
             }
@@ -296,14 +299,16 @@ impl StateMachine for KeyValue {
 
     /// Shares the data instead of copying it, except for the short values of a store with few keys.
     fn snapshot(&self) -> Frozen {
-        let mut parts = self.parts.borrow_mut();
-        let share = |parts: &mut [PartSlot]| parts.iter_mut().map(PartSlot::share).collect();
-        let shared: Vec<_> = match &parts[..] {
-            // A chunk holds at least one whole partition, and even a few values may be large.
-            [only_part] => share(&mut split(only_part.part().clone())),
-            _ => share(&mut parts),
+        let mut partitions = self.partitions.borrow_mut();
+        let share = |partitions: &mut [PartitionSlot]| {
+            partitions.iter_mut().map(PartitionSlot::share).collect()
         };
-        Frozen(shared.into_iter())
+        let shared_partitions: Vec<_> = match &partitions[..] {
+            // A chunk holds at least one whole partition, and even a few values may be large.
+            [only_partition] => share(&mut split(only_partition.partition().clone())),
+            _ => share(&mut partitions),
+        };
+        Frozen(shared_partitions.into_iter())
     }
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
@@ -329,23 +334,23 @@ impl StateMachine for KeyValue {
 }
 
 /// The maximum overhead of an entry in a snapshot: a version and two lengths.
-const ENTRY_BYTES_MAX: usize = 3 * 10;
+const ENTRY_OVERHEAD_BYTES_MAX: usize = 3 * 10;
 
 /// A snapshot of a [`KeyValue`]. A chunk consists of whole partitions and ends once it reaches 64
 /// KiB. Each partition is dropped once it has been read.
 #[derive(Debug)]
-pub struct Frozen(vec::IntoIter<Arc<Part>>);
+pub struct Frozen(vec::IntoIter<Arc<Partition>>);
 
 impl Iterator for Frozen {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
         let mut chunk = Vec::new();
-        for part in self.0.by_ref() {
-            let entries = part.sorted();
+        for partition in self.0.by_ref() {
+            let entries = partition.sorted_entries();
             let sizes = entries
                 .iter()
-                .map(|entry| ENTRY_BYTES_MAX + entry.key().len() + entry.value().len());
+                .map(|entry| ENTRY_OVERHEAD_BYTES_MAX + entry.key().len() + entry.value().len());
             chunk.reserve(sizes.sum());
             for entry in entries {
                 put_payload(entry.key(), &mut chunk);
@@ -376,38 +381,38 @@ mod tests {
 
     /// The contract of [`StateMachine`]: a snapshot is unaffected by commands applied later.
     #[test]
-    fn frozen_state_is_unaffected_by_later_writes() {
+    fn a_snapshot_is_unaffected_by_later_writes() {
         let mut machine = KeyValue::default();
         for key in 0..5_000 {
             put(&mut machine, key + 1, key, &[7; 100]);
         }
-        let before = machine.clone();
-        let mut frozen = machine.snapshot();
-        let mut chunks = vec![frozen.next().expect("there is more than nothing")];
+        let state_at_snapshot = machine.clone();
+        let mut snapshot = machine.snapshot();
+        let mut chunks = vec![snapshot.next().expect("there is more than nothing")];
         for key in (0..6_000).step_by(3) {
             put(&mut machine, 5_001 + key, key, &[8; 90]);
         }
-        chunks.extend(frozen);
+        chunks.extend(snapshot);
         assert!(chunks.len() > 5 && chunks.iter().all(|chunk| chunk.len() < 1 << 20));
         let mut restored = KeyValue::default();
         put(&mut restored, 1, 9_999, b"gone");
         restored.restore(chunks.into_iter()).expect("it is whole");
-        assert!(restored == before && restored != machine);
+        assert!(restored == state_at_snapshot && restored != machine);
     }
 
     #[test]
-    fn a_small_store_has_one_part_and_loses_nothing_when_it_grows() {
+    fn a_small_store_has_one_partition_and_keeps_its_keys_when_split() {
         let mut machine = KeyValue::default();
-        for keys in 1..=SINGLE_PART_KEYS_MAX as u64 + 2 {
+        for keys in 1..=SINGLE_PARTITION_KEYS_MAX as u64 + 2 {
             put(&mut machine, 2 * keys, keys, &[7; LARGE_BYTES]);
             put(&mut machine, 2 * keys + 1, 1, b"known");
-            let parts = if keys <= SINGLE_PART_KEYS_MAX as u64 {
+            let partitions = if keys <= SINGLE_PARTITION_KEYS_MAX as u64 {
                 1
             } else {
-                PARTS
+                PARTITIONS
             };
-            assert_eq!(machine.parts.borrow().len(), parts);
-            if keys + 2 > SINGLE_PART_KEYS_MAX as u64 {
+            assert_eq!(machine.partitions.borrow().len(), partitions);
+            if keys + 2 > SINGLE_PARTITION_KEYS_MAX as u64 {
                 assert!(machine.snapshot().all(|chunk| chunk.len() < 100 << 10));
                 let mut restored = KeyValue::default();
                 restored.restore(machine.snapshot()).expect("it is whole");
@@ -426,31 +431,31 @@ mod tests {
         for key in 0..20_000 {
             put(&mut machine, key + 1, key, &[7; 100]);
         }
-        let frozen = machine.snapshot();
+        let snapshot = machine.snapshot();
         for index in 0..50 {
             put(&mut machine, 20_001 + index, 3, b"again and again");
         }
-        let shared = |machine: &KeyValue| {
-            let is_shared = |slot: &&PartSlot| matches!(slot, PartSlot::Shared(part) if Arc::strong_count(part) > 1);
-            machine.parts.borrow().iter().filter(is_shared).count()
+        let count_shared = |machine: &KeyValue| {
+            let is_shared = |slot: &&PartitionSlot| matches!(slot, PartitionSlot::Shared(part) if Arc::strong_count(part) > 1);
+            machine.partitions.borrow().iter().filter(is_shared).count()
         };
-        assert_eq!(shared(&machine), PARTS - 1);
-        drop(frozen);
+        assert_eq!(count_shared(&machine), PARTITIONS - 1);
+        drop(snapshot);
         put(&mut machine, 21_000, 4, b"in place");
-        assert_eq!(shared(&machine), 0);
+        assert_eq!(count_shared(&machine), 0);
     }
 
     #[test]
-    fn a_long_value_is_shared_with_a_frozen_state_until_it_is_written() {
+    fn a_long_value_is_shared_with_a_snapshot_until_overwritten() {
         let mut machine = KeyValue::default();
         let large_value = [7; 2 * LARGE_BYTES];
         put(&mut machine, 1, 1, &large_value);
-        let before = machine.clone();
-        let frozen = machine.snapshot();
+        let state_at_snapshot = machine.clone();
+        let snapshot = machine.snapshot();
         put(&mut machine, 2, 1, &[8; 3 * LARGE_BYTES]);
         let mut restored = KeyValue::default();
-        restored.restore(frozen).expect("it is whole");
-        assert_eq!(restored, before);
+        restored.restore(snapshot).expect("it is whole");
+        assert_eq!(restored, state_at_snapshot);
         let key = 1u64.to_le_bytes();
         for value in [&large_value[..], &[9; LARGE_BYTES], b"short", &large_value] {
             put(&mut machine, 3, 1, value);
@@ -462,15 +467,15 @@ mod tests {
 
     /// Keys that are numbers, or names that end in numbers, are spread evenly enough.
     #[test]
-    fn parts_are_of_similar_size() {
+    fn partitions_are_of_similar_size() {
         for name in ["", "key-", "user/profile/"] {
-            let mut sizes = vec![0; PARTS];
+            let mut sizes = vec![0; PARTITIONS];
             for number in 0..100_000_u32 {
                 let text = alloc::format!("{name}{number}");
-                sizes[part_index(hash(text.as_bytes()), PARTS)] += 1;
+                sizes[partition_index(hash(text.as_bytes()), PARTITIONS)] += 1;
             }
             let largest = sizes.iter().max().copied().unwrap_or(0);
-            assert!(largest < 3 * 100_000 / PARTS, "{name}: {largest}");
+            assert!(largest < 3 * 100_000 / PARTITIONS, "{name}: {largest}");
         }
     }
 }

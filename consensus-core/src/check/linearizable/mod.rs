@@ -84,11 +84,11 @@ pub struct Nonlinearizable {
 /// The first key, in order of first appearance, whose history is not linearizable.
 pub fn check(entries: &[Entry]) -> Result<Report, Nonlinearizable> {
     let mut report = Report::default();
-    for (key, ops) in by_key(entries)? {
+    for (key, ops) in group_by_key(entries)? {
         report.keys += 1;
         report.operations += ops.len();
-        report.unknown += ops.iter().filter(|op| op.returned == UNKNOWN).count();
-        let verdict = match method(&ops) {
+        report.unknown += ops.iter().filter(|op| op.returned == NO_DEADLINE).count();
+        let verdict = match select_method(&ops) {
             Method::Zones => {
                 report.zones += 1;
                 zones::check(&ops)
@@ -120,9 +120,9 @@ pub fn check(entries: &[Entry]) -> Result<Report, Nonlinearizable> {
 /// # Errors
 /// The first key, in order of first appearance, whose responses contradict each other.
 pub fn check_versions(entries: &[Entry]) -> Result<(), Nonlinearizable> {
-    for (key, ops) in by_key(entries)? {
+    for (key, ops) in group_by_key(entries)? {
         // The other methods already check versions.
-        if method(&ops) == Method::Zones {
+        if select_method(&ops) == Method::Zones {
             witness::check(&ops).map_err(|detail| Nonlinearizable {
                 key: key.clone(),
                 detail,
@@ -133,14 +133,14 @@ pub fn check_versions(entries: &[Entry]) -> Result<(), Nonlinearizable> {
 }
 
 /// The deadline of an operation that need not have taken effect.
-const UNKNOWN: Time = Time::MAX;
+const NO_DEADLINE: Time = Time::MAX;
 
 /// An operation on one key, reduced to what the methods need.
 #[derive(Clone, Copy)]
 struct Op<'a> {
     entry: &'a Entry,
     invoked: Time,
-    /// [`UNKNOWN`] if the operation may never have taken effect.
+    /// [`NO_DEADLINE`] if the operation may never have taken effect.
     returned: Time,
     effect: Effect<'a>,
 }
@@ -157,7 +157,7 @@ enum Effect<'a> {
     Write {
         value: &'a Bytes,
         expected: Option<u64>,
-        done: Option<WriteResult>,
+        result: Option<WriteResult>,
     },
 }
 
@@ -183,38 +183,38 @@ impl fmt::Display for Op<'_> {
             Effect::Read { version, value, .. } => {
                 write!(f, "reads v{version}")?;
                 if let Some(value) = value {
-                    write!(f, " \"{}\"", short(value))?;
+                    write!(f, " \"{}\"", abbreviate(value))?;
                 }
             }
             Effect::Write {
                 value,
                 expected,
-                done,
+                result,
             } => {
-                write!(f, "writes \"{}\"", short(value))?;
+                write!(f, "writes \"{}\"", abbreviate(value))?;
                 if let Some(expected) = expected {
                     write!(f, " over v{expected}")?;
                 }
-                if let Some(done) = done {
-                    write!(f, " as v{}", done.version)?;
+                if let Some(result) = result {
+                    write!(f, " as v{}", result.version)?;
                 }
             }
         }
         write!(f, " [{}, ", self.invoked)?;
         match self.returned {
-            UNKNOWN => f.write_str("unknown]"),
+            NO_DEADLINE => f.write_str("unknown]"),
             returned => write!(f, "{returned}]"),
         }
     }
 }
 
-fn short(value: &[u8]) -> impl fmt::Display + '_ {
+fn abbreviate(value: &[u8]) -> impl fmt::Display + '_ {
     value[..value.len().min(24)].escape_ascii()
 }
 
 /// Splits a history by key, keeping keys and operations in order of appearance. Reads with an
 /// unknown outcome constrain nothing: they are counted but otherwise ignored.
-fn by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizable> {
+fn group_by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizable> {
     let mut key_indexes: HashMap<&Bytes, usize> = HashMap::new();
     let mut keys: Vec<(&Bytes, Vec<Op<'_>>)> = Vec::new();
     for entry in entries {
@@ -228,7 +228,7 @@ fn by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizab
             keys.push((key, Vec::new()));
             keys.len() - 1
         });
-        let op = op(entry).map_err(|detail| Nonlinearizable {
+        let op = to_op(entry).map_err(|detail| Nonlinearizable {
             key: key.clone(),
             detail,
         })?;
@@ -237,10 +237,10 @@ fn by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizab
     Ok(keys)
 }
 
-fn op(entry: &Entry) -> Result<Op<'_>, String> {
+fn to_op(entry: &Entry) -> Result<Op<'_>, String> {
     use kv::{Operation, Outcome};
     let returned = entry.deadline();
-    let outcome = entry.outcome.as_ref().filter(|_| returned < UNKNOWN);
+    let outcome = entry.outcome.as_ref().filter(|_| returned < NO_DEADLINE);
     let effect = match (&entry.operation, outcome) {
         (Operation::Get { .. }, None) => Effect::Read {
             version: 0,
@@ -253,7 +253,7 @@ fn op(entry: &Entry) -> Result<Op<'_>, String> {
             return Err(format!(
                 "client {} reads \"{}\" with version 0, which a key has before its first write",
                 entry.client,
-                short(value)
+                abbreviate(value)
             ));
         }
         (
@@ -284,13 +284,13 @@ fn op(entry: &Entry) -> Result<Op<'_>, String> {
                 position: *position,
             }
         }
-        (Operation::Put { value, .. }, outcome) => write(entry, value, None, outcome)?,
+        (Operation::Put { value, .. }, outcome) => write_effect(entry, value, None, outcome)?,
         (
             Operation::CompareAndSet {
                 value, expected, ..
             },
             outcome,
-        ) => write(entry, value, Some(expected.0), outcome)?,
+        ) => write_effect(entry, value, Some(expected.0), outcome)?,
         (_, Some(outcome)) => return Err(unexpected_outcome(entry, outcome)),
         (Operation::WhoLeads {}, None) => return Err(String::from("promises nothing")),
     };
@@ -308,13 +308,13 @@ fn op(entry: &Entry) -> Result<Op<'_>, String> {
     })
 }
 
-fn write<'a>(
+fn write_effect<'a>(
     entry: &Entry,
     value: &'a Bytes,
     expected: Option<u64>,
     outcome: Option<&kv::Outcome>,
 ) -> Result<Effect<'a>, String> {
-    let done = match outcome {
+    let result = match outcome {
         None => None,
         Some(kv::Outcome::Written { position, version }) => Some(WriteResult {
             version: version.0,
@@ -325,7 +325,7 @@ fn write<'a>(
     Ok(Effect::Write {
         value,
         expected,
-        done,
+        result,
     })
 }
 
@@ -336,27 +336,29 @@ fn unexpected_outcome(entry: &Entry, outcome: &kv::Outcome) -> String {
     )
 }
 
-fn method(ops: &[Op<'_>]) -> Method {
-    let mut written = HashSet::with_capacity(ops.len());
-    let mut unknown = HashSet::new();
-    let (mut blind, mut unique) = (true, true);
+fn select_method(ops: &[Op<'_>]) -> Method {
+    let mut written_values = HashSet::with_capacity(ops.len());
+    let mut unknown_write_values = HashSet::new();
+    let (mut all_writes_blind, mut all_values_unique) = (true, true);
     for op in ops {
         match &op.effect {
-            Effect::Read { value, .. } => blind &= value.is_some() || op.returned == UNKNOWN,
+            Effect::Read { value, .. } => {
+                all_writes_blind &= value.is_some() || op.returned == NO_DEADLINE
+            }
             Effect::Write {
                 value,
                 expected,
-                done,
+                result,
             } => {
-                blind &= expected.is_none();
-                unique &= written.insert(*value);
-                if done.is_none() && !unknown.insert(*value) {
+                all_writes_blind &= expected.is_none();
+                all_values_unique &= written_values.insert(*value);
+                if result.is_none() && !unknown_write_values.insert(*value) {
                     return Method::Search;
                 }
             }
         }
     }
-    if blind && unique {
+    if all_writes_blind && all_values_unique {
         Method::Zones
     } else {
         Method::Witness

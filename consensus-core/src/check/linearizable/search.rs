@@ -1,7 +1,7 @@
 //! Exhaustive search over all orders, with memoization of visited states \[WingGong93\] \[Lowe17\].
 //! Slow, but easy to verify.
 
-use super::{Effect, Op, UNKNOWN, WriteResult};
+use super::{Effect, NO_DEADLINE, Op, WriteResult};
 use crate::Time;
 use alloc::{string::String, vec, vec::Vec};
 use bytes::Bytes;
@@ -21,43 +21,43 @@ pub(super) enum Spec {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Register<'a> {
     value: Option<&'a Bytes>,
-    /// The version, or a lower bound on it unless `exact`.
+    /// The version, or a lower bound on it unless `is_version_exact`.
     version: u64,
-    exact: bool,
+    is_version_exact: bool,
     /// The lowest possible position of the next read. The next write's position must be higher.
-    position: u64,
+    min_position: u64,
 }
 
 pub(super) fn check(ops: &[Op<'_>], spec: Spec) -> Result<(), String> {
     let ops: Vec<_> = ops
         .iter()
-        .filter(|op| op.returned < UNKNOWN || matches!(op.effect, Effect::Write { .. }))
+        .filter(|op| op.returned < NO_DEADLINE || matches!(op.effect, Effect::Write { .. }))
         .collect();
-    let start = Register {
+    let initial_register = Register {
         value: None,
         version: 0,
-        exact: true,
-        position: 0,
+        is_version_exact: true,
+        min_position: 0,
     };
-    let mut seen = HashSet::new();
-    let mut open = vec![(vec![false; ops.len()], start)];
-    while let Some((done, register)) = open.pop() {
+    let mut visited = HashSet::new();
+    let mut stack = vec![(vec![false; ops.len()], initial_register)];
+    while let Some((linearized, register)) = stack.pop() {
         // The next operation must have been invoked no later than the earliest response among the
         // remaining operations.
         let earliest_return = (0..ops.len())
-            .filter(|i| !done[*i])
+            .filter(|i| !linearized[*i])
             .map(|i| ops[i].returned)
             .min()
             .unwrap_or(Time::MAX);
-        if earliest_return == UNKNOWN {
+        if earliest_return == NO_DEADLINE {
             return Ok(());
         }
-        for i in (0..ops.len()).filter(|i| !done[*i] && ops[*i].invoked <= earliest_return) {
-            if let Some(after) = register.after(ops[i], spec) {
-                let mut done = done.clone();
-                done[i] = true;
-                if seen.insert((done.clone(), after.clone())) {
-                    open.push((done, after));
+        for i in (0..ops.len()).filter(|i| !linearized[*i] && ops[*i].invoked <= earliest_return) {
+            if let Some(next_register) = register.apply(ops[i], spec) {
+                let mut linearized = linearized.clone();
+                linearized[i] = true;
+                if visited.insert((linearized.clone(), next_register.clone())) {
+                    stack.push((linearized, next_register));
                 }
             }
         }
@@ -66,7 +66,7 @@ pub(super) fn check(ops: &[Op<'_>], spec: Spec) -> Result<(), String> {
 }
 
 impl<'a> Register<'a> {
-    fn after(&self, op: &Op<'a>, spec: Spec) -> Option<Self> {
+    fn apply(&self, op: &Op<'a>, spec: Spec) -> Option<Self> {
         let mut next = self.clone();
         match op.effect {
             Effect::Read {
@@ -75,26 +75,26 @@ impl<'a> Register<'a> {
                 position,
             } if spec == Spec::Versions => {
                 next.observe_version(version)?;
-                let explained = match (value, self.value) {
+                let value_matches = match (value, self.value) {
                     (None, _) => true,
-                    (Some(seen), None) => seen.is_empty(),
-                    (Some(seen), Some(value)) => seen == value,
+                    (Some(read_value), None) => read_value.is_empty(),
+                    (Some(read_value), Some(value)) => read_value == value,
                 };
-                (explained && position >= self.position).then_some(())?;
-                next.position = position;
+                (value_matches && position >= self.min_position).then_some(())?;
+                next.min_position = position;
             }
             Effect::Read { version: 0, .. } => self.value.is_none().then_some(())?,
             Effect::Read { value, .. } => (self.value == value).then_some(())?,
             Effect::Write {
                 value,
                 expected,
-                done,
+                result,
             } => {
                 if spec == Spec::Versions {
                     if let Some(expected) = expected {
                         next.observe_version(expected)?;
                     }
-                    next.write(done)?;
+                    next.write(result)?;
                 }
                 next.value = Some(value);
             }
@@ -104,23 +104,27 @@ impl<'a> Register<'a> {
 
     /// Observes that the current version is `version`. Returns `None` if that is impossible.
     fn observe_version(&mut self, version: u64) -> Option<()> {
-        let possible = if self.exact {
+        let is_possible = if self.is_version_exact {
             version == self.version
         } else {
             version >= self.version
         };
-        possible.then_some(())?;
-        (self.version, self.exact) = (version, true);
+        is_possible.then_some(())?;
+        (self.version, self.is_version_exact) = (version, true);
         Some(())
     }
 
-    fn write(&mut self, done: Option<WriteResult>) -> Option<()> {
-        let (version, position) = (self.version + 1, self.position + 1);
-        match done {
-            None => (self.version, self.exact, self.position) = (version, false, position),
-            Some(done) => {
-                (done.version >= version && done.position >= position).then_some(())?;
-                (self.version, self.exact, self.position) = (done.version, true, done.position);
+    fn write(&mut self, result: Option<WriteResult>) -> Option<()> {
+        let (version, min_position) = (self.version + 1, self.min_position + 1);
+        match result {
+            None => {
+                (self.version, self.is_version_exact, self.min_position) =
+                    (version, false, min_position)
+            }
+            Some(result) => {
+                (result.version >= version && result.position >= min_position).then_some(())?;
+                (self.version, self.is_version_exact, self.min_position) =
+                    (result.version, true, result.position);
             }
         }
         Some(())

@@ -1,22 +1,22 @@
 //! Named examples of histories that are not linearizable, and of histories that only appear not to
 //! be.
 
-use super::{Method, Report, by_key, check, check_versions, method, search};
+use super::{Method, Report, check, check_versions, group_by_key, search, select_method};
 use crate::{Time, check::Entry, contract::register::Version, kv};
 use alloc::{string::ToString, vec};
 use bytes::Bytes;
 
 const KEY: Bytes = Bytes::from_static(b"k");
 
-pub(super) fn at(milliseconds: u64) -> Time {
+pub(super) fn at_ms(milliseconds: u64) -> Time {
     Time::from_nanos(milliseconds * 1_000_000)
 }
 
 fn entry(span: (u64, u64), operation: kv::Operation, outcome: kv::Outcome) -> Entry {
     Entry {
         client: span.0 as u32,
-        invoked: at(span.0),
-        returned: Some(at(span.1)),
+        invoked: at_ms(span.0),
+        returned: Some(at_ms(span.1)),
         operation,
         outcome: Some(outcome),
     }
@@ -68,39 +68,39 @@ pub(super) fn cas(span: (u64, u64), expected: u64, value: &str, outcome: kv::Out
     entry(span, cas_operation(expected, value), outcome)
 }
 
-fn unknown(invoked: u64, operation: kv::Operation) -> Entry {
+fn unknown_entry(invoked: u64, operation: kv::Operation) -> Entry {
     Entry {
         client: invoked as u32,
-        invoked: at(invoked),
+        invoked: at_ms(invoked),
         returned: None,
         operation,
         outcome: None,
     }
 }
 
-pub(super) fn set_position(entry: &mut Entry, to: u64) {
+pub(super) fn set_position(entry: &mut Entry, new_position: u64) {
     if let Some(
         kv::Outcome::Value { position, .. }
         | kv::Outcome::Written { position, .. }
         | kv::Outcome::Mismatch { position, .. },
     ) = &mut entry.outcome
     {
-        *position = to;
+        *position = new_position;
     }
 }
 
-pub(super) fn report(history: &[Entry]) -> Report {
+pub(super) fn assert_linearizable(history: &[Entry]) -> Report {
     check(history).expect("the history is linearizable")
 }
 
 #[track_caller]
-fn rejects(history: &[Entry], expected_text: &str) {
+fn assert_rejected(history: &[Entry], expected_text: &str) {
     let error = check(history)
         .expect_err("no order explains this")
         .to_string();
     assert!(error.contains(expected_text), "{error}");
-    for (_, ops) in by_key(history).expect("the operations are well-formed") {
-        let spec = if method(&ops) == Method::Zones {
+    for (_, ops) in group_by_key(history).expect("the operations are well-formed") {
+        let spec = if select_method(&ops) == Method::Zones {
             search::Spec::Values
         } else {
             search::Spec::Versions
@@ -113,7 +113,7 @@ fn rejects(history: &[Entry], expected_text: &str) {
 fn concurrent_operations_may_take_effect_in_either_order() {
     for (a, b, last) in [(1, 2, "b"), (2, 1, "a")] {
         let writes = [put((0, 10), a, "a"), put((0, 10), b, "b")];
-        report(&[&writes[..], &[get((20, 30), 2, last)]].concat());
+        assert_linearizable(&[&writes[..], &[get((20, 30), 2, last)]].concat());
     }
 }
 
@@ -127,7 +127,7 @@ fn a_lost_write_that_was_overwritten_is_seen_by_its_version() {
             get((40, 50), version, "b"),
         ]
     };
-    report(&history_with(1));
+    assert_linearizable(&history_with(1));
     let error = check_versions(&history_with(1)).expect_err("two writes made version 1");
     assert!(error.detail.contains("one version, two writes"), "{error}");
     assert_eq!(check_versions(&history_with(2)), Ok(()));
@@ -135,7 +135,7 @@ fn a_lost_write_that_was_overwritten_is_seen_by_its_version() {
 
 #[test]
 fn a_stale_read_is_rejected() {
-    rejects(
+    assert_rejected(
         &[
             put((0, 1), 1, "a"),
             put((2, 3), 2, "b"),
@@ -148,7 +148,7 @@ fn a_stale_read_is_rejected() {
 #[test]
 fn a_read_that_goes_back_behind_another_read_is_rejected() {
     // Both overlap the write, but the first read has seen it.
-    rejects(
+    assert_rejected(
         &[
             put((0, 1), 1, "a"),
             put((2, 20), 2, "b"),
@@ -161,7 +161,7 @@ fn a_read_that_goes_back_behind_another_read_is_rejected() {
 
 #[test]
 fn a_lost_write_is_rejected() {
-    rejects(
+    assert_rejected(
         &[put((0, 1), 1, "a"), get((2, 3), 0, "")],
         "nothing is written until",
     );
@@ -169,7 +169,7 @@ fn a_lost_write_is_rejected() {
 
 #[test]
 fn a_read_of_a_value_never_written_is_rejected() {
-    rejects(
+    assert_rejected(
         &[put((0, 1), 1, "a"), get((2, 3), 2, "b")],
         "nobody ever wrote",
     );
@@ -189,7 +189,7 @@ fn a_value_with_the_version_of_an_unwritten_key_is_rejected() {
 
 #[test]
 fn a_read_from_the_future_is_rejected() {
-    rejects(
+    assert_rejected(
         &[get((0, 1), 1, "a"), put((2, 3), 1, "a")],
         "from the future",
     );
@@ -197,7 +197,7 @@ fn a_read_from_the_future_is_rejected() {
 
 #[test]
 fn a_write_that_takes_effect_twice_is_rejected() {
-    rejects(
+    assert_rejected(
         &[
             put((0, 1), 1, "a"),
             get((2, 3), 1, "a"),
@@ -212,7 +212,7 @@ fn a_write_that_takes_effect_twice_is_rejected() {
 #[test]
 fn a_split_brain_is_rejected() {
     // Split brain: each half is consistent on its own.
-    rejects(
+    assert_rejected(
         &[
             put((0, 5), 1, "left"),
             put((0, 5), 1, "right"),
@@ -227,10 +227,13 @@ fn a_split_brain_is_rejected() {
 
 #[test]
 fn an_unknown_write_may_take_effect_late_or_never() {
-    let write = unknown(0, put_operation("a"));
-    assert_eq!(report(&[write.clone(), get((5, 6), 0, "")]).unknown, 1);
-    report(&[write.clone(), get((5, 6), 0, ""), get((7, 8), 1, "a")]);
-    rejects(
+    let write = unknown_entry(0, put_operation("a"));
+    assert_eq!(
+        assert_linearizable(&[write.clone(), get((5, 6), 0, "")]).unknown,
+        1
+    );
+    assert_linearizable(&[write.clone(), get((5, 6), 0, ""), get((7, 8), 1, "a")]);
+    assert_rejected(
         &[
             write.clone(),
             get((5, 6), 1, "a"),
@@ -239,21 +242,21 @@ fn an_unknown_write_may_take_effect_late_or_never() {
         ],
         "within that time",
     );
-    rejects(
-        &[get((0, 1), 1, "b"), unknown(5, put_operation("b"))],
+    assert_rejected(
+        &[get((0, 1), 1, "b"), unknown_entry(5, put_operation("b"))],
         "from the future",
     );
     // The client gave up at 3 without an outcome: the write still counts as unknown.
-    let given_up = Entry {
-        returned: Some(at(3)),
+    let abandoned_write = Entry {
+        returned: Some(at_ms(3)),
         ..write
     };
-    report(&[given_up, get((5, 6), 0, ""), get((7, 8), 1, "a")]);
+    assert_linearizable(&[abandoned_write, get((5, 6), 0, ""), get((7, 8), 1, "a")]);
 }
 
 #[test]
 fn one_version_taken_by_two_conditional_writes_is_rejected() {
-    rejects(
+    assert_rejected(
         &[
             put((0, 1), 1, "a"),
             cas((2, 5), 1, "b", written(2)),
@@ -261,7 +264,7 @@ fn one_version_taken_by_two_conditional_writes_is_rejected() {
         ],
         "one version, two writes",
     );
-    rejects(
+    assert_rejected(
         &[
             put((0, 1), 1, "a"),
             cas((2, 5), 1, "b", written(2)),
@@ -280,7 +283,7 @@ fn a_conditional_write_that_fails_on_its_own_expectation_is_rejected() {
 
 #[test]
 fn conditional_write_that_fails_on_a_stale_version_is_a_violation() {
-    rejects(
+    assert_rejected(
         &[
             cas((0, 1), 0, "a", written(1)),
             cas((2, 3), 1, "b", written(2)),
@@ -292,7 +295,7 @@ fn conditional_write_that_fails_on_a_stale_version_is_a_violation() {
 
 #[test]
 fn a_lost_conditional_write_is_rejected() {
-    rejects(
+    assert_rejected(
         &[
             cas((0, 1), 0, "a", written(1)),
             cas((2, 3), 1, "b", written(2)),
@@ -304,7 +307,7 @@ fn a_lost_conditional_write_is_rejected() {
 
 #[test]
 fn another_value_under_the_same_version_is_rejected() {
-    rejects(
+    assert_rejected(
         &[cas((0, 1), 0, "a", written(1)), get((2, 3), 1, "z")],
         "is another value",
     );
@@ -312,7 +315,7 @@ fn another_value_under_the_same_version_is_rejected() {
 
 #[test]
 fn version_that_was_never_written_is_a_violation() {
-    rejects(
+    assert_rejected(
         &[
             cas((0, 1), 0, "a", written(1)),
             cas((2, 3), 2, "b", written(3)),
@@ -323,18 +326,26 @@ fn version_that_was_never_written_is_a_violation() {
 
 #[test]
 fn unknown_conditional_write_explains_its_observed_effect() {
-    let lost = unknown(2, cas_operation(1, "b"));
+    let unknown_write = unknown_entry(2, cas_operation(1, "b"));
     let first = cas((0, 1), 0, "a", written(1));
     // A later response reveals the unknown write by its value, by its version alone, or not at all.
-    report(&[first.clone(), lost.clone(), get((4, 5), 2, "b")]);
-    report(&[first.clone(), lost.clone(), cas((4, 5), 2, "c", written(3))]);
-    report(&[first.clone(), lost.clone(), cas((4, 5), 1, "c", written(2))]);
+    assert_linearizable(&[first.clone(), unknown_write.clone(), get((4, 5), 2, "b")]);
+    assert_linearizable(&[
+        first.clone(),
+        unknown_write.clone(),
+        cas((4, 5), 2, "c", written(3)),
+    ]);
+    assert_linearizable(&[
+        first.clone(),
+        unknown_write.clone(),
+        cas((4, 5), 1, "c", written(2)),
+    ]);
     // The unknown write expected version 1, so it cannot have followed version 2.
-    rejects(
+    assert_rejected(
         &[
             first,
             cas((1, 2), 1, "c", written(2)),
-            lost,
+            unknown_write,
             get((4, 5), 3, "b"),
         ],
         "the newest is v2",
@@ -347,20 +358,20 @@ fn positions_in_a_log_need_not_be_dense_but_must_agree_with_time() {
         set_position(&mut entry, position);
         entry
     };
-    let good = [
+    let valid_history = [
         at_position(10, cas((0, 1), 0, "a", written(1))),
         at_position(10, get((2, 3), 1, "a")),
         at_position(15, get((2, 3), 1, "a")),
         at_position(17, cas((4, 5), 7, "x", mismatch(1))),
         at_position(20, cas((6, 7), 1, "b", written(2))),
     ];
-    assert_eq!(report(&good).witness, 1);
-    let mut bad = good.clone();
-    bad[4] = at_position(16, bad[4].clone());
-    rejects(&bad, "by its version it stands at 18 or later");
-    let mut bad = good;
-    bad[1] = at_position(9, bad[1].clone());
-    rejects(&bad, "by its version it stands at 10 or later");
+    assert_eq!(assert_linearizable(&valid_history).witness, 1);
+    let mut invalid_history = valid_history.clone();
+    invalid_history[4] = at_position(16, invalid_history[4].clone());
+    assert_rejected(&invalid_history, "by its version it stands at 18 or later");
+    let mut invalid_history = valid_history;
+    invalid_history[1] = at_position(9, invalid_history[1].clone());
+    assert_rejected(&invalid_history, "by its version it stands at 10 or later");
 }
 
 #[test]
@@ -384,6 +395,6 @@ fn keys_are_checked_separately_and_leadership_guarantees_nothing() {
             node: crate::NodeId(1),
         },
     );
-    let report = report(&[other, get((2, 3), 0, ""), leader]);
+    let report = assert_linearizable(&[other, get((2, 3), 0, ""), leader]);
     assert_eq!((report.operations, report.keys, report.zones), (2, 2, 2));
 }

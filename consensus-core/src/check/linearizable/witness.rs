@@ -19,7 +19,7 @@
 //! write is used. A blind write that could explain an earlier version could also explain a later
 //! one, so assigning writes greedily in version order is never wrong.
 
-use super::{Effect, Op, UNKNOWN, WriteResult};
+use super::{Effect, NO_DEADLINE, Op, WriteResult};
 use crate::Time;
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use bytes::Bytes;
@@ -27,39 +27,41 @@ use std::collections::HashMap;
 
 /// The operations on one version of the key.
 #[derive(Default)]
-struct Version<'a, 'b> {
+struct VersionOps<'a, 'b> {
     write: Option<&'a Op<'b>>,
     reads: Vec<&'a Op<'b>>,
 }
 
-type Versions<'a, 'b> = BTreeMap<u64, Version<'a, 'b>>;
+type Versions<'a, 'b> = BTreeMap<u64, VersionOps<'a, 'b>>;
 
 pub(super) fn check(ops: &[Op<'_>]) -> Result<(), String> {
-    let (mut versions, mut unknown) = gather(ops)?;
-    identify_writers(&mut versions, &mut unknown)?;
-    choose_writers(&mut versions, &unknown)?;
+    let (mut versions, mut unknown_writes) = group_by_version(ops)?;
+    identify_writers(&mut versions, &mut unknown_writes)?;
+    choose_writers(&mut versions, &unknown_writes)?;
     replay(&versions)
 }
 
 /// Groups the operations by version, and returns the unknown writes separately.
-fn gather<'a, 'b>(ops: &'a [Op<'b>]) -> Result<(Versions<'a, 'b>, Vec<&'a Op<'b>>), String> {
+fn group_by_version<'a, 'b>(
+    ops: &'a [Op<'b>],
+) -> Result<(Versions<'a, 'b>, Vec<&'a Op<'b>>), String> {
     let mut versions = Versions::new();
-    let mut unknown = Vec::new();
-    versions.insert(0, Version::default());
+    let mut unknown_writes = Vec::new();
+    versions.insert(0, VersionOps::default());
     for op in ops {
         match op.effect {
-            Effect::Read { .. } if op.returned == UNKNOWN => {}
+            Effect::Read { .. } if op.returned == NO_DEADLINE => {}
             Effect::Read { version, .. } => versions.entry(version).or_default().reads.push(op),
-            Effect::Write { done: None, .. } => unknown.push(op),
+            Effect::Write { result: None, .. } => unknown_writes.push(op),
             Effect::Write {
                 expected,
-                done: Some(done),
+                result: Some(result),
                 ..
             } => {
-                if done.version == 0 {
+                if result.version == 0 {
                     return Err(format!("{op}, which is before the first"));
                 }
-                let version = versions.entry(done.version).or_default();
+                let version = versions.entry(result.version).or_default();
                 if let Some(other) = version.write.replace(op) {
                     return Err(format!("{op} and {other}: one version, two writes"));
                 }
@@ -69,34 +71,34 @@ fn gather<'a, 'b>(ops: &'a [Op<'b>]) -> Result<(Versions<'a, 'b>, Vec<&'a Op<'b>
             }
         }
     }
-    Ok((versions, unknown))
+    Ok((versions, unknown_writes))
 }
 
 /// The value of a version that has no acknowledged write, if a client read it.
-fn value_seen<'b>(version: &Version<'_, 'b>) -> Option<&'b Bytes> {
+fn observed_value<'b>(version: &VersionOps<'_, 'b>) -> Option<&'b Bytes> {
     version.reads.iter().find_map(|read| match read.effect {
         Effect::Read { value, .. } => value,
         Effect::Write { .. } => None,
     })
 }
 
-/// Assigns the unknown writes that a read identifies by value, and removes them from `unknown`.
+/// Assigns the unknown writes that a read identifies by value, and removes them from `unknown_writes`.
 fn identify_writers<'a, 'b>(
     versions: &mut Versions<'a, 'b>,
-    unknown: &mut Vec<&'a Op<'b>>,
+    unknown_writes: &mut Vec<&'a Op<'b>>,
 ) -> Result<(), String> {
     let mut by_value: HashMap<&Bytes, &'a Op<'b>> = HashMap::new();
-    for op in unknown.iter() {
+    for op in unknown_writes.iter() {
         if let Effect::Write { value, .. } = op.effect {
             by_value.insert(value, op);
         }
     }
-    let mut implied = Vec::new();
+    let mut implied_versions = Vec::new();
     for (number, version) in versions.iter_mut().skip(1) {
         if version.write.is_some() {
             continue;
         }
-        let Some(value) = value_seen(version) else {
+        let Some(value) = observed_value(version) else {
             continue;
         };
         let Some(op) = by_value.remove(value) else {
@@ -109,13 +111,13 @@ fn identify_writers<'a, 'b>(
             ..
         } = op.effect
         {
-            implied.push(expected);
+            implied_versions.push(expected);
         }
     }
-    for version in implied {
+    for version in implied_versions {
         versions.entry(version).or_default();
     }
-    unknown.retain(|op| match op.effect {
+    unknown_writes.retain(|op| match op.effect {
         Effect::Write { value, .. } => by_value.contains_key(value),
         Effect::Read { .. } => false,
     });
@@ -125,40 +127,40 @@ fn identify_writers<'a, 'b>(
 /// Assigns unknown writes to the versions of which only the number is known.
 fn choose_writers<'a, 'b>(
     versions: &mut Versions<'a, 'b>,
-    unknown: &[&'a Op<'b>],
+    unknown_writes: &[&'a Op<'b>],
 ) -> Result<(), String> {
-    let mut conditional: HashMap<u64, &'a Op<'b>> = HashMap::new();
-    let mut blind = Vec::new();
-    for op in unknown {
+    let mut conditional_writes: HashMap<u64, &'a Op<'b>> = HashMap::new();
+    let mut blind_writes = Vec::new();
+    for op in unknown_writes {
         let Effect::Write { expected, .. } = op.effect else {
             continue;
         };
         match expected {
-            None => blind.push(*op),
+            None => blind_writes.push(*op),
             Some(expected) => {
-                let first = conditional.entry(expected).or_insert(op);
+                let first = conditional_writes.entry(expected).or_insert(op);
                 if op.invoked < first.invoked {
                     *first = op;
                 }
             }
         }
     }
-    blind.sort_by_key(|op| op.invoked);
-    let mut blind = blind.into_iter().peekable();
+    blind_writes.sort_by_key(|op| op.invoked);
+    let mut blind_writes = blind_writes.into_iter().peekable();
     let deadlines = deadlines(versions);
-    let mut before = 0;
+    let mut previous_version = 0;
     for ((number, version), deadline) in versions.iter_mut().zip(deadlines) {
         if *number > 0 && version.write.is_none() {
-            version.write = conditional
-                .get(&before)
+            version.write = conditional_writes
+                .get(&previous_version)
                 .filter(|op| op.invoked <= deadline)
                 .copied()
-                .or_else(|| blind.next_if(|op| op.invoked <= deadline));
+                .or_else(|| blind_writes.next_if(|op| op.invoked <= deadline));
             if version.write.is_none() {
                 return Err(format!("version {number} is seen, and nobody wrote it"));
             }
         }
-        before = *number;
+        previous_version = *number;
     }
     Ok(())
 }
@@ -180,24 +182,24 @@ fn deadlines(versions: &Versions<'_, '_>) -> Vec<Time> {
 }
 
 fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
-    let mut order = Order::default();
-    let mut before = 0;
+    let mut order = ReplayOrder::default();
+    let mut previous_version = 0;
     for (number, version) in versions {
         let mut value: Option<&Bytes> = None;
         if let Some(op) = version.write {
             order.write(op)?;
             if let Effect::Write {
-                value: written,
+                value: written_value,
                 expected,
                 ..
             } = op.effect
             {
-                if expected.is_some_and(|expected| expected != before) {
+                if expected.is_some_and(|expected| expected != previous_version) {
                     return Err(format!(
-                        "{op} as v{number}, but then the newest is v{before}"
+                        "{op} as v{number}, but then the newest is v{previous_version}"
                     ));
                 }
-                value = Some(written);
+                value = Some(written_value);
             }
         }
         let mut reads = version.reads.clone();
@@ -205,14 +207,15 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
         for read in &reads {
             order.read(read)?;
             if let Effect::Read {
-                value: Some(seen), ..
+                value: Some(read_value),
+                ..
             } = read.effect
-                && value.map_or(!seen.is_empty(), |value| value != seen)
+                && value.map_or(!read_value.is_empty(), |value| value != read_value)
             {
                 return Err(format!("{read}, but v{number} is another value"));
             }
         }
-        before = *number;
+        previous_version = *number;
     }
     Ok(())
 }
@@ -220,55 +223,58 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
 fn position(op: &Op<'_>) -> Option<u64> {
     match op.effect {
         Effect::Read { position, .. } => Some(position),
-        Effect::Write { done, .. } => done.map(|WriteResult { position, .. }| position),
+        Effect::Write { result, .. } => result.map(|WriteResult { position, .. }| position),
     }
 }
 
 /// The order replayed so far.
 #[derive(Default)]
-struct Order<'a, 'b> {
+struct ReplayOrder<'a, 'b> {
     /// The replayed operation with the latest invocation.
-    latest: Option<&'a Op<'b>>,
+    latest_invoked: Option<&'a Op<'b>>,
     /// The lowest position that is still possible.
-    position: u64,
+    min_position: u64,
 }
 
-impl<'a, 'b> Order<'a, 'b> {
+impl<'a, 'b> ReplayOrder<'a, 'b> {
     fn write(&mut self, op: &'a Op<'b>) -> Result<(), String> {
         // Every write has its own position, even if that position is unknown.
-        let next = self.position + 1;
-        self.position = match position(op) {
+        let next = self.min_position + 1;
+        self.min_position = match position(op) {
             None => next,
-            Some(position) if position >= next => position,
-            Some(position) => return Err(describe_misplaced(op, position, next)),
+            Some(min_position) if min_position >= next => min_position,
+            Some(min_position) => return Err(describe_misplaced(op, min_position, next)),
         };
-        self.follow(op)
+        self.append_in_real_time_order(op)
     }
 
     fn read(&mut self, op: &'a Op<'b>) -> Result<(), String> {
         match position(op) {
-            Some(position) if position < self.position => {
-                return Err(describe_misplaced(op, position, self.position));
+            Some(min_position) if min_position < self.min_position => {
+                return Err(describe_misplaced(op, min_position, self.min_position));
             }
-            Some(position) => self.position = position,
+            Some(min_position) => self.min_position = min_position,
             None => {}
         }
-        self.follow(op)
+        self.append_in_real_time_order(op)
     }
 
-    fn follow(&mut self, op: &'a Op<'b>) -> Result<(), String> {
-        if let Some(latest) = self.latest
-            && op.precedes(latest)
+    fn append_in_real_time_order(&mut self, op: &'a Op<'b>) -> Result<(), String> {
+        if let Some(latest_invoked) = self.latest_invoked
+            && op.precedes(latest_invoked)
         {
-            return Err(format!("{op}, but claims to come after {latest}"));
+            return Err(format!("{op}, but claims to come after {latest_invoked}"));
         }
-        if self.latest.is_none_or(|latest| op.invoked > latest.invoked) {
-            self.latest = Some(op);
+        if self
+            .latest_invoked
+            .is_none_or(|latest_invoked| op.invoked > latest_invoked.invoked)
+        {
+            self.latest_invoked = Some(op);
         }
         Ok(())
     }
 }
 
-fn describe_misplaced(op: &Op<'_>, position: u64, min_version: u64) -> String {
-    format!("{op} at position {position}, but by its version it stands at {min_version} or later")
+fn describe_misplaced(op: &Op<'_>, position: u64, min_position: u64) -> String {
+    format!("{op} at position {position}, but by its version it stands at {min_position} or later")
 }

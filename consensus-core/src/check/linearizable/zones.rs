@@ -17,7 +17,7 @@
 //! The history is linearizable if and only if every read's write exists and was invoked before the
 //! read returned, no two forward zones overlap, and no backward zone lies inside a forward one.
 
-use super::{Effect, Op, UNKNOWN};
+use super::{Effect, NO_DEADLINE, Op};
 use crate::Time;
 use alloc::{format, string::String, vec::Vec};
 use std::collections::HashMap;
@@ -27,20 +27,20 @@ struct Cluster<'a, 'b> {
     /// `None` for the initial value, which is written before every operation.
     write: Option<&'a Op<'b>>,
     /// The operation that returned first. `None` for the initial value's write.
-    earliest: Option<&'a Op<'b>>,
-    latest: &'a Op<'b>,
-    read: bool,
+    first_returned: Option<&'a Op<'b>>,
+    last_invoked: &'a Op<'b>,
+    was_read: bool,
 }
 
 impl Cluster<'_, '_> {
     /// The time of the earliest response. `None` sorts before every time.
     fn first_return(&self) -> Option<Time> {
-        self.earliest.map(|op| op.returned)
+        self.first_returned.map(|op| op.returned)
     }
 
     /// The time of the latest invocation.
     fn last_invocation(&self) -> Time {
-        self.latest.invoked
+        self.last_invoked.invoked
     }
 
     fn is_forward(&self) -> bool {
@@ -52,7 +52,9 @@ pub(super) fn check(ops: &[Op<'_>]) -> Result<(), String> {
     let mut zones = clusters(ops)?;
     // An unknown write whose value no client read may never have happened, so it constrains
     // nothing.
-    zones.retain(|zone| zone.read || zone.write.is_some_and(|write| write.returned < UNKNOWN));
+    zones.retain(|zone| {
+        zone.was_read || zone.write.is_some_and(|write| write.returned < NO_DEADLINE)
+    });
     let (mut forward, backward): (Vec<_>, Vec<_>) =
         zones.into_iter().partition(Cluster::is_forward);
     forward.sort_by_key(Cluster::first_return);
@@ -83,59 +85,65 @@ fn clusters<'a, 'b>(ops: &'a [Op<'b>]) -> Result<Vec<Cluster<'a, 'b>>, String> {
             by_value.insert(value, clusters.len());
             clusters.push(Cluster {
                 write: Some(op),
-                earliest: Some(op),
-                latest: op,
-                read: false,
+                first_returned: Some(op),
+                last_invoked: op,
+                was_read: false,
             });
         }
     }
-    let mut initial: Option<Cluster<'a, 'b>> = None;
-    for op in ops.iter().filter(|op| op.returned < UNKNOWN) {
+    let mut initial_cluster: Option<Cluster<'a, 'b>> = None;
+    for op in ops.iter().filter(|op| op.returned < NO_DEADLINE) {
         let Effect::Read { version, value, .. } = op.effect else {
             continue;
         };
         if version == 0 {
-            let cluster = initial.get_or_insert(Cluster {
+            let cluster = initial_cluster.get_or_insert(Cluster {
                 write: None,
-                earliest: None,
-                latest: op,
-                read: true,
+                first_returned: None,
+                last_invoked: op,
+                was_read: true,
             });
-            if op.invoked > cluster.latest.invoked {
-                cluster.latest = op;
+            if op.invoked > cluster.last_invoked.invoked {
+                cluster.last_invoked = op;
             }
             continue;
         }
         let Some(cluster) = value.and_then(|value| by_value.get(value)) else {
             return Err(format!("{op}, which nobody ever wrote"));
         };
-        join(&mut clusters[*cluster], op)?;
+        add_read(&mut clusters[*cluster], op)?;
     }
-    clusters.extend(initial);
+    clusters.extend(initial_cluster);
     Ok(clusters)
 }
 
-fn join<'a, 'b>(cluster: &mut Cluster<'a, 'b>, read: &'a Op<'b>) -> Result<(), String> {
-    cluster.read = true;
+fn add_read<'a, 'b>(cluster: &mut Cluster<'a, 'b>, read: &'a Op<'b>) -> Result<(), String> {
+    cluster.was_read = true;
     if let Some(write) = cluster.write
         && read.precedes(write)
     {
         return Err(format!("{read} from the future: {write}"));
     }
     if Some(read.returned) < cluster.first_return() {
-        cluster.earliest = Some(read);
+        cluster.first_returned = Some(read);
     }
     if read.invoked > cluster.last_invocation() {
-        cluster.latest = read;
+        cluster.last_invoked = read;
     }
     Ok(())
 }
 
 fn describe_conflict(first: &Cluster<'_, '_>, other: &Cluster<'_, '_>) -> String {
-    let side = |cluster: &Cluster<'_, '_>| match cluster.earliest {
-        Some(earliest) if core::ptr::eq(earliest, cluster.latest) => format!("{earliest}"),
-        Some(earliest) => format!("{earliest} until {}", cluster.latest),
-        None => format!("nothing is written until {}", cluster.latest),
+    let describe_cluster = |cluster: &Cluster<'_, '_>| match cluster.first_returned {
+        Some(first_returned) if core::ptr::eq(first_returned, cluster.last_invoked) => {
+            format!("{first_returned}")
+        }
+        Some(first_returned) => format!("{first_returned} until {}", cluster.last_invoked),
+        None => format!("nothing is written until {}", cluster.last_invoked),
     };
-    format!("{}; but within that time {}", side(first), side(other))
+    format!(
+        "{}; but within that time {}",
+        describe_cluster(first),
+        describe_cluster(other)
+    )
 }

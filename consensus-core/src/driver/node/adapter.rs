@@ -64,7 +64,7 @@ impl Adapter<replicated_log::Request> for replicated_log::Event {
 
     #[inline]
     fn on_taken(event: &LogEvent, log: &mut LogState) {
-        log.on_taken(event);
+        log.on_event_taken(event);
     }
 
     fn log_request(request: replicated_log::Request) -> Option<replicated_log::Request> {

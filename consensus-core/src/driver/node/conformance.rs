@@ -48,11 +48,11 @@ pub fn check_store<S: Store>(
     mut create: impl FnMut() -> Result<S, StoreError>,
     mut reopen: impl FnMut(S) -> Result<S, StoreError>,
 ) -> Result<(), StoreViolation> {
-    let mut other = create()?;
-    other.append(1, &block(1))?;
+    let mut other_store = create()?;
+    other_store.append(1, &test_block(1))?;
     let mut store = create()?;
     let id = store.id();
-    if id.0 == 0 || id == other.id() {
+    if id.0 == 0 || id == other_store.id() {
         return Err(StoreViolation::Id);
     }
     // Block 10 exposes keys that sort as text, and block 256 little-endian keys. The releases
@@ -67,32 +67,32 @@ pub fn check_store<S: Store>(
         (300, Some(300)),
         (302, None),
     ];
-    let (mut first, mut last) = (1, 0);
+    let (mut first_live_block, mut last_block) = (1, 0);
     for (append_through, release_before) in rounds {
-        while last < append_through {
-            last += 1;
-            store.append(last, &block(last))?;
+        while last_block < append_through {
+            last_block += 1;
+            store.append(last_block, &test_block(last_block))?;
         }
         if let Some(before) = release_before {
             store.release(before)?;
-            first = before;
+            first_live_block = before;
         }
-        check_blocks(&store.load()?, first..=last)?;
+        check_blocks(&store.load()?, first_live_block..=last_block)?;
         store = reopen(store)?;
         if store.id() != id {
             return Err(StoreViolation::Id);
         }
-        check_blocks(&store.load()?, first..=last)?;
+        check_blocks(&store.load()?, first_live_block..=last_block)?;
     }
     // Reopening may have undone the earlier releases.
-    store.release(last)?;
-    if store.load()?.len() as u64 == last {
+    store.release(last_block)?;
+    if store.load()?.len() as u64 == last_block {
         return Err(StoreViolation::NeverShrinks);
     }
-    check_blocks(&other.load()?, 1..=1)
+    check_blocks(&other_store.load()?, 1..=1)
 }
 
-fn block(number: u64) -> Bytes {
+fn test_block(number: u64) -> Bytes {
     let length = match number {
         2 => return Bytes::from_static(&[0; 4096]),
         3 => 1,
@@ -105,20 +105,20 @@ fn block(number: u64) -> Bytes {
 
 fn check_blocks(
     blocks: &[(u64, Bytes)],
-    mut live: RangeInclusive<u64>,
+    mut live_range: RangeInclusive<u64>,
 ) -> Result<(), StoreViolation> {
     if !blocks.is_sorted_by(|a, b| a.0 < b.0) {
         return Err(StoreViolation::Order);
     }
     for (number, bytes) in blocks {
-        if !(1..=*live.end()).contains(number) || *bytes != block(*number) {
+        if !(1..=*live_range.end()).contains(number) || *bytes != test_block(*number) {
             return Err(StoreViolation::Altered(*number));
         }
     }
-    let lost = live.find(|number| {
+    let missing_block = live_range.find(|number| {
         blocks
             .binary_search_by_key(number, |block| block.0)
             .is_err()
     });
-    lost.map_or(Ok(()), |number| Err(StoreViolation::Lost(number)))
+    missing_block.map_or(Ok(()), |number| Err(StoreViolation::Lost(number)))
 }

@@ -13,12 +13,12 @@ use crate::{
 use alloc::{collections::VecDeque, string::String, vec::Vec};
 use bytes::{Buf as _, Bytes};
 
-const RECORD: u8 = 1;
-const METADATA: u8 = 2;
-const SNAPSHOT: u8 = 3;
+const RECORD_KIND: u8 = 1;
+const METADATA_KIND: u8 = 2;
+const SNAPSHOT_KIND: u8 = 3;
 
 /// A buffer that a snapshot has enlarged shrinks back to this capacity.
-pub(super) const BUFFER_BYTES: usize = 4 << 20;
+pub(super) const RETAINED_BUFFER_BYTES: usize = 4 << 20;
 
 /// The durable state that belongs to the node rather than to its protocol.
 #[derive(Clone, Default)]
@@ -125,25 +125,25 @@ impl Contents {
 fn parse_block(block: Bytes) -> Result<(Lsn, Vec<(u8, Bytes)>), DecodeError> {
     let what = "block";
     let mut input = Decoder::new(block);
-    let (previous, mut items) = (Lsn::take(&mut input)?, Vec::new());
-    if previous.0 > u64::MAX / 2 {
+    let (previous_lsn, mut items) = (Lsn::take(&mut input)?, Vec::new());
+    if previous_lsn.0 > u64::MAX / 2 {
         return Err(DecodeError::OutOfRange { what });
     }
     while input.remaining() > 0 {
         let kind = input.byte(what)?;
-        if ![RECORD, METADATA, SNAPSHOT].contains(&kind) {
+        if ![RECORD_KIND, METADATA_KIND, SNAPSHOT_KIND].contains(&kind) {
             return Err(DecodeError::UnknownKind { kind, what });
         }
         let length = input.slice(4, what)?.get_u32_le();
         items.push((kind, input.slice(length as usize, what)?));
     }
-    Ok((previous, items))
+    Ok((previous_lsn, items))
 }
 
 fn newest_metadata(blocks: &[(u64, Bytes)]) -> Result<Metadata, NodeError> {
     for (number, block) in blocks.iter().rev() {
         let (_, items) = parse_block(block.clone())?;
-        if let Some((_, payload)) = items.into_iter().rfind(|(kind, _)| *kind == METADATA) {
+        if let Some((_, payload)) = items.into_iter().rfind(|(kind, _)| *kind == METADATA_KIND) {
             let metadata = Metadata::take(&mut Decoder::new(payload))?;
             if metadata.first_block > *number {
                 return Err(NodeError::Damaged("the blocks were renumbered"));
@@ -167,7 +167,7 @@ pub(super) struct Journal<S> {
     stored_bytes: u64,
     compact_bytes: u64,
     /// The value of `stored_bytes` at which the next compaction is due.
-    compact_at: u64,
+    compact_at_bytes: u64,
 }
 
 impl<S: Store> Journal<S> {
@@ -182,7 +182,7 @@ impl<S: Store> Journal<S> {
             snapshot_block: None,
             stored_bytes: 0,
             compact_bytes,
-            compact_at: compact_bytes,
+            compact_at_bytes: compact_bytes,
         }
     }
 
@@ -224,29 +224,29 @@ impl<S: Store> Journal<S> {
         contents: &mut Contents,
     ) -> Result<(), NodeError> {
         let size = block.len();
-        let (previous, items) = parse_block(block)?;
-        if number != self.next_block || (!self.blocks.is_empty() && previous != self.last_lsn) {
+        let (previous_lsn, items) = parse_block(block)?;
+        if number != self.next_block || (!self.blocks.is_empty() && previous_lsn != self.last_lsn) {
             return Err(NodeError::Damaged("a block is missing or out of order"));
         }
-        self.last_lsn = previous;
+        self.last_lsn = previous_lsn;
         for (kind, payload) in items {
-            if kind == RECORD {
+            if kind == RECORD_KIND {
                 self.last_lsn = self.last_lsn.next();
                 if self.last_lsn >= self.metadata.first_record {
                     contents.records.push((self.last_lsn, payload));
                 }
-            } else if kind == SNAPSHOT {
+            } else if kind == SNAPSHOT_KIND {
                 let mut input = Decoder::new(payload);
                 contents.snapshot = Some((SnapshotId::take(&mut input)?, input.rest()));
                 self.snapshot_block = Some(number);
             }
         }
-        self.count_block(size);
+        self.track_block(size);
         Ok(())
     }
 
     #[inline]
-    fn count_block(&mut self, size: usize) {
+    fn track_block(&mut self, size: usize) {
         self.blocks.push_back((self.last_lsn, size as u64));
         self.stored_bytes += size as u64;
         self.next_block += 1;
@@ -257,25 +257,26 @@ impl<S: Store> Journal<S> {
     }
 
     #[inline]
-    fn push(&mut self, kind: u8, encode: impl FnOnce(&mut Vec<u8>)) {
+    fn push_item(&mut self, kind: u8, encode: impl FnOnce(&mut Vec<u8>)) {
         if self.buffer.is_empty() {
             self.last_lsn.put(&mut self.buffer);
         }
         self.buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
-        let start = self.buffer.len();
+        let payload_start = self.buffer.len();
         encode(&mut self.buffer);
-        let length = u32::try_from(self.buffer.len() - start).expect("a record is below 4 GiB");
-        self.buffer[start - 4..start].copy_from_slice(&length.to_le_bytes());
+        let length =
+            u32::try_from(self.buffer.len() - payload_start).expect("a record is below 4 GiB");
+        self.buffer[payload_start - 4..payload_start].copy_from_slice(&length.to_le_bytes());
     }
 
     #[inline]
     pub(super) fn push_record(&mut self, record: &impl Wire) {
-        self.push(RECORD, |out| record.encode(out));
+        self.push_item(RECORD_KIND, |out| record.encode(out));
         self.last_lsn = self.last_lsn.next();
     }
 
     pub(super) fn push_snapshot(&mut self, id: SnapshotId, state: &[u8]) {
-        self.push(SNAPSHOT, |out| {
+        self.push_item(SNAPSHOT_KIND, |out| {
             id.put(out);
             out.extend_from_slice(state);
         });
@@ -284,39 +285,39 @@ impl<S: Store> Journal<S> {
 
     /// Makes all buffered items durable.
     #[inline]
-    pub(super) fn write(&mut self) -> Result<(), NodeError> {
+    pub(super) fn write_block(&mut self) -> Result<(), NodeError> {
         if !self.buffer.is_empty() {
             self.store
                 .append(self.next_block, &self.buffer)
                 .map_err(NodeError::Store)?;
-            self.count_block(self.buffer.len());
+            self.track_block(self.buffer.len());
             self.buffer.clear();
-            self.buffer.shrink_to(BUFFER_BYTES);
+            self.buffer.shrink_to(RETAINED_BUFFER_BYTES);
         }
         Ok(())
     }
 
     pub(super) fn write_metadata(&mut self) -> Result<(), NodeError> {
         let metadata = self.metadata.clone();
-        self.push(METADATA, |out| metadata.put(out));
-        self.write()
+        self.push_item(METADATA_KIND, |out| metadata.put(out));
+        self.write_block()
     }
 
     #[inline]
     pub(super) const fn is_compaction_due(&self) -> bool {
-        self.stored_bytes > self.compact_at
+        self.stored_bytes > self.compact_at_bytes
     }
 
     /// Returns the LSN before which to reclaim. The newest records are spared: most would soon be
     /// obsolete anyway, and a follower that lags slightly would need a snapshot without them.
     pub(super) fn begin_compaction(&mut self) -> Option<Lsn> {
-        self.compact_at = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
+        self.compact_at_bytes = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
         let mut newer_bytes = 0;
-        let (last, _) = self.blocks.iter().rev().find(|(_, size)| {
+        let (last_lsn, _) = self.blocks.iter().rev().find(|(_, size)| {
             newer_bytes += size;
             newer_bytes > self.compact_bytes / 4
         })?;
-        Some(last.next())
+        Some(last_lsn.next())
     }
 
     /// Deletes the blocks that hold only records before `before`, up to the newest snapshot.
@@ -324,14 +325,14 @@ impl<S: Store> Journal<S> {
     pub(super) fn release(&mut self, before: Lsn) -> Result<(), NodeError> {
         self.metadata.first_record = before.max(self.metadata.first_record);
         while Some(self.metadata.first_block) != self.snapshot_block
-            && let Some((_, size)) = self.blocks.pop_front_if(|(last, _)| *last < before)
+            && let Some((_, size)) = self.blocks.pop_front_if(|(last_lsn, _)| *last_lsn < before)
         {
             self.metadata.first_block += 1;
             self.stored_bytes -= size;
         }
         // The old metadata may be in a deleted block.
         self.write_metadata()?;
-        self.compact_at = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
+        self.compact_at_bytes = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
         self.store
             .release(self.metadata.first_block)
             .map_err(NodeError::Store)

@@ -1,7 +1,7 @@
 //! The requests and events of a node that runs a replicated log. The application sees only its own
 //! commands and its own state: no-ops, membership entries and manifests stay inside the node.
 
-use super::{Node, NodeError, NodeOptions, Queued, Store, journal::Metadata};
+use super::{Node, NodeError, NodeOptions, QueuedInput, Store, journal::Metadata};
 use crate::{
     Algorithm, Epoch, Index, NodeId, Time, Token,
     contract::replicated_log::{
@@ -20,7 +20,7 @@ use core::time::Duration;
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 const PROPOSAL_BYTES_MAX: usize = 64 << 20;
 /// The approximate stored size of a run without its entries.
-const RUN_OVERHEAD: usize = 32;
+const RUN_OVERHEAD_BYTES: usize = 32;
 
 /// An event of a [`Node`] that runs a replicated log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -128,7 +128,7 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         self.log
             .proposals
             .retain(|proposal| proposal.token != token);
-        self.log.reads.retain(|(_, read)| *read != token);
+        self.log.pending_reads.retain(|(_, read)| *read != token);
         self.enqueue(Request::Cancel { token });
     }
 
@@ -147,8 +147,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
             matches!(event, LogEvent::Committed { .. } | LogEvent::Restore { .. })
         };
         let (index, epoch) = match self.events.iter().any(changes_state) {
-            true => self.log.applied,
-            false => self.log.delivered,
+            true => self.log.last_applied,
+            false => self.log.last_delivered,
         };
         // The protocol fills in the memberships, and ignores a snapshot that is not its newest.
         let manifest = Manifest {
@@ -160,7 +160,7 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
             size: state.len() as u64,
         };
         self.inputs
-            .push(Queued::Snapshot(Box::new(manifest), state));
+            .push(QueuedInput::Snapshot(Box::new(manifest), state));
         Ok(())
     }
 
@@ -221,17 +221,17 @@ struct Proposal {
 #[allow(unnameable_types, reason = "only a sealed trait mentions it")]
 pub struct LogState {
     /// The last committed entry, of any kind, whose events are queued or taken.
-    delivered: (Index, Epoch),
+    last_delivered: (Index, Epoch),
     /// The last command that the application has taken.
-    applied: (Index, Epoch),
+    last_applied: (Index, Epoch),
     /// Sorted by index.
     proposals: VecDeque<Proposal>,
     /// Confirmed reads that wait for an index, sorted by it.
-    reads: VecDeque<(Index, Token)>,
+    pending_reads: VecDeque<(Index, Token)>,
     leader: Option<NodeId>,
     /// Oldest first. Between steps there is at most one.
     snapshots: Vec<(SnapshotId, Bytes)>,
-    pub(super) snapshot_orders: Vec<(NodeId, Box<Manifest>)>,
+    pub(super) snapshots_to_send: Vec<(NodeId, Box<Manifest>)>,
     /// The last snapshot sent to each peer, and until when it counts as in flight.
     transfers: BTreeMap<NodeId, (SnapshotId, Time)>,
     bytes_since_snapshot: u64,
@@ -270,8 +270,10 @@ impl LogState {
                 }
             }
             Event::ReadReady { token, index } => {
-                let position = self.reads.partition_point(|(other, _)| *other <= index);
-                self.reads.insert(position, (index, token));
+                let position = self
+                    .pending_reads
+                    .partition_point(|(other, _)| *other <= index);
+                self.pending_reads.insert(position, (index, token));
                 self.release_reads(events);
             }
             Event::LeaderChanged { epoch, leader } => {
@@ -281,7 +283,7 @@ impl LogState {
             Event::MembersChanged { members, .. } => {
                 events.push_back(LogEvent::MembersChanged(members))
             }
-            Event::SendSnapshot { to, manifest } => self.snapshot_orders.push((to, manifest)),
+            Event::SendSnapshot { to, manifest } => self.snapshots_to_send.push((to, manifest)),
             Event::Restore(manifest) => self.on_restore(&manifest, events),
             Event::Rejected { token, reason } => {
                 events.push_back(LogEvent::Rejected { token, reason })
@@ -291,15 +293,16 @@ impl LogState {
 
     #[inline]
     fn on_committed(&mut self, run: Run, events: &mut VecDeque<LogEvent>) {
-        let (mut next, last) = (run.first(), run.last());
+        let (mut next_index, last_index) = (run.first(), run.last());
         let has_commands = run.kind() == EntryKind::Command;
-        self.delivered = (last, run.epoch());
-        self.bytes_since_snapshot += (RUN_OVERHEAD + run.count() + run.payload_bytes()) as u64;
-        // Splits the run around this node's proposals. `token` belongs to the entry at `next`.
+        self.last_delivered = (last_index, run.epoch());
+        self.bytes_since_snapshot +=
+            (RUN_OVERHEAD_BYTES + run.count() + run.payload_bytes()) as u64;
+        // Splits the run around this node's proposals. `token` belongs to the entry at `next_index`.
         let mut token = None;
         while let Some(proposal) = self
             .proposals
-            .pop_front_if(|proposal| proposal.index <= last)
+            .pop_front_if(|proposal| proposal.index <= last_index)
         {
             // An index and an epoch identify an entry.
             if !has_commands || proposal.epoch != run.epoch() {
@@ -310,35 +313,36 @@ impl LogState {
                 });
                 continue;
             }
-            if next < proposal.index
-                && let Some(commands) = run.cut(next..proposal.index)
+            if next_index < proposal.index
+                && let Some(commands) = run.cut(next_index..proposal.index)
             {
                 events.push_back(LogEvent::Committed {
                     commands,
                     token: None,
                 });
             }
-            (next, token) = (proposal.index, Some(proposal.token));
-            if next < last
-                && let Some(commands) = run.cut(next..next.next())
+            (next_index, token) = (proposal.index, Some(proposal.token));
+            if next_index < last_index
+                && let Some(commands) = run.cut(next_index..next_index.next())
             {
                 events.push_back(LogEvent::Committed { commands, token });
-                (next, token) = (next.next(), None);
+                (next_index, token) = (next_index.next(), None);
             }
         }
-        let rest = if next == run.first() {
+        let rest = if next_index == run.first() {
             Some(run)
         } else {
-            run.cut(next..last.next())
+            run.cut(next_index..last_index.next())
         };
         if has_commands && let Some(commands) = rest {
             events.push_back(LogEvent::Committed { commands, token });
         }
         self.release_reads(events);
         // A large state is saved less often, so that snapshots take at most half of the writes.
-        let is_outgrown = |(_, state): &(_, Bytes)| self.bytes_since_snapshot > state.len() as u64;
+        let log_exceeds_snapshot =
+            |(_, state): &(_, Bytes)| self.bytes_since_snapshot > state.len() as u64;
         if self.bytes_since_snapshot > self.compact_bytes
-            && self.snapshots.last().is_none_or(is_outgrown)
+            && self.snapshots.last().is_none_or(log_exceeds_snapshot)
         {
             self.bytes_since_snapshot = 0;
             events.push_back(LogEvent::SnapshotDue);
@@ -349,7 +353,7 @@ impl LogState {
     fn on_restore(&mut self, manifest: &Manifest, events: &mut VecDeque<LogEvent>) {
         let (index, state) = (manifest.index, self.snapshot(manifest.id));
         let state = state.expect("an adopted snapshot is kept until the end of the step");
-        self.delivered = (index, manifest.epoch);
+        self.last_delivered = (index, manifest.epoch);
         events.push_back(LogEvent::Restore { index, state });
         while let Some(Proposal { token, .. }) = self
             .proposals
@@ -363,8 +367,8 @@ impl LogState {
     #[inline]
     fn release_reads(&mut self, events: &mut VecDeque<LogEvent>) {
         while let Some((_, token)) = self
-            .reads
-            .pop_front_if(|(index, _)| *index <= self.delivered.0)
+            .pending_reads
+            .pop_front_if(|(index, _)| *index <= self.last_delivered.0)
         {
             events.push_back(LogEvent::ReadReady { token });
         }
@@ -373,9 +377,9 @@ impl LogState {
     /// After a `Restore`, `applied` is behind the protocol's snapshot, so another snapshot of the
     /// same state is ignored.
     #[inline]
-    pub(super) fn on_taken(&mut self, event: &LogEvent) {
+    pub(super) fn on_event_taken(&mut self, event: &LogEvent) {
         if let LogEvent::Committed { commands, .. } = event {
-            self.applied = (commands.last(), commands.epoch());
+            self.last_applied = (commands.last(), commands.epoch());
         }
     }
 
@@ -396,14 +400,16 @@ impl LogState {
 
     #[inline]
     pub(super) fn has_snapshot_work(&self) -> bool {
-        !self.snapshot_orders.is_empty() || self.snapshots.len() > 1
+        !self.snapshots_to_send.is_empty() || self.snapshots.len() > 1
     }
 
     /// Returns false if the snapshot may still be in flight to `peer`, at 1 MB per second. The
     /// protocols repeat their order until it has arrived, and copies would clog a slow link.
     pub(super) fn begin_transfer(&mut self, peer: NodeId, manifest: &Manifest, now: Time) -> bool {
         let previous = self.transfers.get(&peer);
-        if previous.is_some_and(|(id, until)| *id == manifest.id && now < *until) {
+        if previous
+            .is_some_and(|(id, in_flight_until)| *id == manifest.id && now < *in_flight_until)
+        {
             return false;
         }
         self.transfers.insert(

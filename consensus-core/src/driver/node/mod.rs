@@ -63,7 +63,7 @@ impl<O> From<O> for NodeOptions<O> {
 }
 
 /// An input that waits for the next step.
-enum Queued<P: Protocol> {
+enum QueuedInput<P: Protocol> {
     Message(NodeId, Bytes),
     Request(P::Request),
     Snapshot(Box<Manifest>, Bytes),
@@ -89,7 +89,7 @@ pub struct Node<P: NodeProtocol, S> {
     peers: Peers,
     log: LogState,
     timers: Timers<P::Timer>,
-    inputs: Vec<Queued<P>>,
+    inputs: Vec<QueuedInput<P>>,
     events: VecDeque<EventOf<P>>,
     now: Time,
     /// When the buffered lazy records must be written.
@@ -168,8 +168,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         options: &NodeOptions<P::Options>,
     ) -> Result<Self, NodeError> {
         let metadata = &mut journal.metadata;
-        let boot = metadata.boot.0.checked_add(1);
-        metadata.boot.0 = boot.ok_or(NodeError::Damaged("the boot number is out of range"))?;
+        let next_boot = metadata.boot.0.checked_add(1);
+        metadata.boot.0 = next_boot.ok_or(NodeError::Damaged("the boot number is out of range"))?;
         let members = Members::new(metadata.members.iter().copied())
             .map_err(|error| NodeError::Config(error.to_string()))?;
         let config =
@@ -199,7 +199,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             peers,
             log: LogState::new(contents.snapshot, options.compact_bytes),
             timers: Timers::default(),
-            inputs: alloc::vec![Queued::Start],
+            inputs: alloc::vec![QueuedInput::Start],
             events: VecDeque::new(),
             now: Time::ZERO,
             write_deadline: None,
@@ -213,7 +213,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     /// lose, repeat and reorder messages, but not alter them.
     #[inline]
     pub fn receive(&mut self, from: NodeId, message: impl Into<Bytes>) {
-        hot_vec::push(&mut self.inputs, Queued::Message(from, message.into()));
+        hot_vec::push(&mut self.inputs, QueuedInput::Message(from, message.into()));
     }
 
     /// Queues a request of Paxos or of a commit protocol for the next step.
@@ -227,12 +227,12 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     #[inline]
     fn enqueue(&mut self, request: P::Request) {
-        hot_vec::push(&mut self.inputs, Queued::Request(request));
+        hot_vec::push(&mut self.inputs, QueuedInput::Request(request));
     }
 
     /// Reports a lost connection to `peer`. Optional: it only saves waiting for a timeout.
     pub fn report_unreachable(&mut self, peer: NodeId) {
-        self.inputs.push(Queued::Unreachable(peer));
+        self.inputs.push(QueuedInput::Unreachable(peer));
     }
 
     /// Takes the oldest event: a [`LogEvent`] of a replicated log, or else the `Event` of the
@@ -252,9 +252,12 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if !self.inputs.is_empty() {
             return Some(self.now.since(Time::ZERO));
         }
-        let reclaim = self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL);
+        let reclaim_deadline = self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL);
         let earlier = |a: Option<Time>, b: Option<Time>| a.min(b).or(a).or(b);
-        let deadline = earlier(self.timers.next(), earlier(self.write_deadline, reclaim))?;
+        let deadline = earlier(
+            self.timers.next(),
+            earlier(self.write_deadline, reclaim_deadline),
+        )?;
         Some(deadline.since(Time::ZERO))
     }
 

@@ -6,7 +6,7 @@
 
 use super::{
     DropReason,
-    journal::{BUFFER_BYTES, Metadata},
+    journal::{Metadata, RETAINED_BUFFER_BYTES},
 };
 use crate::{
     Algorithm, DecodeError, Decoder, DiskId, Field, Index, NodeId,
@@ -19,9 +19,9 @@ use bytes::Bytes;
 const VERSION: u8 = 1;
 
 /// The body is a message of the protocol.
-pub(super) const PROTOCOL: u8 = 1;
+pub(super) const KIND_PROTOCOL: u8 = 1;
 /// The body is a manifest, followed by the application's state.
-pub(super) const SNAPSHOT: u8 = 2;
+pub(super) const KIND_SNAPSHOT: u8 = 2;
 
 #[derive(Default)]
 struct Peer {
@@ -34,7 +34,7 @@ struct Peer {
     claim: Option<Claim>,
     /// That disk, while it is still admitted. A response names it, so that the peer's next disk
     /// cannot take the response as its own.
-    disk: Option<DiskId>,
+    admitted_disk: Option<DiskId>,
 }
 
 impl Peer {
@@ -53,7 +53,7 @@ pub(super) struct Peers {
     rosters_version: u64,
     /// The rosters have changed since `standing` was computed.
     pub(super) is_standing_stale: bool,
-    dropped: BTreeMap<NodeId, (u64, DropReason)>,
+    dropped_messages: BTreeMap<NodeId, (u64, DropReason)>,
     buffer: Vec<u8>,
 }
 
@@ -80,14 +80,14 @@ impl Peers {
             peers: Vec::new(),
             rosters_version: protocol.rosters_version(),
             is_standing_stale: false,
-            dropped: BTreeMap::new(),
+            dropped_messages: BTreeMap::new(),
             buffer: Vec::new(),
         }
     }
 
-    fn position(&mut self, id: NodeId) -> usize {
-        let known = self.peers.iter().position(|peer| peer.id == id);
-        known.unwrap_or_else(|| {
+    fn find_or_insert_peer(&mut self, id: NodeId) -> usize {
+        let existing_position = self.peers.iter().position(|peer| peer.id == id);
+        existing_position.unwrap_or_else(|| {
             self.peers.push(Peer {
                 id,
                 ..Peer::default()
@@ -112,12 +112,12 @@ impl Peers {
 
     pub(super) fn shrink_buffer(&mut self) {
         self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_BYTES);
+        self.buffer.shrink_to(RETAINED_BUFFER_BYTES);
     }
 
     #[cold]
     fn encode_header(&mut self, to: NodeId) {
-        let position = self.position(to);
+        let position = self.find_or_insert_peer(to);
         let (peer, out) = (&mut self.peers[position], &mut self.buffer);
         out.push(VERSION);
         (self.node, self.disk.id()).put(out);
@@ -130,13 +130,13 @@ impl Peers {
             }
         }
         self.settings.put(out);
-        (to, peer.disk).put(out);
+        (to, peer.admitted_disk).put(out);
         peer.outgoing_header.clone_from(out);
     }
 
     /// The length of the header of `message`, if the same header was already accepted.
     #[inline]
-    pub(super) fn known_header(&self, from: NodeId, message: &[u8]) -> Option<usize> {
+    pub(super) fn known_header_len(&self, from: NodeId, message: &[u8]) -> Option<usize> {
         let header = &self
             .peers
             .iter()
@@ -177,7 +177,7 @@ impl Peers {
             }
         }
 
-        let (position, claim) = (self.position(from), Claim::new(disk, standing));
+        let (position, claim) = (self.find_or_insert_peer(from), Claim::new(disk, standing));
         let peer = &mut self.peers[position];
         if !peer.admits(&claim, rosters(protocol).as_deref(), metadata) {
             return Err(DropReason::SenderReplaced);
@@ -188,21 +188,22 @@ impl Peers {
         if !peer.claim.as_ref().is_some_and(is_stronger) {
             peer.claim = Some(claim.clone());
         }
-        peer.disk = Some(disk);
+        peer.admitted_disk = Some(disk);
         peer.outgoing_header.clear();
         peer.incoming_header.clear();
         // Checked last, or two nodes that each know the other's old disk would never learn better.
         if receiver_disk.is_some_and(|disk| disk != self.disk.id()) {
             return Err(DropReason::ReceiverReplaced);
         }
-        let length = message.len() - input.remaining();
-        peer.incoming_header.extend_from_slice(&message[..length]);
-        Ok((length, claim))
+        let header_len = message.len() - input.remaining();
+        peer.incoming_header
+            .extend_from_slice(&message[..header_len]);
+        Ok((header_len, claim))
     }
 
     /// Applies the admission rule again if the membership has changed.
     #[inline]
-    pub(super) fn follow_rosters<P: Algorithm>(&mut self, protocol: &P, metadata: &Metadata) {
+    pub(super) fn sync_with_rosters<P: Algorithm>(&mut self, protocol: &P, metadata: &Metadata) {
         if P::HAS_ROSTERS && protocol.rosters_version() != self.rosters_version {
             self.on_rosters_changed(protocol, metadata);
         }
@@ -214,8 +215,8 @@ impl Peers {
         let rosters = protocol.rosters();
         for peer in &mut self.peers {
             let claim = peer.claim.as_ref();
-            let admitted = claim.filter(|claim| peer.admits(claim, Some(&rosters), metadata));
-            peer.disk = admitted.map(|claim| claim.disk);
+            let admitted_claim = claim.filter(|claim| peer.admits(claim, Some(&rosters), metadata));
+            peer.admitted_disk = admitted_claim.map(|claim| claim.disk);
             peer.incoming_header.clear();
             peer.outgoing_header.clear();
         }
@@ -233,12 +234,15 @@ impl Peers {
 
     #[cold]
     pub(super) fn count_drop(&mut self, from: NodeId, reason: DropReason) {
-        let count = self.dropped.get(&from).map_or(0, |(count, _)| *count);
-        self.dropped.insert(from, (count + 1, reason));
+        let count = self
+            .dropped_messages
+            .get(&from)
+            .map_or(0, |(count, _)| *count);
+        self.dropped_messages.insert(from, (count + 1, reason));
     }
 
     pub(super) fn dropped(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
-        self.dropped
+        self.dropped_messages
             .iter()
             .map(|(peer, (count, reason))| (*peer, *count, reason))
     }

@@ -1,10 +1,10 @@
 //! One step of a node: inputs, timers, compaction, writes and output.
 
 use super::{
-    EventOf, Node, NodeError, NodeProtocol, Queued, Store,
+    EventOf, Node, NodeError, NodeProtocol, QueuedInput, Store,
     adapter::Adapter as _,
     log::LogState,
-    peers::{PROTOCOL, Peers, SNAPSHOT},
+    peers::{KIND_PROTOCOL, KIND_SNAPSHOT, Peers},
 };
 use crate::{
     Contract, DecodeError, Decoder, Field, Input, Lsn, NodeId, Outlet, Time, Wire,
@@ -18,20 +18,22 @@ use core::{mem, ops::RangeInclusive, time::Duration};
 
 /// How long lazy records wait for a forced one. Leaves time for the sync within the 100 ms that
 /// protocols are promised.
-const LAZY_WITHIN: Duration = Duration::from_millis(50);
+const LAZY_WRITE_DELAY: Duration = Duration::from_millis(50);
 
-struct Output<'a, P: NodeProtocol, F> {
+struct NodeOutlet<'a, P: NodeProtocol, F> {
     peers: &'a mut Peers,
     log: &'a mut LogState,
     events: &'a mut VecDeque<EventOf<P>>,
-    released: &'a mut Option<Lsn>,
+    release_before: &'a mut Option<Lsn>,
     send: &'a mut F,
 }
 
-impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event> for Output<'_, P, F> {
+impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event>
+    for NodeOutlet<'_, P, F>
+{
     #[inline]
     fn message(&mut self, to: NodeId, message: P::Message) {
-        let buffer = self.peers.begin_message(to, PROTOCOL);
+        let buffer = self.peers.begin_message(to, KIND_PROTOCOL);
         message.encode(buffer);
         (self.send)(to, buffer);
     }
@@ -42,20 +44,20 @@ impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event> for 
     }
 
     fn release(&mut self, before: Lsn) {
-        *self.released = Some(before).max(*self.released);
+        *self.release_before = Some(before).max(*self.release_before);
     }
 }
 
 /// Draws a delay with SplitMix64. Timeouts only have to differ between nodes, which does not
 /// justify a dependency in every protocol crate.
 #[inline]
-fn draw_delay(state: &mut u64, range: RangeInclusive<Duration>) -> Duration {
+fn draw_delay(rng_state: &mut u64, range: RangeInclusive<Duration>) -> Duration {
     let (shortest, longest) = range.into_inner();
     if longest <= shortest {
         return shortest;
     }
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let bits = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    *rng_state = rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let bits = (*rng_state ^ (*rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     let span = (longest - shortest).as_nanos().min(u64::MAX.into());
     shortest + Duration::from_nanos(((span * u128::from(bits)) >> 64) as u64)
@@ -108,15 +110,15 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             self.buffer_records();
             self.journal.write_metadata()?;
         }
-        self.settle(&mut send)?;
+        self.finish_batch(&mut send)?;
         self.update_timers();
         if self.log.has_snapshot_work() {
             self.send_snapshots(&mut send);
         }
         self.peers
-            .follow_rosters(&self.protocol, &self.journal.metadata);
+            .sync_with_rosters(&self.protocol, &self.journal.metadata);
         if self.peers.is_standing_stale {
-            self.journal.write()?;
+            self.journal.write_block()?;
             self.peers.update_standing(&self.protocol);
         }
         self.is_stopped = false;
@@ -130,15 +132,15 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     }
 
     #[inline(always)]
-    fn handle_queued(&mut self, input: Queued<P>, has_new_peer: &mut bool) {
+    fn handle_queued(&mut self, input: QueuedInput<P>, has_new_peer: &mut bool) {
         match input {
-            Queued::Message(from, message) => self.handle_message(from, message, has_new_peer),
-            Queued::Request(request) => self.handle(Input::Request(request)),
-            Queued::Snapshot(manifest, state) => {
+            QueuedInput::Message(from, message) => self.handle_message(from, message, has_new_peer),
+            QueuedInput::Request(request) => self.handle(Input::Request(request)),
+            QueuedInput::Snapshot(manifest, state) => {
                 self.offer_snapshot(manifest.id, state, Request::SnapshotTaken(manifest));
             }
-            Queued::Unreachable(peer) => self.handle(Input::Unreachable(peer)),
-            Queued::Start => self.handle(Input::Start),
+            QueuedInput::Unreachable(peer) => self.handle(Input::Unreachable(peer)),
+            QueuedInput::Start => self.handle(Input::Start),
         }
     }
 
@@ -146,18 +148,20 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     fn handle_message(&mut self, from: NodeId, mut message: Bytes, has_new_peer: &mut bool) {
         // An earlier input of this batch may have replaced the sender's disk.
         self.peers
-            .follow_rosters(&self.protocol, &self.journal.metadata);
-        let known = self.peers.known_header(from, &message);
-        let Some(length) = known.or_else(|| self.admit(from, &message, has_new_peer)) else {
+            .sync_with_rosters(&self.protocol, &self.journal.metadata);
+        let known_header_len = self.peers.known_header_len(from, &message);
+        let Some(header_len) =
+            known_header_len.or_else(|| self.admit(from, &message, has_new_peer))
+        else {
             return;
         };
-        if message.get(length) == Some(&PROTOCOL) {
-            message.advance(length + 1);
+        if message.get(header_len) == Some(&KIND_PROTOCOL) {
+            message.advance(header_len + 1);
             match Wire::decode(message) {
                 Ok(message) => self.handle(Input::Receive { from, message }),
                 Err(error) => self.peers.count_drop(from, error.into()),
             }
-        } else if let Err(error) = self.receive_snapshot(from, message.slice(length..)) {
+        } else if let Err(error) = self.receive_snapshot(from, message.slice(header_len..)) {
             self.peers.count_drop(from, error.into());
         }
     }
@@ -166,24 +170,24 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[cold]
     fn admit(&mut self, from: NodeId, message: &Bytes, has_new_peer: &mut bool) -> Option<usize> {
         let metadata = &mut self.journal.metadata;
-        let checked = self
+        let check_result = self
             .peers
             .check_header(from, message, &self.protocol, metadata);
-        let (length, claim) = checked
+        let (header_len, claim) = check_result
             .map_err(|reason| self.peers.count_drop(from, reason))
             .ok()?;
         if claim.standing == Standing::Initial && metadata.bootstrap_disk(from).is_none() {
             metadata.bootstrap_disks.push((from, claim.disk));
             *has_new_peer = true;
         }
-        Some(length)
+        Some(header_len)
     }
 
     #[cold]
     fn receive_snapshot(&mut self, from: NodeId, body: Bytes) -> Result<(), DecodeError> {
         let (mut input, what) = (Decoder::new(body), "message");
         let kind = input.byte(what)?;
-        if kind != SNAPSHOT || P::CONTRACT != Contract::ReplicatedLog {
+        if kind != KIND_SNAPSHOT || P::CONTRACT != Contract::ReplicatedLog {
             return Err(DecodeError::UnknownKind { kind, what });
         }
         let (manifest, state): (Box<Manifest>, Bytes) = Field::take(&mut input)?;
@@ -209,9 +213,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         let Some(request) = P::Event::log_request(report) else {
             return;
         };
-        let previous = self.protocol.snapshot();
+        let previous_snapshot = self.protocol.snapshot();
         self.handle(Input::Request(request));
-        if self.protocol.snapshot() != previous {
+        if self.protocol.snapshot() != previous_snapshot {
             self.journal.push_snapshot(id, &state);
             self.log.add_snapshot(id, state);
             self.reclaim_target = self.journal.begin_compaction();
@@ -221,18 +225,19 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[cold]
     fn send_snapshots(&mut self, send: &mut impl FnMut(NodeId, &[u8])) {
         // The manifest is the protocol's, which has filled in the committed membership.
-        for (peer, manifest) in mem::take(&mut self.log.snapshot_orders) {
+        for (peer, manifest) in mem::take(&mut self.log.snapshots_to_send) {
             if !self.log.begin_transfer(peer, &manifest, self.now) {
                 continue;
             }
             let id = manifest.id;
             let Some(state) = self.log.snapshot(id) else {
                 // The protocol then orders its newest snapshot instead.
-                let failed = P::Event::log_request(Request::SnapshotFailed { peer, id });
-                self.inputs.extend(failed.map(Queued::Request));
+                let failure_request = P::Event::log_request(Request::SnapshotFailed { peer, id });
+                self.inputs
+                    .extend(failure_request.map(QueuedInput::Request));
                 continue;
             };
-            let buffer = self.peers.begin_message(peer, SNAPSHOT);
+            let buffer = self.peers.begin_message(peer, KIND_SNAPSHOT);
             (manifest, state).put(buffer);
             send(peer, buffer);
             self.peers.shrink_buffer();
@@ -248,39 +253,44 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         };
         self.handle(Input::Reclaim(before));
         // A log frees at once all that its snapshot covers. The others rewrite a little per call.
-        if P::CONTRACT != Contract::ReplicatedLog && self.stepper.effects.release.is_none() {
+        if P::CONTRACT != Contract::ReplicatedLog && self.stepper.effects.release_before.is_none() {
             self.reclaim_target = Some(before);
         }
     }
 
     /// Ends the batch, and writes until no output waits for the store.
     #[inline]
-    fn settle(&mut self, send: &mut impl FnMut(NodeId, &[u8])) -> Result<(), NodeError> {
-        let (mut durable, mut released) = (None, None);
+    fn finish_batch(&mut self, send: &mut impl FnMut(NodeId, &[u8])) -> Result<(), NodeError> {
+        let (mut durable_lsn, mut release_before) = (None, None);
         loop {
-            let mut output = Output::<P, _> {
+            let mut outlet = NodeOutlet::<P, _> {
                 peers: &mut self.peers,
                 log: &mut self.log,
                 events: &mut self.events,
-                released: &mut released,
+                release_before: &mut release_before,
                 send,
             };
-            let report = durable.into_iter().map(Input::Durable);
+            let durable_input = durable_lsn.into_iter().map(Input::Durable);
             self.stepper
-                .step(&mut self.protocol, self.now, report, &mut output);
+                .step(&mut self.protocol, self.now, durable_input, &mut outlet);
             let effects = &self.stepper.effects;
-            if effects.last == effects.durable {
+            if effects.last_lsn == effects.durable_lsn {
                 break;
             }
-            let is_forced = effects.forced > effects.durable;
+            let is_forced = effects.forced_lsn > effects.durable_lsn;
             self.buffer_records();
-            if !is_forced && self.now < *self.write_deadline.get_or_insert(self.now + LAZY_WITHIN) {
+            if !is_forced
+                && self.now
+                    < *self
+                        .write_deadline
+                        .get_or_insert(self.now + LAZY_WRITE_DELAY)
+            {
                 break;
             }
-            self.journal.write()?;
-            (durable, self.write_deadline) = (Some(self.journal.last_lsn()), None);
+            self.journal.write_block()?;
+            (durable_lsn, self.write_deadline) = (Some(self.journal.last_lsn()), None);
         }
-        released.map_or(Ok(()), |before| self.journal.release(before))
+        release_before.map_or(Ok(()), |before| self.journal.release(before))
     }
 
     #[inline]
@@ -288,7 +298,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         hot_vec::drain_each(&mut self.stepper.effects.records, |record| {
             self.journal.push_record(&record)
         });
-        debug_assert_eq!(self.journal.last_lsn(), self.stepper.effects.last);
+        debug_assert_eq!(self.journal.last_lsn(), self.stepper.effects.last_lsn);
     }
 
     #[inline]

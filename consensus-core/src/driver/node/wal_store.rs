@@ -32,15 +32,15 @@ const BLOCK_BYTES_MAX: usize = 500 << 20;
 pub struct WalStore {
     wal: Wal,
     id: DiskId,
-    durable: Lsn,
-    reports: Receiver<Result<Lsn, StoreError>>,
+    durable_lsn: Lsn,
+    completion_rx: Receiver<Result<Lsn, StoreError>>,
     has_failed: bool,
 }
 
-struct Reporter(Sender<Result<Lsn, StoreError>>);
+struct CompletionSender(Sender<Result<Lsn, StoreError>>);
 
 // A send fails only after the store was dropped.
-impl Completion for Reporter {
+impl Completion for CompletionSender {
     fn durable(&self, _: GroupId, lsn: Lsn) {
         let _ = self.0.send(Ok(lsn));
     }
@@ -72,19 +72,19 @@ impl WalStore {
     /// # Errors
     /// A [`wal::OpenError`].
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let (sender, reports) = channel();
+        let (completion_tx, completion_rx) = channel();
         // Space is freed in whole segments, so they match the default of `compact_bytes`.
         let options = wal::Options {
             segment_bytes: 4 << 20,
             ..wal::Options::default()
         };
-        let (files, reporter) = (platform::files(), Reporter(sender));
+        let (files, reporter) = (platform::files(), CompletionSender(completion_tx));
         let (opened, _) = Wal::open_within(files, dir.as_ref(), OWNER, options, reporter, 1 << 20)?;
         Ok(Self {
             id: opened.disk,
-            durable: opened.durable(GROUP),
+            durable_lsn: opened.durable(GROUP),
             wal: opened.wal,
-            reports,
+            completion_rx,
             has_failed: false,
         })
     }
@@ -98,7 +98,7 @@ impl Store for WalStore {
     fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
         let reader = self.wal.reader().expect("the log has a reader");
         let mut blocks = Vec::new();
-        for record in GroupRecords::on_disk(reader, GROUP, self.durable).iter() {
+        for record in GroupRecords::on_disk(reader, GROUP, self.durable_lsn).iter() {
             let record = record?;
             blocks.push((record.lsn.0, record.bytes));
         }
@@ -109,8 +109,8 @@ impl Store for WalStore {
         if self.has_failed {
             return Err("an earlier write failed".into());
         }
-        if Lsn(number) != self.durable.next() {
-            return Err(format!("block {number} cannot follow block {}", self.durable).into());
+        if Lsn(number) != self.durable_lsn.next() {
+            return Err(format!("block {number} cannot follow block {}", self.durable_lsn).into());
         }
         if block.len() > BLOCK_BYTES_MAX {
             return Err("one step wrote more than 500 MiB: pass in fewer inputs per step".into());
@@ -120,8 +120,8 @@ impl Store for WalStore {
         append.forced = true;
         self.wal.append(append);
         self.has_failed = true;
-        while self.durable < Lsn(number) {
-            self.durable = self.reports.recv()??;
+        while self.durable_lsn < Lsn(number) {
+            self.durable_lsn = self.completion_rx.recv()??;
         }
         self.has_failed = false;
         Ok(())

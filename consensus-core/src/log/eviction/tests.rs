@@ -20,9 +20,9 @@ impl Log {
         Self { tail, wal }
     }
 
-    /// Appends `runs` runs of three entries each, without evicting.
-    fn append(&mut self, term: u64, runs: usize) {
-        for _ in 0..runs {
+    /// Appends `run_count` runs of three entries each, without evicting.
+    fn append(&mut self, term: u64, run_count: usize) {
+        for _ in 0..run_count {
             let place = self.tail.next_place(Epoch::of_term(term));
             let mut commands = Commands::default();
             for index in place.first.0..place.first.0 + 3 {
@@ -38,7 +38,7 @@ impl Log {
         self.tail.evict(Index(u64::MAX), Lsn(u64::MAX));
     }
 
-    fn serve(&mut self) -> Result<(), MissingEntry> {
+    fn serve_read_back(&mut self) -> Result<(), MissingEntry> {
         let mut read = self.tail.eviction().wanted().expect("a read is wanted");
         for lsn in read.records().start().0..=read.records().end().0 {
             read.add(&self.wal[lsn as usize - 1]);
@@ -48,7 +48,7 @@ impl Log {
 
     /// Delivers the whole log, checks every entry, and returns the largest portion in bytes.
     fn replay(&mut self) -> usize {
-        let (mut next, mut largest) = (self.tail.base().next(), 0);
+        let (mut next, mut largest_portion_bytes) = (self.tail.base().next(), 0);
         loop {
             let mut runs = Vec::new();
             self.tail.eviction().begin_flush();
@@ -56,7 +56,8 @@ impl Log {
                 .tail
                 .deliver(next, self.tail.last(), |run| runs.push(run));
             self.evict();
-            largest = largest.max(runs.iter().map(Run::payload_bytes).sum());
+            largest_portion_bytes =
+                largest_portion_bytes.max(runs.iter().map(Run::payload_bytes).sum());
             for run in runs {
                 assert_eq!(Some(run.previous()), self.tail.epoch(next.previous()));
                 for entry in run.iter() {
@@ -67,9 +68,9 @@ impl Log {
             }
             assert_eq!(last.next(), next);
             if last == self.tail.last() {
-                return largest;
+                return largest_portion_bytes;
             }
-            self.serve().expect("the WAL has every entry");
+            self.serve_read_back().expect("the WAL has every entry");
         }
     }
 }
@@ -94,22 +95,22 @@ fn a_long_log_stays_within_its_limit_and_is_delivered_in_portions() {
 fn entries_that_are_not_durable_or_beyond_the_limit_index_stay() {
     let mut log = Log::new(0);
     log.append(1, 10);
-    let evicted = |log: &Log| log.tail.runs().filter(|run| run.is_evicted()).count();
+    let evicted_count = |log: &Log| log.tail.runs().filter(|run| run.is_evicted()).count();
     log.tail.evict(Index(30), Lsn(4));
-    assert_eq!(evicted(&log), 4);
+    assert_eq!(evicted_count(&log), 4);
     log.tail.evict(Index(20), Lsn(10));
-    assert_eq!(evicted(&log), 6);
+    assert_eq!(evicted_count(&log), 6);
 }
 
 #[test]
 fn truncation_and_compaction_may_cut_a_placeholder_anywhere() {
-    for keep in 0..=60 {
-        for base in (0..=keep).step_by(7) {
+    for last_kept in 0..=60 {
+        for base in (0..=last_kept).step_by(7) {
             let mut log = Log::new(2_000);
             log.append(1, 20);
             log.evict();
             log.tail.compact(Index(base));
-            log.tail.truncate(Index(keep));
+            log.tail.truncate(Index(last_kept));
             log.append(2, 20);
             log.evict();
             log.replay();
@@ -128,7 +129,9 @@ fn an_entry_of_another_epoch_is_not_taken_for_the_evicted_one() {
     log.wal = other.wal;
     assert_eq!(log.tail.read(Index(2), usize::MAX), None);
     assert_eq!(
-        log.serve().expect_err("the entry is missing").to_string(),
+        log.serve_read_back()
+            .expect_err("the entry is missing")
+            .to_string(),
         format!(
             "entry {} is missing from records {1} to {1}, to which it was written",
             Index(2),
@@ -147,7 +150,7 @@ fn a_paused_application_gets_no_entries_even_if_they_were_read_for_a_follower() 
     assert_eq!(deliver(&mut log), Index::ZERO);
     assert!(log.tail.eviction().wanted().is_none());
     assert_eq!(log.tail.read(Index(1), usize::MAX), None);
-    log.serve().expect("the WAL has every entry");
+    log.serve_read_back().expect("the WAL has every entry");
     assert_eq!(
         log.tail.read(Index(1), usize::MAX).as_ref(),
         log.wal.first()

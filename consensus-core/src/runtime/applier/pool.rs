@@ -41,7 +41,7 @@ pub(in crate::runtime) struct Pool {
     queue: Arc<Queue>,
     dispatcher: AbortHandle,
     /// The number of live [`InFlightGuard`] guards.
-    submitted: AtomicUsize,
+    jobs_in_flight: AtomicUsize,
 }
 
 /// Counts a job as in flight until the task that waits for it has resumed and dropped this guard.
@@ -50,7 +50,7 @@ pub(super) struct InFlightGuard<'a>(&'a Pool);
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        self.0.submitted.fetch_sub(1, Relaxed);
+        self.0.jobs_in_flight.fetch_sub(1, Relaxed);
     }
 }
 
@@ -58,7 +58,7 @@ impl Drop for InFlightGuard<'_> {
 struct Queue {
     jobs: Mutex<VecDeque<Job>>,
     /// Notified when a job is pushed onto an empty queue.
-    filled: Notify,
+    became_nonempty: Notify,
 }
 
 impl Pool {
@@ -76,7 +76,7 @@ impl Pool {
         let pool = Arc::new(Self {
             queue,
             dispatcher,
-            submitted: AtomicUsize::new(0),
+            jobs_in_flight: AtomicUsize::new(0),
         });
         pools.push((id, Arc::downgrade(&pool)));
         pool
@@ -84,21 +84,21 @@ impl Pool {
 
     /// Runs `job` on a blocking thread.
     pub(super) fn submit(&self, job: impl FnOnce() + Send + 'static) -> InFlightGuard<'_> {
-        let is_alone = self.submitted.fetch_add(1, Relaxed) == 0;
-        let submitted = InFlightGuard(self);
-        if is_alone {
+        let is_only_job = self.jobs_in_flight.fetch_add(1, Relaxed) == 0;
+        let jobs_in_flight = InFlightGuard(self);
+        if is_only_job {
             // Bypass the queue, which would add a fifth to a single client's latency.
             spawn_blocking(job);
-            return submitted;
+            return jobs_in_flight;
         }
         let mut jobs = lock(&self.queue.jobs);
         jobs.push_back(Box::new(job));
         let is_first = jobs.len() == 1;
         drop(jobs);
         if is_first {
-            self.queue.filled.notify_one();
+            self.queue.became_nonempty.notify_one();
         }
-        submitted
+        jobs_in_flight
     }
 }
 
@@ -121,31 +121,35 @@ impl Queue {
 /// Starts worker threads while jobs are waiting.
 async fn dispatch(queue: Arc<Queue>) {
     loop {
-        queue.filled.notified().await;
+        queue.became_nonempty.notified().await;
         // Let the other ready tasks submit their jobs first.
         yield_now().await;
-        let mut threads = 1;
+        let mut thread_count = 1;
         loop {
-            let started = (0..queue.len().min(threads)).map(|_| Worker::start(&queue));
+            let workers = (0..queue.len().min(thread_count)).map(|_| Worker::start(&queue));
             // Tokio panics if it has no blocking thread and cannot create one. This task must
             // survive that, or all services would wait forever.
-            let Ok(last) = catch_unwind(AssertUnwindSafe(|| started.reduce(|_, last| last))) else {
+            let Ok(last_worker) = catch_unwind(AssertUnwindSafe(|| {
+                workers.reduce(|_, last_worker| last_worker)
+            })) else {
                 sleep(SPAWN_RETRY_DELAY).await;
                 continue;
             };
-            let Some(last) = last else { break };
+            let Some(last_worker) = last_worker else {
+                break;
+            };
             // The worker found the queue empty, so any later job notifies `filled` again.
-            if last.ends_in_time().await {
+            if last_worker.finishes_without_stall().await {
                 break;
             }
-            threads = threads.saturating_mul(2);
+            thread_count = thread_count.saturating_mul(2);
         }
     }
 }
 
 /// A thread that runs jobs until the queue is empty.
 struct Worker {
-    started: oneshot::Receiver<()>,
+    started_rx: oneshot::Receiver<()>,
     thread: JoinHandle<()>,
 }
 
@@ -160,22 +164,19 @@ impl Worker {
                 let _ = catch_unwind(AssertUnwindSafe(job));
             }
         });
-        Self {
-            started: started_rx,
-            thread,
-        }
+        Self { started_rx, thread }
     }
 
-    async fn ends_in_time(mut self) -> bool {
+    async fn finishes_without_stall(mut self) -> bool {
         if timeout(STALL_TIMEOUT, &mut self.thread).await.is_ok() {
             return true;
         }
-        if self.started.try_recv() != Err(TryRecvError::Empty) {
+        if self.started_rx.try_recv() != Err(TryRecvError::Empty) {
             return false;
         }
         // The worker has not started: the runtime has no free thread, or the system no free CPU.
         // Requesting more threads would not help.
-        let _ = self.started.await;
+        let _ = self.started_rx.await;
         timeout(STALL_TIMEOUT, self.thread).await.is_ok()
     }
 }
@@ -189,16 +190,20 @@ mod tests {
     /// The clock is paused, so the queue never appears to stall.
     #[tokio::test(start_paused = true)]
     async fn jobs_that_are_ready_together_share_one_thread_and_keep_their_order() {
-        let (pool, (done, mut seen)) = (Pool::current(), mpsc::unbounded_channel());
-        let _first = pool.submit(|| ());
+        let (pool, (done_tx, mut done_rx)) = (Pool::current(), mpsc::unbounded_channel());
+        let _first_guard = pool.submit(|| ());
         for job in 0..100 {
-            let done = done.clone();
-            let _ = pool.submit(move || done.send((job, thread::current().id())).expect("awaited"));
+            let done_tx = done_tx.clone();
+            let _ = pool.submit(move || {
+                done_tx
+                    .send((job, thread::current().id()))
+                    .expect("awaited")
+            });
         }
         let mut threads = Vec::new();
-        for next in 0..100 {
-            let (job, thread) = seen.recv().await.expect("runs");
-            assert_eq!(job, next);
+        for expected_job in 0..100 {
+            let (job, thread) = done_rx.recv().await.expect("runs");
+            assert_eq!(job, expected_job);
             threads.push(thread);
         }
         threads.dedup();
@@ -207,28 +212,28 @@ mod tests {
 
     #[expect(clippy::await_holding_lock, reason = "the jobs must block meanwhile")]
     #[tokio::test]
-    async fn a_job_runs_behind_and_after_others_that_hang_or_panic() {
+    async fn jobs_that_hang_or_panic_do_not_block_later_jobs() {
         let (pool, blocker) = (Pool::current(), Arc::new(RwLock::new(())));
-        let closed = blocker.write().expect("new");
-        let _first = pool.submit(|| ());
+        let write_guard = blocker.write().expect("new");
+        let _first_guard = pool.submit(|| ());
         let _ = pool.submit(|| panic!("as the test wants"));
         for _ in 0..40 {
             let blocker = Arc::clone(&blocker);
             let _ = pool.submit(move || drop(blocker.read()));
         }
         for _ in 0..2 {
-            let (done, has_run) = oneshot::channel();
-            let _ = pool.submit(move || done.send(()).expect("awaited"));
-            has_run.await.expect("runs");
+            let (done_tx, done_rx) = oneshot::channel();
+            let _ = pool.submit(move || done_tx.send(()).expect("awaited"));
+            done_rx.await.expect("runs");
         }
-        drop(closed);
+        drop(write_guard);
     }
 
     #[tokio::test]
-    async fn a_job_that_is_alone_is_not_queued() {
+    async fn a_single_job_bypasses_the_queue() {
         let pool = Pool::current();
         for _ in 0..2 {
-            let _alone = pool.submit(|| ());
+            let _guard = pool.submit(|| ());
             assert_eq!(pool.queue.len(), 0);
         }
     }

@@ -24,12 +24,12 @@ use tokio::{
 
 /// The bytes of log that may be queued for a service, per event that may be queued. This gives 256
 /// MiB with the default limit.
-const EVENT_BYTES: u64 = 4 << 10;
+const BACKLOG_BYTES_PER_EVENT: u64 = 4 << 10;
 
 /// Whether a service is so far behind that its node must apply backpressure. Unhandled events stay
 /// in memory, and a few large commands use as much as many small ones, so bytes are limited too.
 const fn is_behind(events: usize, bytes: u64, events_limit: usize) -> bool {
-    events > events_limit || bytes > (events_limit as u64).saturating_mul(EVENT_BYTES)
+    events > events_limit || bytes > (events_limit as u64).saturating_mul(BACKLOG_BYTES_PER_EVENT)
 }
 
 /// A service with a backlog yields to the tasks that it has woken, but at most this often, because
@@ -38,46 +38,46 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A batch of up to this duration may run in the pool, where it delays other services. For a longer
 /// one, waking a thread adds at most 10%.
-const SHORT: Duration = Duration::from_micros(200);
+const POOLED_BATCH_DURATION_MAX: Duration = Duration::from_micros(200);
 /// A service moves to the pool after this many consecutive short turns. One is not enough, because
 /// a slow service also has short turns in which it only accepts calls.
-const POOLED_AFTER: u8 = 8;
+const SHORT_BATCHES_BEFORE_POOLING: u8 = 8;
 
 /// The channel between the pump and a service on its own task.
 #[derive(Debug)]
 pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
-    events: Mutex<Events<A>>,
+    events: Mutex<EventQueue<A>>,
     /// Whether a queued event requires waking the service.
-    is_needed: AtomicBool,
+    needs_wakeup: AtomicBool,
     requests: Mutex<Vec<A::Request>>,
     /// The number of events that the service has not handled yet.
-    pub(in crate::runtime) waiting: AtomicUsize,
+    pub(in crate::runtime) pending_events: AtomicUsize,
     /// The bytes of log that correspond to those events.
-    waiting_bytes: AtomicU64,
-    /// The log's memory limit, which applies to `waiting_bytes` too.
+    pending_bytes: AtomicU64,
+    /// The log's memory limit, which applies to `pending_bytes` too.
     bytes_max: AtomicU64,
-    pub(in crate::runtime) open: AtomicUsize,
+    pub(in crate::runtime) open_calls: AtomicUsize,
     /// When the service started its current batch, or started waiting for a thread to run it, in
     /// nanoseconds. Zero while the service is idle.
-    working: AtomicU64,
+    batch_started_ns: AtomicU64,
     /// Whether a batch is waiting for a thread. This lasts long only if hung services occupy all
     /// threads.
     lacks_thread: AtomicBool,
     stopping: AtomicBool,
     /// Notified when `stopping` is set.
-    stopped: Notify,
+    stop_signal: Notify,
     /// The error with which the service stopped on its own, if known.
-    pub(in crate::runtime) broken: Mutex<Option<NodeError>>,
+    pub(in crate::runtime) failure: Mutex<Option<NodeError>>,
     pub(in crate::runtime) has_ended: AtomicBool,
-    pub(in crate::runtime) pump: Arc<EventCount>,
-    pub(in crate::runtime) service: Arc<EventCount>,
+    pub(in crate::runtime) pump_wakeups: Arc<EventCount>,
+    pub(in crate::runtime) service_wakeups: Arc<EventCount>,
 }
 
 #[derive(Debug)]
-struct Events<A: Algorithm> {
+struct EventQueue<A: Algorithm> {
     events: Vec<A::Event>,
     /// When the oldest urgent event was queued.
-    since: Option<Time>,
+    first_urgent_at: Option<Time>,
     /// The bytes of log written between the previously taken events and the last of these.
     bytes: u64,
     /// The total bytes of log written when events were last queued.
@@ -85,28 +85,31 @@ struct Events<A: Algorithm> {
 }
 
 impl<A: Algorithm> ServiceChannel<A> {
-    pub(in crate::runtime) fn new(pump: Arc<EventCount>, service: Arc<EventCount>) -> Self {
+    pub(in crate::runtime) fn new(
+        pump_wakeups: Arc<EventCount>,
+        service_wakeups: Arc<EventCount>,
+    ) -> Self {
         Self {
-            events: Mutex::new(Events {
+            events: Mutex::new(EventQueue {
                 events: Vec::new(),
-                since: None,
+                first_urgent_at: None,
                 bytes: 0,
                 log_bytes: 0,
             }),
-            is_needed: AtomicBool::new(false),
+            needs_wakeup: AtomicBool::new(false),
             requests: Mutex::new(Vec::new()),
-            waiting: AtomicUsize::new(0),
-            waiting_bytes: AtomicU64::new(0),
+            pending_events: AtomicUsize::new(0),
+            pending_bytes: AtomicU64::new(0),
             bytes_max: AtomicU64::new(u64::MAX),
-            open: AtomicUsize::new(0),
-            working: AtomicU64::new(0),
+            open_calls: AtomicUsize::new(0),
+            batch_started_ns: AtomicU64::new(0),
             lacks_thread: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
-            stopped: Notify::new(),
-            broken: Mutex::new(None),
+            stop_signal: Notify::new(),
+            failure: Mutex::new(None),
             has_ended: AtomicBool::new(false),
-            pump,
-            service,
+            pump_wakeups,
+            service_wakeups,
         }
     }
 
@@ -123,14 +126,14 @@ impl<A: Algorithm> ServiceChannel<A> {
             return;
         }
         let is_urgent = !new_events.iter().all(A::can_wait);
-        self.waiting.fetch_add(new_events.len(), SeqCst);
+        self.pending_events.fetch_add(new_events.len(), SeqCst);
         {
             let mut events = lock(&self.events);
             let bytes = log_bytes - mem::replace(&mut events.log_bytes, log_bytes);
-            self.waiting_bytes.fetch_add(bytes, SeqCst);
+            self.pending_bytes.fetch_add(bytes, SeqCst);
             events.bytes += bytes;
             if is_urgent {
-                events.since.get_or_insert(now);
+                events.first_urgent_at.get_or_insert(now);
             }
             events.events.append(new_events);
             // Wake the service for non-urgent events too if it is behind: the node may stop reading
@@ -138,14 +141,14 @@ impl<A: Algorithm> ServiceChannel<A> {
             if !is_urgent && !self.is_behind(events_limit) {
                 return;
             }
-            self.is_needed.store(true, SeqCst);
+            self.needs_wakeup.store(true, SeqCst);
         }
-        self.service.notify();
+        self.service_wakeups.notify();
     }
 
     /// For the pump: whether the service must catch up before the node accepts more input.
     pub(in crate::runtime) fn is_behind(&self, events_limit: usize) -> bool {
-        let (events, bytes) = (&self.waiting, &self.waiting_bytes);
+        let (events, bytes) = (&self.pending_events, &self.pending_bytes);
         self.exceeds_limits(events.load(SeqCst), bytes.load(SeqCst), events_limit)
     }
 
@@ -159,10 +162,10 @@ impl<A: Algorithm> ServiceChannel<A> {
             return;
         }
         self.bytes_max.store(bytes, SeqCst);
-        if self.waiting_bytes.load(SeqCst) > bytes {
+        if self.pending_bytes.load(SeqCst) > bytes {
             // The queue may hold only events that can wait, for which the service was not woken.
-            self.is_needed.store(true, SeqCst);
-            self.service.notify();
+            self.needs_wakeup.store(true, SeqCst);
+            self.service_wakeups.notify();
         }
     }
 
@@ -172,10 +175,10 @@ impl<A: Algorithm> ServiceChannel<A> {
     }
 
     /// How long the service has been running its current batch, or waiting for a thread to run it.
-    pub(in crate::runtime) fn works_for(&self, now: Time) -> Duration {
-        match self.working.load(SeqCst) {
+    pub(in crate::runtime) fn busy_duration(&self, now: Time) -> Duration {
+        match self.batch_started_ns.load(SeqCst) {
             0 => Duration::ZERO,
-            since => now.since(Time::from_nanos(since)),
+            started_ns => now.since(Time::from_nanos(started_ns)),
         }
     }
 
@@ -187,36 +190,36 @@ impl<A: Algorithm> ServiceChannel<A> {
     /// For the pump: tells the service to stop.
     pub(in crate::runtime) fn stop(&self) {
         self.stopping.store(true, SeqCst);
-        self.service.notify();
-        self.stopped.notify_one();
+        self.service_wakeups.notify();
+        self.stop_signal.notify_one();
     }
 
     /// For the service: takes the queued events into `events`, which must be empty. Returns when
     /// the oldest urgent event was queued, and the bytes of log that correspond to all of them.
     fn take_events(&self, events: &mut Vec<A::Event>) -> (Option<Time>, u64) {
         let mut queue = lock(&self.events);
-        self.is_needed.store(false, SeqCst);
+        self.needs_wakeup.store(false, SeqCst);
         mem::swap(&mut queue.events, events);
-        (queue.since.take(), mem::take(&mut queue.bytes))
+        (queue.first_urgent_at.take(), mem::take(&mut queue.bytes))
     }
 
     /// For the service: reports that `events` events, corresponding to `bytes` of log, have been
     /// handled.
-    fn handled(&self, events: usize, bytes: u64, events_limit: usize) {
-        let events_before = self.waiting.fetch_sub(events, SeqCst);
-        let bytes_before = self.waiting_bytes.fetch_sub(bytes, SeqCst);
+    fn mark_handled(&self, events: usize, bytes: u64, events_limit: usize) {
+        let events_before = self.pending_events.fetch_sub(events, SeqCst);
+        let bytes_before = self.pending_bytes.fetch_sub(bytes, SeqCst);
         if self.exceeds_limits(events_before, bytes_before, events_limit) {
             // The pump may have stopped reading because this queue was too long.
-            self.pump.notify();
+            self.pump_wakeups.notify();
         }
     }
 
-    fn request(&self, requests: &mut Vec<A::Request>) {
+    fn queue_requests(&self, requests: &mut Vec<A::Request>) {
         if requests.is_empty() {
             return;
         }
         lock(&self.requests).append(requests);
-        self.pump.notify();
+        self.pump_wakeups.notify();
     }
 }
 
@@ -231,40 +234,41 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
     events_limit: usize,
 ) {
     // Notifies the pump even if the service panics.
-    let _ended = ExitGuard(&channel);
+    let _exit_guard = ExitGuard(&channel);
     let mut events = Vec::new();
     let mut next_yield = Time::default();
     loop {
         if channel.stopping.load(SeqCst) {
             return;
         }
-        let worked = apply(&mut runner, &channel, &mut events, events_limit);
-        if let Some(error) = runner.take_broken() {
-            *lock(&channel.broken) = Some(error);
+        let did_work = run_batch(&mut runner, &channel, &mut events, events_limit);
+        if let Some(error) = runner.take_failure() {
+            *lock(&channel.failure) = Some(error);
             return;
         }
-        if worked {
-            let has_more = channel.waiting.load(SeqCst) > 0;
+        if did_work {
+            let has_more = channel.pending_events.load(SeqCst) > 0;
             let now = has_more.then(|| runner.clock.now());
             match now.filter(|now| *now >= next_yield) {
                 Some(now) => {
                     next_yield = now + YIELD_INTERVAL;
-                    let_woken_run().await;
+                    yield_to_woken_tasks().await;
                 }
                 None => tokio::task::consume_budget().await,
             }
             continue;
         }
-        channel.service.prepare_wait();
-        if channel.stopping.load(SeqCst) || apply(&mut runner, &channel, &mut events, events_limit)
+        channel.service_wakeups.prepare_wait();
+        if channel.stopping.load(SeqCst)
+            || run_batch(&mut runner, &channel, &mut events, events_limit)
         {
-            channel.service.cancel_wait();
+            channel.service_wakeups.cancel_wait();
             continue;
         }
-        let next = runner
+        let next_wake = runner
             .next_wake()
-            .map(|deadline| runner.clock.instant(deadline));
-        woken(&channel.service, next).await;
+            .map(|deadline| runner.clock.instant_of(deadline));
+        wait_for_wakeup(&channel.service_wakeups, next_wake).await;
     }
 }
 
@@ -272,10 +276,10 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
 /// thread's LIFO slot, from which no other thread can steal it, so it would wait for the whole of
 /// the next command. `yield_now` is unsuitable, because it waits until this thread has nothing else
 /// to do.
-async fn let_woken_run() {
-    let mut has_waited = false;
+async fn yield_to_woken_tasks() {
+    let mut has_yielded = false;
     poll_fn(|context| {
-        if mem::replace(&mut has_waited, true) {
+        if mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();
@@ -287,7 +291,7 @@ async fn let_woken_run() {
 /// Like [`run`], for one of many services in a process. Each batch runs on a blocking thread, so a
 /// hung service does not block any task. Waking a thread costs a few microseconds per batch, unless
 /// the service has a `pool` and its batches are [short](SHORT).
-pub(in crate::runtime) async fn run_aside<A: Algorithm>(
+pub(in crate::runtime) async fn run_on_blocking_threads<A: Algorithm>(
     mut runner: ServiceRunner<A>,
     channel: Arc<ServiceChannel<A>>,
     events_limit: usize,
@@ -296,21 +300,23 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
     ServiceRunner<A>: Send + 'static,
     ServiceChannel<A>: Send + Sync + 'static,
 {
-    let _ended = ExitGuard(&channel);
+    let _exit_guard = ExitGuard(&channel);
     // Start outside the pool, because the service first restores its state.
-    let mut short_in_a_row = 0_u8;
+    let mut consecutive_short_batches = 0_u8;
     loop {
-        channel.service.prepare_wait();
+        channel.service_wakeups.prepare_wait();
         if channel.stopping.load(SeqCst) {
             return;
         }
-        let next = runner.next_wake();
-        let is_due = next.is_some_and(|deadline| deadline <= runner.clock.now());
-        if channel.is_needed.load(SeqCst) || is_due || runner.take_calls() {
-            channel.service.cancel_wait();
-            let pool = pool.as_deref().filter(|_| short_in_a_row >= POOLED_AFTER);
+        let next_wake = runner.next_wake();
+        let is_due = next_wake.is_some_and(|deadline| deadline <= runner.clock.now());
+        if channel.needs_wakeup.load(SeqCst) || is_due || runner.take_calls() {
+            channel.service_wakeups.cancel_wait();
+            let pool = pool
+                .as_deref()
+                .filter(|_| consecutive_short_batches >= SHORT_BATCHES_BEFORE_POOLING);
             let Some((returned_runner, elapsed)) =
-                work_aside(runner, &channel, events_limit, pool).await
+                offload_batches(runner, &channel, events_limit, pool).await
             else {
                 return;
             };
@@ -318,19 +324,19 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
             // A duration of zero means that a test has paused the clock. The pool could then never
             // detect a service that stalls it. A simulation delays jobs in virtual time instead.
             let is_timed = !elapsed.is_zero() || crate::platform::simulated().is_some();
-            short_in_a_row = match is_timed && elapsed <= SHORT {
-                true => short_in_a_row.saturating_add(1),
+            consecutive_short_batches = match is_timed && elapsed <= POOLED_BATCH_DURATION_MAX {
+                true => consecutive_short_batches.saturating_add(1),
                 false => 0,
             };
-            if let Some(error) = runner.take_broken() {
-                *lock(&channel.broken) = Some(error);
+            if let Some(error) = runner.take_failure() {
+                *lock(&channel.failure) = Some(error);
                 return;
             }
             continue;
         }
-        woken(
-            &channel.service,
-            next.map(|deadline| runner.clock.instant(deadline)),
+        wait_for_wakeup(
+            &channel.service_wakeups,
+            next_wake.map(|deadline| runner.clock.instant_of(deadline)),
         )
         .await;
     }
@@ -339,7 +345,7 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
 /// Handles the pending input on another thread, and returns the runner and the time taken. Returns
 /// `None` if the node stops before a thread is free, so that shutdown does not wait for the
 /// services that occupy all threads.
-async fn work_aside<A: Algorithm>(
+async fn offload_batches<A: Algorithm>(
     runner: ServiceRunner<A>,
     channel: &Arc<ServiceChannel<A>>,
     events_limit: usize,
@@ -349,45 +355,45 @@ where
     ServiceRunner<A>: Send + 'static,
     ServiceChannel<A>: Send + Sync + 'static,
 {
-    let since = runner.clock.now().as_nanos().max(1);
-    channel.working.store(since, SeqCst);
+    let started_ns = runner.clock.now().as_nanos().max(1);
+    channel.batch_started_ns.store(started_ns, SeqCst);
     channel.lacks_thread.store(true, SeqCst);
-    let waiting = Arc::new(Mutex::new(Some(runner)));
-    let (runner_slot, shared) = (Arc::clone(&waiting), Arc::clone(channel));
-    let (done, mut working) = oneshot::channel();
+    let pending_runner = Arc::new(Mutex::new(Some(runner)));
+    let (runner_slot, job_channel) = (Arc::clone(&pending_runner), Arc::clone(channel));
+    let (result_tx, mut result_rx) = oneshot::channel();
     let is_pooled = pool.is_some();
     let job = move || {
         let Some(runner) = lock(&runner_slot).take() else {
             return;
         };
-        let work = AssertUnwindSafe(|| work(runner, &shared, events_limit, is_pooled));
-        let _ = done.send(catch_unwind(work));
+        let work = AssertUnwindSafe(|| run_batches(runner, &job_channel, events_limit, is_pooled));
+        let _ = result_tx.send(catch_unwind(work));
     };
-    let _submitted = match pool {
+    let _in_flight_guard = match pool {
         Some(pool) => Some(pool.submit(job)),
         None => {
             crate::platform::spawn_blocking(job);
             None
         }
     };
-    let worked = tokio::select! {
+    let result = tokio::select! {
         biased;
-        worked = &mut working => worked,
-        () = channel.stopped.notified() => {
-            let left = lock(&waiting).take();
+        worked = &mut result_rx => worked,
+        () = channel.stop_signal.notified() => {
+            let left = lock(&pending_runner).take();
             if left.is_some() {
                 return None;
             }
-            working.await
+            result_rx.await
         }
     };
     // A dropped sender means that the runtime is shutting down, and this task with it.
-    Some(worked.ok()?.unwrap_or_else(|panic| resume_unwind(panic)))
+    Some(result.ok()?.unwrap_or_else(|panic| resume_unwind(panic)))
 }
 
 /// Handles batches until none is left. In the pool it handles only one, because other services are
 /// waiting.
-fn work<A: Algorithm>(
+fn run_batches<A: Algorithm>(
     mut runner: ServiceRunner<A>,
     channel: &ServiceChannel<A>,
     events_limit: usize,
@@ -395,9 +401,9 @@ fn work<A: Algorithm>(
 ) -> (ServiceRunner<A>, Duration) {
     channel.lacks_thread.store(false, SeqCst);
     let (started_at, mut events) = (runner.clock.now(), Vec::new());
-    while !channel.stopping.load(SeqCst) && runner.broken.is_none() {
-        if !apply(&mut runner, channel, &mut events, events_limit) || is_pooled {
-            channel.working.store(0, SeqCst);
+    while !channel.stopping.load(SeqCst) && runner.failure.is_none() {
+        if !run_batch(&mut runner, channel, &mut events, events_limit) || is_pooled {
+            channel.batch_started_ns.store(0, SeqCst);
             break;
         }
     }
@@ -405,66 +411,70 @@ fn work<A: Algorithm>(
     (runner, elapsed)
 }
 
-/// Sleeps until the service is notified, or until `next`.
-async fn woken(service: &EventCount, next: Option<Instant>) {
-    match next {
-        None => service.wait().await,
+/// Sleeps until the service is notified, or until `next_wake`.
+async fn wait_for_wakeup(service_wakeups: &EventCount, next_wake: Option<Instant>) {
+    match next_wake {
+        None => service_wakeups.wait().await,
         Some(deadline) => tokio::select! {
-            () = service.wait() => {}
+            () = service_wakeups.wait() => {}
             () = sleep_until(deadline) => {}
         },
     }
 }
 
 /// Runs one batch of a service on its own task. Returns whether there was any work.
-fn apply<A: Algorithm>(
+fn run_batch<A: Algorithm>(
     runner: &mut ServiceRunner<A>,
     channel: &ServiceChannel<A>,
     events: &mut Vec<A::Event>,
     events_limit: usize,
 ) -> bool {
-    let (since, bytes) = channel.take_events(events);
+    let (first_urgent_at, bytes) = channel.take_events(events);
     let has_calls = runner.take_calls();
     let now = runner.clock.now();
-    let due = runner.next_wake().is_some_and(|deadline| deadline <= now);
-    if events.is_empty() && !has_calls && !due {
+    let is_wake_due = runner.next_wake().is_some_and(|deadline| deadline <= now);
+    if events.is_empty() && !has_calls && !is_wake_due {
         return false;
     }
     let count = events.len();
-    channel.working.store(now.as_nanos().max(1), SeqCst);
+    channel
+        .batch_started_ns
+        .store(now.as_nanos().max(1), SeqCst);
     // A batch of large commands may take seconds, while the group's writes may be waiting for this
     // node. Report progress after each event, so that the pump resumes reading as soon as there is
     // space.
     let bytes_per_event = bytes / count.max(1) as u64;
     let started_count = Cell::new(0_usize);
     runner.handle_events(now, events, || {
-        if bytes_per_event > EVENT_BYTES && started_count.replace(started_count.get() + 1) > 0 {
-            channel.handled(1, bytes_per_event, events_limit);
+        if bytes_per_event > BACKLOG_BYTES_PER_EVENT
+            && started_count.replace(started_count.get() + 1) > 0
+        {
+            channel.mark_handled(1, bytes_per_event, events_limit);
         }
         channel.stopping.load(SeqCst)
     });
-    if runner.broken.is_some() {
+    if runner.failure.is_some() {
         // The state may contain a partially applied command. No client may read it, and no snapshot
         // or backup may store it.
         return true;
     }
     runner.handle_calls(now);
     runner.wake(now);
-    channel.request(runner.requests());
+    channel.queue_requests(runner.requests());
     runner.deliver_responses();
-    channel.open.store(runner.open_calls(), SeqCst);
-    channel.working.store(0, SeqCst);
-    if let Some(since) = since {
+    channel.open_calls.store(runner.open_calls(), SeqCst);
+    channel.batch_started_ns.store(0, SeqCst);
+    if let Some(first_urgent_at) = first_urgent_at {
         runner.counters.apply_count.add(1);
         runner
             .counters
             .apply_ns
-            .span(runner.clock.now().since(since));
+            .add_duration(runner.clock.now().since(first_urgent_at));
     }
     if count > 0 {
-        let reported = started_count.get().saturating_sub(1);
-        let bytes_left = bytes - bytes_per_event * reported as u64;
-        channel.handled(count - reported, bytes_left, events_limit);
+        let reported_count = started_count.get().saturating_sub(1);
+        let bytes_left = bytes - bytes_per_event * reported_count as u64;
+        channel.mark_handled(count - reported_count, bytes_left, events_limit);
     }
     true
 }
@@ -474,7 +484,7 @@ struct ExitGuard<'a, A: Algorithm>(&'a ServiceChannel<A>);
 impl<A: Algorithm> Drop for ExitGuard<'_, A> {
     fn drop(&mut self) {
         self.0.has_ended.store(true, SeqCst);
-        self.0.open.store(0, SeqCst);
-        self.0.pump.notify();
+        self.0.open_calls.store(0, SeqCst);
+        self.0.pump_wakeups.notify();
     }
 }

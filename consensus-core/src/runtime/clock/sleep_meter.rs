@@ -8,7 +8,7 @@
 use core::time::Duration;
 
 /// Any real sleep is longer than this, and the drift between two samples is shorter.
-const SHORTEST: Duration = Duration::from_millis(10);
+const SLEEP_DURATION_MIN: Duration = Duration::from_millis(10);
 
 /// Three readings, in this order.
 #[derive(Clone, Copy, Debug)]
@@ -23,24 +23,24 @@ pub(super) struct Sample {
 
 #[derive(Debug, Default)]
 pub(super) struct SleepMeter {
-    last: Option<Sample>,
-    slept: Duration,
+    last_sample: Option<Sample>,
+    total_sleep: Duration,
 }
 
 impl SleepMeter {
     /// Adds a sample. Returns the total sleep since the first sample.
     pub(super) fn record(&mut self, sample: Sample) -> Duration {
-        if let Some(last) = self.last.replace(sample) {
+        if let Some(last_sample) = self.last_sample.replace(sample) {
             // The outer readings enclose the inner ones, so preemption within a sample is never
             // taken for sleep. A follower whose clock jumped ahead would break its lease promise.
-            let awake = sample.awake_after.saturating_sub(last.awake_before);
-            let passed = sample.continuous.saturating_sub(last.continuous);
-            let gap = passed.saturating_sub(awake);
-            if gap > SHORTEST {
-                self.slept += gap;
+            let awake_time = sample.awake_after.saturating_sub(last_sample.awake_before);
+            let elapsed = sample.continuous.saturating_sub(last_sample.continuous);
+            let gap = elapsed.saturating_sub(awake_time);
+            if gap > SLEEP_DURATION_MIN {
+                self.total_sleep += gap;
             }
         }
-        self.slept
+        self.total_sleep
     }
 }
 
@@ -61,11 +61,11 @@ mod tests {
         for rate in [999, 1001] {
             let mut meter = SleepMeter::default();
             for second in 0..=10_000 {
-                let slept = meter.record(sample(second * 1000, second * rate, second * 1000));
-                assert_eq!(slept, Duration::ZERO);
+                let total_sleep = meter.record(sample(second * 1000, second * rate, second * 1000));
+                assert_eq!(total_sleep, Duration::ZERO);
             }
-            let slept = meter.record(sample(10_000_000, 10_000 * rate + 3000, 10_000_000));
-            assert_eq!(slept, Duration::from_secs(3));
+            let total_sleep = meter.record(sample(10_000_000, 10_000 * rate + 3000, 10_000_000));
+            assert_eq!(total_sleep, Duration::from_secs(3));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Ends a batch by passing its effects to the transport, the disk, the timers and the application.
 
-use super::{Application, Pump};
+use super::{Pump, ServicePlacement};
 use crate::{
     Algorithm, Lsn, Time, Wire, rest,
     runtime::{Transport, invariants},
@@ -10,7 +10,7 @@ use core::{fmt, mem};
 use std::sync::atomic::Ordering::SeqCst;
 
 /// When the service runs on the pump's task, one in this many batches of events is timed.
-const SAMPLE: u64 = 16;
+const BATCHES_PER_LATENCY_SAMPLE: u64 = 16;
 /// An append holds at most this many bytes plus one record. Groups that share a disk take turns in
 /// units of one append.
 const APPEND_BYTES: usize = 2 << 20;
@@ -29,23 +29,23 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// messages go first, because a commit waits longer for the peers than for the local disk. With
     /// none, events go first: the messages then only announce a commit, and the client has been
     /// waiting longer.
-    pub(super) async fn finish(&mut self, now: Time) {
+    pub(super) async fn finish_batch(&mut self, now: Time) {
         self.protocol.flush(now, &mut self.effects);
         self.publish_rosters();
         self.gate.admit(&mut self.effects, &mut self.outbound);
-        let yields = self.outbound.sends(now) && self.outbound.transport.is_carried();
+        let should_yield = self.outbound.needs_flush(now) && self.outbound.transport.is_carried();
         if self.effects.has_records() {
             self.outbound.flush(now);
-            if yields {
+            if should_yield {
                 tokio::task::yield_now().await;
             }
-            self.write(now);
+            self.write_records(now);
             self.deliver_events(now);
-            self.worked = true;
+            self.should_busy_poll = true;
         } else {
             let has_delivered = self.deliver_events(now);
-            self.worked |= has_delivered;
-            if has_delivered && yields {
+            self.should_busy_poll |= has_delivered;
+            if has_delivered && should_yield {
                 tokio::task::yield_now().await;
             }
             self.outbound.flush(now);
@@ -53,13 +53,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.set_timers(now);
         // The gate has held this release until the records that replace the released ones were
         // durable.
-        if let Some(before) = self.outbound.release.take() {
+        if let Some(before) = self.outbound.release_before.take() {
             invariants::check_release(before, self.gate.durable());
-            self.records
+            self.record_writer
                 .disk
-                .release(self.records.reports.group(), before);
+                .release(self.record_writer.reports.group(), before);
         }
-        self.count();
+        self.update_counters();
     }
 
     /// Runs before the messages of the batch leave, so that the transport checks their responses
@@ -68,54 +68,56 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     fn publish_rosters(&mut self) {
         let version = self.protocol.rosters_version();
         if mem::replace(&mut self.rosters_version, version) != version {
-            self.rosters.send_replace(self.protocol.rosters().into());
+            self.rosters_tx.send_replace(self.protocol.rosters().into());
         }
     }
 
     /// Applies the batch's timer changes, stretching the delays to fit the measured round trips.
     fn set_timers(&mut self, now: Time) {
         if self.effects.has_timers() && self.timeout_scaler.is_due(now) {
-            let measured = self.outbound.transport.round_trips();
-            if let Some(too_short) = self.timeout_scaler.measure(now, &measured) {
-                warn(&too_short);
+            let round_trips = self.outbound.transport.round_trips();
+            if let Some(timeout_warning) = self.timeout_scaler.measure(now, &round_trips) {
+                warn(&timeout_warning);
             }
         }
-        for (timer, after) in self.effects.take_timers() {
-            let Some(range) = after else {
+        for (timer, delay_range) in self.effects.take_timers() {
+            let Some(range) = delay_range else {
                 self.timers.cancel(timer);
                 continue;
             };
-            let drawn = self.timer_rng.span(&range);
-            let wait = match A::is_stretched(timer) {
+            let base_delay = self.timer_rng.random_duration(&range);
+            let scaled_delay = match A::is_stretched(timer) {
                 // The periodic check of a quiesced group is not a timeout, so neither the links nor
                 // an operator's settings scale it.
-                _ if range == rest::CHECK => drawn,
-                true => self.timeout_scaler.scale_timeout(drawn),
-                false => self.timeout_scaler.of_period(drawn),
+                _ if range == rest::CHECK => base_delay,
+                true => self.timeout_scaler.scale_timeout(base_delay),
+                false => self.timeout_scaler.scale_period(base_delay),
             };
-            self.timers.set(timer, now + wait);
+            self.timers.set(timer, now + scaled_delay);
         }
         let is_awake = self.protocol.is_awake();
         self.timeout_scaler.set_awake(is_awake);
         self.counters.set_resting(!is_awake);
     }
 
-    fn write(&mut self, now: Time) {
+    fn write_records(&mut self, now: Time) {
         if !self.effects.has_records() {
             return;
         }
         let (last, forced, records) = self.effects.take_records();
         let first = Lsn(last.0 + 1 - records.len() as u64);
-        let keeps = self.records.disk.keeps();
-        let (mut append, mut splices) = (self.records.begin(first), Splices::default());
+        let is_persistent = self.record_writer.disk.keeps();
+        let (mut append, mut splices) =
+            (self.record_writer.begin_append(first), Splices::default());
         self.counters.records.add(records.len() as u64);
         for record in records {
             if append.bytes.len() + splices.bytes() > APPEND_BYTES {
-                let next = self.records.begin(append.last().next());
-                let full = mem::replace(&mut append, next);
-                self.records.append(full, mem::take(&mut splices));
+                let next_append = self.record_writer.begin_append(append.last().next());
+                let full_append = mem::replace(&mut append, next_append);
+                self.record_writer
+                    .append(full_append, mem::take(&mut splices));
             }
-            if keeps {
+            if is_persistent {
                 record.encode_spliced(&mut append.bytes, &mut splices);
             }
             let end = u32::try_from(append.bytes.len() + splices.bytes());
@@ -127,10 +129,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         append.forced = forced;
         if forced {
             self.counters.forced_writes.add(1);
-            self.records.in_flight.push_back((last, now));
+            self.record_writer.in_flight.push_back((last, now));
         }
-        self.records.append(append, splices);
-        self.counters.record_bytes.set(self.records.bytes);
+        self.record_writer.append(append, splices);
+        self.counters
+            .record_bytes
+            .set(self.record_writer.submitted_bytes);
     }
 
     /// Passes the batch's events to the application. Returns whether there were any.
@@ -139,46 +143,57 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let has_delivered = !events.is_empty();
         self.events_delivered += events.len() as u64;
         match &mut self.application {
-            Application::Together(runner) => {
-                let timed =
-                    !events.is_empty() && self.counters.batches.get().is_multiple_of(SAMPLE);
-                let since = timed.then(|| self.clock.now());
+            ServicePlacement::Inline(runner) => {
+                let is_sampled = !events.is_empty()
+                    && self
+                        .counters
+                        .batches
+                        .get()
+                        .is_multiple_of(BATCHES_PER_LATENCY_SAMPLE);
+                let started_at = is_sampled.then(|| self.clock.now());
                 runner.handle_events(now, events, || false);
                 runner.deliver_responses();
                 self.requests.append(runner.requests());
-                if let Some(since) = since {
+                if let Some(started_at) = started_at {
                     self.counters.apply_count.add(1);
-                    self.counters.apply_ns.span(self.clock.now().since(since));
+                    self.counters
+                        .apply_ns
+                        .add_duration(self.clock.now().since(started_at));
                 }
             }
-            Application::Apart(channel, _) => {
+            ServicePlacement::OwnTask(channel, _) => {
                 let limit = self.options.events_waiting;
-                channel.queue_events(now, self.records.bytes + self.entries.bytes, events, limit);
+                channel.queue_events(
+                    now,
+                    self.record_writer.submitted_bytes + self.entry_reader.bytes_read,
+                    events,
+                    limit,
+                );
             }
         }
         has_delivered
     }
 
-    fn count(&self) {
+    fn update_counters(&self) {
         let counters = &self.counters;
         counters.batches.add(1);
-        counters.messages_sent.set(self.outbound.sent);
-        counters.messages_dropped.set(self.input.dropped);
-        counters.bytes_received.set(self.input.bytes);
+        counters.messages_sent.set(self.outbound.sent_count);
+        counters.messages_dropped.set(self.input.dropped_messages);
+        counters.bytes_received.set(self.input.received_bytes);
         // A disk that stores nothing reports every batch but never syncs.
-        if self.records.disk.keeps() {
-            counters.syncs.set(self.records.reports.count());
+        if self.record_writer.disk.keeps() {
+            counters.syncs.set(self.record_writer.reports.sync_count());
         }
         // A completed write needs no update, because readers compare its LSN with the disk's report.
-        if let Some((lsn, since)) = self.records.in_flight.front() {
-            counters.waits.disk.set(Some(*since));
+        if let Some((lsn, started_at)) = self.record_writer.in_flight.front() {
+            counters.waits.disk_write_since.set(Some(*started_at));
             counters.waits.disk_lsn.set(lsn.0);
         }
-        let backlog = self.records.disk.backlog() as u64;
+        let backlog = self.record_writer.disk.backlog() as u64;
         counters.disk_backlog.set(backlog);
-        if let Application::Apart(channel, _) = &self.application {
-            let waiting = channel.waiting.load(SeqCst) as u64;
-            counters.events_waiting.set(waiting);
+        if let ServicePlacement::OwnTask(channel, _) = &self.application {
+            let pending_events = channel.pending_events.load(SeqCst) as u64;
+            counters.events_waiting.set(pending_events);
         }
     }
 }

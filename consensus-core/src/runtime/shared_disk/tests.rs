@@ -31,18 +31,18 @@ fn append_of(group: u32, first: u64, bytes: usize) -> Append {
 
 #[test]
 fn each_group_is_notified_of_its_own_records_and_waits_for_no_other() {
-    let (slow, reports) = (StalledDisk::default(), SharedReports::default());
+    let (stalled_disk, reports) = (StalledDisk::default(), SharedReports::default());
     let completion = reports.completion();
-    let disk = SharedDisk::new(slow.clone(), reports);
+    let disk = SharedDisk::new(stalled_disk.clone(), reports);
     let (mut first_disk, first_reports) = disk.group(GroupId(1));
-    let (mut second_disk, twos) = disk.group(GroupId(2));
+    let (mut second_disk, second_reports) = disk.group(GroupId(2));
     first_disk.append(append_of(1, 1, 100));
     first_disk.append(append_of(1, 2, 10));
     second_disk.append(append_of(2, 9, 1));
     assert_eq!((first_disk.backlog(), second_disk.backlog()), (110, 1));
     completion.durable(GroupId(1), Lsn(1));
     assert_eq!(
-        (first_reports.durable(), twos.durable()),
+        (first_reports.durable(), second_reports.durable()),
         (Lsn(1), Lsn::ZERO)
     );
     assert_eq!((first_disk.backlog(), second_disk.backlog()), (10, 1));
@@ -50,12 +50,12 @@ fn each_group_is_notified_of_its_own_records_and_waits_for_no_other() {
     completion.durable(GroupId(2), Lsn(9));
     drop((first_disk, second_disk));
     // The group may get another replica now, whose LSNs continue.
-    let (_again, reports) = disk.group(GroupId(1));
+    let (_reopened_disk, reports) = disk.group(GroupId(1));
     assert_eq!(reports.durable(), Lsn::ZERO);
 }
 
 #[test]
-fn a_failure_stops_every_group_those_that_come_later_too() {
+fn a_failure_stops_every_group_including_groups_added_later() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(StalledDisk::default(), reports);
@@ -68,8 +68,8 @@ fn a_failure_stops_every_group_those_that_come_later_too() {
         reason: "b".into(),
     });
     assert!(first_reports.failure().is_some() && first_reports.is_full());
-    let (_two, twos) = disk.group(GroupId(2));
-    assert!(twos.failure().is_some() && twos.is_full());
+    let (_second_disk, second_reports) = disk.group(GroupId(2));
+    assert!(second_reports.failure().is_some() && second_reports.is_full());
     // The drop does not wait for records that will never be written.
     drop(first_disk);
 }
@@ -79,8 +79,8 @@ fn unwritten_records_of_a_full_disk_are_reported() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(StalledDisk::default(), reports);
-    let (mut first_disk, _ones) = disk.group(GroupId(1));
-    let (mut second_disk, _twos) = disk.group(GroupId(2));
+    let (mut first_disk, _first_reports) = disk.group(GroupId(1));
+    let (mut second_disk, _second_reports) = disk.group(GroupId(2));
     first_disk.append(append_of(1, 1, 100));
     second_disk.append(append_of(2, 1, 100));
     completion.durable(GroupId(2), Lsn(1));
@@ -89,7 +89,7 @@ fn unwritten_records_of_a_full_disk_are_reported() {
     assert!(!disk.is_written(GroupId(1)) && disk.is_written(GroupId(2)));
     // The disk has space again.
     completion.full(false);
-    let (mut first_disk, _ones) = disk.group(GroupId(1));
+    let (mut first_disk, _first_reports) = disk.group(GroupId(1));
     first_disk.append(append_of(1, 2, 100));
     completion.durable(GroupId(1), Lsn(2));
     drop(first_disk);
@@ -102,7 +102,7 @@ fn records_written_after_a_replica_has_stopped_are_reported() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(StalledDisk::default(), reports);
-    let (mut first_disk, _ones) = disk.group(GroupId(1));
+    let (mut first_disk, _first_reports) = disk.group(GroupId(1));
     first_disk.append(append_of(1, 1, 100));
     completion.full(true);
     drop(first_disk);
@@ -127,17 +127,19 @@ fn a_group_without_records_resumes_when_the_backlog_shrinks() {
     let reports = SharedReports::default();
     let completion = reports.completion();
     let disk = SharedDisk::new(StalledDisk::default(), reports);
-    let ((mut first_disk, _ones), (second_disk, twos)) =
+    let ((mut first_disk, _first_reports), (second_disk, second_reports)) =
         (disk.group(GroupId(1)), disk.group(GroupId(2)));
     // Fake the backlog instead of allocating it.
-    disk.common.waiting.fetch_add(WAITING_MAX, SeqCst);
+    disk.inner
+        .total_backlog_bytes
+        .fetch_add(TOTAL_BACKLOG_BYTES_MAX, SeqCst);
     first_disk.append(append_of(1, 1, 100));
-    assert!(second_disk.backlog() > WAITING_MAX);
-    twos.wakeups().prepare_wait();
+    assert!(second_disk.backlog() > TOTAL_BACKLOG_BYTES_MAX);
+    second_reports.wakeups().prepare_wait();
     completion.durable(GroupId(1), Lsn(1));
-    assert!(!twos.wakeups().was_notified());
+    assert!(!second_reports.wakeups().was_notified());
     assert_eq!(first_disk.backlog(), 0);
-    assert!(twos.wakeups().was_notified());
+    assert!(second_reports.wakeups().was_notified());
     assert_eq!(second_disk.backlog(), 0);
 }
 
@@ -145,8 +147,9 @@ fn a_group_without_records_resumes_when_the_backlog_shrinks() {
 fn an_idle_group_is_asked_to_reclaim() {
     let reports = SharedReports::default();
     let disk = SharedDisk::new(StalledDisk::default(), reports);
-    let ((_one, first_reports), (_two, twos)) = (disk.group(GroupId(1)), disk.group(GroupId(2)));
+    let ((_first_disk, first_reports), (_second_disk, second_reports)) =
+        (disk.group(GroupId(1)), disk.group(GroupId(2)));
     disk.reclaim();
-    assert!(first_reports.take_reclaim() && !twos.take_reclaim());
-    assert!(!first_reports.take_reclaim(), "once");
+    assert!(first_reports.take_reclaim_request() && !second_reports.take_reclaim_request());
+    assert!(!first_reports.take_reclaim_request(), "once");
 }

@@ -15,10 +15,10 @@ use tokio::time::Instant;
 /// Segments that are kept free in addition, for writes in flight and for elections.
 const MARGIN_SEGMENTS: u64 = 2;
 /// With this much headroom no burst can use it up between two checks, so calls are not counted.
-pub(super) const AMPLE_BYTES: i64 = 1 << 30;
+pub(super) const AMPLE_HEADROOM_BYTES: i64 = 1 << 30;
 /// Room is kept for this many snapshots of the largest group. A host writes four at a time, and
 /// deletes their predecessors a moment later.
-const SNAPSHOTS_AT_ONCE: u64 = 8;
+const CONCURRENT_SNAPSHOTS: u64 = 8;
 
 /// How long a measurement of the free space is reused while the log's size stays the same.
 const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
@@ -26,42 +26,42 @@ const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
 const SHORT_MEASUREMENT_TTL: Duration = Duration::from_millis(5);
 
 /// If writes are paused and nothing happens for this long, all groups try again to free space. The
-/// delay doubles up to [`RETRY_LAST`], because a snapshot that does not fit fills the disk briefly.
-const RETRY_FIRST: Duration = Duration::from_millis(250);
-const RETRY_LAST: Duration = Duration::from_secs(30);
+/// delay doubles up to [`RETRY_DELAY_MAX`], because a snapshot that does not fit fills the disk briefly.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// If nothing happens for this long, the disk counts as full.
-const EXHAUSTED_AFTER: Duration = Duration::from_secs(3);
+const EXHAUSTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The space that one group needs for its next compaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Claim {
     /// Bytes that are free again as soon as this group has finished.
-    pub(super) temporary: u64,
+    pub(super) temporary_bytes: u64,
     /// Bytes that may stay in use until all groups have finished.
-    pub(super) permanent: u64,
+    pub(super) permanent_bytes: u64,
 }
 
 /// The state of the disk, given the claims of all groups.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Balance {
-    pub(super) free: u64,
+    pub(super) free_bytes: u64,
     /// The free bytes beyond all claims and the margin.
     pub(super) headroom: i64,
     pub(super) is_paused: bool,
     /// The space was gone before any of it could be kept.
-    pub(super) is_taken: bool,
+    pub(super) is_filled_externally: bool,
     /// Increases whenever the groups should try again to free space.
     pub(super) retries: u64,
-    pub(super) groups: u64,
+    pub(super) group_count: u64,
 }
 
 /// Shared by all groups of a disk.
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct SpaceBudget {
-    /// Whether `allowance` applies.
+    /// Whether `allowance_bytes` applies.
     is_limited: AtomicBool,
     /// The bytes of calls that may be accepted until the next update.
-    allowance: AtomicI64,
+    allowance_bytes: AtomicI64,
     is_exhausted: AtomicBool,
     /// The bytes that unfinished snapshots have already taken out of their claims.
     unfinished_bytes: AtomicU64,
@@ -71,7 +71,7 @@ pub(in crate::runtime) struct SpaceBudget {
 #[derive(Debug, Default)]
 struct State {
     claims: BTreeMap<GroupId, Claim>,
-    by_temporary: BTreeSet<(u64, GroupId)>,
+    claims_by_temporary_bytes: BTreeSet<(u64, GroupId)>,
     total: Claim,
     measurement: Option<Measurement>,
     pause: Option<Pause>,
@@ -81,8 +81,8 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
     taken_at: Instant,
-    free: u64,
-    log: LogUsage,
+    free_bytes: u64,
+    log_usage: LogUsage,
     unfinished_bytes: u64,
 }
 
@@ -90,60 +90,73 @@ struct Measurement {
 #[derive(Debug)]
 struct Pause {
     /// The last measurement that showed a compaction at work.
-    progress: Measurement,
+    last_progress: Measurement,
     retried_at: Instant,
-    retry_after: Duration,
+    retry_delay: Duration,
 }
 
 impl State {
     fn remove(&mut self, group: GroupId) {
         if let Some(claim) = self.claims.remove(&group) {
-            self.by_temporary.remove(&(claim.temporary, group));
-            self.total.temporary -= claim.temporary;
-            self.total.permanent -= claim.permanent;
+            self.claims_by_temporary_bytes
+                .remove(&(claim.temporary_bytes, group));
+            self.total.temporary_bytes -= claim.temporary_bytes;
+            self.total.permanent_bytes -= claim.permanent_bytes;
         }
     }
 
     fn insert(&mut self, group: GroupId, claim: Claim) {
         self.remove(group);
         self.claims.insert(group, claim);
-        self.by_temporary.insert((claim.temporary, group));
-        self.total.temporary += claim.temporary;
-        self.total.permanent += claim.permanent;
+        self.claims_by_temporary_bytes
+            .insert((claim.temporary_bytes, group));
+        self.total.temporary_bytes += claim.temporary_bytes;
+        self.total.permanent_bytes += claim.permanent_bytes;
     }
 
-    fn claimed(&self) -> u64 {
-        let largest = self.by_temporary.last().map_or(0, |(bytes, _)| *bytes);
-        self.total.permanent + self.total.temporary.min(SNAPSHOTS_AT_ONCE * largest)
+    fn claimed_bytes(&self) -> u64 {
+        let largest_claim_bytes = self
+            .claims_by_temporary_bytes
+            .last()
+            .map_or(0, |(bytes, _)| *bytes);
+        self.total.permanent_bytes
+            + self
+                .total
+                .temporary_bytes
+                .min(CONCURRENT_SNAPSHOTS * largest_claim_bytes)
     }
 
     /// Begins or continues a pause. Returns for how long no compaction has made progress.
-    fn stay_paused(&mut self, now: Measurement) -> Duration {
+    fn stay_paused(&mut self, measurement: Measurement) -> Duration {
         let pause = self.pause.get_or_insert(Pause {
-            progress: now,
-            retried_at: now.taken_at,
-            retry_after: RETRY_FIRST,
+            last_progress: measurement,
+            retried_at: measurement.taken_at,
+            retry_delay: RETRY_DELAY_MIN,
         });
-        let before = pause.progress;
-        if (now.log, now.unfinished_bytes) != (before.log, before.unfinished_bytes)
-            || now.free >= before.free + now.log.segment_bytes
+        let last_progress = pause.last_progress;
+        if (measurement.log_usage, measurement.unfinished_bytes)
+            != (last_progress.log_usage, last_progress.unfinished_bytes)
+            || measurement.free_bytes
+                >= last_progress.free_bytes + measurement.log_usage.segment_bytes
         {
-            pause.progress = now;
+            pause.last_progress = measurement;
         }
-        if now.taken_at - pause.progress.taken_at.max(pause.retried_at) >= pause.retry_after {
-            pause.retried_at = now.taken_at;
-            pause.retry_after = (2 * pause.retry_after).min(RETRY_LAST);
+        if measurement.taken_at - pause.last_progress.taken_at.max(pause.retried_at)
+            >= pause.retry_delay
+        {
+            pause.retried_at = measurement.taken_at;
+            pause.retry_delay = (2 * pause.retry_delay).min(RETRY_DELAY_MAX);
             self.retries += 1;
         }
-        now.taken_at - pause.progress.taken_at
+        measurement.taken_at - pause.last_progress.taken_at
     }
 }
 
 impl SpaceBudget {
     /// Whether a call of `bytes` may be accepted. If so, counts it.
     #[inline]
-    pub(in crate::runtime) fn admits(&self, bytes: usize) -> bool {
-        !self.is_limited.load(Relaxed) || self.allowance.fetch_sub(bytes as i64, Relaxed) > 0
+    pub(in crate::runtime) fn try_admit(&self, bytes: usize) -> bool {
+        !self.is_limited.load(Relaxed) || self.allowance_bytes.fetch_sub(bytes as i64, Relaxed) > 0
     }
 
     /// Whether writes are paused, and compaction has failed to make room.
@@ -157,14 +170,14 @@ impl SpaceBudget {
     }
 
     /// Counts the chunks of a snapshot while it is being written.
-    pub(in crate::runtime) fn track(self: &Arc<Self>, chunks: Chunks) -> Chunks {
+    pub(in crate::runtime) fn track_snapshot(self: &Arc<Self>, chunks: Chunks) -> Chunks {
         let budget = Arc::clone(self);
         let mut snapshot = UnfinishedSnapshot { budget, bytes: 0 };
         Chunks::new(chunks.inspect(move |chunk| snapshot.add(chunk.len() as u64)))
     }
 
     /// Withdraws the claim of `group`.
-    pub(in crate::runtime) fn leave(&self, group: GroupId) {
+    pub(in crate::runtime) fn withdraw_claim(&self, group: GroupId) {
         let mut state = lock(&self.state);
         state.remove(group);
         if state.claims.is_empty() {
@@ -179,81 +192,88 @@ impl SpaceBudget {
     }
 
     /// Replaces the claim of `group`, if it has one, and decides whether writes may continue.
-    /// Returns `None` if no group has a claim, or the `free` space is unknown.
+    /// Returns `None` if no group has a claim, or the `free_bytes` space is unknown.
     pub(super) fn update(
         &self,
         group: GroupId,
         claim: Option<Claim>,
-        log: LogUsage,
-        free: &dyn Fn() -> Option<u64>,
+        log_usage: LogUsage,
+        free_bytes: &dyn Fn() -> Option<u64>,
     ) -> Option<Balance> {
         let mut state = lock(&self.state);
         match claim {
             Some(claim) => state.insert(group, claim),
             None => state.remove(group),
         }
-        let Some(now) = self.measure(&mut state, log, free) else {
+        let Some(measurement) = self.measure(&mut state, log_usage, free_bytes) else {
             self.lift_limit(&mut state);
             return None;
         };
-        let needed = state.claimed().saturating_sub(now.unfinished_bytes)
-            + MARGIN_SEGMENTS * log.segment_bytes;
-        let headroom = i64::try_from(now.free).unwrap_or(i64::MAX) - needed as i64;
+        let needed_bytes = state
+            .claimed_bytes()
+            .saturating_sub(measurement.unfinished_bytes)
+            + MARGIN_SEGMENTS * log_usage.segment_bytes;
+        let headroom =
+            i64::try_from(measurement.free_bytes).unwrap_or(i64::MAX) - needed_bytes as i64;
         // If another program has taken everything, there is nothing left to protect. The log uses
         // the space that it has preallocated, and then reports a full disk itself.
-        let is_taken = now.free + now.unfinished_bytes < log.segment_bytes && state.pause.is_none();
-        let is_paused = headroom <= 0 && !is_taken;
+        let is_filled_externally = measurement.free_bytes + measurement.unfinished_bytes
+            < log_usage.segment_bytes
+            && state.pause.is_none();
+        let is_paused = headroom <= 0 && !is_filled_externally;
         if !is_paused {
             state.pause = None;
             if self.is_exhausted.swap(false, Relaxed) {
                 tracing::warn!("the disk has room again");
             }
-        } else if state.stay_paused(now) >= EXHAUSTED_AFTER
+        } else if state.stay_paused(measurement) >= EXHAUSTION_TIMEOUT
             && !self.is_exhausted.swap(true, Relaxed)
         {
             tracing::error!(
-                "the disk is full: {} bytes are free, and {needed} are kept for the next snapshot \
+                "the disk is full: {} bytes are free, and {needed_bytes} are kept for the next snapshot \
                  or checkpoint, so this node rejects writes; enlarge the volume or free space on it",
-                now.free
+                measurement.free_bytes
             );
         }
         // A command takes space twice: in the log, and in the next snapshot.
-        self.allowance.store(headroom - headroom / 2, Relaxed);
-        self.is_limited
-            .store(headroom < AMPLE_BYTES && !is_taken, Relaxed);
+        self.allowance_bytes.store(headroom - headroom / 2, Relaxed);
+        self.is_limited.store(
+            headroom < AMPLE_HEADROOM_BYTES && !is_filled_externally,
+            Relaxed,
+        );
         Some(Balance {
-            free: now.free,
+            free_bytes: measurement.free_bytes,
             headroom,
             is_paused,
-            is_taken,
+            is_filled_externally,
             retries: state.retries,
-            groups: state.claims.len() as u64,
+            group_count: state.claims.len() as u64,
         })
     }
 
     fn measure(
         &self,
         state: &mut State,
-        log: LogUsage,
-        free: &dyn Fn() -> Option<u64>,
+        log_usage: LogUsage,
+        free_bytes: &dyn Fn() -> Option<u64>,
     ) -> Option<Measurement> {
         if state.claims.is_empty() {
             return None;
         }
         let now = Instant::now();
-        let ttl = match self.allowance.load(Relaxed) < AMPLE_BYTES / 2 {
+        let ttl = match self.allowance_bytes.load(Relaxed) < AMPLE_HEADROOM_BYTES / 2 {
             true => SHORT_MEASUREMENT_TTL,
             false => MEASUREMENT_TTL,
         };
         if state
             .measurement
-            .is_none_or(|last| last.log != log || now - last.taken_at >= ttl)
+            .is_none_or(|last| last.log_usage != log_usage || now - last.taken_at >= ttl)
         {
             state.measurement = Some(Measurement {
                 taken_at: now,
                 unfinished_bytes: self.unfinished_bytes.load(Relaxed),
-                free: free()?,
-                log,
+                free_bytes: free_bytes()?,
+                log_usage,
             });
         }
         state.measurement
@@ -284,20 +304,20 @@ mod tests {
     use bytes::Bytes;
     use tokio::time::advance;
 
-    const LOG: LogUsage = LogUsage {
+    const LOG_USAGE: LogUsage = LogUsage {
         segment_bytes: 10,
         allocated: 10,
         deleted: 0,
     };
 
     /// Updates a claim of 100 + 5 bytes, a second after the last update.
-    async fn update(budget: &SpaceBudget, group: u32, free: u64) -> Balance {
+    async fn update(budget: &SpaceBudget, group: u32, free_bytes: u64) -> Balance {
         advance(MEASUREMENT_TTL).await;
         let claim = Claim {
-            temporary: 100,
-            permanent: 5,
+            temporary_bytes: 100,
+            permanent_bytes: 5,
         };
-        let balance = budget.update(GroupId(group), Some(claim), LOG, &|| Some(free));
+        let balance = budget.update(GroupId(group), Some(claim), LOG_USAGE, &|| Some(free_bytes));
         balance.expect("the free space is known")
     }
 
@@ -305,27 +325,27 @@ mod tests {
     async fn writes_are_limited_then_paused_then_rejected_until_there_is_room() {
         let budget = SpaceBudget::default();
         assert_eq!(update(&budget, 0, 145).await.headroom, 20);
-        assert!(budget.admits(6) && budget.admits(6) && !budget.admits(6));
+        assert!(budget.try_admit(6) && budget.try_admit(6) && !budget.try_admit(6));
         for _ in 0..3 {
             assert!(update(&budget, 0, 125).await.is_paused);
-            assert!(!budget.admits(0) && !budget.is_exhausted());
+            assert!(!budget.try_admit(0) && !budget.is_exhausted());
         }
         assert_eq!(update(&budget, 0, 125).await.retries, 3);
         assert!(budget.is_exhausted());
         assert!(!update(&budget, 0, 126).await.is_paused);
-        assert!(budget.admits(1) && !budget.is_exhausted());
+        assert!(budget.try_admit(1) && !budget.is_exhausted());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_snapshot_uses_its_own_claim_while_it_is_written() {
         let budget = Arc::<SpaceBudget>::default();
-        let mut chunks = budget.track(Chunks::new([Bytes::from_static(&[0; 60])]));
+        let mut chunks = budget.track_snapshot(Chunks::new([Bytes::from_static(&[0; 60])]));
         chunks.next();
         assert_eq!(update(&budget, 0, 145 - 60).await.headroom, 20);
         drop(chunks);
         assert!(update(&budget, 0, 145 - 60).await.is_paused);
-        budget.leave(GroupId(0));
-        assert!(budget.admits(1));
+        budget.withdraw_claim(GroupId(0));
+        assert!(budget.try_admit(1));
     }
 
     #[tokio::test(start_paused = true)]
@@ -334,7 +354,10 @@ mod tests {
         for group in 1..100 {
             update(&budget, group, 2_000).await;
         }
-        let needed = 8 * 100 + 100 * 5 + 20;
-        assert_eq!(update(&budget, 0, 2_000).await.headroom, 2_000 - needed);
+        let needed_bytes = 8 * 100 + 100 * 5 + 20;
+        assert_eq!(
+            update(&budget, 0, 2_000).await.headroom,
+            2_000 - needed_bytes
+        );
     }
 }

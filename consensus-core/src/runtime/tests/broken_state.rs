@@ -66,7 +66,7 @@ impl SnapshotKeeper for CountingStore {
     fn rests_on(&self, _: SnapshotId) {}
 }
 
-async fn half_a_command_is_not_kept(placement: Placement) {
+async fn assert_no_snapshot_after_partial_apply(placement: Placement) {
     let options = Options {
         placement,
         ..Options::default()
@@ -101,12 +101,12 @@ async fn half_a_command_is_not_kept(placement: Placement) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn half_a_command_is_in_no_snapshot() {
-    half_a_command_is_not_kept(Placement::Apart).await;
-    half_a_command_is_not_kept(Placement::Together).await;
+async fn a_partly_applied_command_is_in_no_snapshot() {
+    assert_no_snapshot_after_partial_apply(Placement::Apart).await;
+    assert_no_snapshot_after_partial_apply(Placement::Together).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_a_command_is_in_no_snapshot_on_several_threads() {
-    half_a_command_is_not_kept(Placement::Apart).await;
+async fn a_partly_applied_command_is_in_no_snapshot_on_several_threads() {
+    assert_no_snapshot_after_partial_apply(Placement::Apart).await;
 }

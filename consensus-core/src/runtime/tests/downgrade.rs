@@ -22,9 +22,9 @@ impl Service<Toy> for Database {
     fn event(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {}
 }
 
-struct MarkedDisk(Arc<AtomicBool>);
+struct DowngradeFlagDisk(Arc<AtomicBool>);
 
-impl Disk for MarkedDisk {
+impl Disk for DowngradeFlagDisk {
     fn append(&mut self, _: Append) {}
     fn release(&mut self, _: GroupId, _: Lsn) {}
     fn backlog(&self) -> usize {
@@ -36,12 +36,12 @@ impl Disk for MarkedDisk {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_disk_is_closed_to_the_first_release_only_if_the_service_forbids_downgrade() {
+async fn the_disk_forbids_downgrade_only_if_the_service_does() {
     for forbids in [true, false] {
         let parts = crate::runtime::parts::<Toy>(1, &Blocker::default(), &Options::default());
         let mut parts = parts.into_iter().next().expect("one node");
-        let is_closed = Arc::<AtomicBool>::default();
-        parts.disk = Box::new(MarkedDisk(Arc::clone(&is_closed)));
+        let is_downgrade_forbidden = Arc::<AtomicBool>::default();
+        parts.disk = Box::new(DowngradeFlagDisk(Arc::clone(&is_downgrade_forbidden)));
         let node = start_on(
             parts,
             Box::new(Database {
@@ -51,7 +51,7 @@ async fn the_disk_is_closed_to_the_first_release_only_if_the_service_forbids_dow
             &Default::default(),
         )
         .expect("starts");
-        assert_eq!(is_closed.load(SeqCst), forbids);
+        assert_eq!(is_downgrade_forbidden.load(SeqCst), forbids);
         drop(node);
     }
 }

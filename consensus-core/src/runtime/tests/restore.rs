@@ -12,9 +12,9 @@ use std::sync::OnceLock;
 use tokio::sync::watch;
 
 /// Learns its membership and its snapshot in one batch, like a starting node.
-struct StartingProtocol;
+struct RestoringService;
 
-impl Service<Toy> for StartingProtocol {
+impl Service<Toy> for RestoringService {
     fn call(&mut self, _: Time, call: Call, out: &mut Outbox<Toy>) {
         out.requests.push(call.id);
     }
@@ -43,8 +43,8 @@ impl SnapshotKeeper for ObservingStore {
     fn keep(&self, _: Manifest, _: Chunks) {}
     fn send(&self, _: NodeId, _: Epoch, _: Manifest) {}
     fn open(&self, _: &Manifest) -> Result<Chunks, String> {
-        let group = self.0.get().expect("the node runs");
-        Err(format!("known: {}", group.borrow().is_some()))
+        let membership_rx = self.0.get().expect("the node runs");
+        Err(format!("known: {}", membership_rx.borrow().is_some()))
     }
     fn rests_on(&self, _: SnapshotId) {}
 }
@@ -62,7 +62,7 @@ async fn the_network_knows_the_members_before_a_state_is_restored() {
     let parts = parts.into_iter().next().expect("one node");
     let mut node = start_on(
         parts,
-        Box::new(StartingProtocol),
+        Box::new(RestoringService),
         Some(snapshots),
         &Default::default(),
     )

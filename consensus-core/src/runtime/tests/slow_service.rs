@@ -9,7 +9,7 @@ use crate::{
         event_count::EventCount,
         handle::Handle,
         stats::Counters,
-        toy::CAN_WAIT,
+        toy::DEFERRABLE_EVENT,
     },
     service::{Call, CallId, Outbox, Service},
 };
@@ -31,14 +31,14 @@ async fn services_that_block_leave_a_thread_to_other_tasks() {
     for _ in 0..2 {
         nodes.extend(cluster::<Toy>(1, &blocker, &separate_task_options()).expect("starts"));
     }
-    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
+    let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked: Vec<_> = nodes.iter().map(|node| call(node, "block")).collect();
     let are_called = || nodes.iter().all(|node| node.counts().calls > 0);
-    until("both are called", are_called).await;
-    let (run, has_run) = mpsc::channel();
-    tokio::spawn(async move { run.send(()) });
+    wait_until("both are called", are_called).await;
+    let (run_tx, has_run) = mpsc::channel();
+    tokio::spawn(async move { run_tx.send(()) });
     let has_run = has_run.recv_timeout(TEST_TIMEOUT);
-    drop(closed);
+    drop(blocker_guard);
     assert_eq!(has_run, Ok(()));
     for blocked in blocked {
         assert_eq!(blocked.await, Answer::Done(body("block")));
@@ -48,8 +48,8 @@ async fn services_that_block_leave_a_thread_to_other_tasks() {
 /// Responds to a call, and then stays busy until the caller has the response.
 struct BlockingService {
     channel: Arc<ServiceChannel<Toy>>,
-    received: mpsc::Receiver<()>,
-    outcome: mpsc::Sender<Result<(), mpsc::RecvTimeoutError>>,
+    response_seen_rx: mpsc::Receiver<()>,
+    outcome_tx: mpsc::Sender<Result<(), mpsc::RecvTimeoutError>>,
 }
 
 impl Service<Toy> for BlockingService {
@@ -61,8 +61,10 @@ impl Service<Toy> for BlockingService {
     }
 
     fn event(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {
-        let received = self.received.recv_timeout(TEST_TIMEOUT);
-        self.outcome.send(received).expect("the test waits");
+        let response_seen_rx = self.response_seen_rx.recv_timeout(TEST_TIMEOUT);
+        self.outcome_tx
+            .send(response_seen_rx)
+            .expect("the test waits");
     }
 
     fn abandon(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {}
@@ -79,17 +81,17 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
         &options,
     );
     let channel = Arc::new(ServiceChannel::new(Arc::default(), wakeups));
-    let (receive, received) = mpsc::channel();
-    let (outcome_tx, outcome) = mpsc::channel();
+    let (response_seen_tx, response_seen_rx) = mpsc::channel();
+    let (outcome_tx, outcome_rx) = mpsc::channel();
     let service: Box<dyn Service<Toy> + Send> = Box::new(BlockingService {
         channel: Arc::clone(&channel),
-        received,
-        outcome: outcome_tx,
+        response_seen_rx,
+        outcome_tx,
     });
-    let (group, _) = watch::channel(None);
+    let (membership_tx, _) = watch::channel(None);
     let runner = ServiceRunner::new(
         (service, None),
-        group,
+        membership_tx,
         Arc::clone(handle.calls()),
         counters,
         Clock::start(),
@@ -101,9 +103,9 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
         // service, then this task.
         tokio::spawn(applier::run(runner, channel, options.events_waiting));
         reply.await;
-        receive.send(())
+        response_seen_tx.send(())
     });
-    assert_eq!(outcome.recv(), Ok(Ok(())));
+    assert_eq!(outcome_rx.recv(), Ok(Ok(())));
 }
 
 /// Waking a thread takes longer than a short command.
@@ -111,21 +113,21 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
 fn a_service_is_not_woken_for_deferrable_events_unless_its_node_stops_reading() {
     let limit = 2;
     let channel = || ServiceChannel::<Toy>::new(Arc::default(), Arc::default());
-    let wakes = |channel: &ServiceChannel<Toy>, log_bytes, event| {
-        channel.service.prepare_wait();
+    let wakes_service = |channel: &ServiceChannel<Toy>, log_bytes, event| {
+        channel.service_wakeups.prepare_wait();
         channel.queue_events(Time::ZERO, log_bytes, &mut vec![event], limit);
-        channel.service.was_notified()
+        channel.service_wakeups.was_notified()
     };
     let small_backlog = channel();
-    assert!(!wakes(&small_backlog, 10, CAN_WAIT));
-    assert!(wakes(&small_backlog, 20, CallId(1)));
+    assert!(!wakes_service(&small_backlog, 10, DEFERRABLE_EVENT));
+    assert!(wakes_service(&small_backlog, 20, CallId(1)));
     assert!(
-        wakes(&small_backlog, 30, CAN_WAIT),
+        wakes_service(&small_backlog, 30, DEFERRABLE_EVENT),
         "more events than may wait"
     );
     let large_backlog = channel();
     assert!(
-        wakes(&large_backlog, 1 << 20, CAN_WAIT),
+        wakes_service(&large_backlog, 1 << 20, DEFERRABLE_EVENT),
         "more bytes than may wait"
     );
 }

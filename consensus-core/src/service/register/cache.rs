@@ -30,7 +30,7 @@ struct Entry {
 }
 
 /// The entry that closes the ring, between the newest and the oldest. It has no key.
-const ANCHOR: usize = 0;
+const SENTINEL: usize = 0;
 
 /// Holds a bounded number of keys and evicts the least recently updated one.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub(super) struct Cache {
     positions: KeyIndex,
     entries: Vec<Entry>,
     /// A Bloom filter of the evicted keys, with one hash function. Empty until the first eviction.
-    evicted: Vec<u64>,
+    evicted_filter: Vec<u64>,
 }
 
 impl Cache {
@@ -48,7 +48,7 @@ impl Cache {
             keys_max: keys_max.max(1),
             positions: KeyIndex::default(),
             entries: vec![Entry::default()],
-            evicted: Vec::new(),
+            evicted_filter: Vec::new(),
         }
     }
 
@@ -74,18 +74,18 @@ impl Cache {
     /// The cached value, if it is that of exactly this version.
     pub(super) fn value(&self, key: &Key, version: Version) -> Option<&Bytes> {
         match self.lookup(key) {
-            Lookup::Known(known, value) if known == version => Some(value),
+            Lookup::Known(cached_version, value) if cached_version == version => Some(value),
             _ => None,
         }
     }
 
     /// Records that `value` was chosen.
-    pub(super) fn learn(&mut self, key: &Key, version: Version, value: &Bytes) {
-        self.learn_with(key, version, || kept(value));
+    pub(super) fn update(&mut self, key: &Key, version: Version, value: &Bytes) {
+        self.update_with(key, version, || kept(value));
     }
 
-    /// Like [`learn`](Self::learn), where the caller decides whether the value needs a copy.
-    pub(super) fn learn_with(
+    /// Like [`update`](Self::update), where the caller decides whether the value needs a copy.
+    pub(super) fn update_with(
         &mut self,
         key: &Key,
         version: Version,
@@ -94,13 +94,16 @@ impl Cache {
         let position = self.positions.get(key);
         let position = position.unwrap_or_else(|| self.insert(key));
         let newest = &mut self.entries[position].newest;
-        if newest.as_ref().is_none_or(|(known, _)| *known < version) {
+        if newest
+            .as_ref()
+            .is_none_or(|(cached_version, _)| *cached_version < version)
+        {
             *newest = Some((version, value()));
             self.move_to_newest(position);
         }
     }
 
-    pub(super) fn forget(&mut self, key: &Key) {
+    pub(super) fn invalidate(&mut self, key: &Key) {
         if let Some(position) = self.positions.get(key) {
             self.entries[position].newest = None;
         }
@@ -127,21 +130,21 @@ impl Cache {
     }
 
     fn evict_oldest(&mut self) -> usize {
-        let oldest = self.entries[ANCHOR].newer;
+        let oldest = self.entries[SENTINEL].newer;
         self.entries[oldest].newest = None;
         let key = &self.entries[oldest].key;
         self.positions.remove(key);
         let (word, bit) = self.filter_bit(key);
-        self.evicted.resize(self.keys_max, 0);
-        self.evicted[word] |= bit;
+        self.evicted_filter.resize(self.keys_max, 0);
+        self.evicted_filter[word] |= bit;
         oldest
     }
 
     fn move_to_newest(&mut self, position: usize) {
         let Entry { older, newer, .. } = self.entries[position];
         self.link(older, newer);
-        self.link(self.entries[ANCHOR].older, position);
-        self.link(position, ANCHOR);
+        self.link(self.entries[SENTINEL].older, position);
+        self.link(position, SENTINEL);
     }
 
     fn link(&mut self, older: usize, newer: usize) {
@@ -151,7 +154,9 @@ impl Cache {
 
     fn may_be_evicted(&self, key: &Key) -> bool {
         let (word, bit) = self.filter_bit(key);
-        self.evicted.get(word).is_some_and(|word| word & bit != 0)
+        self.evicted_filter
+            .get(word)
+            .is_some_and(|word| word & bit != 0)
     }
 
     /// Uses FNV-1a, which unlike the map's hash is the same on every machine, so seeds replay.
@@ -172,18 +177,22 @@ mod tests {
 
     #[test]
     fn cached_key_does_not_pin_its_source_buffer() {
-        let arrived = Bytes::from(alloc::vec![7; 1 << 20]);
+        let source_buffer = Bytes::from(alloc::vec![7; 1 << 20]);
         let mut cache = Cache::new(2);
-        let mut learn = |key: &Bytes, version, value: &Bytes| {
-            cache.learn(key, Version(version), value);
+        let mut update = |key: &Bytes, version, value: &Bytes| {
+            cache.update(key, Version(version), value);
             cache.positions.count()
         };
-        learn(&arrived.slice(..8), 1, &arrived.slice(8..));
-        learn(&arrived.slice(..8), 2, &arrived.slice(..100));
-        assert!(arrived.is_unique());
-        learn(&"second".into(), 1, &arrived);
-        assert_eq!(learn(&"third".into(), 1, &arrived), 2);
-        assert_eq!(cache.version(&arrived.slice(..8)), None, "the oldest one");
+        update(&source_buffer.slice(..8), 1, &source_buffer.slice(8..));
+        update(&source_buffer.slice(..8), 2, &source_buffer.slice(..100));
+        assert!(source_buffer.is_unique());
+        update(&"second".into(), 1, &source_buffer);
+        assert_eq!(update(&"third".into(), 1, &source_buffer), 2);
+        assert_eq!(
+            cache.version(&source_buffer.slice(..8)),
+            None,
+            "the oldest one"
+        );
         assert_eq!(cache.entries.len(), 1 + 2);
     }
 
@@ -195,7 +204,7 @@ mod tests {
                 cache.version(&key.into()).is_some()
                     || matches!(cache.lookup(&key.into()), Lookup::New)
             );
-            cache.learn(&key.into(), Version(version), &Bytes::new());
+            cache.update(&key.into(), Version(version), &Bytes::new());
         }
         let is_forgotten =
             |key: &'static str| matches!(cache.lookup(&key.into()), Lookup::Forgotten);

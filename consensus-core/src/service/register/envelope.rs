@@ -59,25 +59,25 @@ codec! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ProposalOutcome {
     /// The proposal was chosen.
-    Won,
+    Chosen,
     /// Another value was chosen.
-    Lost,
+    NotChosen,
     /// Unknown: the newest value's history does not reach back to the proposal.
-    Forgotten,
+    Unknown,
 }
 
 impl Envelope {
-    /// Builds the envelope for the write after `version`. `before` is that version's value, if
+    /// Builds the envelope for the write after `version`. `previous_value` is that version's value, if
     /// known.
-    pub(super) fn after(
+    pub(super) fn for_write_after(
         version: Version,
-        before: Option<&Bytes>,
+        previous_value: Option<&Bytes>,
         node: NodeId,
         identity: Identity,
         value: Bytes,
-        history: usize,
+        history_len: usize,
     ) -> Self {
-        let (mut earlier, mut since) = match before.and_then(Self::open) {
+        let (mut earlier, mut since) = match previous_value.and_then(Self::try_decode) {
             Some(Self::Write {
                 node: writer,
                 identity,
@@ -91,13 +91,13 @@ impl Envelope {
                 (earlier, since)
             }
             // Before the first write, or after a value that this service did not propose.
-            None if before.is_some() || version == Version::ZERO => (Vec::new(), version),
+            None if previous_value.is_some() || version == Version::ZERO => (Vec::new(), version),
             None => (Vec::new(), version.next()),
         };
         earlier.retain(|(_, (proposer, _))| *proposer != node);
-        if earlier.len() > history {
-            since = since.max(earlier[history].0.next());
-            earlier.truncate(history);
+        if earlier.len() > history_len {
+            since = since.max(earlier[history_len].0.next());
+            earlier.truncate(history_len);
         }
         Self::Write {
             node,
@@ -118,72 +118,70 @@ impl Envelope {
         bytes.into()
     }
 
-    /// The node that proposed `chosen`, if this service did.
-    pub(super) fn writer(chosen: &Bytes) -> Option<NodeId> {
-        Self::open(chosen).map(|Self::Write { node, .. }| node)
+    /// The node that proposed `chosen_value`, if this service did.
+    pub(super) fn writer(chosen_value: &Bytes) -> Option<NodeId> {
+        Self::try_decode(chosen_value).map(|Self::Write { node, .. }| node)
     }
 
     /// Decodes a value. Returns `None` if this service did not propose it.
-    pub(super) fn open(value: &Bytes) -> Option<Self> {
+    pub(super) fn try_decode(value: &Bytes) -> Option<Self> {
         Wire::decode(value.clone()).ok()
     }
 
     /// Extracts the client's value from a chosen value.
     #[must_use]
-    pub fn payload(chosen: &Bytes) -> Bytes {
-        match Self::open(chosen) {
+    pub fn payload(chosen_value: &Bytes) -> Bytes {
+        match Self::try_decode(chosen_value) {
             Some(Self::Write { value, .. }) => value,
-            None => chosen.clone(),
+            None => chosen_value.clone(),
         }
     }
 
     /// Whether this write has the identity `call`.
-    fn names(&self, call: Identity) -> bool {
+    fn has_identity(&self, call: Identity) -> bool {
         let Self::Write { identity, .. } = self;
         *identity == call
     }
 
-    /// Whether `chosen` is the write of `call`. Also compares the value, because some clients use
+    /// Whether `chosen_value` is the write of `call`. Also compares the value, because some clients use
     /// the same identity for all their calls.
-    pub(super) fn executes(chosen: &Bytes, (call, own_value): (Identity, &Bytes)) -> bool {
-        Self::open(chosen).is_some_and(|envelope| {
+    pub(super) fn is_write_of(chosen_value: &Bytes, (call, own_value): (Identity, &Bytes)) -> bool {
+        Self::try_decode(chosen_value).is_some_and(|envelope| {
             let Self::Write { value, .. } = &envelope;
-            envelope.names(call) && value == own_value
+            envelope.has_identity(call) && value == own_value
         })
     }
 
-    /// Determines from `newest`, the value of `version`, whether `call` was chosen for version
-    /// `tried`. If `proposer` is given, only a proposal of that node counts, because some clients
+    /// Determines from `newest_value`, the value of `version`, whether `call` was chosen for version
+    /// `proposed_version`. If `proposer` is given, only a proposal of that node counts, because some clients
     /// use the same identity for all their calls.
     pub(super) fn proposal_outcome(
-        newest: &Bytes,
+        newest_value: &Bytes,
         version: Version,
-        tried: Version,
+        proposed_version: Version,
         call: Identity,
         proposer: Option<NodeId>,
     ) -> ProposalOutcome {
         let outcome_for = |node: NodeId, identity: Identity| match identity == call
             && proposer.is_none_or(|proposer| proposer == node)
         {
-            true => ProposalOutcome::Won,
-            false => ProposalOutcome::Lost,
+            true => ProposalOutcome::Chosen,
+            false => ProposalOutcome::NotChosen,
         };
-        match Self::open(newest) {
-            Some(Self::Write { node, identity, .. }) if version == tried => {
+        match Self::try_decode(newest_value) {
+            Some(Self::Write { node, identity, .. }) if version == proposed_version => {
                 outcome_for(node, identity)
             }
-            Some(Self::Write { earlier, since, .. }) if version > tried => {
-                match earlier
-                    .iter()
-                    .find(|(earlier_version, _)| *earlier_version == tried)
-                {
-                    Some((_, (node, identity))) => outcome_for(*node, *identity),
-                    None if tried >= since => ProposalOutcome::Lost,
-                    None => ProposalOutcome::Forgotten,
-                }
-            }
-            None if version == tried => ProposalOutcome::Lost,
-            _ => ProposalOutcome::Forgotten,
+            Some(Self::Write { earlier, since, .. }) if version > proposed_version => match earlier
+                .iter()
+                .find(|(earlier_version, _)| *earlier_version == proposed_version)
+            {
+                Some((_, (node, identity))) => outcome_for(*node, *identity),
+                None if proposed_version >= since => ProposalOutcome::NotChosen,
+                None => ProposalOutcome::Unknown,
+            },
+            None if version == proposed_version => ProposalOutcome::NotChosen,
+            _ => ProposalOutcome::Unknown,
         }
     }
 }

@@ -10,24 +10,24 @@ use bytes::Bytes;
 pub(super) struct Job {
     pub(super) id: CallId,
     pub(super) identity: Identity,
-    pub(super) kind: Kind,
+    pub(super) kind: JobKind,
     /// When the call arrived.
-    pub(super) since: Time,
+    pub(super) arrived_at: Time,
     /// Whether its value has been proposed, and so may have been chosen or may still be.
     pub(super) is_proposed: bool,
     /// A version for which this call's value was proposed, and which was decided without this node
     /// learning the outcome.
-    pub(super) unresolved: Option<Version>,
+    pub(super) unresolved_version: Option<Version>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum JobKind {
     Get,
     Put { value: Bytes },
     CompareAndSet { expected: Version, value: Bytes },
 }
 
-impl Kind {
+impl JobKind {
     /// The value that it would write.
     pub(super) const fn value(&self) -> &Bytes {
         static EMPTY: Bytes = Bytes::new();
@@ -40,30 +40,30 @@ impl Kind {
 
 /// The kind of the request in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(super) enum RequestKind {
     Reading,
     Proposing,
 }
 
 /// A request in flight and the jobs that wait for it: one job, or several gets that share a read.
 #[derive(Clone, Debug)]
-pub(super) struct Running {
+pub(super) struct InFlightRequest {
     pub(super) token: Token,
     pub(super) jobs: Vec<Job>,
-    pub(super) step: Step,
+    pub(super) kind: RequestKind,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    pub(super) running: Option<Running>,
-    pub(super) waiting: VecDeque<Job>,
+    pub(super) in_flight: Option<InFlightRequest>,
+    pub(super) waiting_jobs: VecDeque<Job>,
 }
 
 impl Queue {
     /// Removes and returns the gets at the front.
-    pub(super) fn further_gets(&mut self) -> Vec<Job> {
-        let is_get = |job: &&Job| matches!(job.kind, Kind::Get);
-        let count = self.waiting.iter().take_while(is_get).count();
-        self.waiting.drain(..count).collect()
+    pub(super) fn take_leading_gets(&mut self) -> Vec<Job> {
+        let is_get = |job: &&Job| matches!(job.kind, JobKind::Get);
+        let count = self.waiting_jobs.iter().take_while(is_get).count();
+        self.waiting_jobs.drain(..count).collect()
     }
 }

@@ -8,7 +8,7 @@ mod repeats;
 
 /// A protocol that never runs. The tests supply its events.
 #[derive(Debug)]
-struct Scripted;
+struct StubProtocol;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Nothing {
@@ -21,7 +21,7 @@ codec! {
     }
 }
 
-impl Protocol for Scripted {
+impl Protocol for StubProtocol {
     type Config = ();
     type Message = Nothing;
     type Record = Nothing;
@@ -45,8 +45,8 @@ impl Protocol for Scripted {
 struct Fixture {
     now: Time,
     service: RegisterService,
-    out: Outbox<Scripted>,
-    calls: u64,
+    out: Outbox<StubProtocol>,
+    call_count: u64,
 }
 
 fn fixture(node: u16) -> Fixture {
@@ -58,7 +58,7 @@ fn fixture_with(node: u16, limits: Limits) -> Fixture {
         now: Time::ZERO,
         service: RegisterService::new(NodeId(node), limits),
         out: Outbox::default(),
-        calls: 0,
+        call_count: 0,
     }
 }
 
@@ -81,12 +81,12 @@ fn compare_and_set(expected: u64, value: &'static str) -> Operation {
 
 impl Fixture {
     fn call(&mut self, operation: &Operation) -> CallId {
-        self.calls += 1;
-        let id = CallId(self.calls);
+        self.call_count += 1;
+        let id = CallId(self.call_count);
         let call = Call {
             id,
             client: ClientId(u128::from(self.service.node.0)),
-            sequence: Sequence(self.calls),
+            sequence: Sequence(self.call_count),
             body: kv::encode(operation),
         };
         Service::call(&mut self.service, self.now, call, &mut self.out);
@@ -98,20 +98,20 @@ impl Fixture {
     }
 
     /// Takes the only request made since the last check.
-    fn request(&mut self) -> Request {
+    fn take_request(&mut self) -> Request {
         assert_eq!(self.out.requests.len(), 1, "{:?}", self.out.requests);
         self.out.requests.remove(0)
     }
 
-    fn read(&mut self) -> Token {
-        match self.request() {
+    fn expect_read(&mut self) -> Token {
+        match self.take_request() {
             Request::Read { token, key } if key == KEY => token,
             other => panic!("{other:?}"),
         }
     }
 
-    fn proposal(&mut self) -> (Token, u64, Bytes) {
-        match self.request() {
+    fn expect_proposal(&mut self) -> (Token, u64, Bytes) {
+        match self.take_request() {
             Request::Propose {
                 token,
                 instance,
@@ -130,18 +130,18 @@ impl Fixture {
         });
     }
 
-    fn chosen(&mut self, token: Option<Token>, version: u64, value: &Bytes) {
+    fn deliver_chosen(&mut self, token: Option<Token>, version: u64, value: &Bytes) {
         self.deliver(Event::Chosen {
             token,
-            instance: at(version),
+            instance: instance_at(version),
             value: value.clone(),
         });
     }
 
-    fn superseded(&mut self, token: Token, version: u64, offered: bool) {
+    fn deliver_superseded(&mut self, token: Token, version: u64, offered: bool) {
         self.deliver(Event::Superseded {
             token,
-            instance: at(version),
+            instance: instance_at(version),
             by: Version(version + 1),
             offered,
         });
@@ -153,7 +153,7 @@ impl Fixture {
         self.out.answers.remove(0)
     }
 
-    fn outcome(&mut self) -> Outcome {
+    fn take_outcome(&mut self) -> Outcome {
         match self.take_response().1 {
             Answer::Done(body) => crate::Wire::decode(body).unwrap(),
             other => panic!("{other:?}"),
@@ -161,7 +161,7 @@ impl Fixture {
     }
 }
 
-fn at(version: u64) -> Instance {
+fn instance_at(version: u64) -> Instance {
     Instance {
         key: KEY,
         version: Version(version),
@@ -182,18 +182,18 @@ fn mismatch(version: u64) -> Outcome {
     }
 }
 
-/// The value that another node's service would propose for `version` after `before`.
-fn rival_proposal(node: u16, version: u64, before: Option<&Bytes>) -> Bytes {
+/// The value that another node's service would propose for `version` after `previous_value`.
+fn rival_proposal(node: u16, version: u64, previous_value: Option<&Bytes>) -> Bytes {
     let identity = Identity {
         client: ClientId(u128::from(node) << 64),
         sequence: Sequence(version),
     };
-    let before_version = Version(version - 1);
+    let previous_version = Version(version - 1);
     let value = alloc::format!("{node} at {version}").into();
     let history = Limits::default().history;
-    let envelope = Envelope::after(
-        before_version,
-        before,
+    let envelope = Envelope::for_write_after(
+        previous_version,
+        previous_value,
         NodeId(node),
         identity,
         value,
@@ -206,74 +206,74 @@ fn rival_proposal(node: u16, version: u64, before: Option<&Bytes>) -> Bytes {
 fn a_put_on_a_new_key_proposes_version_1_and_then_trusts_its_cache() {
     let mut s = fixture(1);
     s.call(&put("x"));
-    let (token, version, value) = s.proposal();
+    let (token, version, value) = s.expect_proposal();
     assert_eq!(version, 1);
-    s.chosen(Some(token), 1, &value);
-    assert_eq!(s.outcome(), written(1));
+    s.deliver_chosen(Some(token), 1, &value);
+    assert_eq!(s.take_outcome(), written(1));
     s.call(&put("y"));
-    assert_eq!(s.proposal().1, 2);
+    assert_eq!(s.expect_proposal().1, 2);
 }
 
 #[test]
 fn a_put_that_loses_a_version_continues_at_the_next() {
     let mut s = fixture(1);
     s.call(&put("x"));
-    let (token, ..) = s.proposal();
-    let others = rival_proposal(2, 1, None);
-    s.chosen(Some(token), 1, &others);
-    let (token, version, value) = s.proposal();
+    let (token, ..) = s.expect_proposal();
+    let rival_value = rival_proposal(2, 1, None);
+    s.deliver_chosen(Some(token), 1, &rival_value);
+    let (token, version, value) = s.expect_proposal();
     assert_eq!(version, 2);
-    s.chosen(Some(token), 2, &value);
-    assert_eq!(s.outcome(), written(2));
+    s.deliver_chosen(Some(token), 2, &value);
+    assert_eq!(s.take_outcome(), written(2));
 }
 
 #[test]
-fn a_wrong_cache_costs_a_read_and_never_an_outcome() {
+fn a_stale_cache_costs_a_read_but_never_changes_the_outcome() {
     let mut s = fixture(1);
-    let (first, newest) = (rival_proposal(2, 1, None), rival_proposal(2, 9, None));
-    s.chosen(None, 1, &first);
+    let (first, newest_value) = (rival_proposal(2, 1, None), rival_proposal(2, 9, None));
+    s.deliver_chosen(None, 1, &first);
     s.call(&put("x"));
-    let (token, version, _) = s.proposal();
+    let (token, version, _) = s.expect_proposal();
     assert_eq!(version, 2);
-    s.superseded(token, 2, false);
-    let read = s.read();
-    s.complete_read(read, 9, &newest);
-    let (token, version, value) = s.proposal();
+    s.deliver_superseded(token, 2, false);
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 9, &newest_value);
+    let (token, version, value) = s.expect_proposal();
     assert_eq!(version, 10);
-    s.chosen(Some(token), 10, &value);
-    assert_eq!(s.outcome(), written(10));
+    s.deliver_chosen(Some(token), 10, &value);
+    assert_eq!(s.take_outcome(), written(10));
 }
 
 #[test]
 fn a_mismatch_is_decided_by_a_read_and_not_by_the_cache() {
     let mut s = fixture(1);
-    s.chosen(None, 3, &rival_proposal(2, 3, None));
+    s.deliver_chosen(None, 3, &rival_proposal(2, 3, None));
     s.call(&compare_and_set(1, "x"));
-    let read = s.read();
-    s.complete_read(read, 5, &rival_proposal(2, 5, None));
-    assert_eq!(s.outcome(), mismatch(5));
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 5, &rival_proposal(2, 5, None));
+    assert_eq!(s.take_outcome(), mismatch(5));
 }
 
 /// A client may pass the maximum version to mean "never".
 #[test]
-fn a_version_beyond_all_others_is_a_mismatch() {
+fn expecting_the_maximum_version_is_a_mismatch() {
     let mut s = fixture(1);
     s.call(&compare_and_set(u64::MAX, "x"));
-    let read = s.read();
-    s.complete_read(read, 5, &rival_proposal(2, 5, None));
-    assert_eq!(s.outcome(), mismatch(5));
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 5, &rival_proposal(2, 5, None));
+    assert_eq!(s.take_outcome(), mismatch(5));
 }
 
 #[test]
 fn compare_and_set_that_loses_its_version_reads_the_current_value() {
     let mut s = fixture(1);
     s.call(&compare_and_set(0, "x"));
-    let (token, version, _) = s.proposal();
+    let (token, version, _) = s.expect_proposal();
     assert_eq!(version, 1, "a first version needs no read");
-    s.chosen(Some(token), 1, &rival_proposal(2, 1, None));
-    let read = s.read();
-    s.complete_read(read, 4, &rival_proposal(2, 4, None));
-    assert_eq!(s.outcome(), mismatch(4));
+    s.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 4, &rival_proposal(2, 4, None));
+    assert_eq!(s.take_outcome(), mismatch(4));
 }
 
 /// The value was chosen, but this node only learned that later versions exist.
@@ -281,61 +281,62 @@ fn compare_and_set_that_loses_its_version_reads_the_current_value() {
 fn superseded_write_finds_its_own_id_in_later_versions() {
     let mut s = fixture(1);
     s.call(&compare_and_set(0, "x"));
-    let (token, _, own_value) = s.proposal();
-    s.superseded(token, 1, true);
-    let read = s.read();
+    let (token, _, own_value) = s.expect_proposal();
+    s.deliver_superseded(token, 1, true);
+    let read_token = s.expect_read();
     let second = rival_proposal(2, 2, Some(&own_value));
     let third = rival_proposal(3, 3, Some(&second));
-    s.complete_read(read, 3, &third);
-    assert_eq!(s.outcome(), written(1));
+    s.complete_read(read_token, 3, &third);
+    assert_eq!(s.take_outcome(), written(1));
 }
 
 /// Some clients use the same identity for all their calls.
 #[test]
-fn a_superseded_write_does_not_take_that_of_another_node_for_its_own() {
+fn a_superseded_write_ignores_another_nodes_write_with_the_same_identity() {
     let mut s = fixture(1);
     s.call(&put("mine"));
-    let (token, ..) = s.proposal();
-    s.superseded(token, 1, true);
+    let (token, ..) = s.expect_proposal();
+    s.deliver_superseded(token, 1, true);
     let identity = Identity {
         client: ClientId(1),
         sequence: Sequence(1),
     };
     let history = Limits::default().history;
     let node = NodeId(2);
-    let rival_value = Envelope::after(Version(0), None, node, identity, "other".into(), history);
-    let read = s.read();
-    s.complete_read(read, 1, &kv::encode(&rival_value));
-    assert_eq!(s.proposal().1, 2);
+    let rival_value =
+        Envelope::for_write_after(Version(0), None, node, identity, "other".into(), history);
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 1, &kv::encode(&rival_value));
+    assert_eq!(s.expect_proposal().1, 2);
 }
 
 #[test]
 fn a_superseded_write_that_lost_is_tried_again() {
     let mut s = fixture(1);
     s.call(&put("x"));
-    let (token, ..) = s.proposal();
-    s.superseded(token, 1, true);
-    let read = s.read();
+    let (token, ..) = s.expect_proposal();
+    s.deliver_superseded(token, 1, true);
+    let read_token = s.expect_read();
     let second = rival_proposal(3, 2, Some(&rival_proposal(2, 1, None)));
-    s.complete_read(read, 2, &second);
-    let (token, version, value) = s.proposal();
+    s.complete_read(read_token, 2, &second);
+    let (token, version, value) = s.expect_proposal();
     assert_eq!(version, 3);
-    s.chosen(Some(token), 3, &value);
-    assert_eq!(s.outcome(), written(3));
+    s.deliver_chosen(Some(token), 3, &value);
+    assert_eq!(s.take_outcome(), written(3));
 }
 
 #[test]
-fn a_superseded_write_older_than_the_names_is_unknown() {
+fn a_superseded_write_older_than_the_history_has_an_unknown_outcome() {
     let mut s = fixture(1);
     s.call(&put("x"));
-    let (token, _, own_value) = s.proposal();
-    s.superseded(token, 1, true);
-    let mut newest = own_value;
+    let (token, _, own_value) = s.expect_proposal();
+    s.deliver_superseded(token, 1, true);
+    let mut newest_value = own_value;
     for version in 2..=12 {
-        newest = rival_proposal(version as u16, version, Some(&newest)); // Each by another node.
+        newest_value = rival_proposal(version as u16, version, Some(&newest_value)); // Each by another node.
     }
-    let read = s.read();
-    s.complete_read(read, 12, &newest);
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 12, &newest_value);
     assert_eq!(s.take_response().1, Answer::Unknown);
     assert_eq!(s.service.waiting(), 0);
 }
@@ -345,18 +346,18 @@ fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
     let mut s = fixture(1);
     let get = Operation::Get { key: KEY };
     s.call(&get);
-    let first = s.read();
+    let first = s.expect_read();
     let ids = [s.call(&get), s.call(&get)];
     s.call(&put("x"));
     assert_eq!(s.out.requests, [], "one at a time");
     s.complete_read(first, 0, &Bytes::new());
     let _ = s.take_response();
-    let shared = s.read();
-    s.complete_read(shared, 0, &Bytes::new());
-    let answered: Vec<CallId> = s.out.answers.drain(..).map(|(id, _)| id).collect();
-    assert_eq!(answered, ids);
+    let shared_read_token = s.expect_read();
+    s.complete_read(shared_read_token, 0, &Bytes::new());
+    let completed_calls: Vec<CallId> = s.out.answers.drain(..).map(|(id, _)| id).collect();
+    assert_eq!(completed_calls, ids);
     assert_eq!(
-        s.proposal().1,
+        s.expect_proposal().1,
         1,
         "the put follows, from what the read found"
     );
@@ -366,29 +367,29 @@ fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
 fn a_get_returns_the_clients_value() {
     let mut s = fixture(1);
     s.call(&Operation::Get { key: KEY });
-    let read = s.read();
-    s.complete_read(read, 2, &rival_proposal(2, 2, None));
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 2, &rival_proposal(2, 2, None));
     let expected = Outcome::Value {
         position: 2,
         version: Version(2),
         value: "2 at 2".into(),
     };
-    assert_eq!(s.outcome(), expected);
+    assert_eq!(s.take_outcome(), expected);
 }
 
 #[test]
 fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
     let mut s = fixture(1);
     let first = s.call(&put("x"));
-    let (token, ..) = s.proposal();
+    let (token, ..) = s.expect_proposal();
     let second = s.call(&put("y"));
     Service::abandon(&mut s.service, Time::ZERO, first, &mut s.out);
     assert_eq!(s.out.requests.remove(0), Request::Cancel { token });
-    let (next, ..) = s.proposal();
-    s.chosen(Some(token), 1, &rival_proposal(2, 1, None));
+    let (next_token, ..) = s.expect_proposal();
+    s.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
     assert_eq!(s.out.answers, []);
     Service::abandon(&mut s.service, Time::ZERO, second, &mut s.out);
-    assert_eq!(s.request(), Request::Cancel { token: next });
+    assert_eq!(s.take_request(), Request::Cancel { token: next_token });
     assert_eq!(s.service.waiting(), 0);
 }
 
@@ -414,7 +415,7 @@ fn excess_oversized_and_malformed_calls_are_rejected() {
     Service::call(&mut s.service, Time::ZERO, call, &mut s.out);
     assert_eq!(s.take_response().1, Answer::Refused(Refusal::Malformed));
     s.call(&Operation::WhoLeads {});
-    assert_eq!(s.outcome(), Outcome::Leader { node: NodeId(0) });
+    assert_eq!(s.take_outcome(), Outcome::Leader { node: NodeId(0) });
 }
 
 /// Each call stays in memory, together with its proposal.
@@ -426,13 +427,13 @@ fn burst_of_long_values_is_rejected() {
         key: Bytes::from(vec![key]),
         value: value.clone(),
     };
-    let accepted: Vec<CallId> = (0..64).map(|key| s.call(&put(key))).collect();
+    let accepted_calls: Vec<CallId> = (0..64).map(|key| s.call(&put(key))).collect();
     assert!(s.out.answers.is_empty());
     s.call(&put(64));
     assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
     s.call(&Operation::Get { key: KEY });
     assert!(s.out.answers.is_empty(), "a read needs no room");
-    Service::abandon(&mut s.service, Time::ZERO, accepted[0], &mut s.out);
+    Service::abandon(&mut s.service, Time::ZERO, accepted_calls[0], &mut s.out);
     s.call(&put(64));
     assert!(s.out.answers.is_empty());
 }
@@ -441,23 +442,23 @@ fn burst_of_long_values_is_rejected() {
 fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
     let mut s = fixture(1);
     s.call(&put("x"));
-    let (token, ..) = s.proposal();
+    let (token, ..) = s.expect_proposal();
     s.deliver(Event::Rejected {
         token,
         reason: Reason::Busy,
     });
     assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
     s.call(&compare_and_set(0, "x"));
-    let (token, ..) = s.proposal();
-    s.superseded(token, 1, true);
-    let token = s.read();
+    let (token, ..) = s.expect_proposal();
+    s.deliver_superseded(token, 1, true);
+    let token = s.expect_read();
     s.deliver(Event::Rejected {
         token,
         reason: Reason::Busy,
     });
     assert_eq!(s.take_response().1, Answer::Unknown);
     s.call(&compare_and_set(0, "x"));
-    let (token, ..) = s.proposal();
+    let (token, ..) = s.expect_proposal();
     s.deliver(Event::Undecided { token });
     assert_eq!(s.take_response().1, Answer::Unknown);
 }

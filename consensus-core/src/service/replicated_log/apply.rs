@@ -10,9 +10,9 @@ use crate::{
 use alloc::vec::Vec;
 
 /// The outcome of an entry.
-pub(super) enum Executed {
+pub(super) enum EntryOutcome {
     Done,
-    Refused(Refusal),
+    Rejected(Refusal),
     /// The entry was not a command.
     Unknown,
 }
@@ -29,10 +29,10 @@ impl<S: StateMachine + 'static> LogService<S> {
         for command in run.iter() {
             let outcome = match run.kind() {
                 EntryKind::Command => self.execute(index, run.epoch(), command),
-                EntryKind::Noop | EntryKind::Membership => Executed::Unknown,
+                EntryKind::Noop | EntryKind::Membership => EntryOutcome::Unknown,
             };
             self.applied = index;
-            self.settle(index, run.epoch(), outcome, out);
+            self.respond_to_entry(index, run.epoch(), outcome, out);
             if self.failure.is_some() {
                 return;
             }
@@ -49,17 +49,17 @@ impl<S: StateMachine + 'static> LogService<S> {
             }
         }
         if !self.manager.is_settled() {
-            self.manager.applied(self.applied, out);
+            self.manager.on_applied(self.applied, out);
         }
-        self.respond_to_ready(out);
-        self.save(run.payload_bytes(), out);
+        self.serve_ready_reads(out);
+        self.snapshot_if_due(run.payload_bytes(), out);
     }
 
     /// Ends the state machine's batch, if it has applied a command since the last one.
     #[inline]
     fn end_batch(&mut self) {
         // A panic here is reported as one of the batch's last command.
-        self.applying = self.unbatched.take();
+        self.applying = self.last_in_batch.take();
         if self.applying.is_some() {
             self.machine.end_batch();
             self.applying = None;
@@ -70,8 +70,8 @@ impl<S: StateMachine + 'static> LogService<S> {
     pub(super) fn churn_membership<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
         let churn = self.limits.unrest;
         if churn.every > 0 && self.leader == Some(self.node) {
-            let token = self.token();
-            let request = churn.request(self.applied.0, &self.members, || token);
+            let token = self.new_token();
+            let request = churn.due_request(self.applied.0, &self.members, || token);
             out.requests.extend(request);
         }
     }
@@ -84,8 +84,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         match Command::decode(body) {
             Some(Command::Compute) => {
                 self.end_batch();
-                index.put(&mut self.result);
-                let checksum = match self.stored.contains(index) {
+                index.put(&mut self.last_result);
+                let checksum = match self.stored_state.contains(index) {
                     true => Err("the node restarted with a state that is past this entry"),
                     false => match self.consult(StateMachine::checksum) {
                         Some(Some(checksum)) => Ok(checksum),
@@ -103,17 +103,17 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// Applies one command. Leaves any result in `self.result` instead of allocating it, because
     /// most replicas have no client to send it to.
     #[inline]
-    pub(super) fn execute(&mut self, index: Index, epoch: Epoch, command: &[u8]) -> Executed {
-        self.result.clear();
-        let Some((client, sequence, body)) = envelope::open(command) else {
-            return Executed::Refused(Refusal::Malformed);
+    pub(super) fn execute(&mut self, index: Index, epoch: Epoch, command: &[u8]) -> EntryOutcome {
+        self.last_result.clear();
+        let Some((client, sequence, body)) = envelope::decode(command) else {
+            return EntryOutcome::Rejected(Refusal::Malformed);
         };
         if sequence == Sequence(0) {
             self.sessions.open(index, client);
             if client == checksum::CLIENT {
                 self.execute_checksum(index, body);
             }
-            return Executed::Done;
+            return EntryOutcome::Done;
         }
         self.applying = Some(Applying {
             index,
@@ -122,32 +122,34 @@ impl<S: StateMachine + 'static> LogService<S> {
             sequence,
             bytes: body.len(),
         });
-        let (machine, result) = (&mut self.machine, &mut self.result);
-        let (stored, mut is_known) = (self.stored.contains(index), true);
-        let (applying, unbatched) = (self.applying, &mut self.unbatched);
-        let execute = |result: &mut Vec<u8>| match stored {
+        let (machine, result) = (&mut self.machine, &mut self.last_result);
+        let (is_already_applied, mut is_result_known) = (self.stored_state.contains(index), true);
+        let (applying, last_in_batch) = (self.applying, &mut self.last_in_batch);
+        let execute = |result: &mut Vec<u8>| match is_already_applied {
             false => {
                 machine.apply_into(index, body, result);
-                *unbatched = applying;
+                *last_in_batch = applying;
             }
             true => match machine.applied_result(index) {
                 Some(stored_result) => result.extend_from_slice(&stored_result),
-                None => is_known = false,
+                None => is_result_known = false,
             },
         };
         let admission = self.sessions.once(index, client, sequence, result, execute);
         self.applying = None;
-        if !is_known {
-            self.stored.lose(client, sequence);
+        if !is_result_known {
+            self.stored_state.mark_result_lost(client, sequence);
         }
         match admission {
             // The result was lost in a restart. `Unknown` would make the client retry, and no retry
             // could ever return a result.
-            Admission::Executed | Admission::Repeated if self.stored.has_lost(client, sequence) => {
-                Executed::Refused(Refusal::SessionExpired)
+            Admission::Executed | Admission::Repeated
+                if self.stored_state.is_result_lost(client, sequence) =>
+            {
+                EntryOutcome::Rejected(Refusal::SessionExpired)
             }
-            Admission::Executed | Admission::Repeated => Executed::Done,
-            Admission::Expired => Executed::Refused(Refusal::SessionExpired),
+            Admission::Executed | Admission::Repeated => EntryOutcome::Done,
+            Admission::Expired => EntryOutcome::Rejected(Refusal::SessionExpired),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Pending client calls, which wait for a log index, for their command to be applied, or for a read
 //! index.
 
-use super::{Answer, Call, CallId, LogService, Outbox, Refusal, apply::Executed, envelope};
+use super::{Answer, Call, CallId, LogService, Outbox, Refusal, apply::EntryOutcome, envelope};
 use crate::{
     Epoch, Index, Protocol, StateMachine, Token,
     contract::replicated_log::{Reason, Request},
@@ -10,12 +10,12 @@ use crate::{
 use alloc::{format, string::String, vec::Vec};
 
 /// The maximum number of bytes to reserve for commands that have not arrived yet.
-const RESERVE_MAX: usize = 1 << 20;
+const RESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// A proposal with a known index, waiting to be applied.
 #[derive(Debug)]
 pub(super) struct AppendedProposal {
-    first: Index,
+    first_index: Index,
     epoch: Epoch,
     calls: Vec<CallId>,
 }
@@ -38,23 +38,23 @@ impl<S: StateMachine + 'static> LogService<S> {
             commands,
         }) = out.requests.last_mut()
             && commands.payload_bytes() + max_bytes <= Commands::BYTES_MAX / 64
-            && let Some(calls) = self.proposed.get_mut(token)
+            && let Some(calls) = self.pending_proposals.get_mut(token)
         {
             commands.push_with(write);
             calls.push(call.id);
-            self.gathered = (commands.count(), commands.payload_bytes());
+            self.last_proposal_size = (commands.count(), commands.payload_bytes());
             return;
         }
-        let token = self.token();
+        let token = self.new_token();
         // Reserve as much as the previous proposal used, to avoid repeated copying as a large
         // buffer grows.
-        let (count, bytes) = self.gathered;
-        let mut commands = Commands::with_room(bytes.min(RESERVE_MAX).max(max_bytes));
+        let (count, bytes) = self.last_proposal_size;
+        let mut commands = Commands::with_room(bytes.min(RESERVED_BYTES_MAX).max(max_bytes));
         commands.push_with(write);
-        self.gathered = (1, commands.payload_bytes());
+        self.last_proposal_size = (1, commands.payload_bytes());
         let mut calls = Vec::with_capacity(count);
         calls.push(call.id);
-        self.proposed.insert(token, calls);
+        self.pending_proposals.insert(token, calls);
         out.requests.push(Request::Propose {
             token: Some(token),
             commands,
@@ -63,13 +63,13 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     pub(super) fn read<P: Protocol<Request = Request>>(&mut self, call: Call, out: &mut Outbox<P>) {
         if let Some(Request::Read { token }) = out.requests.last()
-            && let Some(calls) = self.reading.get_mut(token)
+            && let Some(calls) = self.unconfirmed_reads.get_mut(token)
         {
             calls.push((call.id, call.body));
             return;
         }
-        let token = self.token();
-        self.reading
+        let token = self.new_token();
+        self.unconfirmed_reads
             .insert(token, alloc::vec![(call.id, call.body)]);
         out.requests.push(Request::Read { token });
     }
@@ -78,37 +78,37 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// different epoch than the committed entry, it has been replaced and was definitely not
     /// applied.
     #[inline]
-    pub(super) fn settle<P: Protocol>(
+    pub(super) fn respond_to_entry<P: Protocol>(
         &mut self,
         index: Index,
         epoch: Epoch,
-        outcome: Executed,
+        outcome: EntryOutcome,
         out: &mut Outbox<P>,
     ) {
-        while let Some(front) = self.placed.front()
-            && front.first.0 + (front.calls.len() as u64) <= index.0
+        while let Some(front) = self.appended_proposals.front()
+            && front.first_index.0 + (front.calls.len() as u64) <= index.0
         {
-            self.placed.pop_front();
+            self.appended_proposals.pop_front();
         }
-        let Some(front) = self.placed.front() else {
+        let Some(front) = self.appended_proposals.front() else {
             return;
         };
-        if front.first > index {
+        if front.first_index > index {
             return;
         }
         // This node has proposed the entry since it started, so its state cannot have had it before.
         if front.epoch == epoch && index <= self.applied_at_start {
-            return self.fail_as_ahead(index);
+            return self.fail_state_ahead_of_log(index);
         }
-        let id = front.calls[(index.0 - front.first.0) as usize];
+        let id = front.calls[(index.0 - front.first_index.0) as usize];
         let response = match outcome {
             _ if front.epoch != epoch => Answer::Refused(Refusal::NotLeader(self.leader)),
-            Executed::Done => Answer::Done(self.results.copy(&self.result)),
-            Executed::Refused(refusal) => Answer::Refused(refusal),
-            Executed::Unknown => Answer::Unknown,
+            EntryOutcome::Done => Answer::Done(self.result_buffer.copy(&self.last_result)),
+            EntryOutcome::Rejected(refusal) => Answer::Refused(refusal),
+            EntryOutcome::Unknown => Answer::Unknown,
         };
-        let repeats = self.in_flight.remove(id);
-        self.respond_to_all(repeats, &response, out);
+        let retried_calls = self.in_flight.remove(id);
+        self.respond_to_all(retried_calls, &response, out);
         self.respond(id, response, out);
     }
 
@@ -120,8 +120,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         out: &mut Outbox<P>,
     ) {
         for id in calls.iter().rev() {
-            let repeats = self.in_flight.remove(*id);
-            self.respond_to_all(repeats, response, out);
+            let retried_calls = self.in_flight.remove(*id);
+            self.respond_to_all(retried_calls, response, out);
         }
         self.respond_to_all(calls, response, out);
     }
@@ -129,25 +129,25 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// The group's log ends at `last`, before the state does. The node would acknowledge the
     /// commands in between without applying them.
     #[cold]
-    pub(super) fn fail_as_ahead(&mut self, last: Index) {
-        let state = self.location();
+    pub(super) fn fail_state_ahead_of_log(&mut self, last: Index) {
+        let location = self.state_location();
         self.failure.get_or_insert(format!(
-            "{state} has applied entries up to {}, but the cluster's log ends at {last}, so the \
+            "{location} has applied entries up to {}, but the cluster's log ends at {last}, so the \
              state belongs to another log; move the state away, and the node rebuilds it",
             self.applied_at_start
         ));
     }
 
     /// Names the state on disk in an error message.
-    pub(super) fn location(&self) -> String {
+    pub(super) fn state_location(&self) -> String {
         let state = self.machine.on_disk().map(|state| state.location);
         state.unwrap_or_else(|| "the application's state on disk".into())
     }
 
-    pub(super) fn respond_to_ready<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+    pub(super) fn serve_ready_reads<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         // A state machine on disk may be ahead of the entries replayed since the restart.
-        let applied = self.applied.max(self.stored.through());
-        while let Some(entry) = self.ready.first_entry()
+        let applied = self.applied.max(self.stored_state.applied_index());
+        while let Some(entry) = self.confirmed_reads.first_entry()
             && *entry.key() <= self.applied
         {
             for (id, query) in entry.remove() {
@@ -168,10 +168,10 @@ impl<S: StateMachine + 'static> LogService<S> {
             Reason::NotLeader { hint } => Refusal::NotLeader(*hint),
             _ => Refusal::Busy,
         };
-        if let Some(calls) = self.proposed.remove(&token) {
+        if let Some(calls) = self.pending_proposals.remove(&token) {
             self.fail_proposal(calls, &Answer::Refused(refusal), out);
         }
-        if let Some(reads) = self.reading.remove(&token) {
+        if let Some(reads) = self.unconfirmed_reads.remove(&token) {
             self.respond_to_all(
                 reads.into_iter().map(|(id, _)| id),
                 &Answer::Refused(refusal),
@@ -185,29 +185,29 @@ impl<S: StateMachine + 'static> LogService<S> {
     pub(super) fn on_appended<P: Protocol>(
         &mut self,
         token: Token,
-        first: Index,
+        first_index: Index,
         epoch: Epoch,
         out: &mut Outbox<P>,
     ) {
-        let Some(calls) = self.proposed.remove(&token) else {
+        let Some(calls) = self.pending_proposals.remove(&token) else {
             return;
         };
-        while let Some(last_batch) = self.placed.back_mut()
-            && last_batch.first.0 + last_batch.calls.len() as u64 > first.0
+        while let Some(last_batch) = self.appended_proposals.back_mut()
+            && last_batch.first_index.0 + last_batch.calls.len() as u64 > first_index.0
         {
-            let kept_count = first.0.saturating_sub(last_batch.first.0) as usize;
-            let lost = last_batch
+            let kept_count = first_index.0.saturating_sub(last_batch.first_index.0) as usize;
+            let superseded_calls = last_batch
                 .calls
                 .split_off(kept_count.min(last_batch.calls.len()));
             if kept_count == 0 {
-                self.placed.pop_back();
+                self.appended_proposals.pop_back();
             }
             // The outcome is unknown: another node may still have these entries and be elected
             // before anything else is committed at their indexes.
-            self.fail_proposal(lost, &Answer::Unknown, out);
+            self.fail_proposal(superseded_calls, &Answer::Unknown, out);
         }
-        self.placed.push_back(AppendedProposal {
-            first,
+        self.appended_proposals.push_back(AppendedProposal {
+            first_index,
             epoch,
             calls,
         });
@@ -216,11 +216,15 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// Responds to the calls whose index a restored snapshot covers. Their outcome is unknown: the
     /// sessions may hold the results, but this node no longer knows which command belongs to which
     /// call.
-    pub(super) fn forget_placed<P: Protocol>(&mut self, through: Index, out: &mut Outbox<P>) {
-        while let Some(front) = self.placed.front()
-            && front.first <= through
+    pub(super) fn fail_proposals_through<P: Protocol>(
+        &mut self,
+        through: Index,
+        out: &mut Outbox<P>,
+    ) {
+        while let Some(front) = self.appended_proposals.front()
+            && front.first_index <= through
         {
-            let Some(front) = self.placed.pop_front() else {
+            let Some(front) = self.appended_proposals.pop_front() else {
                 break;
             };
             self.fail_proposal(front.calls, &Answer::Unknown, out);

@@ -52,7 +52,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         catch_panic(|| self.machine.make_durable()).unwrap_or_else(|_| {
             self.failure = Some(alloc::format!(
                 "{} could not be made durable; the panic's message is on standard error",
-                self.location()
+                self.state_location()
             ));
             None
         })
@@ -64,7 +64,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// the snapshot is due at the same entry on every node.
     pub(super) fn chunks(&self) -> Chunks {
         match catch_panic(|| self.machine.snapshot()) {
-            Ok(state) => Chunks::new(self.head().chain(state)),
+            Ok(state) => Chunks::new(self.header_chunk().chain(state)),
             Err(panic) => Chunks::new(core::iter::once_with(move || -> Bytes {
                 resume_unwind(panic)
             })),

@@ -15,7 +15,7 @@ pub(super) fn write(client: ClientId, sequence: Sequence, body: &[u8], out: &mut
 }
 
 /// Splits a command into client, sequence and body without copying.
-pub(super) fn open(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
+pub(super) fn decode(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
     let (client, rest) = command.split_first_chunk::<16>()?;
     let mut sequence = 0u64;
     for (i, byte) in rest.iter().take(10).enumerate() {
@@ -38,12 +38,12 @@ mod tests {
         for sequence in [0, 127, 128, u64::MAX].map(Sequence) {
             command.clear();
             write(ClientId(u128::MAX - 1), sequence, b"body", &mut command);
-            let opened = open(&command);
+            let decoded_command = decode(&command);
             assert_eq!(
-                opened,
+                decoded_command,
                 Some((ClientId(u128::MAX - 1), sequence, &b"body"[..]))
             );
-            assert_eq!(open(&command[..16]), None);
+            assert_eq!(decode(&command[..16]), None);
         }
     }
 }

@@ -19,36 +19,36 @@ type CommandId = (ClientId, Sequence);
 
 /// The calls whose commands this node has proposed and not yet responded to.
 #[derive(Debug, Default)]
-pub(super) struct InFlight {
+pub(super) struct InFlightCalls {
     /// Calls that are not indexed yet, in order of arrival.
-    recent: VecDeque<(CallId, CommandId, Time)>,
+    recent_calls: VecDeque<(CallId, CommandId, Time)>,
     /// The call that proposed each overdue command.
-    overdue: BTreeMap<CommandId, CallId>,
+    overdue_commands: BTreeMap<CommandId, CallId>,
     /// The command of each overdue call, and the repeated calls that share its response.
-    attached: BTreeMap<CallId, (CommandId, Vec<CallId>)>,
+    attached_retries: BTreeMap<CallId, (CommandId, Vec<CallId>)>,
 }
 
-impl InFlight {
+impl InFlightCalls {
     /// Records a call. Returns true if it was attached to an earlier one, and needs no proposal.
     #[inline]
     pub(super) fn attach_or_insert(&mut self, now: Time, call: &Call) -> bool {
-        while let Some(&(id, command, arrived)) = self.recent.front()
-            && now.since(arrived) >= OVERDUE_AFTER
+        while let Some(&(id, command, arrived_at)) = self.recent_calls.front()
+            && now.since(arrived_at) >= OVERDUE_AFTER
         {
-            self.recent.pop_front();
-            self.overdue.insert(command, id);
-            self.attached.insert(id, (command, Vec::new()));
+            self.recent_calls.pop_front();
+            self.overdue_commands.insert(command, id);
+            self.attached_retries.insert(id, (command, Vec::new()));
         }
         let command = (call.client, call.sequence);
         // Sequence zero does not identify a command: all checksum commands share it.
-        if let Some(first) = self.overdue.get(&command)
+        if let Some(original_call) = self.overdue_commands.get(&command)
             && call.sequence != Sequence(0)
-            && let Some((_, repeats)) = self.attached.get_mut(first)
+            && let Some((_, retries)) = self.attached_retries.get_mut(original_call)
         {
-            repeats.push(call.id);
+            retries.push(call.id);
             return true;
         }
-        self.recent.push_back((call.id, command, now));
+        self.recent_calls.push_back((call.id, command, now));
         false
     }
 
@@ -56,24 +56,24 @@ impl InFlight {
     /// and the newest call.
     #[inline]
     pub(super) fn remove(&mut self, id: CallId) -> Vec<CallId> {
-        if self.recent.front().is_some_and(|call| call.0 == id) {
-            self.recent.pop_front();
-        } else if let Some((command, repeats)) = self.attached.remove(&id) {
-            if self.overdue.get(&command) == Some(&id) {
-                self.overdue.remove(&command);
+        if self.recent_calls.front().is_some_and(|call| call.0 == id) {
+            self.recent_calls.pop_front();
+        } else if let Some((command, retries)) = self.attached_retries.remove(&id) {
+            if self.overdue_commands.get(&command) == Some(&id) {
+                self.overdue_commands.remove(&command);
             }
-            return repeats;
-        } else if let Some(position) = self.recent.iter().rposition(|call| call.0 == id) {
-            self.recent.remove(position);
+            return retries;
+        } else if let Some(position) = self.recent_calls.iter().rposition(|call| call.0 == id) {
+            self.recent_calls.remove(position);
         }
         Vec::new()
     }
 
     /// Stops attaching calls to the current proposals, which a new leader may have discarded.
     pub(super) fn on_leader_change(&mut self) {
-        self.overdue.clear();
-        for (id, command, _) in self.recent.drain(..) {
-            self.attached.insert(id, (command, Vec::new()));
+        self.overdue_commands.clear();
+        for (id, command, _) in self.recent_calls.drain(..) {
+            self.attached_retries.insert(id, (command, Vec::new()));
         }
     }
 }

@@ -8,17 +8,17 @@ use bytes::{Bytes, BytesMut};
 const BUFFER_BYTES: usize = 4096;
 /// A longer result gets its own allocation, so that a retained result keeps little other memory
 /// alive.
-const SHARED_MAX: usize = 256;
+const SHARED_RESULT_BYTES_MAX: usize = 256;
 
 /// The buffer for the next results.
 #[derive(Debug, Default)]
-pub(super) struct Results(BytesMut);
+pub(super) struct ResultBuffer(BytesMut);
 
-impl Results {
+impl ResultBuffer {
     /// A copy of `result`.
     #[inline]
     pub(super) fn copy(&mut self, result: &[u8]) -> Bytes {
-        if result.len() > SHARED_MAX {
+        if result.len() > SHARED_RESULT_BYTES_MAX {
             return Bytes::copy_from_slice(result);
         }
         if self.0.capacity() < result.len() {
@@ -36,17 +36,17 @@ mod tests {
 
     #[test]
     fn results_are_unchanged_when_their_memory_is_reused() {
-        let mut results = Results::default();
-        let mut retained = Vec::new();
+        let mut results = ResultBuffer::default();
+        let mut retained_results = Vec::new();
         for number in 0..10_000usize {
-            let expected = alloc::vec![number as u8; number % (SHARED_MAX + 9)];
+            let expected = alloc::vec![number as u8; number % (SHARED_RESULT_BYTES_MAX + 9)];
             let result = results.copy(&expected);
             assert_eq!(result, expected);
             if number % 97 == 0 {
-                retained.push((result, expected));
+                retained_results.push((result, expected));
             }
         }
-        for (result, expected) in retained {
+        for (result, expected) in retained_results {
             assert_eq!(result, expected);
         }
     }

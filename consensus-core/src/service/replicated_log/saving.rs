@@ -1,7 +1,8 @@
 //! Takes and restores snapshots of the state machine and the sessions.
 
 use super::{
-    LogService, Outbox, SnapshotOrder, checkpoint::MARKER, session::Sessions, stored::Stored,
+    LogService, Outbox, SnapshotOrder, checkpoint::CHECKPOINT_MARKER, session::Sessions,
+    stored::StoredState,
 };
 use crate::{
     Decoder, Field, Index, NodeId, Protocol, StateMachine,
@@ -16,7 +17,7 @@ const STAGGERED_BYTES_MIN: usize = 4 << 20;
 
 /// Lengthens a snapshot interval by up to a quarter, depending on the node. A snapshot slows the
 /// log's syncs, and commits wait for them only if a majority writes its snapshots at the same time.
-const fn staggered(bytes: usize, node: NodeId) -> usize {
+const fn staggered_interval(bytes: usize, node: NodeId) -> usize {
     if bytes < STAGGERED_BYTES_MIN {
         return bytes;
     }
@@ -24,70 +25,79 @@ const fn staggered(bytes: usize, node: NodeId) -> usize {
     bytes.saturating_add(bytes / 16 * sixteenths)
 }
 
-/// The application name in `head`, the first chunk of a full snapshot. Releases before 0.1.3 wrote
+/// The application name in `header`, the first chunk of a full snapshot. Releases before 0.1.3 wrote
 /// none.
 #[must_use]
-pub fn application_of_snapshot(head: Bytes) -> Option<String> {
-    let input = &mut Decoder::new(head);
+pub fn application_of_snapshot(header: Bytes) -> Option<String> {
+    let input = &mut Decoder::new(header);
     Index::take(input).ok()?;
     Sessions::take(input).ok()?;
-    Stored::take(input).ok()?;
+    StoredState::take(input).ok()?;
     String::take(input).ok()
 }
 
 impl<S: StateMachine + 'static> LogService<S> {
     /// Counts `bytes` as applied, and orders a snapshot if one is due or has been requested.
     #[inline]
-    pub(super) fn save<P: Protocol>(&mut self, bytes: usize, out: &mut Outbox<P>) {
+    pub(super) fn snapshot_if_due<P: Protocol>(&mut self, bytes: usize, out: &mut Outbox<P>) {
         self.growth_bytes += bytes as u64;
-        let Some(unsaved) = &mut self.unsaved else {
+        let Some(bytes_since_snapshot) = &mut self.bytes_since_snapshot else {
             return;
         };
-        *unsaved += bytes;
+        *bytes_since_snapshot += bytes;
         let is_due = self.limits.snapshot_bytes > 0
-            && *unsaved >= staggered(self.limits.snapshot_bytes, self.node);
-        if is_due || self.is_wanted {
+            && *bytes_since_snapshot >= staggered_interval(self.limits.snapshot_bytes, self.node);
+        if is_due || self.is_snapshot_requested {
             self.save_snapshot(out);
         }
     }
 
     /// Orders a checkpoint or a full snapshot, now or after the one that is being written.
-    pub(super) fn request<P: Protocol>(&mut self, out: &mut Outbox<P>) {
-        self.is_wanted = true;
-        if self.unsaved.is_some() {
+    pub(super) fn request_snapshot<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+        self.is_snapshot_requested = true;
+        if self.bytes_since_snapshot.is_some() {
             self.save_snapshot(out);
         }
     }
 
-    /// Like [`request`](Self::request), for a snapshot that holds the state.
-    pub(super) fn request_full<P: Protocol>(&mut self, out: &mut Outbox<P>) {
-        self.wants_full = true;
-        self.request(out);
+    /// Like [`request_snapshot`](Self::request_snapshot), for a snapshot that holds the state.
+    pub(super) fn request_full_snapshot<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+        self.needs_full_snapshot = true;
+        self.request_snapshot(out);
     }
 
     fn save_snapshot<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         // While the state machine is ahead of the replayed log, its state does not match `applied`.
-        if self.stored.through() > self.applied {
+        if self.stored_state.applied_index() > self.applied {
             return;
         }
-        if !self.wants_full && self.checkpoint(out) {
+        if !self.needs_full_snapshot && self.try_checkpoint(out) {
             return;
         }
         // Only a full snapshot costs more as the state grows.
         let percent = self.limits.snapshot_growth_percent;
-        let due = growth::before_snapshot(self.saved_bytes, percent, self.limits.snapshot_bytes);
-        if !self.is_wanted && self.unsaved < Some(staggered(due, self.node)) {
+        let threshold_bytes = growth::log_bytes_before_snapshot(
+            self.last_snapshot_bytes,
+            percent,
+            self.limits.snapshot_bytes,
+        );
+        if !self.is_snapshot_requested
+            && self.bytes_since_snapshot < Some(staggered_interval(threshold_bytes, self.node))
+        {
             return;
         }
-        (self.is_wanted, self.wants_full) = (false, false);
+        (self.is_snapshot_requested, self.needs_full_snapshot) = (false, false);
         let id = SnapshotId(u128::from(self.node.0) << 64 | u128::from(self.applied.0));
-        self.keep_full(id, out);
+        self.order_full_snapshot(id, out);
     }
 
-    pub(super) fn keep_full<P: Protocol>(&mut self, id: SnapshotId, out: &mut Outbox<P>) {
-        self.unsaved = None;
-        self.frozen_growth_bytes = self.growth_bytes;
-        (self.checkpoints.full, self.checkpoints.pending) = (self.applied, None);
+    pub(super) fn order_full_snapshot<P: Protocol>(&mut self, id: SnapshotId, out: &mut Outbox<P>) {
+        self.bytes_since_snapshot = None;
+        self.growth_bytes_in_snapshot = self.growth_bytes;
+        (
+            self.checkpoints.full_snapshot_index,
+            self.checkpoints.pending,
+        ) = (self.applied, None);
         let (manifest, chunks) = (self.manifest(id), self.chunks());
         out.snapshots.push(SnapshotOrder::Keep { manifest, chunks });
     }
@@ -105,33 +115,33 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     /// Called when the write of a snapshot has finished or failed.
     pub(super) fn on_save_finished<P: Protocol>(&mut self, out: &mut Outbox<P>) {
-        self.unsaved = Some(0);
-        self.is_compacting &= self.is_wanted;
-        if self.is_wanted {
+        self.bytes_since_snapshot = Some(0);
+        self.is_compacting &= self.is_snapshot_requested;
+        if self.is_snapshot_requested {
             self.save_snapshot(out);
         }
     }
 
     /// The state and the sessions as of [`applied`](Self::applied), in chunks.
     pub fn frozen(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
-        self.head().chain(self.machine.snapshot())
+        self.header_chunk().chain(self.machine.snapshot())
     }
 
     /// The first chunk, with everything except the state machine's data. It is encoded lazily,
     /// because encoding thousands of sessions is slow.
-    pub(super) fn head(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
-        let (applied, sessions) = (self.applied, self.sessions.frozen());
-        let mut stored = Vec::new();
-        self.stored
-            .put(self.machine.applied(), &self.sessions, &mut stored);
+    pub(super) fn header_chunk(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
+        let (applied, sessions) = (self.applied, self.sessions.snapshot());
+        let mut trailer = Vec::new();
+        self.stored_state
+            .put(self.machine.applied(), &self.sessions, &mut trailer);
         // Last, because earlier releases ignore the rest of this chunk.
-        String::from(self.machine.application_name()).put(&mut stored);
+        String::from(self.machine.application_name()).put(&mut trailer);
         core::iter::once_with(move || {
-            let mut head = Vec::new();
-            applied.put(&mut head);
-            sessions.put(&mut head);
-            head.append(&mut stored);
-            head.into()
+            let mut header = Vec::new();
+            applied.put(&mut header);
+            sessions.put(&mut header);
+            header.append(&mut trailer);
+            header.into()
         })
     }
 
@@ -144,31 +154,32 @@ impl<S: StateMachine + 'static> LogService<S> {
         chunks: impl Iterator<Item = Bytes>,
         out: &mut Outbox<P>,
     ) -> Result<(), &'static str> {
-        self.load(chunks, true, out)
+        self.load_snapshot(chunks, true, out)
     }
 
-    pub(super) fn load<P: Protocol>(
+    pub(super) fn load_snapshot<P: Protocol>(
         &mut self,
         mut chunks: impl Iterator<Item = Bytes>,
         may_replace_state: bool,
         out: &mut Outbox<P>,
     ) -> Result<(), &'static str> {
-        let first = chunks.next().ok_or("the snapshot is empty")?;
-        let is_checkpoint = first == MARKER;
-        let mut head = Decoder::new(match is_checkpoint {
+        let first_chunk = chunks.next().ok_or("the snapshot is empty")?;
+        let is_checkpoint = first_chunk == CHECKPOINT_MARKER;
+        let mut header = Decoder::new(match is_checkpoint {
             true => chunks.next().ok_or("the checkpoint is empty")?,
-            false => first,
+            false => first_chunk,
         });
-        let applied = Index::take(&mut head).map_err(|_| "the snapshot has no index")?;
-        self.sessions = Sessions::take(&mut head).map_err(|_| "the snapshot has no sessions")?;
-        let (last, mut stored) = Stored::take(&mut head)?;
+        let applied = Index::take(&mut header).map_err(|_| "the snapshot has no index")?;
+        self.sessions = Sessions::take(&mut header).map_err(|_| "the snapshot has no sessions")?;
+        let (last_command, mut stored_state) = StoredState::take(&mut header)?;
         // Skip the restore if the state machine's own disk already has this state or a later one.
-        let has_it = last > Index::ZERO && last <= self.machine.applied();
-        if !has_it && (is_checkpoint || !may_replace_state) {
-            self.fail_as_behind(last);
+        let has_state_on_disk =
+            last_command > Index::ZERO && last_command <= self.machine.applied();
+        if !has_state_on_disk && (is_checkpoint || !may_replace_state) {
+            self.fail_state_behind_log(last_command);
             return Err("the state on disk is older than the checkpoint");
         }
-        if !has_it {
+        if !has_state_on_disk {
             // Reading past the head verifies a large file, before the state is changed.
             let mut chunks = chunks.peekable();
             chunks.peek();
@@ -176,11 +187,11 @@ impl<S: StateMachine + 'static> LogService<S> {
             self.applied_at_start = Index::ZERO;
         }
         self.checkpoints.pending = None;
-        stored.resume(self.machine.applied());
-        self.stored = stored;
+        stored_state.set_applied_index(self.machine.applied());
+        self.stored_state = stored_state;
         self.applied = applied;
-        self.forget_placed(applied, out);
-        self.respond_to_ready(out);
+        self.fail_proposals_through(applied, out);
+        self.serve_ready_reads(out);
         Ok(())
     }
 }
@@ -191,9 +202,10 @@ mod tests {
 
     #[test]
     fn five_nodes_have_different_snapshot_intervals_unless_these_are_short() {
-        let of_all = |bytes| [1, 2, 3, 4, 5, 6].map(|node| staggered(bytes, NodeId(node)) >> 20);
-        assert_eq!(of_all(64 << 20), [64, 68, 72, 76, 80, 64]);
-        assert_eq!(of_all(1 << 20), [1; 6]);
-        assert_eq!(staggered(usize::MAX, NodeId(2)), usize::MAX);
+        let intervals_mib =
+            |bytes| [1, 2, 3, 4, 5, 6].map(|node| staggered_interval(bytes, NodeId(node)) >> 20);
+        assert_eq!(intervals_mib(64 << 20), [64, 68, 72, 76, 80, 64]);
+        assert_eq!(intervals_mib(1 << 20), [1; 6]);
+        assert_eq!(staggered_interval(usize::MAX, NodeId(2)), usize::MAX);
     }
 }

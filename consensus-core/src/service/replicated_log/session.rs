@@ -10,7 +10,7 @@ use crate::{ClientId, DecodeError, Decoder, Field, Index, Sequence, wire};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use core::ops::Range;
-use kept::Results;
+use kept::ResultCache;
 use table::Table;
 
 /// The outcome of a command.
@@ -30,36 +30,36 @@ pub enum Admission {
 struct Session {
     client: ClientId,
     /// The index of the entry that last used the session.
-    used: Index,
+    last_used: Index,
     /// The highest applied sequence.
-    newest: Sequence,
+    highest_sequence: Sequence,
     /// A sequence at or below this that is not in `results` is rejected as expired.
-    floor: Sequence,
-    results: Results,
+    expired_through: Sequence,
+    results: ResultCache,
 }
 
 impl Session {
-    const fn new(client: ClientId, used: Index) -> Self {
+    const fn new(client: ClientId, last_used: Index) -> Self {
         Self {
             client,
-            used,
-            newest: Sequence(0),
-            floor: Sequence(0),
-            results: Results::new(),
+            last_used,
+            highest_sequence: Sequence(0),
+            expired_through: Sequence(0),
+            results: ResultCache::new(),
         }
     }
 
     #[inline]
     fn record(&mut self, sequence: Sequence, result: &[u8]) {
-        self.newest = self.newest.max(sequence);
+        self.highest_sequence = self.highest_sequence.max(sequence);
         if self.results.bytes.len() - self.results.start > Sessions::RESULT_BYTES {
-            self.shed();
+            self.evict_excess_results();
         }
         self.results.push(sequence, result);
         if self.results.count > Sessions::WINDOW
-            && let Some(forgotten) = self.results.forget()
+            && let Some(evicted_sequence) = self.results.evict_oldest()
         {
-            self.floor = self.floor.max(forgotten);
+            self.expired_through = self.expired_through.max(evicted_sequence);
         }
     }
 }
@@ -73,36 +73,39 @@ impl Session {
     /// evicted result's position in the window. Nodes that evict and nodes of a release that does
     /// not therefore apply the same commands, whichever of them sent the snapshot.
     #[cold]
-    fn shed(&mut self) {
-        self.results.drop_forgotten();
-        let stored: Vec<_> = self.results.iter().collect();
-        let size: usize = stored.iter().map(|(_, result)| result.len()).sum();
-        let mut excess = match size > Sessions::RESULT_BYTES {
+    fn evict_excess_results(&mut self) {
+        self.results.drop_evicted();
+        let cached_results: Vec<_> = self.results.iter().collect();
+        let size: usize = cached_results.iter().map(|(_, result)| result.len()).sum();
+        let mut excess_bytes = match size > Sessions::RESULT_BYTES {
             true => size - Sessions::RESULT_BYTES / 2,
             false => 0,
         };
-        let mut applied: Vec<_> = stored.iter().map(|(sequence, _)| *sequence).collect();
-        applied.sort_unstable();
+        let mut applied_sequences: Vec<_> = cached_results
+            .iter()
+            .map(|(sequence, _)| *sequence)
+            .collect();
+        applied_sequences.sort_unstable();
         // Find the highest sequence up to which there is no gap. Raising `floor` past a gap would
         // reject a command that has not been applied yet.
-        let mut contiguous = self.floor;
-        for sequence in applied {
-            if contiguous.0.checked_add(1) == Some(sequence.0) {
-                contiguous = sequence;
+        let mut contiguous_through = self.expired_through;
+        for sequence in applied_sequences {
+            if contiguous_through.0.checked_add(1) == Some(sequence.0) {
+                contiguous_through = sequence;
             }
         }
         let is_evictable = |(sequence, result): &(Sequence, Range<usize>)| {
-            *sequence <= contiguous && !result.is_empty()
+            *sequence <= contiguous_through && !result.is_empty()
         };
-        if excess == 0 || !stored.iter().any(is_evictable) {
+        if excess_bytes == 0 || !cached_results.iter().any(is_evictable) {
             return;
         }
-        let mut results = Results::new();
-        for (sequence, result) in stored {
-            if excess > 0 && is_evictable(&(sequence, result.clone())) {
-                excess = excess.saturating_sub(result.len());
-                self.floor = self.floor.max(sequence);
-                results.push(Results::EVICTED, &[]);
+        let mut results = ResultCache::new();
+        for (sequence, result) in cached_results {
+            if excess_bytes > 0 && is_evictable(&(sequence, result.clone())) {
+                excess_bytes = excess_bytes.saturating_sub(result.len());
+                self.expired_through = self.expired_through.max(sequence);
+                results.push(ResultCache::EVICTED_SEQUENCE, &[]);
             } else {
                 results.push(sequence, &self.results.bytes[result]);
             }
@@ -123,7 +126,7 @@ pub struct Sessions {
     /// Each session once, keyed by the index of an entry that used it. The key may be older than
     /// the last use. It is refreshed only when a session must expire, so that using a session costs
     /// nothing here.
-    by_use: BTreeSet<(Index, ClientId)>,
+    by_last_use: BTreeSet<(Index, ClientId)>,
     sessions_max: usize,
 }
 
@@ -137,7 +140,7 @@ impl Eq for Sessions {}
 
 /// A point-in-time snapshot of all sessions.
 #[derive(Debug)]
-pub(super) struct Frozen {
+pub(super) struct SessionsSnapshot {
     table: Table,
     sessions_max: usize,
 }
@@ -160,7 +163,7 @@ impl Sessions {
     pub const fn new(sessions_max: usize) -> Self {
         Self {
             table: Table::new(),
-            by_use: BTreeSet::new(),
+            by_last_use: BTreeSet::new(),
             sessions_max,
         }
     }
@@ -177,15 +180,15 @@ impl Sessions {
     }
 
     /// Takes a snapshot of all sessions. Cheap, because the table is copy-on-write.
-    pub(super) fn frozen(&self) -> Frozen {
-        Frozen {
+    pub(super) fn snapshot(&self) -> SessionsSnapshot {
+        SessionsSnapshot {
             table: self.table.clone(),
             sessions_max: self.sessions_max,
         }
     }
 
     /// Whether the result of this command is still cached.
-    pub(super) fn remembers(&self, client: ClientId, sequence: Sequence) -> bool {
+    pub(super) fn has_cached_result(&self, client: ClientId, sequence: Sequence) -> bool {
         let session = self.table.find(client);
         session.is_some_and(|session| session.results.find(sequence).is_some())
     }
@@ -193,7 +196,7 @@ impl Sessions {
     /// Opens a session with the entry at `index`. If it is already open, only updates its last use.
     pub fn open(&mut self, index: Index, client: ClientId) {
         if let Some(session) = self.table.find_mut(client) {
-            session.used = index;
+            session.last_used = index;
             return;
         }
         self.insert(Session::new(client, index));
@@ -202,17 +205,17 @@ impl Sessions {
 
     fn insert(&mut self, session: Session) {
         self.table.remove(session.client);
-        self.by_use.insert((session.used, session.client));
+        self.by_last_use.insert((session.last_used, session.client));
         self.table.insert(session);
     }
 
     /// Expires the least recently used session. No key in `by_use` is later than its session's last
     /// use, so the first key that is up to date belongs to that session.
     fn expire_oldest(&mut self) -> bool {
-        while let Some((last_used, client)) = self.by_use.pop_first() {
-            match self.table.find(client).map(|session| session.used) {
-                Some(used) if used > last_used => {
-                    self.by_use.insert((used, client));
+        while let Some((indexed_use, client)) = self.by_last_use.pop_first() {
+            match self.table.find(client).map(|session| session.last_used) {
+                Some(actual_use) if actual_use > indexed_use => {
+                    self.by_last_use.insert((actual_use, client));
                 }
                 _ => return self.table.remove(client),
             }
@@ -234,14 +237,14 @@ impl Sessions {
         let Some(session) = self.table.find_mut(client) else {
             return Admission::Expired;
         };
-        session.used = index;
+        session.last_used = index;
         // The sequence is almost always new, in which case no lookup is needed.
-        if sequence <= session.newest {
-            if let Some(cached) = session.results.find(sequence) {
-                result.extend_from_slice(cached);
+        if sequence <= session.highest_sequence {
+            if let Some(cached_result) = session.results.find(sequence) {
+                result.extend_from_slice(cached_result);
                 return Admission::Repeated;
             }
-            if sequence <= session.floor {
+            if sequence <= session.expired_through {
                 return Admission::Expired;
             }
         }
@@ -251,15 +254,15 @@ impl Sessions {
     }
 }
 
-impl Frozen {
+impl SessionsSnapshot {
     /// Appends the encoding of the [`Sessions`].
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         wire::put_varint(self.sessions_max as u64, out);
         wire::put_varint(self.table.count() as u64, out);
         for session in self.table.sorted() {
             session.client.put(out);
-            session.used.put(out);
-            session.floor.put(out);
+            session.last_used.put(out);
+            session.expired_through.put(out);
             wire::put_varint(session.results.count as u64, out);
             for (sequence, result) in session.results.iter() {
                 sequence.put(out);
@@ -272,7 +275,7 @@ impl Frozen {
 // Every snapshot contains the sessions, so that a restored node recognises old duplicates.
 impl Field for Sessions {
     fn put(&self, out: &mut Vec<u8>) {
-        self.frozen().put(out);
+        self.snapshot().put(out);
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
@@ -281,8 +284,8 @@ impl Field for Sessions {
         for _ in 0..input.count(18, "sessions")? {
             let client = ClientId::take(input)?;
             let mut session = Session::new(client, Index::take(input)?);
-            session.floor = Sequence::take(input)?;
-            session.newest = session.floor;
+            session.expired_through = Sequence::take(input)?;
+            session.highest_sequence = session.expired_through;
             for _ in 0..input.count(2, "results")? {
                 let sequence = Sequence::take(input)?;
                 session.record(sequence, &<Bytes as Field>::take(input)?);
@@ -312,13 +315,13 @@ mod tests {
 
     const EXPIRED: Outcome = (Admission::Expired, Vec::new());
 
-    fn opened() -> Sessions {
+    fn with_open_session() -> Sessions {
         let mut sessions = Sessions::new(2);
         sessions.open(Index(1), CLIENT);
         sessions
     }
 
-    fn write(
+    fn call_with_result(
         sessions: &mut Sessions,
         index: u64,
         client: ClientId,
@@ -333,23 +336,23 @@ mod tests {
     }
 
     fn call(sessions: &mut Sessions, index: u64, client: ClientId, sequence: u64) -> Outcome {
-        write(sessions, index, client, sequence, b"one")
+        call_with_result(sessions, index, client, sequence, b"one")
     }
 
     #[test]
     fn retry_gets_the_stored_result_and_is_not_executed() {
-        let mut sessions = opened();
+        let mut sessions = with_open_session();
         assert_eq!(call(&mut sessions, 2, CLIENT, 1), executed(b"one"));
-        let retry = write(&mut sessions, 3, CLIENT, 1, b"two");
+        let retry = call_with_result(&mut sessions, 3, CLIENT, 1, b"two");
         assert_eq!(retry, repeated(b"one"));
     }
 
     #[test]
     fn calls_in_flight_may_overtake_each_other() {
-        let mut sessions = opened();
+        let mut sessions = with_open_session();
         let result = |sequence: u64| vec![sequence as u8; 100 * sequence as usize];
         for sequence in [3, 1, 2] {
-            let outcome = write(&mut sessions, 2, CLIENT, sequence, &result(sequence));
+            let outcome = call_with_result(&mut sessions, 2, CLIENT, sequence, &result(sequence));
             assert_eq!(outcome, executed(&result(sequence)));
         }
         for sequence in 1..=3 {
@@ -361,7 +364,7 @@ mod tests {
     /// C3: a late duplicate from an expired session is rejected and never executed again.
     #[test]
     fn late_duplicate_of_an_expired_session_is_rejected() {
-        let mut sessions = opened();
+        let mut sessions = with_open_session();
         call(&mut sessions, 2, CLIENT, 1);
         sessions.open(Index(3), ClientId(8));
         sessions.open(Index(4), ClientId(9));
@@ -371,7 +374,7 @@ mod tests {
 
     #[test]
     fn least_recently_used_session_is_evicted_first() {
-        let mut sessions = opened();
+        let mut sessions = with_open_session();
         sessions.open(Index(2), ClientId(8));
         call(&mut sessions, 3, CLIENT, 1);
         sessions.open(Index(4), ClientId(9));
@@ -381,7 +384,7 @@ mod tests {
 
     #[test]
     fn sequence_below_the_window_is_rejected() {
-        let mut sessions = opened();
+        let mut sessions = with_open_session();
         for sequence in 1..=Sessions::WINDOW as u64 + 1 {
             call(&mut sessions, sequence, CLIENT, sequence);
         }
@@ -392,7 +395,7 @@ mod tests {
     /// Compares with a list that evicts the oldest result immediately, for calls that are in order,
     /// reordered, or have gaps.
     #[test]
-    fn the_oldest_result_is_forgotten_whatever_the_order() {
+    fn the_oldest_result_is_evicted_in_any_call_order() {
         let orders: [fn(u64) -> u64; 4] = [
             |call| call,
             |call| call ^ 1,
@@ -401,7 +404,8 @@ mod tests {
         ];
         for order in orders {
             let mut session = Session::new(CLIENT, Index(1));
-            let (mut model, mut floor) = (alloc::collections::VecDeque::new(), Sequence(0));
+            let (mut model, mut expired_through) =
+                (alloc::collections::VecDeque::new(), Sequence(0));
             for call in 4..900 {
                 let sequence = Sequence(order(call));
                 let result = vec![call as u8; call as usize % 7];
@@ -410,18 +414,21 @@ mod tests {
                 if model.len() > Sessions::WINDOW
                     && let Some((forgotten, _)) = model.pop_front()
                 {
-                    floor = floor.max(forgotten);
+                    expired_through = expired_through.max(forgotten);
                 }
                 let results = &session.results;
-                let stored = results
+                let cached_results = results
                     .iter()
                     .map(|(sequence, range)| (sequence, &results.bytes[range]));
                 assert!(
-                    stored.eq(model
+                    cached_results.eq(model
                         .iter()
                         .map(|(sequence, result)| (*sequence, &result[..])))
                 );
-                assert_eq!((session.floor, results.count), (floor, model.len()));
+                assert_eq!(
+                    (session.expired_through, results.count),
+                    (expired_through, model.len())
+                );
                 assert!(results.bytes.capacity() < 2048);
             }
         }
@@ -429,11 +436,11 @@ mod tests {
 
     /// Otherwise all nodes would run out of memory at the same time.
     #[test]
-    fn of_long_results_the_newest_are_remembered() {
-        let mut sessions = opened();
+    fn only_the_newest_large_result_is_cached() {
+        let mut sessions = with_open_session();
         let large_result = vec![7; 100 << 10];
         for sequence in 1..=200 {
-            let outcome = write(&mut sessions, 2, CLIENT, sequence, &large_result);
+            let outcome = call_with_result(&mut sessions, 2, CLIENT, sequence, &large_result);
             assert_eq!(outcome, executed(&large_result));
             assert_eq!(
                 call(&mut sessions, 2, CLIENT, sequence),
@@ -452,9 +459,9 @@ mod tests {
     /// Compares with a list that keeps all results, as older releases do. Covers reordered calls,
     /// retries, gaps and occasional restores from a snapshot.
     #[test]
-    fn forgetting_long_results_changes_nothing_that_is_executed() {
-        let (mut sessions, mut forgotten) = (opened(), 0);
-        let (mut model, mut floor) = (alloc::collections::VecDeque::new(), 0);
+    fn evicting_large_results_does_not_change_which_commands_execute() {
+        let (mut sessions, mut evicted_count) = (with_open_session(), 0);
+        let (mut model, mut expired_through) = (alloc::collections::VecDeque::new(), 0);
         let mut random = 1_u64;
         for step in 1..=20_000_u64 {
             random = random
@@ -467,14 +474,15 @@ mod tests {
             };
             let sequence = (step / 2 + 100 - offset).max(1);
             let result = vec![1; (random >> 40) as usize % 3000];
-            let (admission, _) = write(&mut sessions, step, CLIENT, sequence, &result);
-            let is_new = sequence > floor && !model.contains(&sequence);
+            let (admission, _) = call_with_result(&mut sessions, step, CLIENT, sequence, &result);
+            let is_new = sequence > expired_through && !model.contains(&sequence);
             assert_eq!(admission == Admission::Executed, is_new, "call {sequence}");
-            forgotten += u32::from(admission == Admission::Expired && model.contains(&sequence));
+            evicted_count +=
+                u32::from(admission == Admission::Expired && model.contains(&sequence));
             if is_new {
                 model.push_back(sequence);
                 if model.len() > Sessions::WINDOW {
-                    floor = floor.max(model.pop_front().expect("it is long"));
+                    expired_through = expired_through.max(model.pop_front().expect("it is long"));
                 }
             }
             if step % 1000 == 0 {
@@ -483,7 +491,10 @@ mod tests {
                 sessions = Sessions::take(&mut Decoder::new(bytes.into())).expect("just written");
             }
         }
-        assert!(forgotten > 100, "{forgotten} results were forgotten");
+        assert!(
+            evicted_count > 100,
+            "{evicted_count} results were forgotten"
+        );
     }
 
     #[test]
@@ -510,29 +521,32 @@ mod tests {
 
     /// Otherwise no command could be applied while the sessions are being written.
     #[test]
-    fn sessions_are_frozen_as_they_are_and_a_command_copies_few_of_them() {
+    fn a_session_snapshot_is_immutable_and_a_command_copies_few_sessions() {
         let mut sessions = Sessions::new(135_000);
         for client in 0..100_000 {
             sessions.open(Index(1), ClientId(client));
         }
-        let mut before = vec![];
-        sessions.put(&mut before);
-        let frozen = sessions.frozen();
+        let mut encoded_before = vec![];
+        sessions.put(&mut encoded_before);
+        let frozen = sessions.snapshot();
         assert_eq!(call(&mut sessions, 2, CLIENT, 1), executed(b"one"));
-        let copied = sessions.table.not_shared_with(&frozen.table);
-        assert!((1..1_000).contains(&copied), "{copied} copied");
+        let copied_count = sessions.table.count_not_shared_with(&frozen.table);
+        assert!((1..1_000).contains(&copied_count), "{copied_count} copied");
         // The table grows, and then sessions expire.
         for client in 100_000..140_000 {
             sessions.open(Index(3), ClientId(client));
         }
-        let mut after = vec![];
-        frozen.put(&mut after);
-        assert!(before == after, "the frozen sessions have changed");
+        let mut encoded_after = vec![];
+        frozen.put(&mut encoded_after);
+        assert!(
+            encoded_before == encoded_after,
+            "the frozen sessions have changed"
+        );
     }
 
     /// Compares with a linearly searched list.
     #[test]
-    fn sessions_that_come_and_go_are_found_again() {
+    fn lookups_match_a_model_while_sessions_open_and_expire() {
         let mut sessions = Sessions::new(5);
         let mut model: Vec<(u128, u64)> = vec![];
         for index in 1..=500u64 {
@@ -548,7 +562,7 @@ mod tests {
                 let last_used = sessions
                     .table
                     .find(ClientId(client))
-                    .map(|session| session.used);
+                    .map(|session| session.last_used);
                 let used = model.iter().find(|(id, _)| *id == client);
                 assert_eq!(last_used, used.map(|(_, used)| Index(*used)));
                 assert_eq!(last_used.is_some(), is_open);

@@ -8,51 +8,51 @@ use alloc::{collections::BTreeSet, vec::Vec};
 /// The last index that a state machine had applied when its node started. Zero for an in-memory
 /// state machine.
 #[derive(Debug, Default)]
-pub(super) struct Stored {
-    through: Index,
+pub(super) struct StoredState {
+    applied_index: Index,
     /// Commands that were applied, but whose results the state machine no longer knew after a
     /// restart.
-    lost: BTreeSet<(ClientId, Sequence)>,
+    lost_results: BTreeSet<(ClientId, Sequence)>,
 }
 
-impl Stored {
-    /// Records that the state machine has applied all entries up to `through`.
-    pub(super) const fn resume(&mut self, through: Index) {
-        self.through = through;
+impl StoredState {
+    /// Records that the state machine has applied all entries up to `applied_index`.
+    pub(super) const fn set_applied_index(&mut self, applied_index: Index) {
+        self.applied_index = applied_index;
     }
 
     #[inline]
-    pub(super) const fn through(&self) -> Index {
-        self.through
+    pub(super) const fn applied_index(&self) -> Index {
+        self.applied_index
     }
 
     /// Whether the state machine had already applied the entry at `index` when it started.
     #[inline]
     pub(super) const fn contains(&self, index: Index) -> bool {
-        index.0 <= self.through.0
+        index.0 <= self.applied_index.0
     }
 
     #[cold]
-    pub(super) fn lose(&mut self, client: ClientId, sequence: Sequence) {
-        self.lost.insert((client, sequence));
+    pub(super) fn mark_result_lost(&mut self, client: ClientId, sequence: Sequence) {
+        self.lost_results.insert((client, sequence));
     }
 
     #[inline]
-    pub(super) fn has_lost(&self, client: ClientId, sequence: Sequence) -> bool {
-        !self.lost.is_empty() && self.lost.contains(&(client, sequence))
+    pub(super) fn is_result_lost(&self, client: ClientId, sequence: Sequence) -> bool {
+        !self.lost_results.is_empty() && self.lost_results.contains(&(client, sequence))
     }
 
     /// Appends to a snapshot the index of the last applied command, and the commands whose results
     /// are lost. The index of an in-memory state machine is zero.
-    pub(super) fn put(&self, last: Index, sessions: &Sessions, out: &mut Vec<u8>) {
-        last.put(out);
+    pub(super) fn put(&self, last_command: Index, sessions: &Sessions, out: &mut Vec<u8>) {
+        last_command.put(out);
         // Omit results that the sessions have evicted, which can no longer be requested.
-        let lost = self.lost.iter();
-        let lost: Vec<_> = lost
-            .filter(|(client, sequence)| sessions.remembers(*client, *sequence))
+        let lost_results = self.lost_results.iter();
+        let lost_results: Vec<_> = lost_results
+            .filter(|(client, sequence)| sessions.has_cached_result(*client, *sequence))
             .collect();
-        wire::put_varint(lost.len() as u64, out);
-        for (client, sequence) in lost {
+        wire::put_varint(lost_results.len() as u64, out);
+        for (client, sequence) in lost_results {
             client.put(out);
             sequence.put(out);
         }
@@ -61,20 +61,22 @@ impl Stored {
     /// Decodes the output of [`put`](Self::put). Releases before 0.1.3 write nothing for an
     /// in-memory state machine.
     pub(super) fn take(input: &mut Decoder) -> Result<(Index, Self), &'static str> {
-        let mut stored = Self::default();
+        let mut stored_state = Self::default();
         if input.remaining() == 0 {
-            return Ok((Index::ZERO, stored));
+            return Ok((Index::ZERO, stored_state));
         }
         let mut read = || {
-            let last = Index::take(input)?;
+            let last_command = Index::take(input)?;
             for _ in 0..input.count(17, "lost results")? {
                 let client = ClientId::take(input)?;
-                stored.lost.insert((client, Sequence::take(input)?));
+                stored_state
+                    .lost_results
+                    .insert((client, Sequence::take(input)?));
             }
-            Ok(last)
+            Ok(last_command)
         };
-        let last = read()
+        let last_command = read()
             .map_err(|_: crate::DecodeError| "the snapshot does not record its applied index")?;
-        Ok((last, stored))
+        Ok((last_command, stored_state))
     }
 }

@@ -24,28 +24,28 @@ use core::{ops::Bound, time::Duration};
 /// Maximum number of cuts per shard. Each can grow as large as the shard itself.
 const CUTS_MAX: usize = 4;
 /// A cut that is not scanned for this long is dropped.
-const UNUSED_MAX: Duration = Duration::from_secs(600);
+const CUT_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug)]
 struct Cut {
     owner: Transaction,
     /// When the cut was taken or last scanned.
-    used: Time,
+    last_used_at: Time,
     /// The scan has read all keys up to and including this one.
-    passed: Option<Bytes>,
+    scanned_through: Option<Bytes>,
     /// The greatest key in the cut. `None` if the cut is empty.
-    last: Option<Bytes>,
-    /// The values at the time of the cut of the keys between `passed` and `last` that have been
+    last_key: Option<Bytes>,
+    /// The values at the time of the cut of the keys between `scanned_through` and `last_key` that have been
     /// written since. `None` if the key did not exist then.
-    before: BTreeMap<Bytes, Option<Item>>,
+    saved_items: BTreeMap<Bytes, Option<Item>>,
 }
 
 /// The transaction that holds the shard.
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     owner: Transaction,
-    since: Time,
-    is_made: bool,
+    started_at: Time,
+    is_cut_taken: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -53,16 +53,16 @@ pub(super) struct Cuts {
     now: Time,
     /// The longest time for which the shard is held. Two-phase commit blocks while the
     /// coordinator's shard has no majority, and the other shards must not be held that long.
-    hold_max: Duration,
+    hold_timeout: Duration,
     hold: Option<Hold>,
     cuts: VecDeque<Cut>,
 }
 
 impl Cuts {
-    pub(super) fn new(hold_max: Duration) -> Self {
+    pub(super) fn new(hold_timeout: Duration) -> Self {
         Self {
             now: Time::default(),
-            hold_max,
+            hold_timeout,
             hold: None,
             cuts: VecDeque::new(),
         }
@@ -77,30 +77,30 @@ impl Cuts {
     pub(super) const fn hold(&mut self, transaction: Transaction) {
         self.hold = Some(Hold {
             owner: transaction,
-            since: self.now,
-            is_made: false,
+            started_at: self.now,
+            is_cut_taken: false,
         });
     }
 
     /// The transaction that holds the shard, if its cut has not been taken yet.
-    pub(super) fn waiting(&self) -> Option<Transaction> {
+    pub(super) fn holder_awaiting_cut(&self) -> Option<Transaction> {
         self.hold
-            .filter(|hold| !hold.is_made)
+            .filter(|hold| !hold.is_cut_taken)
             .map(|hold| hold.owner)
     }
 
     /// Takes the cut for the transaction that holds the shard.
-    pub(super) fn make(&mut self, items: &BTreeMap<Bytes, Item>) {
+    pub(super) fn take_cut(&mut self, items: &BTreeMap<Bytes, Item>) {
         let Some(hold) = &mut self.hold else {
             return;
         };
-        hold.is_made = true;
+        hold.is_cut_taken = true;
         self.cuts.push_back(Cut {
             owner: hold.owner,
-            used: self.now,
-            passed: None,
-            last: items.last_key_value().map(|(key, _)| key.clone()),
-            before: BTreeMap::new(),
+            last_used_at: self.now,
+            scanned_through: None,
+            last_key: items.last_key_value().map(|(key, _)| key.clone()),
+            saved_items: BTreeMap::new(),
         });
         if self.cuts.len() > CUTS_MAX {
             self.cuts.pop_front();
@@ -113,32 +113,34 @@ impl Cuts {
     }
 
     /// Ends the hold of an aborted transaction and drops its cut.
-    pub(super) fn forget(&mut self, transaction: Transaction) {
+    pub(super) fn abort(&mut self, transaction: Transaction) {
         self.release(transaction);
         self.cuts.retain(|cut| cut.owner != transaction);
     }
 
     /// Drops expired cuts and an expired hold. Returns the holder if it was still
-    /// [waiting](Self::waiting) and so has not voted.
+    /// [waiting](Self::holder_awaiting_cut) and so has not voted.
     pub(super) fn expire(&mut self, now: Time) -> Option<Transaction> {
         self.now = now;
-        self.cuts.retain(|cut| now.since(cut.used) < UNUSED_MAX);
+        self.cuts
+            .retain(|cut| now.since(cut.last_used_at) < CUT_IDLE_TIMEOUT);
         let hold = self
             .hold
-            .filter(|hold| now.since(hold.since) >= self.hold_max)?;
-        self.forget(hold.owner);
-        (!hold.is_made).then_some(hold.owner)
+            .filter(|hold| now.since(hold.started_at) >= self.hold_timeout)?;
+        self.abort(hold.owner);
+        (!hold.is_cut_taken).then_some(hold.owner)
     }
 
     /// Saves `item`, the current value of `key`, for the cuts that still need it. Call before
     /// writing `key`.
-    pub(super) fn overwrite(&mut self, key: &Bytes, item: Option<&Item>) {
+    pub(super) fn save_before_write(&mut self, key: &Bytes, item: Option<&Item>) {
         for cut in &mut self.cuts {
-            let is_ahead = cut.passed.as_ref() < Some(key) && Some(key) <= cut.last.as_ref();
-            if is_ahead && !cut.before.contains_key(key) {
+            let is_unscanned =
+                cut.scanned_through.as_ref() < Some(key) && Some(key) <= cut.last_key.as_ref();
+            if is_unscanned && !cut.saved_items.contains_key(key) {
                 // Copy the key: a slice would keep its whole record in memory.
                 let key = Bytes::copy_from_slice(key);
-                cut.before.insert(key, item.cloned());
+                cut.saved_items.insert(key, item.cloned());
             }
         }
     }
@@ -154,22 +156,31 @@ impl Cuts {
         bytes: usize,
     ) -> Option<Vec<(Bytes, Item)>> {
         let mut cuts = self.cuts.iter_mut();
-        let cut = cuts.find(|cut| cut.owner == transaction && cut.passed <= after)?;
-        (cut.used, cut.passed) = (self.now, after);
-        while let Some(first) = cut.before.first_entry()
-            && Some(first.key()) <= cut.passed.as_ref()
+        let cut = cuts.find(|cut| cut.owner == transaction && cut.scanned_through <= after)?;
+        (cut.last_used_at, cut.scanned_through) = (self.now, after);
+        while let Some(first) = cut.saved_items.first_entry()
+            && Some(first.key()) <= cut.scanned_through.as_ref()
         {
             first.remove();
         }
-        let from = cut.passed.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let ahead = items.range((from, Bound::Unbounded));
-        let (mut page, mut length) = (Vec::new(), 0);
-        for (key, now) in ahead.take_while(|(key, _)| Some(*key) <= cut.last.as_ref()) {
-            let Some(item) = cut.before.get(key).map_or(Some(now), Option::as_ref) else {
+        let from = cut
+            .scanned_through
+            .clone()
+            .map_or(Bound::Unbounded, Bound::Excluded);
+        let unscanned_items = items.range((from, Bound::Unbounded));
+        let (mut page, mut page_bytes) = (Vec::new(), 0);
+        for (key, current_item) in
+            unscanned_items.take_while(|(key, _)| Some(*key) <= cut.last_key.as_ref())
+        {
+            let Some(item) = cut
+                .saved_items
+                .get(key)
+                .map_or(Some(current_item), Option::as_ref)
+            else {
                 continue;
             };
-            length += item.bytes(key);
-            if length > bytes && !page.is_empty() {
+            page_bytes += item.encoded_len_max(key);
+            if page_bytes > bytes && !page.is_empty() {
                 break;
             }
             page.push((key.clone(), item.clone()));
@@ -183,7 +194,7 @@ mod tests {
     use super::*;
     use crate::{Boot, NodeId};
 
-    const HOLD: Duration = Duration::from_secs(5);
+    const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
     fn transaction(sequence: u64) -> Transaction {
         Transaction {
@@ -198,7 +209,7 @@ mod tests {
 
     impl Shard {
         fn new() -> Self {
-            let mut shard = Self(Cuts::new(HOLD), BTreeMap::new());
+            let mut shard = Self(Cuts::new(HOLD_TIMEOUT), BTreeMap::new());
             for key in ["b", "d", "f"] {
                 shard.write(key, "old");
             }
@@ -208,13 +219,13 @@ mod tests {
 
         fn cut(&mut self, reader: u64) {
             self.0.hold(transaction(reader));
-            self.0.make(&self.1);
+            self.0.take_cut(&self.1);
             self.0.release(transaction(reader));
         }
 
         fn write(&mut self, key: &'static str, value: &'static str) {
             let (key, value) = (Bytes::from(key), Some(value.into()));
-            self.0.overwrite(&key, self.1.get(&key));
+            self.0.save_before_write(&key, self.1.get(&key));
             let version = None;
             self.1.insert(key, Item { version, value });
         }
@@ -235,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_sees_no_later_write_and_frees_what_it_has_passed() {
+    fn a_scan_sees_no_later_write_and_frees_scanned_items() {
         let mut shard = Shard::new();
         for key in ["a", "b", "c", "d", "d", "g"] {
             shard.write(key, "new");
@@ -249,30 +260,33 @@ mod tests {
         for key in ["b", "e", "h"] {
             shard.write(key, "newer");
         }
-        assert!(shard.0.cuts[0].before.is_empty());
+        assert!(shard.0.cuts[0].saved_items.is_empty());
     }
 
     #[test]
-    fn cuts_are_kept_neither_for_ever_nor_without_number() {
+    fn cuts_are_limited_in_number_and_expire_when_idle() {
         let mut shard = Shard::new();
         (2..=CUTS_MAX as u64 + 1).for_each(|reader| shard.cut(reader));
         assert_eq!(shard.page(1, None, 1), None);
-        shard.0.expire(Time::default() + UNUSED_MAX / 2);
+        shard.0.expire(Time::default() + CUT_IDLE_TIMEOUT / 2);
         assert!(shard.page(2, None, 1).is_some());
-        shard.0.expire(Time::default() + UNUSED_MAX);
+        shard.0.expire(Time::default() + CUT_IDLE_TIMEOUT);
         assert!(shard.page(2, None, 1).is_some() && shard.page(3, None, 1).is_none());
     }
 
     /// When this shard resumes writes, other shards may not have been held yet.
     #[test]
-    fn a_hold_that_lasts_too_long_takes_its_cut_with_it() {
+    fn an_expired_hold_drops_its_cut() {
         let mut shard = Shard::new();
         shard.0.hold(transaction(2));
-        assert_eq!(shard.0.expire(Time::default() + HOLD), Some(transaction(2)));
-        shard.0.hold(transaction(3));
-        shard.0.make(&shard.1);
         assert_eq!(
-            shard.0.expire(Time::default() + 2 * HOLD),
+            shard.0.expire(Time::default() + HOLD_TIMEOUT),
+            Some(transaction(2))
+        );
+        shard.0.hold(transaction(3));
+        shard.0.take_cut(&shard.1);
+        assert_eq!(
+            shard.0.expire(Time::default() + 2 * HOLD_TIMEOUT),
             None,
             "it has voted"
         );

@@ -20,7 +20,7 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
-use calls::{Calls, caller};
+use calls::{RequestDeduplicator, deduplication_key};
 use core::time::Duration;
 
 /// A checkpoint is encoded in steps of this size, each of which takes about a millisecond.
@@ -36,11 +36,11 @@ pub(super) struct Requester {
 
 /// A pending read.
 #[derive(Debug)]
-struct Read {
+struct PendingRead {
     requester: Requester,
     keys: Vec<Bytes>,
     /// If set, return the values that this transaction read, instead of the current ones.
-    seen_by: Option<Transaction>,
+    locking_transaction: Option<Transaction>,
 }
 
 /// A pending request for the next page of a cut.
@@ -62,74 +62,74 @@ struct ActiveTransaction {
     transaction: Option<Transaction>,
     /// The call was rejected, and this transaction records the rejection. Otherwise a retry in
     /// flight from another machine could be executed after the client was told that it failed.
-    refused: Option<Bytes>,
+    rejection_reason: Option<Bytes>,
     has_replied: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Hosted {
+pub(super) struct HostedShard {
     shard: NodeId,
-    shards: u16,
-    pub(super) run: Boot,
+    shard_count: u16,
+    pub(super) incarnation: Boot,
     store: Store,
     read_bytes_max: usize,
     /// Transactions that wait for recovery to finish. `None` once it has.
-    waiting: Option<Vec<(Requester, ShardRequest)>>,
-    reads: BTreeMap<Token, Read>,
+    awaiting_recovery: Option<Vec<(Requester, ShardRequest)>>,
+    reads: BTreeMap<Token, PendingRead>,
     scans: SortedMap<Token, PageRequest>,
     /// The shard's membership, and below, the pending requests for it.
     pub(super) members: Option<Group>,
     membership_reads: SortedMap<Token, Requester>,
-    active: BTreeMap<Token, ActiveTransaction>,
-    /// Indexes into `active`, by transaction and by waiting client.
-    names: BTreeMap<Transaction, Token>,
-    clients: BTreeMap<ClientId, Token>,
-    calls: SortedMap<(NodeId, u64), Calls>,
-    tokens: u64,
-    retakes: bool,
+    active_transactions: BTreeMap<Token, ActiveTransaction>,
+    /// Indexes into `active_transactions`, by transaction and by waiting client.
+    tokens_by_transaction: BTreeMap<Transaction, Token>,
+    tokens_by_client: BTreeMap<ClientId, Token>,
+    calls: SortedMap<(NodeId, u64), RequestDeduplicator>,
+    last_token: u64,
+    retakes_locks: bool,
     now: Time,
     /// When to continue the checkpoint that is being encoded, if there is one.
-    pub(super) next_step: Option<Time>,
+    pub(super) next_checkpoint_step_at: Option<Time>,
 }
 
-impl Hosted {
+impl HostedShard {
     /// Starts with an empty store, which the new run's events restore.
     pub(super) fn new(
         shard: NodeId,
-        shards: u16,
-        run: Boot,
+        shard_count: u16,
+        incarnation: Boot,
         limits: &Limits,
         requests: &mut Vec<Request>,
     ) -> Self {
-        let mut new = Self {
+        let mut hosted_shard = Self {
             shard,
-            shards,
-            run,
+            shard_count,
+            incarnation,
             store: Store::new(limits),
             read_bytes_max: limits.read_bytes_max,
-            waiting: Some(Vec::new()),
+            awaiting_recovery: Some(Vec::new()),
             reads: BTreeMap::new(),
             scans: SortedMap::new(),
             members: None,
             membership_reads: SortedMap::new(),
-            active: BTreeMap::new(),
-            names: BTreeMap::new(),
-            clients: BTreeMap::new(),
+            active_transactions: BTreeMap::new(),
+            tokens_by_transaction: BTreeMap::new(),
+            tokens_by_client: BTreeMap::new(),
             calls: SortedMap::new(),
-            tokens: 0,
-            retakes: true,
+            last_token: 0,
+            retakes_locks: true,
             now: Time::ZERO,
-            next_step: None,
+            next_checkpoint_step_at: None,
         };
         // The reply follows all recovery events, and so marks the end of recovery.
-        new.prove(requests);
-        new
+        hosted_shard.confirm_leadership(requests);
+        hosted_shard
     }
 
     #[cfg(feature = "faults")]
     pub(super) fn with_fault(mut self, fault: Option<crate::sharded::PlantedBug>) -> Self {
         use crate::sharded::PlantedBug;
-        self.retakes = fault != Some(PlantedBug::LocksNotRetaken);
+        self.retakes_locks = fault != Some(PlantedBug::LocksNotRetaken);
         if fault == Some(PlantedBug::ReadersUnlockEarly) {
             self.store.free_readers();
         }
@@ -139,15 +139,15 @@ impl Hosted {
         self
     }
 
-    const fn token(&mut self) -> Token {
-        self.tokens += 1;
-        Token(self.tokens)
+    const fn next_token(&mut self) -> Token {
+        self.last_token += 1;
+        Token(self.last_token)
     }
 
     fn request(&self, request: atomic_commit::Request, requests: &mut Vec<Request>) {
         requests.push(Request::Node {
             shard: self.shard,
-            run: self.run,
+            run: self.incarnation,
             request,
         });
     }
@@ -163,18 +163,18 @@ impl Hosted {
 
     /// Requests confirmation that this machine still leads. The confirmation is delivered after all
     /// earlier events.
-    fn prove(&mut self, requests: &mut Vec<Request>) -> Token {
-        let token = self.token();
+    fn confirm_leadership(&mut self, requests: &mut Vec<Request>) -> Token {
+        let token = self.next_token();
         self.request(atomic_commit::Request::ListInDoubt { token }, requests);
         token
     }
 
     /// Advances the store's clock. Call this before each request and each event.
-    pub(super) fn pass(&mut self, now: Time, requests: &mut Vec<Request>) {
+    pub(super) fn advance_clock(&mut self, now: Time, requests: &mut Vec<Request>) {
         let mut votes = Votes::new();
         self.now = now;
-        self.store.pass(now, &mut votes);
-        self.vote(votes, requests);
+        self.store.advance_clock(now, &mut votes);
+        self.submit_votes(votes, requests);
     }
 
     pub(super) fn on_request(
@@ -188,9 +188,9 @@ impl Hosted {
                 let reason = Bytes::from_static(refusal::WRONG_SHARD);
                 self.reply(requester, &Reply::Refused { reason }, requests);
             }
-            Ok(ShardRequest::Read { keys }) => self.look_up(requester, keys, None, requests),
+            Ok(ShardRequest::Read { keys }) => self.begin_read(requester, keys, None, requests),
             Ok(ShardRequest::Seen { transaction, keys }) => {
-                self.look_up(requester, keys, Some(transaction), requests);
+                self.begin_read(requester, keys, Some(transaction), requests);
             }
             Ok(ShardRequest::Scan { cut, after, bytes }) => {
                 let bytes = self.read_bytes_max.min(bytes as usize);
@@ -202,7 +202,7 @@ impl Hosted {
                 };
                 // Confirm leadership first. A new leader does not hold the shard for this cut, and
                 // may have allowed writes too early.
-                let token = self.prove(requests);
+                let token = self.confirm_leadership(requests);
                 self.scans.insert(token, scan);
             }
             Ok(ShardRequest::Members {}) => self.read_membership(requester, requests),
@@ -215,8 +215,8 @@ impl Hosted {
                 });
                 self.read_membership(requester, requests);
             }
-            Ok(request) => match &mut self.waiting {
-                Some(waiting) => waiting.push((requester, request)),
+            Ok(request) => match &mut self.awaiting_recovery {
+                Some(awaiting_recovery) => awaiting_recovery.push((requester, request)),
                 None => self.coordinate(requester, request, requests),
             },
             // No machine of this version sends an undecodable request.
@@ -225,7 +225,7 @@ impl Hosted {
     }
 
     fn owns(&self, key: &[u8]) -> bool {
-        shard_of(key, self.shards) == self.shard
+        shard_of(key, self.shard_count) == self.shard
     }
 
     /// Whether the sender chose this shard for a key of another shard. Such a key would read as
@@ -252,18 +252,18 @@ impl Hosted {
         steps.is_ok_and(|steps| !steps.iter().all(|step| self.owns(step.key())))
     }
 
-    fn look_up(
+    fn begin_read(
         &mut self,
         requester: Requester,
         keys: Vec<Bytes>,
-        seen_by: Option<Transaction>,
+        locking_transaction: Option<Transaction>,
         requests: &mut Vec<Request>,
     ) {
-        let token = self.prove(requests);
-        let read = Read {
+        let token = self.confirm_leadership(requests);
+        let read = PendingRead {
             requester,
             keys,
-            seen_by,
+            locking_transaction,
         };
         self.reads.insert(token, read);
     }
@@ -271,7 +271,7 @@ impl Hosted {
     /// Confirms leadership first, like a read, because a deposed leader could report a stale
     /// membership.
     fn read_membership(&mut self, requester: Requester, requests: &mut Vec<Request>) {
-        let token = self.prove(requests);
+        let token = self.confirm_leadership(requests);
         self.membership_reads.insert(token, requester);
     }
 
@@ -296,13 +296,16 @@ impl Hosted {
         if !calls.admit(call, requester.id) {
             return;
         }
-        let (client, sequence) = caller((requester.machine, origin), call, (client, sequence));
+        let (client, sequence) =
+            deduplication_key((requester.machine, origin), call, (client, sequence));
         let has_session = client != ClientId(0);
-        let active_token = self.clients.get(&client);
-        if let Some(active) = active_token.and_then(|token| self.active.get_mut(token)) {
+        let active_token = self.tokens_by_client.get(&client);
+        if let Some(active_transactions) =
+            active_token.and_then(|token| self.active_transactions.get_mut(token))
+        {
             // A retry of the pending call: send the outcome to the newest request.
-            if active.sequence == sequence {
-                active.requester = requester;
+            if active_transactions.sequence == sequence {
+                active_transactions.requester = requester;
                 return;
             }
             return self.reply(requester, &Reply::Conflict {}, requests);
@@ -310,11 +313,13 @@ impl Hosted {
         if has_session {
             let reply = match self.store.last_call(client) {
                 // An earlier run started a call of this client, which is still in doubt.
-                _ if self.store.is_calling(client) => Some(Reply::Conflict {}),
-                Some((last, (transaction, refused))) if *last == sequence => {
-                    Some(result(*transaction, refused.as_ref()))
+                _ if self.store.has_call_in_flight(client) => Some(Reply::Conflict {}),
+                Some((last_sequence, (transaction, rejection_reason)))
+                    if *last_sequence == sequence =>
+                {
+                    Some(logged_reply(*transaction, rejection_reason.as_ref()))
                 }
-                Some((last, _)) if *last > sequence => Some(Reply::Refused {
+                Some((last_sequence, _)) if *last_sequence > sequence => Some(Reply::Refused {
                     reason: Bytes::from_static(refusal::OUTDATED),
                 }),
                 _ => None,
@@ -323,101 +328,102 @@ impl Hosted {
                 return self.reply(requester, &reply, requests);
             }
         }
-        let mut parts: SortedMap<NodeId, Vec<Step>> = SortedMap::new();
+        let mut steps_by_shard: SortedMap<NodeId, Vec<Step>> = SortedMap::new();
         if steps.is_empty() {
-            parts.extend((1..=self.shards).map(|shard| (NodeId(shard), Vec::new())));
+            steps_by_shard.extend((1..=self.shard_count).map(|shard| (NodeId(shard), Vec::new())));
         }
         for step in steps {
-            let shard = shard_of(step.key(), self.shards);
-            parts.entry(shard).or_default().push(step);
+            let shard = shard_of(step.key(), self.shard_count);
+            steps_by_shard.entry(shard).or_default().push(step);
         }
-        let work = parts.into_iter().map(|(shard, steps)| {
+        let work = steps_by_shard.into_iter().map(|(shard, steps)| {
             let call = (has_session && shard == self.shard).then_some((client, sequence));
             let work = Work {
                 age,
                 call,
                 steps,
-                refused: None,
+                rejection: None,
             };
             (shard, work.encode())
         });
         let work = work.collect();
-        let active = ActiveTransaction {
+        let active_transactions = ActiveTransaction {
             requester,
             client,
             sequence,
             age,
             transaction: None,
-            refused: None,
+            rejection_reason: None,
             has_replied: false,
         };
-        self.begin(active, work, requests);
+        self.begin(active_transactions, work, requests);
     }
 
     fn begin(
         &mut self,
-        active: ActiveTransaction,
+        active_transactions: ActiveTransaction,
         work: Vec<(NodeId, Bytes)>,
         requests: &mut Vec<Request>,
     ) {
-        let token = self.token();
-        if active.client != ClientId(0) {
-            self.clients.insert(active.client, token);
+        let token = self.next_token();
+        if active_transactions.client != ClientId(0) {
+            self.tokens_by_client
+                .insert(active_transactions.client, token);
         }
-        self.active.insert(token, active);
+        self.active_transactions.insert(token, active_transactions);
         self.request(atomic_commit::Request::Begin { token, work }, requests);
     }
 
     /// Records a transaction's rejection in the log before the client learns of it.
-    fn refuse(&mut self, token: Token, reason: Bytes, requests: &mut Vec<Request>) {
-        let Some(active) = self.forget(token) else {
+    fn log_rejection(&mut self, token: Token, reason: Bytes, requests: &mut Vec<Request>) {
+        let Some(active_transactions) = self.remove_transaction(token) else {
             return;
         };
         let work = Work {
-            age: active.age,
-            call: Some((active.client, active.sequence)),
+            age: active_transactions.age,
+            call: Some((active_transactions.client, active_transactions.sequence)),
             steps: Vec::new(),
-            refused: Some(reason.clone()),
+            rejection: Some(reason.clone()),
         };
-        let active = ActiveTransaction {
+        let active_transactions = ActiveTransaction {
             transaction: None,
-            refused: Some(reason),
-            ..active
+            rejection_reason: Some(reason),
+            ..active_transactions
         };
         let work = alloc::vec![(self.shard, work.encode())];
-        self.begin(active, work, requests);
+        self.begin(active_transactions, work, requests);
     }
 
     /// Replies to the machine that requested a transaction, at most once.
     fn reply_once(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
-        let Some(active) = self
-            .active
+        let Some(active_transactions) = self
+            .active_transactions
             .get_mut(&token)
-            .filter(|active| !active.has_replied)
+            .filter(|active_transactions| !active_transactions.has_replied)
         else {
             return;
         };
-        active.has_replied = true;
-        let requester = active.requester;
-        self.clients.remove(&active.client);
+        active_transactions.has_replied = true;
+        let requester = active_transactions.requester;
+        self.tokens_by_client.remove(&active_transactions.client);
         self.reply(requester, reply, requests);
     }
 
     /// Replies unless that was already done, and forgets the transaction.
-    fn end(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
+    fn finish_transaction(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
         self.reply_once(token, reply, requests);
-        self.forget(token);
+        self.remove_transaction(token);
     }
 
-    fn forget(&mut self, token: Token) -> Option<ActiveTransaction> {
-        let active = self.active.remove(&token)?;
-        if let Some(transaction) = &active.transaction {
-            self.names.remove(transaction);
+    fn remove_transaction(&mut self, token: Token) -> Option<ActiveTransaction> {
+        let active_transactions = self.active_transactions.remove(&token)?;
+        if let Some(transaction) = &active_transactions.transaction {
+            self.tokens_by_transaction.remove(transaction);
         }
-        Some(active)
+        Some(active_transactions)
     }
 
-    fn vote(&self, votes: Votes, requests: &mut Vec<Request>) {
+    fn submit_votes(&self, votes: Votes, requests: &mut Vec<Request>) {
         for (transaction, vote) in votes {
             self.request(atomic_commit::Request::Vote { transaction, vote }, requests);
         }
@@ -430,8 +436,8 @@ impl Hosted {
 
     /// Begins or continues a checkpoint, unless the store is still being recovered.
     pub(super) fn checkpoint(&mut self, now: Time, requests: &mut Vec<Request>) {
-        if self.waiting.is_none() {
-            self.next_step = Some(now + CHECKPOINT_STEP_INTERVAL);
+        if self.awaiting_recovery.is_none() {
+            self.next_checkpoint_step_at = Some(now + CHECKPOINT_STEP_INTERVAL);
             self.encode_checkpoint(CHECKPOINT_STEP_BYTES, requests);
         }
     }
@@ -439,55 +445,60 @@ impl Hosted {
     /// A complete checkpoint is logged at once: it covers exactly the commits reported as done.
     fn encode_checkpoint(&mut self, bytes: usize, requests: &mut Vec<Request>) {
         if let Some(state) = self.store.encode_checkpoint(bytes) {
-            self.next_step = None;
+            self.next_checkpoint_step_at = None;
             self.request(atomic_commit::Request::Checkpoint { state }, requests);
         }
     }
 
     /// Reports that the store has applied an outcome.
-    fn done(&mut self, transaction: Transaction, votes: Votes, requests: &mut Vec<Request>) {
+    fn report_applied(
+        &mut self,
+        transaction: Transaction,
+        votes: Votes,
+        requests: &mut Vec<Request>,
+    ) {
         let kept = Kept::Log;
         self.request(atomic_commit::Request::Done { transaction, kept }, requests);
-        if self.next_step.is_some() {
+        if self.next_checkpoint_step_at.is_some() {
             self.encode_checkpoint(0, requests);
-        } else if self.store.is_checkpoint_due(self.shard.0, self.shards) {
+        } else if self.store.is_checkpoint_due(self.shard.0, self.shard_count) {
             self.checkpoint(self.now, requests);
         }
-        self.vote(votes, requests);
+        self.submit_votes(votes, requests);
     }
 
-    pub(super) fn event(&mut self, event: Event, requests: &mut Vec<Request>) {
+    pub(super) fn on_event(&mut self, event: Event, requests: &mut Vec<Request>) {
         let mut votes = Votes::new();
         match event {
             Event::Started { token, transaction } => {
-                if let Some(active) = self.active.get_mut(&token) {
-                    active.transaction = Some(transaction);
-                    self.names.insert(transaction, token);
+                if let Some(active_transactions) = self.active_transactions.get_mut(&token) {
+                    active_transactions.transaction = Some(transaction);
+                    self.tokens_by_transaction.insert(transaction, token);
                 }
             }
             Event::Prepare { transaction, work } if self.is_misrouted_work(&work) => {
                 let reason = Bytes::from_static(refusal::WRONG_SHARD);
                 votes.push((transaction, Vote::No { reason }));
-                self.vote(votes, requests);
+                self.submit_votes(votes, requests);
             }
             Event::Prepare { transaction, work } => {
                 self.store.prepare(transaction, work, &mut votes);
-                self.vote(votes, requests);
+                self.submit_votes(votes, requests);
             }
             Event::Restore { state } => self.store.restore(state),
             Event::Recovered { transaction, redo } => {
-                if self.retakes {
+                if self.retakes_locks {
                     self.store.recovered(transaction, redo);
                 }
             }
             Event::Commit { transaction, redo } => {
                 self.store.commit(transaction, redo, &mut votes);
-                self.done(transaction, votes, requests);
-                self.committed(transaction, requests);
+                self.report_applied(transaction, votes, requests);
+                self.on_committed(transaction, requests);
             }
             Event::Abort { transaction } => {
                 self.store.abort(transaction, &mut votes);
-                self.done(transaction, votes, requests);
+                self.report_applied(transaction, votes, requests);
             }
             Event::Ended {
                 token,
@@ -495,20 +506,23 @@ impl Hosted {
                 outcome,
                 reason,
             } => {
-                let Some(active) = self.active.get(&token) else {
+                let Some(active_transactions) = self.active_transactions.get(&token) else {
                     return;
                 };
                 let reply = match outcome {
-                    Outcome::Commit => result(transaction, active.refused.as_ref()),
-                    Outcome::Abort => refused(reason),
+                    Outcome::Commit => {
+                        logged_reply(transaction, active_transactions.rejection_reason.as_ref())
+                    }
+                    Outcome::Abort => abort_reply(reason),
                 };
                 match reply {
                     Reply::Refused { reason }
-                        if outcome == Outcome::Abort && active.client != ClientId(0) =>
+                        if outcome == Outcome::Abort
+                            && active_transactions.client != ClientId(0) =>
                     {
-                        self.refuse(token, reason, requests);
+                        self.log_rejection(token, reason, requests);
                     }
-                    reply => self.end(token, &reply, requests),
+                    reply => self.finish_transaction(token, &reply, requests),
                 }
             }
             Event::Rejected { token, reason } => {
@@ -518,9 +532,9 @@ impl Hosted {
                     },
                     _ => Reply::Conflict {},
                 };
-                self.end(token, &reply, requests);
+                self.finish_transaction(token, &reply, requests);
             }
-            Event::InDoubt { token, .. } => self.proved(token, requests),
+            Event::InDoubt { token, .. } => self.on_leadership_confirmed(token, requests),
             Event::Blocked { .. } | Event::Damage { .. } | Event::Forgotten { .. } => {}
         }
     }
@@ -528,25 +542,25 @@ impl Hosted {
     /// Replies once the coordinating shard has applied a commit. The decision is then committed in
     /// its log, so no leadership confirmation is needed. A single-shard transaction completes here,
     /// after one replication round.
-    fn committed(&mut self, transaction: Transaction, requests: &mut Vec<Request>) {
+    fn on_committed(&mut self, transaction: Transaction, requests: &mut Vec<Request>) {
         // `names` contains only the transactions that this shard coordinates.
-        let token = self.names.get(&transaction).copied();
-        if let Some((token, active)) =
-            token.and_then(|token| Some((token, self.active.get(&token)?)))
+        let token = self.tokens_by_transaction.get(&transaction).copied();
+        if let Some((token, active_transactions)) =
+            token.and_then(|token| Some((token, self.active_transactions.get(&token)?)))
         {
-            let reply = result(transaction, active.refused.as_ref());
+            let reply = logged_reply(transaction, active_transactions.rejection_reason.as_ref());
             self.reply_once(token, &reply, requests);
         }
     }
 
     /// Serves the request that waited for `token`. This machine is confirmed to have led when it
     /// made that request, and has seen all earlier commits.
-    fn proved(&mut self, token: Token, requests: &mut Vec<Request>) {
+    fn on_leadership_confirmed(&mut self, token: Token, requests: &mut Vec<Request>) {
         if let Some(read) = self.reads.remove(&token) {
-            let seen =
+            let locked_values =
                 |transaction| Some((self.store.locked_values(transaction, &read.keys)?, false));
-            let items = match read.seen_by {
-                Some(transaction) => seen(transaction),
+            let items = match read.locking_transaction {
+                Some(transaction) => locked_values(transaction),
                 None => Some(self.store.read(&read.keys)),
             };
             let encode_found = |(items, locked)| read_reply(items, locked, self.read_bytes_max);
@@ -555,7 +569,11 @@ impl Hosted {
         }
         if let Some(scan) = self.scans.remove(&token) {
             let items = self.store.scan(scan.cut, scan.after, scan.bytes);
-            return self.reply(scan.requester, &page(items, self.read_bytes_max), requests);
+            return self.reply(
+                scan.requester,
+                &page_reply(items, self.read_bytes_max),
+                requests,
+            );
         }
         if let Some(requester) = self.membership_reads.remove(&token) {
             if let Some(Group {
@@ -577,11 +595,11 @@ impl Hosted {
             }
             return;
         }
-        let Some(waiting) = self.waiting.take() else {
+        let Some(awaiting_recovery) = self.awaiting_recovery.take() else {
             return;
         };
         self.store.postpone_checkpoint();
-        for (requester, request) in waiting {
+        for (requester, request) in awaiting_recovery {
             self.coordinate(requester, request, requests);
         }
     }
@@ -589,7 +607,12 @@ impl Hosted {
 
 /// Builds the reply to a read, or rejects it if it exceeds `bytes_max` bytes.
 fn read_reply(items: Vec<Item>, locked: bool, bytes_max: usize) -> Reply {
-    match items.iter().map(|item| item.bytes(&[])).sum::<usize>() > bytes_max {
+    match items
+        .iter()
+        .map(|item| item.encoded_len_max(&[]))
+        .sum::<usize>()
+        > bytes_max
+    {
         true => Reply::Refused {
             reason: Bytes::from_static(refusal::TOO_LONG),
         },
@@ -599,12 +622,12 @@ fn read_reply(items: Vec<Item>, locked: bool, bytes_max: usize) -> Reply {
 
 /// Builds the reply to a scan. A single item may exceed `bytes_max` by the length of its key,
 /// because a message has room for a seventh more.
-fn page(items: Option<Vec<(Bytes, Item)>>, bytes_max: usize) -> Reply {
+fn page_reply(items: Option<Vec<(Bytes, Item)>>, bytes_max: usize) -> Reply {
     let reason = match items {
         Some(items)
             if items
                 .iter()
-                .all(|(key, item)| item.bytes(key) <= bytes_max + bytes_max / 8) =>
+                .all(|(key, item)| item.encoded_len_max(key) <= bytes_max + bytes_max / 8) =>
         {
             return Reply::Page { items };
         }
@@ -616,8 +639,8 @@ fn page(items: Option<Vec<(Bytes, Item)>>, bytes_max: usize) -> Reply {
 }
 
 /// The reply to a call whose result is in the log.
-fn result(transaction: Transaction, refused: Option<&Bytes>) -> Reply {
-    match refused {
+fn logged_reply(transaction: Transaction, rejection_reason: Option<&Bytes>) -> Reply {
+    match rejection_reason {
         Some(reason) => Reply::Refused {
             reason: reason.clone(),
         },
@@ -627,9 +650,9 @@ fn result(transaction: Transaction, refused: Option<&Bytes>) -> Reply {
 
 /// The reply to an aborted transaction. Only a rejection by the store is final; other aborts are
 /// retried.
-fn refused(reason: AbortReason) -> Reply {
+fn abort_reply(reason: AbortReason) -> Reply {
     match reason {
-        AbortReason::VotedNo { reason, .. } if refusal::FINAL.contains(&&*reason) => {
+        AbortReason::VotedNo { reason, .. } if refusal::PERMANENT_REASONS.contains(&&*reason) => {
             Reply::Refused { reason }
         }
         _ => Reply::Conflict {},

@@ -7,7 +7,7 @@
 
 use super::{
     ask::{Reply, ShardRequest},
-    gateway::{Gateway, Out, RESEND_TIMEOUT},
+    gateway::{Gateway, GatewayOutput, RESEND_TIMEOUT},
 };
 use crate::{
     DiskId, Index, NodeId, Time, Wire as _,
@@ -22,46 +22,46 @@ use bytes::Bytes;
 
 /// A placeholder for a machine's disk ID while shards list two different ones. One of those disks
 /// is lost, and this machine cannot tell which until it has caught up.
-const NO_DISK: DiskId = DiskId(u128::MAX);
+const AMBIGUOUS_DISK: DiskId = DiskId(u128::MAX);
 
 /// One shard's progress in a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
-    Unseen,
+enum ChangeStage {
+    Unread,
     /// The membership at this index lacks the change.
-    Due(Index),
+    Pending(Index),
     /// The membership at this index reflects the change.
-    Done(Index),
+    Applied(Index),
 }
 
 #[derive(Debug)]
 struct PendingChange {
     id: CallId,
     change: MemberChange,
-    shards: SortedMap<NodeId, Stage>,
+    shards: SortedMap<NodeId, ChangeStage>,
     /// Replies to requests up to this ID predate the change, and may be stale.
     first_request: u64,
     /// When the requests are resent.
-    next: Time,
+    resend_at: Time,
 }
 
 #[derive(Debug)]
-pub(super) struct Manager {
+pub(super) struct MembershipManager {
     placement: Placement,
     /// This machine.
     node: NodeId,
     /// The memberships of the shards with a local replica.
     local_groups: SortedMap<NodeId, Group>,
-    changing: Option<PendingChange>,
+    pending_change: Option<PendingChange>,
 }
 
-impl Manager {
+impl MembershipManager {
     pub(super) const fn new(placement: Placement, node: NodeId) -> Self {
         Self {
             placement,
             node,
             local_groups: SortedMap::new(),
-            changing: None,
+            pending_change: None,
         }
     }
 
@@ -72,12 +72,12 @@ impl Manager {
     /// Records a local shard's membership. Once all are known, returns the combined membership,
     /// whose index is the sum of the shards' indexes. It is settled when the shards agree, and a
     /// machine is a voter if it votes in all of them.
-    pub(super) fn learn(&mut self, shard: NodeId, group: Group) -> Option<Group> {
+    pub(super) fn update_membership(&mut self, shard: NodeId, group: Group) -> Option<Group> {
         self.local_groups.insert(shard, group);
         if self.local_groups.len() < self.placement.shards_of(self.node).count() {
             return None;
         }
-        let mut all = Group {
+        let mut combined = Group {
             index: Index(self.local_groups.values().map(|group| group.index.0).sum()),
             is_settled: self.local_groups.values().all(|group| group.is_settled),
             ..Group::default()
@@ -85,87 +85,100 @@ impl Manager {
         for node in self.placement.machines.iter() {
             let shards = self.placement.shards_of(node);
             let groups = shards.filter_map(|shard| self.group_of(shard));
-            let seen: Vec<_> = groups
+            let shard_views: Vec<_> = groups
                 .map(|group| (group.member(node), group.is_voter(node)))
                 .collect();
-            all.is_settled &= seen.iter().all(|view| *view == seen[0]);
-            let list = match seen.iter().all(|(_, votes)| *votes) {
-                true => &mut all.members.voters,
-                false => &mut all.members.learners,
+            combined.is_settled &= shard_views.iter().all(|view| *view == shard_views[0]);
+            let role_members = match shard_views.iter().all(|(_, is_voter)| *is_voter) {
+                true => &mut combined.members.voters,
+                false => &mut combined.members.learners,
             };
-            let listings: Vec<_> = seen.iter().map(|(member, _)| *member).collect();
-            list.extend(merge_member(node, &listings));
+            let listings: Vec<_> = shard_views.iter().map(|(member, _)| *member).collect();
+            role_members.extend(merge_member(node, &listings));
         }
-        Some(all)
+        Some(combined)
     }
 
     /// Starts a change that concerns one machine. It is retried until it completes or is
     /// [abandoned](Self::abandon).
-    pub(super) fn change(
+    pub(super) fn start_change(
         &mut self,
         now: Time,
         (id, changes): (CallId, Vec<MemberChange>),
         gateway: &mut Gateway,
-        out: &mut Out<'_>,
+        out: &mut GatewayOutput<'_>,
     ) {
         let change = <[_; 1]>::try_from(changes).ok().map(|[change]| change);
-        let change = change.filter(|change| self.placement.machines.contains(machine(change)));
+        let change =
+            change.filter(|change| self.placement.machines.contains(affected_node(change)));
         let Some(change) = change else {
             return out
                 .responses
                 .push((id, Answer::Refused(Refusal::Impossible)));
         };
-        if self.changing.is_some() {
+        if self.pending_change.is_some() {
             return out
                 .responses
                 .push((id, Answer::Refused(Refusal::ChangePending)));
         }
-        let shards = self.placement.shards_of(machine(&change));
-        self.changing = Some(PendingChange {
+        let shards = self.placement.shards_of(affected_node(&change));
+        self.pending_change = Some(PendingChange {
             id,
-            shards: shards.map(|shard| (shard, Stage::Unseen)).collect(),
+            shards: shards.map(|shard| (shard, ChangeStage::Unread)).collect(),
             change,
-            first_request: gateway.number(),
-            next: now,
+            first_request: gateway.next_id(),
+            resend_at: now,
         });
         self.wake(now, gateway, out);
     }
 
-    pub(super) fn next(&self) -> Option<Time> {
-        self.changing.as_ref().map(|changing| changing.next)
+    pub(super) fn next_wake(&self) -> Option<Time> {
+        self.pending_change
+            .as_ref()
+            .map(|pending_change| pending_change.resend_at)
     }
 
     /// Resends requests to unfinished shards when due. Responds to the operator once all are done.
-    pub(super) fn wake(&mut self, now: Time, gateway: &mut Gateway, out: &mut Out<'_>) {
-        let Some(changing) = self.changing.as_mut().filter(|change| change.next <= now) else {
+    pub(super) fn wake(&mut self, now: Time, gateway: &mut Gateway, out: &mut GatewayOutput<'_>) {
+        let Some(pending_change) = self
+            .pending_change
+            .as_mut()
+            .filter(|change| change.resend_at <= now)
+        else {
             return;
         };
-        if let Some(index) = changing.done() {
-            return self.end(Answer::Done(Manage::changed_by(index)), out);
+        if let Some(index) = pending_change.completed_index() {
+            return self.finish_change(Answer::Done(Manage::encode_change_index(index)), out);
         }
-        changing.next = now + RESEND_TIMEOUT;
-        let has_seen_all = changing.has_seen_all();
-        for (shard, stage) in changing.shards.iter() {
+        pending_change.resend_at = now + RESEND_TIMEOUT;
+        let has_read_all_shards = pending_change.has_read_all_shards();
+        for (shard, stage) in pending_change.shards.iter() {
             let request = match *stage {
-                Stage::Unseen => ShardRequest::Members {},
-                Stage::Due(since) if has_seen_all => ShardRequest::Change {
+                ChangeStage::Unread => ShardRequest::Members {},
+                ChangeStage::Pending(since) if has_read_all_shards => ShardRequest::Change {
                     since,
-                    change: changing.change.clone(),
+                    change: pending_change.change.clone(),
                 },
-                Stage::Due(_) | Stage::Done(_) => continue,
+                ChangeStage::Pending(_) | ChangeStage::Applied(_) => continue,
             };
             out.requests.push(Request::Ask {
                 shard: *shard,
-                id: gateway.number(),
+                id: gateway.next_id(),
                 body: encode(&request),
             });
         }
     }
 
     /// Handles a reply to any request of this machine, and ignores unrelated ones.
-    pub(super) fn on_reply(&mut self, now: Time, id: u64, body: &Bytes, out: &mut Out<'_>) {
-        let Some(changing) = self
-            .changing
+    pub(super) fn on_reply(
+        &mut self,
+        now: Time,
+        id: u64,
+        body: &Bytes,
+        out: &mut GatewayOutput<'_>,
+    ) {
+        let Some(pending_change) = self
+            .pending_change
             .as_mut()
             .filter(|change| id > change.first_request)
         else {
@@ -179,7 +192,7 @@ impl Manager {
         else {
             return;
         };
-        let Some(stage) = changing.shards.get_mut(&shard) else {
+        let Some(stage) = pending_change.shards.get_mut(&shard) else {
             return;
         };
         let group = Group {
@@ -188,15 +201,15 @@ impl Manager {
             is_settled: true,
         };
         *stage = match *stage {
-            Stage::Done(_) => return,
-            Stage::Due(since) if index <= since => return,
-            _ if group.reflects(&changing.change) => Stage::Done(index),
+            ChangeStage::Applied(_) => return,
+            ChangeStage::Pending(since) if index <= since => return,
+            _ if group.reflects(&pending_change.change) => ChangeStage::Applied(index),
             // Another change has intervened, and the operator may no longer want this one.
-            Stage::Due(_) => return self.end(Answer::Unknown, out),
-            Stage::Unseen => {
-                let change = core::slice::from_ref(&changing.change);
+            ChangeStage::Pending(_) => return self.finish_change(Answer::Unknown, out),
+            ChangeStage::Unread => {
+                let change = core::slice::from_ref(&pending_change.change);
                 if group.members.changed(change, |_| true).is_err() {
-                    return self.end(Answer::Refused(Refusal::Impossible), out);
+                    return self.finish_change(Answer::Refused(Refusal::Impossible), out);
                 }
                 // A machine that is listed without a disk ID recognizes its readmission only once
                 // all of its shards have caught up. Until then peers reject it as a voter, so an
@@ -208,7 +221,8 @@ impl Manager {
                         .is_some_and(|member| member.disk == DiskId::default())
                 {
                     if node != self.node {
-                        return self.end(Answer::Refused(Refusal::NotLeader(Some(node))), out);
+                        return self
+                            .finish_change(Answer::Refused(Refusal::NotLeader(Some(node))), out);
                     }
                     if self
                         .local_groups
@@ -218,38 +232,41 @@ impl Manager {
                         return;
                     }
                 }
-                Stage::Due(index)
+                ChangeStage::Pending(index)
             }
         };
-        if changing.has_seen_all() {
-            changing.next = now;
+        if pending_change.has_read_all_shards() {
+            pending_change.resend_at = now;
         }
     }
 
-    fn end(&mut self, response: Answer, out: &mut Out<'_>) {
-        let change = self.changing.take();
+    fn finish_change(&mut self, response: Answer, out: &mut GatewayOutput<'_>) {
+        let change = self.pending_change.take();
         out.responses
             .extend(change.map(|change| (change.id, response)));
     }
 
     /// Cancels the change because the operator no longer waits. Some shards may have applied it.
     pub(super) fn abandon(&mut self, id: CallId) {
-        self.changing.take_if(|changing| changing.id == id);
+        self.pending_change
+            .take_if(|pending_change| pending_change.id == id);
     }
 }
 
 impl PendingChange {
-    fn has_seen_all(&self) -> bool {
-        self.shards.values().all(|stage| *stage != Stage::Unseen)
+    fn has_read_all_shards(&self) -> bool {
+        self.shards
+            .values()
+            .all(|stage| *stage != ChangeStage::Unread)
     }
 
     /// The sum of the shards' membership indexes, once all reflect the change.
-    fn done(&self) -> Option<Index> {
-        let entries = self.shards.values().map(|stage| match stage {
-            Stage::Done(index) => Some(index.0),
-            Stage::Unseen | Stage::Due(_) => None,
+    fn completed_index(&self) -> Option<Index> {
+        let indexes = self.shards.values().map(|stage| match stage {
+            ChangeStage::Applied(index) => Some(index.0),
+            ChangeStage::Unread | ChangeStage::Pending(_) => None,
         });
-        entries.sum::<Option<u64>>().map(Index)
+        indexes.sum::<Option<u64>>().map(Index)
     }
 }
 
@@ -268,7 +285,7 @@ fn merge_member(node: NodeId, listings: &[Option<&Member>]) -> Option<Member> {
             .filter(|disk| *disk != DiskId::default())
     };
     let disk = match disks().next() {
-        Some(disk) if disks().any(|other| other != disk) => NO_DISK,
+        Some(disk) if disks().any(|other| other != disk) => AMBIGUOUS_DISK,
         Some(disk) if disks().count() == listings.len() => disk,
         _ => DiskId::default(),
     };
@@ -282,7 +299,7 @@ fn merge_member(node: NodeId, listings: &[Option<&Member>]) -> Option<Member> {
     })
 }
 
-const fn machine(change: &MemberChange) -> NodeId {
+const fn affected_node(change: &MemberChange) -> NodeId {
     match change {
         MemberChange::AddLearner(Member { node, .. })
         | MemberChange::Promote(node)

@@ -12,7 +12,7 @@ mod resource;
 mod service;
 
 pub use resource::Store;
-pub(super) use service::ITEM_BYTES;
+pub(super) use service::REPLY_OVERHEAD_BYTES;
 pub use service::{Limits, StoreService};
 
 use crate::{
@@ -203,7 +203,7 @@ pub struct Item {
 impl Item {
     /// An upper bound on its encoded size, including `key`. The version and the lengths take less
     /// than 32 bytes.
-    fn bytes(&self, key: &[u8]) -> usize {
+    fn encoded_len_max(&self, key: &[u8]) -> usize {
         32 + key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }
@@ -292,7 +292,7 @@ pub mod refusal {
     pub const WRONG_SHARD: &[u8] = b"wrong shard: `shards` differs between the nodes";
 
     /// The permanent reasons. After any other reason, the gateway retries.
-    pub(super) const FINAL: &[&[u8]] = &[
+    pub(super) const PERMANENT_REASONS: &[&[u8]] = &[
         CHANGED,
         BELOW_ZERO,
         NO_NUMBER,
@@ -306,8 +306,8 @@ pub mod refusal {
 /// stored.
 #[must_use]
 pub fn shard_of(key: &[u8], shards: u16) -> NodeId {
-    let number = hash(key) % u64::from(shards.max(1));
-    NodeId(number as u16 + 1)
+    let shard_index = hash(key) % u64::from(shards.max(1));
+    NodeId(shard_index as u16 + 1)
 }
 
 /// FNV-1a with a final mixing step, because its low bits are weak.
@@ -321,7 +321,7 @@ fn hash(bytes: &[u8]) -> u64 {
 /// The first call number of an incarnation, above all numbers of earlier ones and with room for a
 /// year of calls. A diskless node uses the clock, in seconds, as its boot number, and makes fewer
 /// than 2^32 calls per second.
-const fn first_call(boot: Boot) -> u64 {
+const fn first_call_number(boot: Boot) -> u64 {
     let shift = if boot.0 < 1 << 24 { 40 } else { 32 };
     (boot.0 as u64) << shift
 }

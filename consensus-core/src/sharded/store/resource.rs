@@ -2,7 +2,7 @@
 
 mod checkpoint;
 
-use super::{ITEM_BYTES, Item, Limits, Step, cut::Cuts, hash, refusal};
+use super::{Item, Limits, REPLY_OVERHEAD_BYTES, Step, cut::Cuts, hash, refusal};
 use crate::{
     ClientId, DecodeError, Decoder, Field, Sequence, Time,
     apps::locks::{Locks, Verdict},
@@ -25,11 +25,11 @@ use bytes::{Bytes, BytesMut};
 const CLIENTS_MAX: usize = 100_000;
 /// Maximum bytes that a transaction writes in one shard. Equals the message size limit, so only
 /// appends to large values can exceed it.
-const WRITES_MAX: usize = 8 << 20;
+const WRITE_BYTES_MAX: usize = 8 << 20;
 /// Limits on the number and total size of the read results that are kept until the gateway fetches
 /// them.
-const SEEN_MAX: usize = 256;
-const SEEN_BYTES: usize = 64 << 20;
+const LOCKED_READS_MAX: usize = 256;
+const LOCKED_READ_BYTES_MAX: usize = 64 << 20;
 /// After this many bytes of log, a checkpoint is due however few commits there were.
 const CHECKPOINT_BYTES: usize = 8 << 20;
 /// Roughly the log space that a commit takes in addition to its keys and values.
@@ -47,7 +47,7 @@ pub(super) struct Work {
     pub(super) call: Option<(ClientId, Sequence)>,
     pub(super) steps: Vec<Step>,
     /// If set, the transaction only records that the call was rejected for this reason.
-    pub(super) refused: Option<Bytes>,
+    pub(super) rejection: Option<Bytes>,
 }
 
 /// The result of a client's call: the transaction that recorded it, and the reason if it was
@@ -59,14 +59,14 @@ impl Field for Work {
         self.age.put(out);
         self.call.put(out);
         self.steps.put(out);
-        self.refused.put(out);
+        self.rejection.put(out);
     }
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(Self {
             age: Field::take(input)?,
             call: Field::take(input)?,
             steps: Field::take(input)?,
-            refused: Field::take(input)?,
+            rejection: Field::take(input)?,
         })
     }
 }
@@ -78,7 +78,7 @@ struct Redo {
     locks: Vec<u64>,
     call: Option<(ClientId, Sequence)>,
     writes: Vec<(Bytes, Option<Bytes>)>,
-    refused: Option<Bytes>,
+    rejection: Option<Bytes>,
 }
 
 impl Field for Redo {
@@ -87,7 +87,7 @@ impl Field for Redo {
         self.locks.put(out);
         self.call.put(out);
         self.writes.put(out);
-        self.refused.put(out);
+        self.rejection.put(out);
     }
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(Self {
@@ -95,7 +95,7 @@ impl Field for Redo {
             locks: Field::take(input)?,
             call: Field::take(input)?,
             writes: Field::take(input)?,
-            refused: Field::take(input)?,
+            rejection: Field::take(input)?,
         })
     }
 }
@@ -130,8 +130,8 @@ struct LockedRead {
 pub struct Store {
     items: BTreeMap<Bytes, Item>,
     /// For deduplication: each client's last call that this shard coordinated, with its position in
-    /// `recorded` and its result.
-    calls: BTreeMap<ClientId, (u64, (Sequence, CallResult))>,
+    /// `eviction_order` and its result.
+    last_calls: BTreeMap<ClientId, (u64, (Sequence, CallResult))>,
     /// Transactions that wait for locks, or hold them.
     in_flight: BTreeMap<Transaction, Work>,
     locks: Locks,
@@ -139,23 +139,23 @@ pub struct Store {
     applied: SequenceSet<Transaction>,
     /// Transactions committed between the last two checkpoints. A duplicate commit may have been in
     /// flight during the last one.
-    covered: SequenceSet<Transaction>,
+    previously_applied: SequenceSet<Transaction>,
     checkpoint_every: usize,
     /// Maximum size of one value, so that it fits a message together with its version.
     value_bytes_max: usize,
     /// The bytes of log that commits have taken since the last checkpoint, and its size.
-    fresh: usize,
-    covers: usize,
-    /// No checkpoint is due before `fresh` reaches this.
-    fresh_min: usize,
+    bytes_since_checkpoint: usize,
+    last_checkpoint_bytes: usize,
+    /// No checkpoint is due before `bytes_since_checkpoint` reaches this.
+    postponed_until_bytes: usize,
     encoder: Option<checkpoint::Encoder>,
     /// The approximate size of `items` in a checkpoint.
     item_bytes: usize,
-    /// The clients of `calls` in recording order, for eviction. Transaction IDs would give the
+    /// The clients of `last_calls` in recording order, for eviction. Transaction IDs would give the
     /// wrong order, because a transaction that waited long is recorded late.
-    recorded: BTreeMap<u64, ClientId>,
+    eviction_order: BTreeMap<u64, ClientId>,
     /// The values seen by the newest lock-only transactions, which implement contended reads.
-    seen: VecDeque<LockedRead>,
+    locked_reads: VecDeque<LockedRead>,
     cuts: Cuts,
     frees_readers: bool,
     cuts_immediately: bool,
@@ -189,10 +189,10 @@ impl Work {
 
     /// Whether this work takes a [cut](super::cut).
     const fn is_cut(&self) -> bool {
-        self.steps.is_empty() && self.refused.is_none()
+        self.steps.is_empty() && self.rejection.is_none()
     }
 
-    fn locks(&self) -> Vec<u64> {
+    fn lock_keys(&self) -> Vec<u64> {
         let keys = self.steps.iter().map(|step| hash(step.key()));
         let client = self.call.map(|(client, _)| lock_of_client(client));
         keys.chain(client).collect()
@@ -205,21 +205,21 @@ impl Store {
     pub fn new(limits: &Limits) -> Self {
         Self {
             items: BTreeMap::new(),
-            calls: BTreeMap::new(),
+            last_calls: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             // Only the leader runs the policy. The log holds the resulting locks and writes.
             locks: Locks::new(limits.policy),
             applied: SequenceSet::default(),
-            covered: SequenceSet::default(),
+            previously_applied: SequenceSet::default(),
             checkpoint_every: limits.checkpoint_every,
-            value_bytes_max: limits.read_bytes_max.saturating_sub(ITEM_BYTES),
-            fresh: 0,
-            covers: 0,
-            fresh_min: 0,
+            value_bytes_max: limits.read_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES),
+            bytes_since_checkpoint: 0,
+            last_checkpoint_bytes: 0,
+            postponed_until_bytes: 0,
             encoder: None,
             item_bytes: 0,
-            recorded: BTreeMap::new(),
-            seen: VecDeque::new(),
+            eviction_order: BTreeMap::new(),
+            locked_reads: VecDeque::new(),
             // Transactions that wait for a cut are repeated for twice as long.
             cuts: Cuts::new(limits.timeout / 2),
             frees_readers: false,
@@ -240,22 +240,22 @@ impl Store {
     }
 
     /// Advances the clock, and abandons cuts that have expired.
-    pub(super) fn pass(&mut self, now: Time, votes: &mut Votes) {
-        if let Some(waiting) = self.cuts.expire(now) {
-            self.in_flight.remove(&waiting);
-            votes.push((waiting, locked()));
+    pub(super) fn advance_clock(&mut self, now: Time, votes: &mut Votes) {
+        if let Some(expired_cut) = self.cuts.expire(now) {
+            self.in_flight.remove(&expired_cut);
+            votes.push((expired_cut, lock_conflict_vote()));
         }
     }
 
     /// Takes the pending cut once no other transaction is in flight.
     fn cut_when_drained(&mut self, votes: &mut Votes) {
-        let Some(transaction) = self.cuts.waiting() else {
+        let Some(transaction) = self.cuts.holder_awaiting_cut() else {
             return;
         };
         // The lock table also covers in-doubt transactions that an earlier run prepared.
         if self.locks.held() + self.locks.waiting() == 0 || self.cuts_immediately {
-            self.cuts.make(&self.items);
-            self.lock(transaction, votes);
+            self.cuts.take_cut(&self.items);
+            self.acquire_locks(transaction, votes);
         }
     }
 
@@ -270,13 +270,13 @@ impl Store {
     }
 
     /// Requests the locks of a pending transaction.
-    fn lock(&mut self, transaction: Transaction, votes: &mut Votes) {
+    fn acquire_locks(&mut self, transaction: Transaction, votes: &mut Votes) {
         let mut verdicts = Vec::new();
         if let Some(work) = self.in_flight.get(&transaction) {
             self.locks
-                .acquire(transaction, work.age, work.locks(), &mut verdicts);
+                .acquire(transaction, work.age, work.lock_keys(), &mut verdicts);
         }
-        self.settle(verdicts, votes);
+        self.vote_on_verdicts(verdicts, votes);
     }
 
     /// The values of `keys`, and whether any of them is locked.
@@ -297,9 +297,12 @@ impl Store {
         transaction: Transaction,
         keys: &[Bytes],
     ) -> Option<Vec<Item>> {
-        let seen = self.seen.iter().find(|seen| seen.owner == transaction)?;
+        let locked_reads = self
+            .locked_reads
+            .iter()
+            .find(|locked_reads| locked_reads.owner == transaction)?;
         keys.iter()
-            .map(|key| seen.items.get(key).cloned())
+            .map(|key| locked_reads.items.get(key).cloned())
             .collect()
     }
 
@@ -321,44 +324,53 @@ impl Store {
         let values = items.values().filter_map(|item| item.value.as_ref());
         let bytes = values.map(Bytes::len).sum();
         let owner = transaction;
-        self.seen.push_back(LockedRead {
+        self.locked_reads.push_back(LockedRead {
             owner,
             items,
             bytes,
         });
-        let is_much = |seen: &VecDeque<LockedRead>| {
-            seen.len() > SEEN_MAX || seen.iter().map(|seen| seen.bytes).sum::<usize>() > SEEN_BYTES
+        let exceeds_limits = |locked_reads: &VecDeque<LockedRead>| {
+            locked_reads.len() > LOCKED_READS_MAX
+                || locked_reads
+                    .iter()
+                    .map(|locked_reads| locked_reads.bytes)
+                    .sum::<usize>()
+                    > LOCKED_READ_BYTES_MAX
         };
-        while is_much(&self.seen) {
-            self.seen.pop_front();
+        while exceeds_limits(&self.locked_reads) {
+            self.locked_reads.pop_front();
         }
     }
 
     /// Whether a call of this client is in flight here.
-    pub(super) fn is_calling(&self, client: ClientId) -> bool {
+    pub(super) fn has_call_in_flight(&self, client: ClientId) -> bool {
         self.locks.is_held(lock_of_client(client))
     }
 
     /// The last call of a client that has a result here.
     pub(super) fn last_call(&self, client: ClientId) -> Option<&(Sequence, CallResult)> {
-        self.calls.get(&client).map(|(_, call)| call)
+        self.last_calls.get(&client).map(|(_, call)| call)
     }
 
     /// Records a client's last call, and evicts the oldest client if there are too many.
-    fn record(&mut self, client: ClientId, (sequence, (owner, refused)): (Sequence, CallResult)) {
-        let call = (sequence, (owner, refused.as_ref().map(kept)));
+    fn record_call(
+        &mut self,
+        client: ClientId,
+        (sequence, (owner, rejection)): (Sequence, CallResult),
+    ) {
+        let call = (sequence, (owner, rejection.as_ref().map(kept)));
         let position = self
-            .recorded
+            .eviction_order
             .last_key_value()
             .map_or(0, |(last, _)| last + 1);
-        if let Some((before, _)) = self.calls.insert(client, (position, call)) {
-            self.recorded.remove(&before);
+        if let Some((previous_position, _)) = self.last_calls.insert(client, (position, call)) {
+            self.eviction_order.remove(&previous_position);
         }
-        self.recorded.insert(position, client);
-        if self.calls.len() > CLIENTS_MAX
-            && let Some((_, oldest)) = self.recorded.pop_first()
+        self.eviction_order.insert(position, client);
+        if self.last_calls.len() > CLIENTS_MAX
+            && let Some((_, oldest)) = self.eviction_order.pop_first()
         {
-            self.calls.remove(&oldest);
+            self.last_calls.remove(&oldest);
         }
     }
 
@@ -376,9 +388,9 @@ impl Store {
             let key = step.key();
             let item = || self.items.get(key);
             let size = |value: &Option<Bytes>| key.len() + value.as_ref().map_or(0, Bytes::len);
-            let replaced = written.get(key).map_or(0, size);
+            let replaced_bytes = written.get(key).map_or(0, size);
             let stored = || item().and_then(|item| item.value.clone());
-            let mut before = || written.get_mut(key).map_or_else(stored, Option::take);
+            let mut take_current_value = || written.get_mut(key).map_or_else(stored, Option::take);
             let value = match step {
                 Step::Expect { version, .. } => {
                     if item().and_then(|item| item.version) != *version {
@@ -389,21 +401,23 @@ impl Store {
                 Step::Lock { .. } => continue,
                 Step::Put { value, .. } => Some(value.clone()),
                 Step::Delete { .. } => None,
-                Step::Add { amount, .. } => Some(add(before().as_deref(), *amount)?),
+                Step::Add { amount, .. } => {
+                    Some(add_decimal(take_current_value().as_deref(), *amount)?)
+                }
                 Step::Append { value: suffix, .. } => {
                     // Copies the value only once, even if the transaction appends to it repeatedly.
-                    let buffer = before().unwrap_or_default().try_into_mut();
+                    let buffer = take_current_value().unwrap_or_default().try_into_mut();
                     let mut buffer = buffer.unwrap_or_else(|stored| BytesMut::from(&*stored));
                     buffer.extend_from_slice(suffix);
                     Some(buffer.freeze())
                 }
             };
-            bytes = bytes + size(&value) - replaced;
+            bytes = bytes + size(&value) - replaced_bytes;
             let bytes_max = self.value_bytes_max;
             // A scan returns the key too.
-            let is_long = value.as_ref().is_some_and(|value| value.len() > bytes_max)
+            let is_too_large = value.as_ref().is_some_and(|value| value.len() > bytes_max)
                 || size(&value) > bytes_max + bytes_max / 8;
-            if is_long || bytes > WRITES_MAX {
+            if is_too_large || bytes > WRITE_BYTES_MAX {
                 return Err(refusal::TOO_LARGE);
             }
             written.insert(key, value);
@@ -429,10 +443,10 @@ impl Store {
             Ok(writes) => Vote::Yes {
                 redo: Redo {
                     age: work.age,
-                    locks: work.locks(),
+                    locks: work.lock_keys(),
                     call: work.call,
                     writes,
-                    refused: work.refused.clone(),
+                    rejection: work.rejection.clone(),
                 }
                 .encode(),
             },
@@ -440,14 +454,14 @@ impl Store {
     }
 
     /// Turns what the lock table decided into votes. A vote that releases locks may decide more transactions.
-    fn settle(&mut self, mut verdicts: Vec<Verdict>, votes: &mut Votes) {
+    fn vote_on_verdicts(&mut self, mut verdicts: Vec<Verdict>, votes: &mut Votes) {
         while !verdicts.is_empty() {
             let mut granted = Vec::new();
             for verdict in verdicts.drain(..) {
                 let (transaction, vote) = match verdict {
                     Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
                     Verdict::Refused(transaction) | Verdict::Wounded(transaction) => {
-                        (transaction, locked())
+                        (transaction, lock_conflict_vote())
                     }
                 };
                 if matches!(vote, Vote::Yes { .. }) {
@@ -462,22 +476,22 @@ impl Store {
         }
     }
 
-    fn free(&mut self, transaction: Transaction, votes: &mut Votes) {
+    fn release_locks(&mut self, transaction: Transaction, votes: &mut Votes) {
         self.in_flight.remove(&transaction);
         let mut verdicts = Vec::new();
         self.locks.release(transaction, &mut verdicts);
-        self.settle(verdicts, votes);
+        self.vote_on_verdicts(verdicts, votes);
         self.cut_when_drained(votes);
     }
 }
 
 /// The vote after a lock conflict. A retry may succeed.
-const fn locked() -> Vote {
+const fn lock_conflict_vote() -> Vote {
     let reason = Bytes::from_static(LOCKED);
     Vote::No { reason }
 }
 
-fn add(value: Option<&[u8]>, amount: i64) -> Result<Bytes, &'static [u8]> {
+fn add_decimal(value: Option<&[u8]>, amount: i64) -> Result<Bytes, &'static [u8]> {
     let text = core::str::from_utf8(value.unwrap_or(b"0")).map_err(|_| refusal::NO_NUMBER)?;
     let number: i64 = text.parse().map_err(|_| refusal::NO_NUMBER)?;
     let sum = number.checked_add(amount).ok_or(refusal::NO_NUMBER)?;
@@ -496,7 +510,7 @@ impl Resource for Store {
         // Waiting here could deadlock: on another shard, the cut may be waiting for this
         // transaction.
         if self.cuts.is_holding() {
-            return votes.push((transaction, locked()));
+            return votes.push((transaction, lock_conflict_vote()));
         }
         let is_cut = work.is_cut();
         self.in_flight.insert(transaction, work);
@@ -504,7 +518,7 @@ impl Resource for Store {
             self.cuts.hold(transaction);
             return self.cut_when_drained(votes);
         }
-        self.lock(transaction, votes);
+        self.acquire_locks(transaction, votes);
     }
 
     fn recovered(&mut self, transaction: Transaction, redo: Bytes) {
@@ -522,13 +536,13 @@ impl Resource for Store {
             false => usize::MAX,
         };
         if let Ok(redo) = decode::<Redo>(redo)
-            && !self.covered.contains(&transaction)
+            && !self.previously_applied.contains(&transaction)
             && self.applied.insert(transaction)
         {
             let version = Some(transaction);
-            self.fresh += COMMIT_BYTES;
+            self.bytes_since_checkpoint += COMMIT_BYTES;
             for (key, value) in redo.writes {
-                self.fresh += key.len() + value.as_ref().map_or(0, Bytes::len);
+                self.bytes_since_checkpoint += key.len() + value.as_ref().map_or(0, Bytes::len);
                 let value = value.map(|value| match value.len() >= shared_bytes_min {
                     true => value,
                     false => Bytes::copy_from_slice(&value),
@@ -538,7 +552,7 @@ impl Resource for Store {
                     encoder.on_write(&key, &item);
                 }
                 let existing = self.items.get_mut(&key);
-                self.cuts.overwrite(&key, existing.as_deref());
+                self.cuts.save_before_write(&key, existing.as_deref());
                 self.item_bytes += stored_bytes(&key, &item);
                 match existing {
                     Some(existing) => {
@@ -550,16 +564,16 @@ impl Resource for Store {
                 }
             }
             if let Some((client, sequence)) = redo.call {
-                self.record(client, (sequence, (transaction, redo.refused)));
+                self.record_call(client, (sequence, (transaction, redo.rejection)));
             }
         }
         self.cuts.release(transaction);
-        self.free(transaction, votes);
+        self.release_locks(transaction, votes);
     }
 
     fn abort(&mut self, transaction: Transaction, votes: &mut Votes) {
-        self.cuts.forget(transaction);
-        self.free(transaction, votes);
+        self.cuts.abort(transaction);
+        self.release_locks(transaction, votes);
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
@@ -569,8 +583,12 @@ impl Resource for Store {
 
     fn restore(&mut self, state: Bytes) {
         type State = (Vec<(Bytes, Item)>, Vec<(ClientId, (Sequence, CallResult))>);
-        (self.fresh, self.covers, self.encoder) = (0, state.len(), None);
-        if let Ok((items, calls)) = decode::<State>(state) {
+        (
+            self.bytes_since_checkpoint,
+            self.last_checkpoint_bytes,
+            self.encoder,
+        ) = (0, state.len(), None);
+        if let Ok((items, last_calls)) = decode::<State>(state) {
             let items = items.into_iter().map(|(key, mut item)| {
                 item.value = item.value.as_deref().map(Bytes::copy_from_slice);
                 (Bytes::copy_from_slice(&key), item)
@@ -579,9 +597,9 @@ impl Resource for Store {
             self.items = items.collect();
             let sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
             self.item_bytes = sizes.sum();
-            (self.calls, self.recorded) = (BTreeMap::new(), BTreeMap::new());
-            for (client, call) in calls {
-                self.record(client, call);
+            (self.last_calls, self.eviction_order) = (BTreeMap::new(), BTreeMap::new());
+            for (client, call) in last_calls {
+                self.record_call(client, call);
             }
         }
     }

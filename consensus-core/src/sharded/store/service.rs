@@ -1,9 +1,9 @@
 //! The store's service on one machine: serves its clients' calls and runs the shards that it hosts.
 
 use super::{
-    gateway::{Gateway, Out},
-    host::{Hosted, Requester},
-    members::Manager,
+    gateway::{Gateway, GatewayOutput},
+    host::{HostedShard, Requester},
+    members::MembershipManager,
 };
 use crate::{
     Boot, DiskId, NodeId, Protocol, Time,
@@ -16,7 +16,7 @@ use alloc::boxed::Box;
 use core::time::Duration;
 
 /// An upper bound on the size of a reply, excluding the value that it returns.
-pub(in crate::sharded) const ITEM_BYTES: usize = 64;
+pub(in crate::sharded) const REPLY_OVERHEAD_BYTES: usize = 64;
 
 /// Limits of the store on one machine.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -70,11 +70,11 @@ pub struct StoreService {
     shards: u16,
     limits: Limits,
     gateway: Gateway,
-    hosted: SortedMap<NodeId, Hosted>,
+    hosted_shards: SortedMap<NodeId, HostedShard>,
     /// `None` if the placement of the shards is unknown.
-    manager: Option<Manager>,
+    manager: Option<MembershipManager>,
     /// The operator's pending request to transfer leadership of all shards hosted here.
-    handing_over: Option<CallId>,
+    pending_transfer: Option<CallId>,
     #[cfg(feature = "faults")]
     fault: Option<crate::sharded::PlantedBug>,
 }
@@ -88,20 +88,20 @@ impl StoreService {
             shards,
             limits,
             gateway: Gateway::new(shards, limits, boot),
-            hosted: SortedMap::new(),
+            hosted_shards: SortedMap::new(),
             manager: None,
-            handing_over: None,
+            pending_transfer: None,
             #[cfg(feature = "faults")]
             fault: None,
         }
     }
 
-    pub(in crate::sharded) fn managing(
+    pub(in crate::sharded) fn with_placement(
         mut self,
         placement: Option<Placement>,
         node: NodeId,
     ) -> Self {
-        self.manager = placement.map(|placement| Manager::new(placement, node));
+        self.manager = placement.map(|placement| MembershipManager::new(placement, node));
         self
     }
 
@@ -115,8 +115,8 @@ impl StoreService {
     }
 }
 
-fn split<P: Protocol<Request = Request>>(out: &mut Outbox<P>) -> Out<'_> {
-    Out {
+fn borrow_outbox<P: Protocol<Request = Request>>(out: &mut Outbox<P>) -> GatewayOutput<'_> {
+    GatewayOutput {
         requests: &mut out.requests,
         responses: &mut out.answers,
     }
@@ -140,39 +140,45 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
-        self.gateway.call(now, call, &mut split(out));
+        self.gateway.call(now, call, &mut borrow_outbox(out));
     }
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
         match event {
             Event::Hosting { shard, run } => {
-                self.hosted.remove(&shard);
+                self.hosted_shards.remove(&shard);
                 if let Some(run) = run {
                     let requests = &mut out.requests;
-                    let mut hosted = Hosted::new(shard, self.shards, run, &self.limits, requests);
-                    hosted.members = self
+                    let mut hosted_shards =
+                        HostedShard::new(shard, self.shards, run, &self.limits, requests);
+                    hosted_shards.members = self
                         .manager
                         .as_ref()
                         .and_then(|manager| manager.group_of(shard).cloned());
                     #[cfg(feature = "faults")]
-                    let hosted = hosted.with_fault(self.fault);
-                    self.hosted.insert(shard, hosted);
+                    let hosted_shards = hosted_shards.with_fault(self.fault);
+                    self.hosted_shards.insert(shard, hosted_shards);
                 }
             }
-            Event::Begun { shard } => self.gateway.on_shard_restarted(now, shard, &mut split(out)),
+            Event::Begun { shard } => {
+                self.gateway
+                    .on_shard_restarted(now, shard, &mut borrow_outbox(out))
+            }
             Event::Members { shard, group } => {
-                if let Some(hosted) = self.hosted.get_mut(&shard) {
-                    hosted.members = Some((*group).clone());
+                if let Some(hosted_shards) = self.hosted_shards.get_mut(&shard) {
+                    hosted_shards.members = Some((*group).clone());
                 }
                 if let Some(manager) = &mut self.manager {
-                    out.group = manager.learn(shard, *group).map(Box::new);
+                    out.group = manager.update_membership(shard, *group).map(Box::new);
                 }
             }
             Event::Node { shard, run, event } => {
-                let hosted = self.hosted.get_mut(&shard);
-                if let Some(hosted) = hosted.filter(|hosted| hosted.run == run) {
-                    hosted.pass(now, &mut out.requests);
-                    hosted.event(event, &mut out.requests);
+                let hosted_shards = self.hosted_shards.get_mut(&shard);
+                if let Some(hosted_shards) =
+                    hosted_shards.filter(|hosted_shards| hosted_shards.incarnation == run)
+                {
+                    hosted_shards.advance_clock(now, &mut out.requests);
+                    hosted_shards.on_event(event, &mut out.requests);
                 }
             }
             Event::Asked {
@@ -181,23 +187,24 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 id,
                 body,
             } => {
-                if let Some(hosted) = self.hosted.get_mut(&shard) {
+                if let Some(hosted_shards) = self.hosted_shards.get_mut(&shard) {
                     let machine = from;
-                    hosted.pass(now, &mut out.requests);
-                    hosted.on_request(Requester { machine, id }, body, &mut out.requests);
+                    hosted_shards.advance_clock(now, &mut out.requests);
+                    hosted_shards.on_request(Requester { machine, id }, body, &mut out.requests);
                 }
             }
             Event::Answered { id, body } => {
                 if let (Some(manager), Some(body)) = (&mut self.manager, &body) {
-                    manager.on_reply(now, id, body, &mut split(out));
+                    manager.on_reply(now, id, body, &mut borrow_outbox(out));
                 }
-                self.gateway.on_reply(now, id, body, &mut split(out));
+                self.gateway
+                    .on_reply(now, id, body, &mut borrow_outbox(out));
             }
             Event::HandedOver { leader } => {
-                if let Some(id) = self.handing_over.take() {
-                    let failed = Answer::Refused(Refusal::TransferFailed);
-                    let done = |leader| Answer::Done(Manage::encode_leader(leader));
-                    out.answer(id, leader.map_or(failed, done));
+                if let Some(id) = self.pending_transfer.take() {
+                    let failure_response = Answer::Refused(Refusal::TransferFailed);
+                    let success_response = |leader| Answer::Done(Manage::encode_leader(leader));
+                    out.answer(id, leader.map_or(failure_response, success_response));
                 }
             }
         }
@@ -208,16 +215,21 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     /// concerns one initial member and is applied to all of its shards.
     fn manage(&mut self, now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
         let refusal = match request {
-            Manage::Transfer(None) if self.hosted.is_empty() => Refusal::NotLeader(None),
-            Manage::Transfer(None) if self.handing_over.is_some() => Refusal::ChangePending,
+            Manage::Transfer(None) if self.hosted_shards.is_empty() => Refusal::NotLeader(None),
+            Manage::Transfer(None) if self.pending_transfer.is_some() => Refusal::ChangePending,
             Manage::Transfer(None) => {
-                self.handing_over = Some(id);
+                self.pending_transfer = Some(id);
                 return out.requests.push(Request::HandOver);
             }
             Manage::Transfer(Some(_)) => Refusal::Unmanaged,
             Manage::Change(changes) => match &mut self.manager {
                 Some(manager) => {
-                    return manager.change(now, (id, changes), &mut self.gateway, &mut split(out));
+                    return manager.start_change(
+                        now,
+                        (id, changes),
+                        &mut self.gateway,
+                        &mut borrow_outbox(out),
+                    );
                 }
                 None => Refusal::Unmanaged,
             },
@@ -227,14 +239,18 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     /// The shards share one log, which is deleted only from its start, so all of them checkpoint.
     fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
-        for hosted in self.hosted.values_mut() {
-            hosted.checkpoint(now, &mut out.requests);
+        for hosted_shards in self.hosted_shards.values_mut() {
+            hosted_shards.checkpoint(now, &mut out.requests);
         }
     }
 
     fn compaction(&self) -> Option<Compaction> {
         let (mut state_bytes, mut obsolete_bytes) = (0, 0);
-        for (size, obsolete) in self.hosted.values().map(Hosted::checkpoint_effect) {
+        for (size, obsolete) in self
+            .hosted_shards
+            .values()
+            .map(HostedShard::checkpoint_effect)
+        {
             state_bytes += size as u64;
             obsolete_bytes += obsolete as u64;
         }
@@ -245,20 +261,29 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     }
 
     fn next_wake(&self) -> Option<Time> {
-        let changing = self.manager.as_ref().and_then(Manager::next);
-        let steps = self.hosted.values().filter_map(|hosted| hosted.next_step);
-        steps.chain(self.gateway.next()).chain(changing).min()
+        let change_resend_at = self.manager.as_ref().and_then(MembershipManager::next_wake);
+        let checkpoint_times = self
+            .hosted_shards
+            .values()
+            .filter_map(|hosted_shards| hosted_shards.next_checkpoint_step_at);
+        checkpoint_times
+            .chain(self.gateway.next_deadline())
+            .chain(change_resend_at)
+            .min()
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
-        for hosted in self.hosted.values_mut() {
-            if hosted.next_step.is_some_and(|due| due <= now) {
-                hosted.checkpoint(now, &mut out.requests);
+        for hosted_shards in self.hosted_shards.values_mut() {
+            if hosted_shards
+                .next_checkpoint_step_at
+                .is_some_and(|due| due <= now)
+            {
+                hosted_shards.checkpoint(now, &mut out.requests);
             }
         }
-        self.gateway.wake(now, &mut split(out));
+        self.gateway.wake(now, &mut borrow_outbox(out));
         if let Some(manager) = &mut self.manager {
-            manager.wake(now, &mut self.gateway, &mut split(out));
+            manager.wake(now, &mut self.gateway, &mut borrow_outbox(out));
         }
     }
 
@@ -267,6 +292,6 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         if let Some(manager) = &mut self.manager {
             manager.abandon(id);
         }
-        self.handing_over.take_if(|call_id| *call_id == id);
+        self.pending_transfer.take_if(|call_id| *call_id == id);
     }
 }

@@ -1,6 +1,6 @@
 //! Injects each kind of fault.
 
-use super::{Faults, MILLI, Repair};
+use super::{Faults, NANOS_PER_MS, Repair};
 use crate::{
     NodeId, Time, Violation,
     fault::{FaultKind, Rate},
@@ -23,17 +23,17 @@ pub(super) struct Outage {
 }
 
 impl Faults {
-    pub(super) fn apply(
+    pub(super) fn inject_fault(
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
         duration: u64,
         rng: &mut Chance,
     ) -> Result<(), Violation> {
-        let node_index = target(world, rng);
+        let node_index = pick_target(world, rng);
         match kind {
             FaultKind::Drop | FaultKind::Dup | FaultKind::Reorder | FaultKind::Delay => {
-                self.network(world, kind, duration, rng);
+                self.inject_network_fault(world, kind, duration, rng);
             }
             FaultKind::Cut
             | FaultKind::Isolate
@@ -41,8 +41,8 @@ impl Faults {
             | FaultKind::Mute
             | FaultKind::Star
             | FaultKind::Chain => {
-                let links = links(kind, world.nodes.len(), node_index, rng);
-                self.close(world, kind, duration, links);
+                let links = links_to_close(kind, world.nodes.len(), node_index, rng);
+                self.close_links(world, kind, duration, links);
             }
             FaultKind::Kill => {
                 self.kill(
@@ -74,7 +74,7 @@ impl Faults {
             FaultKind::Pause | FaultKind::Slow | FaultKind::Skew => {
                 self.disturb_process(world, kind, node_index, duration, rng);
             }
-            _ => self.disk(world, kind, node_index, duration, rng),
+            _ => self.inject_disk_fault(world, kind, node_index, duration, rng),
         }
         Ok(())
     }
@@ -91,31 +91,31 @@ impl Faults {
         let node = &mut world.nodes[node_index];
         let (text, repair) = match kind {
             FaultKind::Pause if node.is_running() => {
-                node.paused += 1;
+                node.pause_depth += 1;
                 (format!("{kind}"), Repair::Resume(node_index))
             }
-            FaultKind::Slow if node.is_running() && node.slow == 0 => {
-                node.slow = rng.within(MILLI / 10..=20 * MILLI);
-                let delay = Time::from_nanos(node.slow);
-                (format!("{kind} by {delay}"), Repair::Speed(node_index))
+            FaultKind::Slow if node.is_running() && node.processing_delay == 0 => {
+                node.processing_delay = rng.within(NANOS_PER_MS / 10..=20 * NANOS_PER_MS);
+                let delay = Time::from_nanos(node.processing_delay);
+                (format!("{kind} by {delay}"), Repair::ResetSpeed(node_index))
             }
             FaultKind::Skew => {
                 // Stay within the 5 % drift that leases tolerate.
-                let rate = Clock::RATE - 50_000 + rng.below(100_001);
-                world.skew(node_index, rate);
+                let rate = Clock::NORMAL_RATE - 50_000 + rng.below(100_001);
+                world.set_clock_rate(node_index, rate);
                 (
                     format!("{kind} to {rate} millionths"),
-                    Repair::Clock(node_index),
+                    Repair::ResetClock(node_index),
                 )
             }
             _ => return,
         };
-        world.note(Some(node_index), || fault(text));
-        self.count(kind);
-        self.end(world, duration, repair);
+        world.trace_event(Some(node_index), || fault_event(text));
+        self.count_fault(kind);
+        self.schedule_repair(world, duration, repair);
     }
 
-    fn disk(
+    fn inject_disk_fault(
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
@@ -125,45 +125,47 @@ impl Faults {
     ) {
         let node = &mut world.nodes[node_index];
         let repair = match kind {
-            FaultKind::Torn | FaultKind::Lost if node.trap == 0 => {
+            FaultKind::Torn | FaultKind::Lost if node.batches_until_crash == 0 => {
                 // The critical moment is just after a batch, when messages have been sent but
                 // records are not yet durable. The fault is armed now, and counted when it fires.
-                node.trap = rng.within(1..=4) as u32;
-                self.traps.push((node_index, kind, duration));
+                node.batches_until_crash = rng.within(1..=4) as u32;
+                self.armed_crashes.push((node_index, kind, duration));
                 return;
             }
             FaultKind::Eio if node.is_running() => {
                 // Counted when a sync fails.
-                node.disk.fails = true;
+                node.disk.fails_next_sync = true;
                 return;
             }
             FaultKind::Rot | FaultKind::Misdirect | FaultKind::Wipe
-                if self.budget > 0 && node.disk.damage.is_none() && node.disk.retained() > 0 =>
+                if self.damage_budget > 0
+                    && node.disk.damage.is_none()
+                    && node.disk.retained_count() > 0 =>
             {
                 // The storage layer rejects such a disk, so the node never restarts.
-                self.budget -= 1;
+                self.damage_budget -= 1;
                 node.disk.damage = Some(kind);
                 world.crash(node_index, None);
                 None
             }
-            FaultKind::Enospc if !node.disk.full => {
-                node.disk.full = true;
-                Some(Repair::Room(node_index))
+            FaultKind::Enospc if !node.disk.is_full => {
+                node.disk.is_full = true;
+                Some(Repair::FreeSpace(node_index))
             }
             FaultKind::Slowdisk if node.disk.extra_latency == 0 => {
-                node.disk.extra_latency = rng.within(MILLI..=200 * MILLI);
-                Some(Repair::Disk(node_index))
+                node.disk.extra_latency = rng.within(NANOS_PER_MS..=200 * NANOS_PER_MS);
+                Some(Repair::ResetDiskLatency(node_index))
             }
             _ => return,
         };
-        world.note(Some(node_index), || fault(format!("{kind}")));
-        self.count(kind);
+        world.trace_event(Some(node_index), || fault_event(format!("{kind}")));
+        self.count_fault(kind);
         if let Some(repair) = repair {
-            self.end(world, duration, repair);
+            self.schedule_repair(world, duration, repair);
         }
     }
 
-    pub(super) fn network(
+    pub(super) fn inject_network_fault(
         &mut self,
         world: &mut Environment,
         kind: FaultKind,
@@ -175,7 +177,7 @@ impl Faults {
             FaultKind::Drop => {
                 // Dropping all messages of one kind finds bugs that uniform loss does not.
                 config.only = if rng.one_in(1, 3) {
-                    rng.pick(&world.kinds)
+                    rng.pick(&world.message_kinds)
                 } else {
                     None
                 };
@@ -191,7 +193,7 @@ impl Faults {
                 // A duplicate usually arrives soon, but sometimes long after its term or ballot has
                 // ended.
                 let upper_bound = if rng.one_in(1, 3) { 5_000 } else { 20 };
-                config.echo = rng.within(MILLI..=upper_bound * MILLI);
+                config.echo = rng.within(NANOS_PER_MS..=upper_bound * NANOS_PER_MS);
             }
             FaultKind::Reorder => config.reorder = Rate(rng.within(10_000..=500_000) as u32),
             _ => {
@@ -217,11 +219,11 @@ impl Faults {
             config.reorder,
             config.slower
         );
-        world.note(None, || fault(text));
-        self.end(world, duration, Repair::Network(kind));
+        world.trace_event(None, || fault_event(text));
+        self.schedule_repair(world, duration, Repair::ResetNetwork(kind));
     }
 
-    pub(super) fn close(
+    pub(super) fn close_links(
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
@@ -236,20 +238,20 @@ impl Faults {
             world.network.is_open(*a, *b) && world.nodes[*a].is_up && world.nodes[*b].is_up
         };
         if links.iter().any(has_effect) {
-            self.count(kind);
+            self.count_fault(kind);
         }
         for (from, to) in &links {
             world.network.close(*from, *to);
         }
-        world.note(None, || {
-            let id = |node_index: &usize| world_name(*node_index);
+        world.trace_event(None, || {
+            let id = |node_index: &usize| node_name(*node_index);
             let links: Vec<_> = links
                 .iter()
                 .map(|(a, b)| format!("{}→{}", id(a), id(b)))
                 .collect();
-            fault(format!("{kind} closes {}", links.join(" ")))
+            fault_event(format!("{kind} closes {}", links.join(" ")))
         });
-        self.end(world, duration, Repair::Open(links));
+        self.schedule_repair(world, duration, Repair::OpenLinks(links));
     }
 
     /// Crashes a node and counts the fault. `torn` and `lost` are instead counted by what the disk
@@ -257,7 +259,7 @@ impl Faults {
     pub(super) fn kill(
         &mut self,
         world: &mut dyn AnyWorld,
-        death: Outage,
+        outage: Outage,
         rng: &mut Chance,
     ) -> Result<(), Violation> {
         let Outage {
@@ -265,14 +267,14 @@ impl Faults {
             node_index,
             keep,
             duration,
-        } = death;
+        } = outage;
         if !world.crash(node_index, keep) {
             return Ok(());
         }
         if !matches!(kind, FaultKind::Torn | FaultKind::Lost) {
-            self.count(kind);
+            self.count_fault(kind);
         }
-        self.end(world, duration, Repair::Restart(node_index));
+        self.schedule_repair(world, duration, Repair::Restart(node_index));
         // Notify a random subset of the peers.
         let lost_node = world.nodes[node_index].id;
         for other in 0..world.nodes.len() {
@@ -284,32 +286,32 @@ impl Faults {
     }
 }
 
-pub(super) fn fault(text: String) -> What {
+pub(super) fn fault_event(text: String) -> What {
     What::Fault(text)
 }
 
-fn world_name(node_index: usize) -> String {
+fn node_name(node_index: usize) -> String {
     trace::name(NodeId(node_index as u16 + 1))
 }
 
 /// The links that a fault of this kind closes.
-fn links(
+fn links_to_close(
     kind: FaultKind,
-    count: usize,
+    node_count: usize,
     node_index: usize,
     rng: &mut Chance,
 ) -> Vec<(usize, usize)> {
-    if count < 2 {
+    if node_count < 2 {
         return Vec::new();
     }
     if kind == FaultKind::Cut {
-        let other = (node_index + 1 + rng.below(count as u64 - 1) as usize) % count;
+        let other = (node_index + 1 + rng.below(node_count as u64 - 1) as usize) % node_count;
         return vec![(node_index, other), (other, node_index)];
     }
     // `isolate` separates one node, or a part of the cluster, from the rest.
-    let side = 1 + rng.below(count as u64 / 2) as usize;
-    let is_inside = |node: usize| (node + count - node_index) % count < side;
-    pairs(count)
+    let isolated_count = 1 + rng.below(node_count as u64 / 2) as usize;
+    let is_inside = |node: usize| (node + node_count - node_index) % node_count < isolated_count;
+    all_links(node_count)
         .filter(|(from, to)| match kind {
             FaultKind::Isolate => is_inside(*from) != is_inside(*to),
             FaultKind::Deaf => *to == node_index,
@@ -320,23 +322,23 @@ fn links(
         .collect()
 }
 
-fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
-    (0..count)
-        .flat_map(move |a| (0..count).map(move |b| (a, b)))
+fn all_links(node_count: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..node_count)
+        .flat_map(move |a| (0..node_count).map(move |b| (a, b)))
         .filter(|(a, b)| a != b)
 }
 
 /// Picks the leader half of the time, and otherwise a random node.
-fn target(world: &dyn AnyWorld, rng: &mut Chance) -> usize {
+fn pick_target(world: &dyn AnyWorld, rng: &mut Chance) -> usize {
     let random_node = rng.below(world.nodes.len() as u64) as usize;
     if rng.one_in(1, 2) {
         return random_node;
     }
-    leader(world).unwrap_or(random_node)
+    presumed_leader(world).unwrap_or(random_node)
 }
 
 /// The node that most running nodes consider the leader.
-pub(crate) fn leader(world: &dyn AnyWorld) -> Option<usize> {
+pub(crate) fn presumed_leader(world: &dyn AnyWorld) -> Option<usize> {
     let mut votes = vec![0; world.nodes.len()];
     for node in 0..world.nodes.len() {
         if let Some(leader) = world.leader_at(node)
@@ -356,11 +358,14 @@ mod tests {
     use crate::sim::KINDS;
 
     #[test]
-    fn a_node_alone_has_no_link_that_could_be_cut() {
+    fn a_single_node_has_no_links_to_cut() {
         let mut rng = Chance::new(1, 1);
         for kind in KINDS {
-            assert_eq!(links(*kind, 1, 0, &mut rng), [], "{kind}");
+            assert_eq!(links_to_close(*kind, 1, 0, &mut rng), [], "{kind}");
         }
-        assert_eq!(links(FaultKind::Cut, 2, 0, &mut rng), [(0, 1), (1, 0)]);
+        assert_eq!(
+            links_to_close(FaultKind::Cut, 2, 0, &mut rng),
+            [(0, 1), (1, 0)]
+        );
     }
 }

@@ -7,8 +7,8 @@
 
 mod inject;
 
-pub(crate) use inject::leader;
-use inject::{Outage, fault};
+pub(crate) use inject::presumed_leader;
+use inject::{Outage, fault_event};
 
 use super::{
     chance::Chance,
@@ -50,13 +50,13 @@ pub const KINDS: &[FaultKind] = &[
     FaultKind::Wipe,
 ];
 
-const MILLI: u64 = 1_000_000;
+const NANOS_PER_MS: u64 = 1_000_000;
 
 /// An enabled kind of fault.
-struct Source {
+struct FaultSource {
     kind: FaultKind,
     /// Mean time until the first injection.
-    first: u64,
+    mean_initial_delay: u64,
     /// Mean time between injections.
     mean_interval: u64,
     /// Mean time until a fault heals.
@@ -68,34 +68,34 @@ struct Source {
 enum Repair {
     Restart(usize),
     Resume(usize),
-    Open(Vec<(usize, usize)>),
-    Network(FaultKind),
-    Speed(usize),
-    Clock(usize),
-    Room(usize),
-    Disk(usize),
+    OpenLinks(Vec<(usize, usize)>),
+    ResetNetwork(FaultKind),
+    ResetSpeed(usize),
+    ResetClock(usize),
+    FreeSpace(usize),
+    ResetDiskLatency(usize),
 }
 
 pub(crate) struct Faults {
-    sources: Vec<Source>,
+    sources: Vec<FaultSource>,
     repairs: Vec<Option<Repair>>,
     /// The number of disks that may still be damaged permanently.
-    budget: usize,
+    damage_budget: usize,
     /// No fault is injected or healed any more.
-    frozen: bool,
+    is_frozen: bool,
     /// Nodes that will crash once they have unsynced records, with the fault and its duration.
-    traps: Vec<(usize, FaultKind, u64)>,
-    restarts: Chance,
+    armed_crashes: Vec<(usize, FaultKind, u64)>,
+    restart_rng: Chance,
     /// How long some faults must last after the last operation to do harm.
     pub(crate) min_linger: Duration,
-    pub(crate) fired: BTreeMap<FaultKind, u64>,
+    pub(crate) injected_counts: BTreeMap<FaultKind, u64>,
 }
 
 /// The callbacks that a run schedules in its world, which stores each as a `u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Callback {
     Inject(u32),
-    End(u32),
+    Heal(u32),
     Client(u32),
     Timeout(u32, u32),
     Deadline(u32),
@@ -103,35 +103,35 @@ pub(crate) enum Callback {
 }
 
 impl Callback {
-    pub(crate) fn word(self) -> u64 {
-        let (tag, low) = match self {
+    pub(crate) fn encode(self) -> u64 {
+        let (tag, payload) = match self {
             Self::Inject(source) => (1u64, u64::from(source)),
-            Self::End(repair_index) => (2, u64::from(repair_index)),
+            Self::Heal(repair_index) => (2, u64::from(repair_index)),
             Self::Client(client) => (3, u64::from(client)),
             Self::Timeout(client, call) => (4, u64::from(client) << 32 | u64::from(call)),
             Self::Deadline(phase) => (5, u64::from(phase)),
             Self::Operator => (6, 0),
         };
-        tag << 56 | low
+        tag << 56 | payload
     }
 
-    pub(crate) fn read(word: u64) -> Self {
-        let low = word as u32;
+    pub(crate) fn decode(word: u64) -> Self {
+        let payload = word as u32;
         match word >> 56 {
-            1 => Self::Inject(low),
-            2 => Self::End(low),
-            3 => Self::Client(low),
-            4 => Self::Timeout((word >> 32) as u32 & 0xff_ffff, low),
+            1 => Self::Inject(payload),
+            2 => Self::Heal(payload),
+            3 => Self::Client(payload),
+            4 => Self::Timeout((word >> 32) as u32 & 0xff_ffff, payload),
             6 => Self::Operator,
-            _ => Self::Deadline(low),
+            _ => Self::Deadline(payload),
         }
     }
 }
 
 impl Faults {
-    pub(crate) fn draw(seed: u64, kinds: &[FaultKind], budget: usize) -> Self {
-        let mut shape = Chance::new(seed, purpose::FAULT);
-        let severity = shape.below(10);
+    pub(crate) fn draw(seed: u64, kinds: &[FaultKind], damage_budget: usize) -> Self {
+        let mut shape_rng = Chance::new(seed, purpose::FAULT);
+        let severity = shape_rng.below(10);
         let mut sources = Vec::new();
         for (i, &kind) in KINDS.iter().enumerate() {
             let mut rng = Chance::new(seed, purpose::FAULT + 1 + i as u64);
@@ -140,12 +140,12 @@ impl Faults {
                 1..=6 => rng.one_in(2, 5),
                 _ => true,
             };
-            let interval = rng.within(100 * MILLI..=4_000 * MILLI);
-            let duration = rng.within(5 * MILLI..=1_500 * MILLI);
+            let interval = rng.within(100 * NANOS_PER_MS..=4_000 * NANOS_PER_MS);
+            let duration = rng.within(5 * NANOS_PER_MS..=1_500 * NANOS_PER_MS);
             if is_enabled && kinds.contains(&kind) {
-                sources.push(Source {
+                sources.push(FaultSource {
                     kind,
-                    first: interval,
+                    mean_initial_delay: interval,
                     mean_interval: interval,
                     mean_duration: duration,
                     rng,
@@ -155,12 +155,12 @@ impl Faults {
         Self {
             sources,
             repairs: Vec::new(),
-            budget,
-            frozen: false,
-            traps: Vec::new(),
-            restarts: shape,
+            damage_budget,
+            is_frozen: false,
+            armed_crashes: Vec::new(),
+            restart_rng: shape_rng,
             min_linger: Duration::ZERO,
-            fired: BTreeMap::new(),
+            injected_counts: BTreeMap::new(),
         }
     }
 
@@ -170,7 +170,7 @@ impl Faults {
         let nanos = u64::try_from(minimum.as_nanos()).unwrap_or(u64::MAX);
         for source in &mut self.sources {
             if kinds.contains(&source.kind) {
-                source.first /= 8;
+                source.mean_initial_delay /= 8;
                 source.mean_interval = source.mean_interval.saturating_add(nanos);
                 source.mean_duration = source.mean_duration.saturating_add(nanos);
                 self.min_linger = minimum;
@@ -178,125 +178,148 @@ impl Faults {
         }
     }
 
-    pub(crate) fn is_on(&self, kind: FaultKind) -> bool {
+    pub(crate) fn is_enabled(&self, kind: FaultKind) -> bool {
         self.sources.iter().any(|source| source.kind == kind)
     }
 
-    pub(crate) fn kinds(&self) -> Vec<FaultKind> {
+    pub(crate) fn enabled_kinds(&self) -> Vec<FaultKind> {
         self.sources.iter().map(|source| source.kind).collect()
     }
 
-    pub(crate) fn begin(&mut self, world: &mut dyn AnyWorld) {
+    pub(crate) fn schedule_first_faults(&mut self, world: &mut dyn AnyWorld) {
         for (i, source) in self.sources.iter_mut().enumerate() {
-            let due_at = Time::from_nanos(world.now + source.rng.exponential(source.first));
-            world.call_at(due_at, Callback::Inject(i as u32).word());
+            let due_at =
+                Time::from_nanos(world.now + source.rng.exponential(source.mean_initial_delay));
+            world.call_at(due_at, Callback::Inject(i as u32).encode());
         }
     }
 
-    fn count(&mut self, kind: FaultKind) {
-        *self.fired.entry(kind).or_default() += 1;
+    fn count_fault(&mut self, kind: FaultKind) {
+        *self.injected_counts.entry(kind).or_default() += 1;
     }
 
-    fn end(&mut self, world: &mut Environment, after: u64, repair: Repair) {
-        let callback = Callback::End(self.repairs.len() as u32);
+    fn schedule_repair(&mut self, world: &mut Environment, delay: u64, repair: Repair) {
+        let callback = Callback::Heal(self.repairs.len() as u32);
         self.repairs.push(Some(repair));
-        world.call_at(Time::from_nanos(world.now + after.max(1)), callback.word());
+        world.call_at(
+            Time::from_nanos(world.now + delay.max(1)),
+            callback.encode(),
+        );
     }
 
     /// Injects a fault from the source `index`, and schedules its next one.
     pub(crate) fn inject(&mut self, world: &mut dyn AnyWorld, index: u32) -> Result<(), Violation> {
-        if self.frozen {
+        if self.is_frozen {
             return Ok(());
         }
         let Some(source) = self.sources.get_mut(index as usize) else {
             return Ok(());
         };
         let (kind, mut rng) = (source.kind, source.rng.clone());
-        let next_at = Time::from_nanos(world.now + MILLI + rng.exponential(source.mean_interval));
+        let next_at =
+            Time::from_nanos(world.now + NANOS_PER_MS + rng.exponential(source.mean_interval));
         // A minimum, so that a state lasts long enough to matter.
         let duration = source.mean_duration / 4 + rng.exponential(source.mean_duration);
-        world.call_at(next_at, Callback::Inject(index).word());
-        let result = self.apply(world, kind, duration, &mut rng);
+        world.call_at(next_at, Callback::Inject(index).encode());
+        let result = self.inject_fault(world, kind, duration, &mut rng);
         self.sources[index as usize].rng = rng;
         result
     }
 
     /// Fires the `torn` or `lost` fault that was waiting for this node to have unsynced records.
-    pub(crate) fn trapped(
+    pub(crate) fn fire_armed_crash(
         &mut self,
         world: &mut dyn AnyWorld,
         node_index: usize,
     ) -> Result<(), Violation> {
-        let Some(position) = self.traps.iter().position(|(trap, ..)| *trap == node_index) else {
+        let Some(position) = self
+            .armed_crashes
+            .iter()
+            .position(|(armed_node, ..)| *armed_node == node_index)
+        else {
             return Ok(());
         };
-        let (_, kind, duration) = self.traps.swap_remove(position);
-        if self.frozen {
+        let (_, kind, duration) = self.armed_crashes.swap_remove(position);
+        if self.is_frozen {
             return Ok(());
         }
-        let mut rng = self.restarts.clone();
-        let pending = world.nodes[node_index].disk.pending();
+        let mut rng = self.restart_rng.clone();
+        let unsynced_count = world.nodes[node_index].disk.unsynced_count();
         let keep = match kind {
-            FaultKind::Torn => Keep::Torn(rng.within(pending.min(1)..=pending.saturating_sub(1))),
+            FaultKind::Torn => {
+                Keep::Torn(rng.within(unsynced_count.min(1)..=unsynced_count.saturating_sub(1)))
+            }
             _ => Keep::Synced,
         };
         // Half of the time, restart the node while its messages are still in flight.
         let duration = if rng.one_in(1, 2) {
             duration
         } else {
-            rng.within(1..=5 * MILLI)
+            rng.within(1..=5 * NANOS_PER_MS)
         };
-        let death = Outage {
+        let outage = Outage {
             kind,
             node_index,
             keep: Some(keep),
             duration,
         };
-        let result = self.kill(world, death, &mut rng);
-        self.restarts = rng;
+        let result = self.kill(world, outage, &mut rng);
+        self.restart_rng = rng;
         result
     }
 
     /// Sometimes restarts a node whose disk has just dropped old records, to check that it can
     /// still recover before newer records hide a loss.
-    pub(crate) fn shortened(
+    pub(crate) fn on_log_truncated(
         &mut self,
         world: &mut dyn AnyWorld,
         node_index: usize,
     ) -> Result<(), Violation> {
-        if self.frozen || !self.is_on(FaultKind::Kill) || !self.restarts.one_in(1, 4) {
+        if self.is_frozen || !self.is_enabled(FaultKind::Kill) || !self.restart_rng.one_in(1, 4) {
             return Ok(());
         }
-        let mut rng = self.restarts.clone();
-        let death = Outage {
+        let mut rng = self.restart_rng.clone();
+        let outage = Outage {
             kind: FaultKind::Kill,
             node_index,
             keep: None,
-            duration: rng.within(MILLI..=5 * MILLI),
+            duration: rng.within(NANOS_PER_MS..=5 * NANOS_PER_MS),
         };
-        let result = self.kill(world, death, &mut rng);
-        self.restarts = rng;
+        let result = self.kill(world, outage, &mut rng);
+        self.restart_rng = rng;
         result
     }
 
     /// Sometimes isolates a readmitted node while it replays a membership that refers to its
     /// earlier disk. That state is brief unless the node loses its leader.
-    pub(crate) fn replays(&mut self, world: &mut dyn AnyWorld, node_index: usize) {
-        if self.frozen || !self.is_on(FaultKind::Isolate) || !self.restarts.one_in(1, 3) {
+    pub(crate) fn on_old_membership_replayed(
+        &mut self,
+        world: &mut dyn AnyWorld,
+        node_index: usize,
+    ) {
+        if self.is_frozen || !self.is_enabled(FaultKind::Isolate) || !self.restart_rng.one_in(1, 3)
+        {
             return;
         }
         let others = (0..world.nodes.len()).filter(|other| *other != node_index);
         let links = others.flat_map(|other| [(node_index, other), (other, node_index)]);
-        let duration = self.restarts.within(100 * MILLI..=1_500 * MILLI);
-        self.close(world, FaultKind::Isolate, duration, links.collect());
+        let duration = self
+            .restart_rng
+            .within(100 * NANOS_PER_MS..=1_500 * NANOS_PER_MS);
+        self.close_links(world, FaultKind::Isolate, duration, links.collect());
     }
 
     /// Schedules the restart of a node that has stopped by itself.
-    pub(crate) fn stopped(&mut self, world: &mut dyn AnyWorld, node_index: usize, kind: FaultKind) {
-        self.count(kind);
-        if !self.frozen {
-            let after = self.restarts.within(MILLI..=1_000 * MILLI);
-            self.end(world, after, Repair::Restart(node_index));
+    pub(crate) fn on_node_stopped(
+        &mut self,
+        world: &mut dyn AnyWorld,
+        node_index: usize,
+        kind: FaultKind,
+    ) {
+        self.count_fault(kind);
+        if !self.is_frozen {
+            let delay = self.restart_rng.within(NANOS_PER_MS..=1_000 * NANOS_PER_MS);
+            self.schedule_repair(world, delay, Repair::Restart(node_index));
         }
     }
 
@@ -306,7 +329,7 @@ impl Faults {
         world: &mut dyn AnyWorld,
         index: u32,
     ) -> Result<(), Violation> {
-        if self.frozen {
+        if self.is_frozen {
             return Ok(());
         }
         let Some(repair) = self.repairs.get_mut(index as usize).and_then(Option::take) else {
@@ -315,19 +338,19 @@ impl Faults {
         match repair {
             Repair::Restart(node_index) => {
                 if world.start(node_index)? {
-                    self.count(FaultKind::Restart);
+                    self.count_fault(FaultKind::Restart);
                 }
             }
             Repair::Resume(node_index) => {
-                world.note(Some(node_index), || fault("resumes".into()));
+                world.trace_event(Some(node_index), || fault_event("resumes".into()));
                 world.resume(node_index)?;
             }
-            Repair::Open(links) => {
+            Repair::OpenLinks(links) => {
                 for (from, to) in links {
                     world.network.open(from, to);
                 }
             }
-            Repair::Network(kind) => {
+            Repair::ResetNetwork(kind) => {
                 let config = &mut world.network.config;
                 match kind {
                     FaultKind::Drop => config.drop = Rate(0),
@@ -336,15 +359,15 @@ impl Faults {
                     _ => config.slower = 1,
                 }
             }
-            Repair::Speed(node_index) => world.nodes[node_index].slow = 0,
-            Repair::Clock(node_index) => world.skew(node_index, Clock::RATE),
-            Repair::Room(node_index) => {
-                world.note(Some(node_index), || {
-                    fault("the disk has space again".into())
+            Repair::ResetSpeed(node_index) => world.nodes[node_index].processing_delay = 0,
+            Repair::ResetClock(node_index) => world.set_clock_rate(node_index, Clock::NORMAL_RATE),
+            Repair::FreeSpace(node_index) => {
+                world.trace_event(Some(node_index), || {
+                    fault_event("the disk has space again".into())
                 });
-                world.make_room(node_index);
+                world.clear_disk_full(node_index);
             }
-            Repair::Disk(node_index) => world.nodes[node_index].disk.extra_latency = 0,
+            Repair::ResetDiskLatency(node_index) => world.nodes[node_index].disk.extra_latency = 0,
         }
         Ok(())
     }
@@ -355,18 +378,18 @@ impl Faults {
         world: &mut dyn AnyWorld,
         core: &[usize],
     ) -> Result<(), Violation> {
-        self.frozen = true;
-        world.crashes = None;
+        self.is_frozen = true;
+        world.crash_rng = None;
         world.network.protect(core);
         for &node_index in core {
             let node = &mut world.nodes[node_index];
-            node.slow = 0;
+            node.processing_delay = 0;
             node.disk.extra_latency = 0;
-            node.disk.fails = false;
-            world.skew(node_index, Clock::RATE);
-            world.make_room(node_index);
-            if world.nodes[node_index].paused > 0 {
-                world.nodes[node_index].paused = 1;
+            node.disk.fails_next_sync = false;
+            world.set_clock_rate(node_index, Clock::NORMAL_RATE);
+            world.clear_disk_full(node_index);
+            if world.nodes[node_index].pause_depth > 0 {
+                world.nodes[node_index].pause_depth = 1;
                 world.resume(node_index)?;
             }
             world.start(node_index)?;
@@ -375,19 +398,19 @@ impl Faults {
     }
 
     /// Adds the faults that the network and the disks counted.
-    pub(crate) fn collect(&mut self, world: &dyn AnyWorld) {
+    pub(crate) fn collect_counts(&mut self, world: &dyn AnyWorld) {
         let fault_counts = world.network.fault_counts;
-        let (lost, torn) = world.losses;
+        let (lost, torn) = world.loss_counts;
         for (kind, times) in [
             (FaultKind::Drop, fault_counts.dropped),
-            (FaultKind::Dup, fault_counts.doubled),
+            (FaultKind::Dup, fault_counts.duplicated),
             (FaultKind::Reorder, fault_counts.reordered),
             (FaultKind::Delay, fault_counts.delayed),
             (FaultKind::Lost, lost),
             (FaultKind::Torn, torn),
         ] {
             if times > 0 {
-                *self.fired.entry(kind).or_default() += times;
+                *self.injected_counts.entry(kind).or_default() += times;
             }
         }
     }

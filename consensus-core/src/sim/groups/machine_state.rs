@@ -10,12 +10,12 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct MachineState {
     pub(super) is_up: bool,
-    is_held: bool,
-    paused: u32,
-    slow: u64,
+    is_held_down: bool,
+    pause_depth: u32,
+    processing_delay: u64,
     clock_rate: u64,
-    is_full: bool,
-    slower_syncs: u64,
+    is_disk_full: bool,
+    extra_sync_latency: u64,
     damage: Option<FaultKind>,
 }
 
@@ -24,49 +24,50 @@ impl MachineState {
     pub(super) fn from_node(node: &Node) -> Self {
         Self {
             is_up: node.is_up,
-            is_held: node.is_held,
-            paused: node.paused,
-            slow: node.slow,
+            is_held_down: node.is_held_down,
+            pause_depth: node.pause_depth,
+            processing_delay: node.processing_delay,
             clock_rate: node.clock.rate(),
-            is_full: node.disk.full,
-            slower_syncs: node.disk.extra_latency,
+            is_disk_full: node.disk.is_full,
+            extra_sync_latency: node.disk.extra_latency,
             damage: node.disk.damage,
         }
     }
 
     /// Applies this state to the replica at `node_index` of `world`, whose records are durable up
-    /// to `synced`.
+    /// to `synced_lsn`.
     pub(super) fn apply_to(
         self,
         world: &mut dyn AnyWorld,
         node_index: usize,
-        synced: Lsn,
+        synced_lsn: Lsn,
     ) -> Result<(), Violation> {
         let node = &mut world.nodes[node_index];
-        let before = Self::from_node(node);
-        (node.slow, node.disk.extra_latency) = (self.slow, self.slower_syncs);
-        node.paused = node.paused.max(self.paused);
-        (node.disk.damage, node.is_held) = (self.damage, self.is_held);
-        node.disk.full |= self.is_full;
-        let covered = synced.0.saturating_sub(node.disk.synced().0);
+        let previous_state = Self::from_node(node);
+        (node.processing_delay, node.disk.extra_latency) =
+            (self.processing_delay, self.extra_sync_latency);
+        node.pause_depth = node.pause_depth.max(self.pause_depth);
+        (node.disk.damage, node.is_held_down) = (self.damage, self.is_held_down);
+        node.disk.is_full |= self.is_disk_full;
+        let newly_synced_count = synced_lsn.0.saturating_sub(node.disk.synced_lsn().0);
         if !self.is_up {
             // The group in which the crash began has counted it.
-            let counted = world.losses;
-            world.crash(node_index, Some(Keep::Torn(covered)));
-            world.losses = counted;
-        } else if !before.is_up {
+            let saved_losses = world.loss_counts;
+            world.crash(node_index, Some(Keep::Torn(newly_synced_count)));
+            world.loss_counts = saved_losses;
+        } else if !previous_state.is_up {
             world.start(node_index)?;
-        } else if covered > 0 {
-            node.disk.cover(synced);
-            world.synced(node_index, synced)?;
+        } else if newly_synced_count > 0 {
+            node.disk.mark_synced(synced_lsn);
+            world.on_synced(node_index, synced_lsn)?;
         }
         if world.nodes[node_index].clock.rate() != self.clock_rate {
-            world.skew(node_index, self.clock_rate);
+            world.set_clock_rate(node_index, self.clock_rate);
         }
-        if before.is_full && !self.is_full {
-            world.make_room(node_index);
+        if previous_state.is_disk_full && !self.is_disk_full {
+            world.clear_disk_full(node_index);
         }
-        for _ in self.paused..before.paused {
+        for _ in self.pause_depth..previous_state.pause_depth {
             world.resume(node_index)?;
         }
         Ok(())

@@ -10,12 +10,12 @@ mod shared_log;
 use super::{
     chance::{Chance, TraceHash},
     faults::{Callback, Faults},
-    operated::Operation,
+    operated::OperatorConfig,
     operator::Operated,
-    phases::{MachineRequest, Phase, Phases, choose_core},
+    phases::{MachineRequest, Phase, PhaseRunner, choose_core},
     run::{
-        Outcome, Settings, describe, draw_clients, draw_faults, draw_nodes, draw_world,
-        first_nodes, refuse, set_up, violation_of,
+        Outcome, Settings, configuration_failure, describe_config, draw_clients, draw_faults,
+        draw_node_count, draw_world, first_nodes, set_up, violation_from_panic,
     },
     subject::{Subject, WorldPlan},
     trace::{TraceEvent, What},
@@ -29,126 +29,131 @@ use machine_state::MachineState;
 use shared_log::SharedLog;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Runs one seed with `groups` replicated logs. With `operation`, each group has an operator.
+/// Runs one seed with `group_count` replicated logs. With `operator_config`, each group has an operator.
 pub(super) fn run_hosts(
     seed: u64,
     settings: &Settings,
-    groups: u16,
+    group_count: u16,
     subject: &mut dyn Subject<'_>,
-    operation: Option<&Operation>,
+    operator_config: Option<&OperatorConfig>,
 ) -> (Outcome, Operated) {
-    let (mut shape, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
-    let default_count = draw_nodes(&mut shape, settings);
-    let (count, nodes) = operation.map_or((default_count, default_count), |operation| {
-        operation.draw_nodes(seed, settings, contract, default_count)
-    });
+    let (mut shape_rng, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
+    let default_count = draw_node_count(&mut shape_rng, settings);
+    let (initial_count, nodes) = operator_config
+        .map_or((default_count, default_count), |operator_config| {
+            operator_config.draw_nodes(seed, settings, contract, default_count)
+        });
     let mut outcome = Outcome {
         seed,
         nodes,
         ..Outcome::default()
     };
-    if groups == 0 || contract != Contract::ReplicatedLog {
-        return refuse(
+    if group_count == 0 || contract != Contract::ReplicatedLog {
+        return configuration_failure(
             outcome,
             &"a run needs at least one group, and groups must be replicated logs",
         );
     }
-    let (initial_members, members) =
-        match first_nodes(count).and_then(|all_members| Ok((all_members, first_nodes(nodes)?))) {
-            Ok(member_sets) => member_sets,
-            Err(e) => return refuse(outcome, &e),
-        };
-    let world_config = draw_world(&mut shape);
-    let drawn = subject.draw(seed, &initial_members);
+    let (initial_members, members) = match first_nodes(initial_count)
+        .and_then(|all_members| Ok((all_members, first_nodes(nodes)?)))
+    {
+        Ok(member_sets) => member_sets,
+        Err(e) => return configuration_failure(outcome, &e),
+    };
+    let world_config = draw_world(&mut shape_rng);
+    let drawn_config = subject.draw(seed, &initial_members);
     // Only the operators know which disks their groups can afford to lose.
-    let needed = operation.map_or_else(|| subject.needed(&members), |_| nodes);
-    let budget = members.count().saturating_sub(needed);
-    let faults = draw_faults(seed, settings, drawn.excluded_faults, budget);
-    outcome.drawn = describe(&drawn.options, &world_config, &faults);
+    let nodes_needed = operator_config.map_or_else(|| subject.nodes_needed(&members), |_| nodes);
+    let damage_budget = members.count().saturating_sub(nodes_needed);
+    let faults = draw_faults(seed, settings, drawn_config.excluded_faults, damage_budget);
+    outcome.drawn = describe_config(&drawn_config.options, &world_config, &faults);
     let mut rng = Chance::new(seed, purpose::GROUPS);
     // Quiescence needs liveness probes, whose timeout comes from the algorithm.
-    let quiesce_after = drawn.timeouts.as_ref().map(|_| rng.below(4) as u8);
-    let mut all = Vec::new();
-    for group in 0..groups {
-        let own_seed = rng.bits();
+    let quiesce_after = drawn_config.timeouts.as_ref().map(|_| rng.below(4) as u8);
+    let mut group_runs = Vec::new();
+    for group in 0..group_count {
+        let group_seed = rng.bits();
         let plan = WorldPlan {
-            seed: own_seed,
+            seed: group_seed,
             initial_members: &initial_members,
             members: members.clone(),
             config: world_config.clone(),
             group: Some(GroupId(group.into())),
         };
-        let (mut world, operator) = match set_up(subject, plan, operation) {
+        let (mut world, operator) = match set_up(subject, plan, operator_config) {
             Ok(member_sets) => member_sets,
-            Err(e) => return refuse(outcome, &e),
+            Err(e) => return configuration_failure(outcome, &e),
         };
-        world.crash_damage = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
+        world.crash_damage = (
+            faults.is_enabled(FaultKind::Lost),
+            faults.is_enabled(FaultKind::Torn),
+        );
         world.trace = settings.trace.then(Vec::new);
 
         world.quiesce_after = quiesce_after;
         if group == 0
-            && let Some(timeouts) = &drawn.timeouts
+            && let Some(timeouts) = &drawn_config.timeouts
         {
             world.start_probes(timeouts);
         }
-        let workload = Box::new(KeyValue::draw(&mut shape));
-        let mut clients = draw_clients(&mut shape);
-        if let Some(operation) = operation {
-            operation.pace(own_seed, &mut clients);
+        let workload = Box::new(KeyValue::draw(&mut shape_rng));
+        let mut clients = draw_clients(&mut shape_rng);
+        if let Some(operator_config) = operator_config {
+            operator_config.slow_down_clients(group_seed, &mut clients);
         }
         // Let some groups quiesce between operations while others keep the disk busy.
         clients.think_time <<= rng.below(4);
         let no_faults = Faults::draw(seed, &[], 0);
-        let mut phases = Phases::new(world, no_faults, workload, clients, needed);
+        let mut phases = PhaseRunner::new(world, no_faults, workload, clients, nodes_needed);
         phases.operator = operator;
-        all.push(phases);
+        group_runs.push(phases);
     }
-    let mut hosts = Hosts::new(all, faults, rng);
+    let mut hosts = Hosts::new(group_runs, faults, rng);
     let run_all = || hosts.run_all(seed, settings, &mut outcome);
     let result = catch_unwind(AssertUnwindSafe(run_all));
-    let violation = result.unwrap_or_else(|panic| Err(violation_of(panic)));
-    let mut operated = Operated::default();
+    let violation = result.unwrap_or_else(|panic| Err(violation_from_panic(panic)));
+    let mut operator_counts = Operated::default();
     let operators = hosts
         .groups
         .iter()
         .filter_map(|group| group.operator.as_ref());
-    operators.for_each(|operator| operated.add(&operator.done));
-    (hosts.finish(violation.err(), outcome), operated)
+    operators.for_each(|operator| operator_counts.add(&operator.counts));
+    (hosts.finish(violation.err(), outcome), operator_counts)
 }
 
 /// The machines, and the groups on them.
 struct Hosts<'a> {
-    groups: Vec<Phases<'a>>,
+    groups: Vec<PhaseRunner<'a>>,
     /// Lent to the group whose turn it is.
     faults: Faults,
     machines: Vec<(MachineState, SharedLog)>,
     /// Each group's counts of lost and torn writes as of its last crash.
     losses: Vec<(u64, u64)>,
     /// Groups that have changed, and whose faults, clients and neighbours have yet to react.
-    changed: VecDeque<usize>,
+    changed_groups: VecDeque<usize>,
     /// The group whose turn it is, or was last.
     current_group: Option<usize>,
     now: Time,
     rng: Chance,
     trace: Vec<TraceEvent>,
     /// The group of the last event in the trace.
-    traced: Option<usize>,
+    last_traced_group: Option<usize>,
 }
 
 impl<'a> Hosts<'a> {
-    fn new(groups: Vec<Phases<'a>>, faults: Faults, rng: Chance) -> Self {
+    fn new(groups: Vec<PhaseRunner<'a>>, faults: Faults, rng: Chance) -> Self {
         let machine = |node| (MachineState::from_node(node), SharedLog::new(groups.len()));
         Self {
             machines: groups[0].world.nodes.iter().map(machine).collect(),
             losses: alloc::vec![(0, 0); groups.len()],
             groups,
             faults,
-            changed: VecDeque::new(),
+            changed_groups: VecDeque::new(),
             current_group: None,
             now: Time::default(),
             rng,
             trace: Vec::new(),
-            traced: None,
+            last_traced_group: None,
         }
     }
 
@@ -160,29 +165,30 @@ impl<'a> Hosts<'a> {
         settings: &Settings,
         outcome: &mut Outcome,
     ) -> Result<(), Violation> {
-        let count = self.groups.len();
-        for group in 0..count {
-            let later_groups = (count - 1 - group) as u64;
-            let share = Settings {
-                operations: (settings.operations + later_groups) / count as u64,
+        let group_count = self.groups.len();
+        for group in 0..group_count {
+            let later_groups = (group_count - 1 - group) as u64;
+            let group_settings = Settings {
+                operations: (settings.operations + later_groups) / group_count as u64,
                 ..settings.clone()
             };
             self.current_group = Some(group);
-            self.groups[group].begin(self.rng.bits(), &share)?;
+            self.groups[group].begin(self.rng.bits(), &group_settings)?;
             self.end_turn(group);
         }
-        self.faults.begin(&mut *self.groups[0].world);
-        self.until(Phase::Lingering)?;
-        let first = &self.groups[0];
+        self.faults
+            .schedule_first_faults(&mut *self.groups[0].world);
+        self.run_until(Phase::Lingering)?;
+        let first_group = &self.groups[0];
         let has_quorums = |core: &[usize]| self.groups.iter().all(|group| group.has_quorums(core));
-        let core = match first.operator {
-            Some(_) => choose_core(seed, first.intact(), &has_quorums),
-            None => first.draw_core(seed),
+        let core = match first_group.operator {
+            Some(_) => choose_core(seed, first_group.intact_nodes(), &has_quorums),
+            None => first_group.draw_core(seed),
         };
         self.heal(&core, &mut |phases| {
             phases.begin_liveness(core.clone(), settings)
         })?;
-        self.until(Phase::Over)?;
+        self.run_until(Phase::Finished)?;
         for (group, phases) in self.groups.iter_mut().enumerate() {
             self.current_group = Some(group);
             for (property, checks) in phases.check_run(settings)? {
@@ -196,58 +202,65 @@ impl<'a> Hosts<'a> {
     fn heal(
         &mut self,
         core: &[usize],
-        heal: &mut dyn FnMut(&mut Phases<'a>) -> Result<(), Violation>,
+        heal: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         // The other machines go down in all groups together, with one prefix of the shared log.
-        let is_operated = self.groups[0].operator.is_some();
+        let has_operator = self.groups[0].operator.is_some();
         for node_index in
-            (0..self.machines.len()).filter(|node_index| is_operated && !core.contains(node_index))
+            (0..self.machines.len()).filter(|node_index| has_operator && !core.contains(node_index))
         {
-            self.hold(0, node_index)?;
+            self.hold_down(0, node_index)?;
         }
         (0..self.groups.len()).try_for_each(|group| self.run_turn(group, heal))
     }
 
     /// Takes a machine down and keeps it down, in `group` and then in all others.
-    fn hold(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
+    fn hold_down(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
         self.run_turn(group, &mut |phases| {
-            phases.world.hold(node_index);
+            phases.world.hold_down(node_index);
             Ok(())
         })?;
-        self.spread(group)
+        self.propagate_machine_state(group)
     }
 
     /// Executes a machine-wide request from the operator of `group`.
     fn serve_operator(&mut self, group: usize) -> Result<(), Violation> {
-        let count = self.groups.len();
+        let group_count = self.groups.len();
         match self.groups[group].machine_request.take() {
             Some(MachineRequest::LoseDisk(node_index)) => {
-                if !self.groups.iter().all(|group| group.can_spare(node_index)) {
+                if !self
+                    .groups
+                    .iter()
+                    .all(|group| group.can_lose_disk(node_index))
+                {
                     return Ok(());
                 }
-                self.hold(group, node_index)?;
-                for other in 0..count {
+                self.hold_down(group, node_index)?;
+                for other in 0..group_count {
                     self.run_turn(other, &mut |phases| phases.lose_disk(node_index))?;
                 }
-                self.change(group, &mut |world| world.release(node_index))
+                self.apply_change(group, &mut |world| world.release(node_index))
             }
             Some(MachineRequest::HealAll) => {
-                let all = self.groups[group].intact();
-                self.changed.extend(0..count);
-                self.heal(&all, &mut |phases| phases.heal_only(all.clone()))
+                let intact_nodes = self.groups[group].intact_nodes();
+                self.changed_groups.extend(0..group_count);
+                self.heal(&intact_nodes, &mut |phases| {
+                    phases.heal_only(intact_nodes.clone())
+                })
             }
             None => Ok(()),
         }
     }
 
     /// Runs until every group has reached `phase`.
-    fn until(&mut self, phase: Phase) -> Result<(), Violation> {
-        self.changed.extend(0..self.groups.len());
-        self.settle()?;
+    fn run_until(&mut self, phase: Phase) -> Result<(), Violation> {
+        self.changed_groups.extend(0..self.groups.len());
+        self.react_to_changes()?;
         while self.groups.iter().any(|group| group.phase < phase) {
-            let due = self.groups.iter().zip(0..);
-            let due = due.filter_map(|(phases, group)| Some((phases.world.next()?, group)));
-            let Some((due_at, group)) = due.min() else {
+            let next_events = self.groups.iter().zip(0..);
+            let next_events = next_events
+                .filter_map(|(phases, group)| Some((phases.world.next_event_at()?, group)));
+            let Some((due_at, group)) = next_events.min() else {
                 return Ok(());
             };
             self.now = due_at;
@@ -262,73 +275,75 @@ impl<'a> Hosts<'a> {
             step = phases.world.step()?;
             Ok(())
         })?;
-        let called = match step {
-            Step::Called(word) => Some(Callback::read(word)),
+        let callback = match step {
+            Step::Called(word) => Some(Callback::decode(word)),
             Step::Event | Step::Idle => None,
         };
-        if let Some(Callback::Inject(_)) = called {
+        if let Some(Callback::Inject(_)) = callback {
             // Pick a random group: a fault targets that group's leader, or waits for one of its
             // writes.
             group = self.rng.below(self.groups.len() as u64) as usize;
         }
-        self.run_turn(group, &mut |phases| phases.follow(step))?;
-        if let Some(Callback::Inject(_) | Callback::End(_)) = called {
+        self.run_turn(group, &mut |phases| phases.handle_step(step))?;
+        if let Some(Callback::Inject(_) | Callback::Heal(_)) = callback {
             let network = self.groups[group].world.network.clone();
             for other in &mut self.groups {
-                other.world.network.follow(&network);
+                other.world.network.copy_faults_from(&network);
             }
         }
-        self.spread(group)?;
+        self.propagate_machine_state(group)?;
         self.serve_operator(group)?;
-        for (node_index, lost) in self.groups[0].world.take_reported() {
+        for (node_index, unreachable_peer) in self.groups[0].world.take_unreachable_reports() {
             for other in 1..self.groups.len() {
-                self.change(other, &mut |world| {
-                    world.report_unreachable(node_index, lost)
+                self.apply_change(other, &mut |world| {
+                    world.report_unreachable(node_index, unreachable_peer)
                 })?;
             }
         }
-        self.settle()
+        self.react_to_changes()
     }
 
-    fn settle(&mut self) -> Result<(), Violation> {
-        while let Some(group) = self.changed.pop_front() {
-            self.run_turn(group, &mut Phases::react)?;
-            self.spread(group)?;
+    fn react_to_changes(&mut self) -> Result<(), Violation> {
+        while let Some(group) = self.changed_groups.pop_front() {
+            self.run_turn(group, &mut PhaseRunner::react)?;
+            self.propagate_machine_state(group)?;
         }
         Ok(())
     }
 
     /// Propagates changes of the machines in `group` to the other groups' replicas.
-    fn spread(&mut self, group: usize) -> Result<(), Violation> {
+    fn propagate_machine_state(&mut self, group: usize) -> Result<(), Violation> {
         for node_index in 0..self.machines.len() {
             let world: &mut Environment = &mut self.groups[group].world;
-            let (node, (before, log)) = (&world.nodes[node_index], &mut self.machines[node_index]);
-            let (machine, synced) = (MachineState::from_node(node), node.disk.synced());
-            if machine == *before && synced <= log.synced(group) {
+            let (node, (previous_state, log)) =
+                (&world.nodes[node_index], &mut self.machines[node_index]);
+            let (machine, synced) = (MachineState::from_node(node), node.disk.synced_lsn());
+            if machine == *previous_state && synced <= log.synced(group) {
                 continue;
             }
-            if before.is_up && !machine.is_up {
+            if previous_state.is_up && !machine.is_up {
                 let (_, may_tear) = world.crash_damage;
-                let has_lost = mem::replace(&mut self.losses[group], world.losses) != world.losses;
-                let surviving = |in_doubt| match may_tear {
+                let has_lost =
+                    mem::replace(&mut self.losses[group], world.loss_counts) != world.loss_counts;
+                let draw_surviving_count = |in_doubt| match may_tear {
                     true if self.rng.one_in(1, 2) => self.rng.within(0..=in_doubt),
                     false if !has_lost => in_doubt,
                     _ => 0,
                 };
                 // Count the fault once, however many groups it affects.
-                if log.crash(group, synced, surviving) && !has_lost {
-                    world.losses.1 += 1;
-                    self.losses[group] = world.losses;
+                if log.crash(group, synced, draw_surviving_count) && !has_lost {
+                    world.loss_counts.1 += 1;
+                    self.losses[group] = world.loss_counts;
                 }
             } else {
                 log.sync(group, synced);
             }
-            *before = machine;
+            *previous_state = machine;
             for other in 0..self.groups.len() {
                 let node = &self.groups[other].world.nodes[node_index];
                 let synced = self.machines[node_index].1.synced(other);
-                if MachineState::from_node(node) != machine || node.disk.synced() < synced {
-                    self.change(other, &mut |world| {
+                if MachineState::from_node(node) != machine || node.disk.synced_lsn() < synced {
+                    self.apply_change(other, &mut |world| {
                         machine.apply_to(world, node_index, synced)
                     })?;
                 }
@@ -338,12 +353,12 @@ impl<'a> Hosts<'a> {
     }
 
     /// Applies an external change to a group, and queues its reaction.
-    fn change(
+    fn apply_change(
         &mut self,
         group: usize,
         change: &mut dyn FnMut(&mut dyn AnyWorld) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        self.changed.push_back(group);
+        self.changed_groups.push_back(group);
         self.run_turn(group, &mut |phases| change(&mut *phases.world))
     }
 
@@ -351,7 +366,7 @@ impl<'a> Hosts<'a> {
     fn run_turn(
         &mut self,
         group: usize,
-        work: &mut dyn FnMut(&mut Phases<'a>) -> Result<(), Violation>,
+        work: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.current_group = Some(group);
         let phases = &mut self.groups[group];
@@ -367,12 +382,12 @@ impl<'a> Hosts<'a> {
     fn end_turn(&mut self, group: usize) {
         let world: &mut Environment = &mut self.groups[group].world;
         for (node, (_, log)) in world.nodes.iter().zip(&mut self.machines) {
-            log.write(group, node.disk.last());
+            log.write(group, node.disk.last_lsn());
         }
         let Some(trace) = world.trace.as_mut().filter(|trace| !trace.is_empty()) else {
             return;
         };
-        if self.traced.replace(group) != Some(group) {
+        if self.last_traced_group.replace(group) != Some(group) {
             self.trace.push(TraceEvent {
                 at: self.now,
                 node: NodeId(0),
@@ -394,15 +409,15 @@ impl<'a> Hosts<'a> {
         let mut hash = TraceHash::default();
         for mut phases in self.groups {
             let mut group_outcome = Outcome::default();
-            group_outcome.count(&phases);
+            group_outcome.collect_counts(&phases);
             // After a panic the faults are still lent.
-            group_outcome.faults = mem::take(&mut phases.faults.fired);
+            group_outcome.faults = mem::take(&mut phases.faults.injected_counts);
             outcome.add(&group_outcome);
-            self.faults.collect(&*phases.world);
+            self.faults.collect_counts(&*phases.world);
             hash.write_u64(phases.world.trace_hash());
         }
         outcome.add(&Outcome {
-            faults: self.faults.fired,
+            faults: self.faults.injected_counts,
             ..Outcome::default()
         });
         Outcome {

@@ -6,47 +6,48 @@ use alloc::{collections::VecDeque, vec, vec::Vec};
 #[derive(Clone, Debug)]
 pub(super) struct SharedLog {
     /// Records that a crash may lose, oldest first, each with its group.
-    unsynced: VecDeque<(usize, Lsn)>,
+    unsynced_records: VecDeque<(usize, Lsn)>,
     /// The newest record of each group.
-    last: Vec<Lsn>,
+    last_lsns: Vec<Lsn>,
     /// The newest durable record of each group.
-    synced: Vec<Lsn>,
+    synced_lsns: Vec<Lsn>,
 }
 
 impl SharedLog {
-    pub(super) fn new(groups: usize) -> Self {
+    pub(super) fn new(group_count: usize) -> Self {
         Self {
-            unsynced: VecDeque::new(),
-            last: vec![Lsn::ZERO; groups],
-            synced: vec![Lsn::ZERO; groups],
+            unsynced_records: VecDeque::new(),
+            last_lsns: vec![Lsn::ZERO; group_count],
+            synced_lsns: vec![Lsn::ZERO; group_count],
         }
     }
 
     /// The newest durable record of `group`.
     pub(super) fn synced(&self, group: usize) -> Lsn {
-        self.synced[group]
+        self.synced_lsns[group]
     }
 
-    /// `group` has written its records up to `last`.
-    pub(super) fn write(&mut self, group: usize, last: Lsn) {
-        while self.last[group] < last {
-            self.last[group] = self.last[group].next();
-            self.unsynced.push_back((group, self.last[group]));
+    /// `group` has written its records up to `last_lsns`.
+    pub(super) fn write(&mut self, group: usize, last_lsns: Lsn) {
+        while self.last_lsns[group] < last_lsns {
+            self.last_lsns[group] = self.last_lsns[group].next();
+            self.unsynced_records
+                .push_back((group, self.last_lsns[group]));
         }
     }
 
     /// Marks the records of `group` up to `upto` as durable, along with all earlier writes.
     pub(super) fn sync(&mut self, group: usize, upto: Lsn) {
-        while self.synced[group] < upto
-            && let Some((writer, lsn)) = self.unsynced.pop_front()
+        while self.synced_lsns[group] < upto
+            && let Some((writer, lsn)) = self.unsynced_records.pop_front()
         {
-            self.synced[writer] = lsn;
+            self.synced_lsns[writer] = lsn;
         }
     }
 
     /// Applies a crash in which `group` kept its records up to `last_kept`. The log ends somewhere
     /// before that group's next record: `surviving` receives the number of other groups' records in
-    /// between, and returns how many survive. These count as [synced](Self::synced). Returns
+    /// between, and returns how many survive. These count as [synced](Self::synced_lsns). Returns
     /// whether any record was lost.
     pub(super) fn crash(
         &mut self,
@@ -56,14 +57,14 @@ impl SharedLog {
     ) -> bool {
         self.write(group, last_kept);
         self.sync(group, last_kept);
-        let of_others = self.unsynced.iter();
-        let in_doubt = of_others.take_while(|(writer, _)| *writer != group).count();
-        let surviving = surviving(in_doubt as u64) as usize;
-        let has_lost = surviving < self.unsynced.len();
-        for (writer, lsn) in self.unsynced.drain(..).take(surviving) {
-            self.synced[writer] = lsn;
+        let records = self.unsynced_records.iter();
+        let in_doubt_count = records.take_while(|(writer, _)| *writer != group).count();
+        let surviving = surviving(in_doubt_count as u64) as usize;
+        let has_lost = surviving < self.unsynced_records.len();
+        for (writer, lsn) in self.unsynced_records.drain(..).take(surviving) {
+            self.synced_lsns[writer] = lsn;
         }
-        self.last.clone_from(&self.synced);
+        self.last_lsns.clone_from(&self.synced_lsns);
         has_lost
     }
 }
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
 
     /// Written in the order a1 b1 a2 b2 b3 c1 a3 c2.
-    fn interleaved() -> SharedLog {
+    fn interleaved_log() -> SharedLog {
         let mut log = SharedLog::new(3);
         for (group, last) in [(0, 1), (1, 1), (0, 2), (1, 3), (2, 1), (0, 3), (2, 2)] {
             log.write(group, Lsn(last));
@@ -87,7 +88,7 @@ mod tests {
 
     #[test]
     fn sync_covers_the_earlier_writes_of_every_group_and_no_later_one() {
-        let mut log = interleaved();
+        let mut log = interleaved_log();
         log.sync(2, Lsn(1));
         assert_eq!(synced(&log), [2, 3, 1]);
         log.sync(1, Lsn(2));
@@ -97,7 +98,7 @@ mod tests {
     #[test]
     fn crash_leaves_any_prefix_consistent_with_the_records_one_group_kept() {
         let crash_keeping = |surviving| {
-            let mut log = interleaved();
+            let mut log = interleaved_log();
             assert!(log.crash(0, Lsn(2), |in_doubt| in_doubt.min(surviving)));
             synced(&log)
         };
@@ -109,8 +110,8 @@ mod tests {
 
     #[test]
     fn lsns_of_lost_records_are_reused() {
-        let mut log = interleaved();
-        log.crash(1, Lsn(1), |in_doubt| in_doubt);
+        let mut log = interleaved_log();
+        log.crash(1, Lsn(1), |in_doubt_count| in_doubt_count);
         assert_eq!(synced(&log), [2, 1, 0]);
         log.write(2, Lsn(1));
         log.write(1, Lsn(2));

@@ -1,6 +1,6 @@
 //! The guarantees AC1 to AC3 of atomic commit. The liveness phase of a run checks termination.
 
-use super::Verdict;
+use super::CheckResults;
 use crate::{
     NodeId, Token,
     contract::atomic_commit::{Event, Outcome, Request, Transaction, Vote, is_read_only_redo},
@@ -14,7 +14,7 @@ use alloc::{
 #[derive(Default)]
 pub(super) struct History {
     /// The participants of transactions that have no ID yet.
-    requested: BTreeMap<(NodeId, Token), Vec<NodeId>>,
+    pending_participants: BTreeMap<(NodeId, Token), Vec<NodeId>>,
     transactions: BTreeMap<Transaction, Progress>,
 }
 
@@ -40,7 +40,7 @@ impl History {
         match request {
             Request::Begin { token, work } => {
                 let participants = work.iter().map(|(participant, _)| *participant);
-                self.requested
+                self.pending_participants
                     .insert((node, *token), participants.collect());
             }
             Request::Vote { transaction, vote } => {
@@ -62,10 +62,10 @@ impl History {
         }
     }
 
-    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut Verdict) {
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut CheckResults) {
         let (transaction, outcome) = match *event {
             Event::Started { token, transaction } => {
-                let participants = self.requested.remove(&(node, token));
+                let participants = self.pending_participants.remove(&(node, token));
                 self.progress(transaction).participants = participants.unwrap_or_default();
                 return;
             }
@@ -82,9 +82,11 @@ impl History {
         if !matches!(event, Event::Ended { .. }) && !progress.prepared.contains(&node) {
             return;
         }
-        let (first, first_node) = *progress.outcome.get_or_insert((outcome, node));
-        verdict.check("contract_agreement", outcome == first, || {
-            format!("{transaction}: {first:?} at node {first_node}, {outcome:?} at node {node}")
+        let (first_outcome, first_node) = *progress.outcome.get_or_insert((outcome, node));
+        verdict.check("contract_agreement", outcome == first_outcome, || {
+            format!(
+                "{transaction}: {first_outcome:?} at node {first_node}, {outcome:?} at node {node}"
+            )
         });
         if outcome == Outcome::Commit && !progress.participants.is_empty() {
             let consents = |participant| progress.consenting.contains(participant);

@@ -1,7 +1,7 @@
 //! The guarantees of a replicated log. Its service asserts the other two: entries arrive without
 //! gaps, and epochs never decrease.
 
-use super::Verdict;
+use super::CheckResults;
 use crate::{
     Index, NodeId, Token,
     contract::replicated_log::{Event, Request},
@@ -15,10 +15,10 @@ pub(super) struct History {
     /// The digest of each committed entry, and the first node that reported it.
     entries: BTreeMap<Index, (u64, NodeId)>,
     /// By digest, how much more often a command was proposed than committed.
-    uncommitted: BTreeMap<u64, u64>,
+    uncommitted_counts: BTreeMap<u64, u64>,
     last_command: Index,
     /// The value of `last_command` when each read was requested.
-    reads: BTreeMap<(NodeId, Token), Index>,
+    pending_reads: BTreeMap<(NodeId, Token), Index>,
 }
 
 impl History {
@@ -26,24 +26,24 @@ impl History {
         match request {
             Request::Propose { commands, .. } => {
                 for command in commands.iter() {
-                    let entry = digest(&(EntryKind::Command, command));
-                    *self.uncommitted.entry(entry).or_default() += 1;
+                    let entry_digest = digest(&(EntryKind::Command, command));
+                    *self.uncommitted_counts.entry(entry_digest).or_default() += 1;
                 }
             }
             Request::Read { token } => {
-                self.reads.insert((node, *token), self.last_command);
+                self.pending_reads.insert((node, *token), self.last_command);
             }
             _ => {}
         }
     }
 
-    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut Verdict) {
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut CheckResults) {
         match event {
             Event::Committed(run) => self.on_commit(node, run, verdict),
             Event::ReadReady { token, index } => {
-                if let Some(committed) = self.reads.remove(&(node, *token)) {
-                    verdict.check("contract_freshness", *index >= committed, || {
-                        format!("node {node} reads at {index} after {committed} was committed")
+                if let Some(commit_index) = self.pending_reads.remove(&(node, *token)) {
+                    verdict.check("contract_freshness", *index >= commit_index, || {
+                        format!("node {node} reads at {index} after {commit_index} was committed")
                     });
                 }
             }
@@ -51,19 +51,21 @@ impl History {
         }
     }
 
-    fn on_commit(&mut self, node: NodeId, run: &Run, verdict: &mut Verdict) {
+    fn on_commit(&mut self, node: NodeId, run: &Run, verdict: &mut CheckResults) {
         for (index, payload) in (run.first().0..).map(Index).zip(run.iter()) {
-            let entry = digest(&(run.kind(), payload));
-            if let Some((known, first)) = self.entries.get(&index) {
-                verdict.check("contract_agreement", entry == *known, || {
-                    format!("nodes {first} and {node} commit different entries at index {index}")
+            let entry_digest = digest(&(run.kind(), payload));
+            if let Some((known_digest, first_node)) = self.entries.get(&index) {
+                verdict.check("contract_agreement", entry_digest == *known_digest, || {
+                    format!(
+                        "nodes {first_node} and {node} commit different entries at index {index}"
+                    )
                 });
                 continue;
             }
-            self.entries.insert(index, (entry, node));
+            self.entries.insert(index, (entry_digest, node));
             if run.kind() == EntryKind::Command {
                 self.last_command = self.last_command.max(index);
-                let proposals = self.uncommitted.entry(entry).or_default();
+                let proposals = self.uncommitted_counts.entry(entry_digest).or_default();
                 verdict.check("contract_validity", *proposals > 0, || {
                     format!("the command at {index} is committed more often than it was proposed")
                 });

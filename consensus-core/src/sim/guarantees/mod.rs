@@ -18,21 +18,21 @@ use alloc::{string::String, vec::Vec};
 
 /// The observer of one group.
 #[derive(Default)]
-pub(crate) struct Guarantees {
+pub(crate) struct GuaranteeChecker {
     log: log::History,
     register: register::History,
     commit: commit::History,
-    verdict: Verdict,
+    verdict: CheckResults,
 }
 
 #[derive(Default)]
-struct Verdict {
+struct CheckResults {
     /// How often each property was checked.
     checks: Vec<(&'static str, u64)>,
     first_violation: Option<Violation>,
 }
 
-impl Verdict {
+impl CheckResults {
     fn check(&mut self, property: &'static str, holds: bool, detail: impl FnOnce() -> String) {
         match self.checks.iter_mut().find(|(name, _)| *name == property) {
             Some((_, count)) => *count += 1,
@@ -47,7 +47,7 @@ impl Verdict {
     }
 }
 
-impl Guarantees {
+impl GuaranteeChecker {
     pub(crate) fn on_request<A: Algorithm>(&mut self, node: NodeId, request: &A::Request) {
         match A::Service::contract_types() {
             Some(ContractTypes::Log(cast, _)) => self.log.on_request(node, cast(request)),

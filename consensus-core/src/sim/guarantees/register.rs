@@ -1,6 +1,6 @@
 //! The guarantees of registers: validity, agreement and freshness.
 
-use super::Verdict;
+use super::CheckResults;
 use crate::{
     NodeId, Token,
     contract::register::{Event, Key, Request, Version},
@@ -16,7 +16,7 @@ use bytes::Bytes;
 pub(super) struct History {
     registers: BTreeMap<Key, Register>,
     /// The newest chosen version when each read was requested.
-    reads: BTreeMap<(NodeId, Token), Version>,
+    pending_reads: BTreeMap<(NodeId, Token), Version>,
 }
 
 /// Values are stored as digests.
@@ -40,15 +40,15 @@ impl History {
                 self.register(&instance.key).proposed.insert(proposal);
             }
             Request::Read { token, key } => {
-                let newest = self.register(key).chosen.keys().next_back().copied();
-                self.reads
-                    .insert((node, *token), newest.unwrap_or_default());
+                let newest_version = self.register(key).chosen.keys().next_back().copied();
+                self.pending_reads
+                    .insert((node, *token), newest_version.unwrap_or_default());
             }
             Request::Cancel { .. } | Request::Forget { .. } => {}
         }
     }
 
-    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut Verdict) {
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut CheckResults) {
         match event {
             Event::Chosen {
                 instance, value, ..
@@ -59,9 +59,9 @@ impl History {
                 version,
                 value,
             } => {
-                if let Some(chosen) = self.reads.remove(&(node, *token)) {
-                    verdict.check("contract_freshness", *version >= chosen, || {
-                        format!("node {node} reads {version:?} of {key:?} after {chosen:?}")
+                if let Some(chosen_version) = self.pending_reads.remove(&(node, *token)) {
+                    verdict.check("contract_freshness", *version >= chosen_version, || {
+                        format!("node {node} reads {version:?} of {key:?} after {chosen_version:?}")
                     });
                 }
                 if version.0 > 0 {
@@ -78,15 +78,15 @@ impl History {
         key: &Key,
         version: Version,
         value: &Bytes,
-        verdict: &mut Verdict,
+        verdict: &mut CheckResults,
     ) {
         let (register, value) = (self.register(key), digest(value));
         let was_proposed = register.proposed.contains(&(version, value));
         verdict.check("contract_validity", was_proposed, || {
             format!("node {node} learns a value that was not proposed for {version:?} of {key:?}")
         });
-        let first = *register.chosen.entry(version).or_insert(value);
-        verdict.check("contract_agreement", value == first, || {
+        let first_value = *register.chosen.entry(version).or_insert(value);
+        verdict.check("contract_agreement", value == first_value, || {
             format!("node {node} learns a second value for {version:?} of {key:?}")
         });
     }

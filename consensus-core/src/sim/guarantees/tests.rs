@@ -15,8 +15,8 @@ const FRESHNESS: Option<&str> = Some("contract_freshness");
 #[test]
 fn a_log_commits_one_proposed_command_per_index_and_reads_after_it() {
     use replicated_log::{Event, Request};
-    let violated = |second_commit: (u64, &str), read_index| {
-        let (mut history, mut verdict) = (log::History::default(), Verdict::default());
+    let violated_property = |second_commit: (u64, &str), read_index| {
+        let (mut history, mut verdict) = (log::History::default(), CheckResults::default());
         for command in [b"a", b"b"] {
             let (token, commands) = (None, Commands::one(command));
             history.on_request(NodeId(1), &Request::Propose { token, commands });
@@ -34,17 +34,17 @@ fn a_log_commits_one_proposed_command_per_index_and_reads_after_it() {
         history.on_event(NodeId(1), &Event::ReadReady { token, index }, &mut verdict);
         Some(verdict.first_violation?.property)
     };
-    assert_eq!(violated((1, "a"), 1), None);
-    assert_eq!(violated((1, "b"), 1), AGREEMENT);
-    assert_eq!(violated((2, "a"), 2), VALIDITY);
-    assert_eq!(violated((2, "b"), 1), FRESHNESS);
+    assert_eq!(violated_property((1, "a"), 1), None);
+    assert_eq!(violated_property((1, "b"), 1), AGREEMENT);
+    assert_eq!(violated_property((2, "a"), 2), VALIDITY);
+    assert_eq!(violated_property((2, "b"), 1), FRESHNESS);
 }
 
 #[test]
 fn a_register_returns_its_newest_chosen_value() {
     use registers::{Event, Instance, Request, Version};
-    let violated = |second_read: (u64, &'static str)| {
-        let (mut history, mut verdict) = (register::History::default(), Verdict::default());
+    let violated_property = |second_read: (u64, &'static str)| {
+        let (mut history, mut verdict) = (register::History::default(), CheckResults::default());
         let (node, token, key) = (NodeId(1), Token(1), Bytes::new);
         for value in ["a", "b"].map(Bytes::from) {
             let instance = Instance {
@@ -72,18 +72,18 @@ fn a_register_returns_its_newest_chosen_value() {
         }
         Some(verdict.first_violation?.property)
     };
-    assert_eq!(violated((1, "a")), None);
-    assert_eq!(violated((1, "b")), AGREEMENT);
-    assert_eq!(violated((2, "b")), VALIDITY);
-    assert_eq!(violated((0, "")), FRESHNESS);
+    assert_eq!(violated_property((1, "a")), None);
+    assert_eq!(violated_property((1, "b")), AGREEMENT);
+    assert_eq!(violated_property((2, "b")), VALIDITY);
+    assert_eq!(violated_property((0, "")), FRESHNESS);
 }
 
 #[test]
 fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
     use atomic_commit::{Event, Request, Transaction, Vote};
     let yes = || Vote::Yes { redo: "a".into() };
-    let violated = |vote_of_aborting_node| {
-        let (mut history, mut verdict) = (commit::History::default(), Verdict::default());
+    let violated_property = |vote_of_aborting_node| {
+        let (mut history, mut verdict) = (commit::History::default(), CheckResults::default());
         let (nodes, token) = ([NodeId(1), NodeId(2)], Token(1));
         let transaction = Transaction {
             coordinator: nodes[0],
@@ -105,7 +105,7 @@ fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
         history.on_event(nodes[1], &Event::Abort { transaction }, &mut verdict);
         Some(verdict.first_violation?.property)
     };
-    assert_eq!(violated(Vote::ReadOnly), None);
-    assert_eq!(violated(yes()), AGREEMENT);
-    assert_eq!(violated(Vote::No { reason: "".into() }), VALIDITY);
+    assert_eq!(violated_property(Vote::ReadOnly), None);
+    assert_eq!(violated_property(yes()), AGREEMENT);
+    assert_eq!(violated_property(Vote::No { reason: "".into() }), VALIDITY);
 }

@@ -1,7 +1,7 @@
 //! Compares replicas: records each entry's effect where it is first applied, and checks that it has
 //! the same effect everywhere else.
 
-use super::{Begin, MachineFactory, StateFormatter};
+use super::{DiskFactory, MachineFactory, StateFormatter};
 use crate::{Index, NodeId, StateMachine, Violation, sim::may_crash, sorted::SortedMap};
 use alloc::{
     boxed::Box,
@@ -15,10 +15,10 @@ use core::fmt;
 use std::panic::resume_unwind;
 
 /// The properties that are checked.
-pub(super) const SAME_STATE: &str = "replicas have the same state";
-pub(super) const SNAPSHOT: &str = "snapshots restore the state";
+pub(super) const SAME_STATE_PROPERTY: &str = "replicas have the same state";
+pub(super) const SNAPSHOT_PROPERTY: &str = "snapshots restore the state";
 /// Applies to on-disk states. Its count is the number of crashes.
-pub(super) const CRASH: &str = "a state and its index survive a crash within `apply`";
+pub(super) const CRASH_PROPERTY: &str = "a state and its index survive a crash within `apply`";
 
 /// The owner of a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,8 +46,8 @@ impl fmt::Display for StateOwner {
 impl StateOwner {
     const fn property(self) -> &'static str {
         match self {
-            Self::Node(_) => SAME_STATE,
-            Self::Restored(..) => SNAPSHOT,
+            Self::Node(_) => SAME_STATE_PROPERTY,
+            Self::Restored(..) => SNAPSHOT_PROPERTY,
         }
     }
 }
@@ -63,7 +63,7 @@ struct Effect {
 /// A state that was restored from a snapshot.
 pub(super) struct RestoredCopy<S> {
     /// The last entry that the snapshot covers.
-    pub(super) since: Index,
+    pub(super) snapshot_index: Index,
     pub(super) machine: S,
     /// Dropped after `machine`, because a test's closure may delete the state's directory on drop.
     _disks: MachineFactory<S>,
@@ -71,64 +71,68 @@ pub(super) struct RestoredCopy<S> {
 
 /// All replicas of one run.
 pub(super) struct Comparison<S> {
-    make: MachineFactory<S>,
+    make_machine: MachineFactory<S>,
     /// Creates disks for copies of on-disk states, if the test provides for them.
-    disks: Option<Begin<S>>,
-    show: StateFormatter<S>,
+    disk_factory: Option<DiskFactory<S>>,
+    format_state: StateFormatter<S>,
     effects: BTreeMap<Index, Effect>,
     /// Entries that a node started to apply without a recorded effect. The node crashed, and may
     /// have stored the effect.
-    interrupted: BTreeSet<Index>,
-    applying: Option<String>,
+    interrupted_entries: BTreeSet<Index>,
+    current_command: Option<String>,
     /// For each node that restored a snapshot, the first entry after it.
     restored_at: SortedMap<NodeId, Index>,
-    compared: u64,
-    restored: u64,
+    comparison_count: u64,
+    restore_count: u64,
     /// Commands that a node started to apply but never finished. A panic ends the run, so each of
     /// these is a crash.
-    pub(super) cut_short: u64,
+    pub(super) interrupted_count: u64,
 }
 
 impl<S: StateMachine> Comparison<S> {
     pub(super) fn new(
-        make: MachineFactory<S>,
-        disks: Option<Begin<S>>,
-        show: StateFormatter<S>,
+        make_machine: MachineFactory<S>,
+        disk_factory: Option<DiskFactory<S>>,
+        format_state: StateFormatter<S>,
     ) -> Self {
         Self {
-            make,
-            disks,
-            show,
+            make_machine,
+            disk_factory,
+            format_state,
             effects: BTreeMap::new(),
-            interrupted: BTreeSet::new(),
-            applying: None,
+            interrupted_entries: BTreeSet::new(),
+            current_command: None,
             restored_at: SortedMap::new(),
-            compared: 0,
-            restored: 0,
-            cut_short: 0,
+            comparison_count: 0,
+            restore_count: 0,
+            interrupted_count: 0,
         }
     }
 
     /// How often each property was checked.
     pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
-        [(SAME_STATE, self.compared), (SNAPSHOT, self.restored)].into()
+        [
+            (SAME_STATE_PROPERTY, self.comparison_count),
+            (SNAPSHOT_PROPERTY, self.restore_count),
+        ]
+        .into()
     }
 
     /// Notes that a node starts, and has not restored a snapshot yet.
-    pub(super) fn starts(&mut self, node: NodeId) {
+    pub(super) fn on_node_start(&mut self, node: NodeId) {
         // The node may have crashed while applying a command.
-        self.applying = None;
+        self.current_command = None;
         self.restored_at.remove(&node);
     }
 
     /// Whether an on-disk state can be copied to separate disks.
     pub(super) const fn copies_disks(&self) -> bool {
-        self.disks.is_some()
+        self.disk_factory.is_some()
     }
 
     /// Names those of two diverging replicas that restored a snapshot. State missing from a
     /// snapshot may only show in later entries.
-    fn suspects(&self, first: StateOwner, other: NodeId) -> String {
+    fn describe_restores(&self, first: StateOwner, other: NodeId) -> String {
         let first = match first {
             StateOwner::Node(node) => Some(node),
             StateOwner::Restored(..) => None,
@@ -142,33 +146,33 @@ impl<S: StateMachine> Comparison<S> {
 
     /// Describes the command being applied and its replica. After a panic, this is the command that
     /// caused it.
-    pub(super) fn applying(&self) -> Option<&str> {
-        self.applying.as_deref()
+    pub(super) fn current_command(&self) -> Option<&str> {
+        self.current_command.as_deref()
     }
 
     pub(super) fn before_apply(&mut self, replica: StateOwner, index: Index, command: &[u8]) {
         if !self.effects.contains_key(&index) {
-            self.interrupted.insert(index);
+            self.interrupted_entries.insert(index);
         }
-        self.cut_short += u64::from(matches!(replica, StateOwner::Node(_)));
-        self.applying = Some(format!(
+        self.interrupted_count += u64::from(matches!(replica, StateOwner::Node(_)));
+        self.current_command = Some(format!(
             "{replica} applies entry {index}, `{}`",
-            text(command)
+            escape_truncated(command)
         ));
     }
 
     /// Records or compares the effect after `replica` has applied the command at `index`.
-    pub(super) fn applied(
+    pub(super) fn after_apply(
         &mut self,
         replica: StateOwner,
         (index, command): (Index, &[u8]),
         result: &[u8],
         machine: &S,
     ) {
-        self.applying = None;
-        self.cut_short -= u64::from(matches!(replica, StateOwner::Node(_)));
-        let state = (self.show)(machine);
-        let Some(first) = self.effects.get(&index) else {
+        self.current_command = None;
+        self.interrupted_count -= u64::from(matches!(replica, StateOwner::Node(_)));
+        let state = (self.format_state)(machine);
+        let Some(first_effect) = self.effects.get(&index) else {
             if let StateOwner::Node(node) = replica {
                 let effect = Effect {
                     node,
@@ -177,31 +181,34 @@ impl<S: StateMachine> Comparison<S> {
                     state,
                 };
                 self.effects.insert(index, effect);
-                self.interrupted.remove(&index);
+                self.interrupted_entries.remove(&index);
             }
             return;
         };
-        self.compared += 1;
-        let description = format!("entry {index}, `{}`", text(&first.command));
-        if first.result != result {
+        self.comparison_count += 1;
+        let description = format!(
+            "entry {index}, `{}`",
+            escape_truncated(&first_effect.command)
+        );
+        if first_effect.result != result {
             fail(
                 replica,
                 format!(
                     "the result of {description}, is {} at node {} and {} at {replica}{}",
-                    quoted(&first.result),
-                    first.node,
+                    quoted(&first_effect.result),
+                    first_effect.node,
                     quoted(result),
-                    self.suspects(replica, first.node)
+                    self.describe_restores(replica, first_effect.node)
                 ),
             );
         }
-        if first.state != state {
-            let difference = difference(&first.state, &state);
+        if first_effect.state != state {
+            let difference = describe_difference(&first_effect.state, &state);
             fail(
                 replica,
                 format!(
                     "after {description}, node {} and {replica} differ: {difference}",
-                    first.node
+                    first_effect.node
                 ),
             );
         }
@@ -210,18 +217,18 @@ impl<S: StateMachine> Comparison<S> {
     /// Checks a result that an on-disk state remembers after a restart, which a retrying client
     /// would receive.
     pub(super) fn check_stored_result(&mut self, node: NodeId, index: Index, result: &[u8]) {
-        let Some(first) = self.effects.get(&index) else {
+        let Some(first_effect) = self.effects.get(&index) else {
             return;
         };
-        self.compared += 1;
-        if first.result != result {
+        self.comparison_count += 1;
+        if first_effect.result != result {
             fail(
                 StateOwner::Node(node),
                 format!(
                     "the result of entry {index}, `{}`, was {} at node {}, and `applied_result` is {} at node {node}",
-                    text(&first.command),
-                    quoted(&first.result),
-                    first.node,
+                    escape_truncated(&first_effect.command),
+                    quoted(&first_effect.result),
+                    first_effect.node,
                     quoted(result)
                 ),
             );
@@ -229,25 +236,30 @@ impl<S: StateMachine> Comparison<S> {
     }
 
     /// Checks that a node that restored a snapshot has the state after the last command before
-    /// `next`.
-    pub(super) fn check_restored(&mut self, node: NodeId, next: Index, machine: &S) {
-        self.restored_at.insert(node, next);
-        let Some((index, before)) = self.effects.range(..next).next_back() else {
+    /// `next_index`.
+    pub(super) fn check_restored(&mut self, node: NodeId, next_index: Index, machine: &S) {
+        self.restored_at.insert(node, next_index);
+        let Some((index, last_effect)) = self.effects.range(..next_index).next_back() else {
             return;
         };
-        if self.interrupted.range(index.next()..next).next().is_some() {
+        if self
+            .interrupted_entries
+            .range(index.next()..next_index)
+            .next()
+            .is_some()
+        {
             return;
         }
-        self.restored += 1;
-        let state = (self.show)(machine);
-        if before.state != state {
-            let difference = difference(&before.state, &state);
+        self.restore_count += 1;
+        let state = (self.format_state)(machine);
+        if last_effect.state != state {
+            let difference = describe_difference(&last_effect.state, &state);
             fail(
                 StateOwner::Restored(node, *index),
                 format!(
                     "node {node} restored a snapshot, and is not where node {} was after entry {index}, `{}`: {difference}",
-                    before.node,
-                    text(&before.command)
+                    last_effect.node,
+                    escape_truncated(&last_effect.command)
                 ),
             );
         }
@@ -255,44 +267,49 @@ impl<S: StateMachine> Comparison<S> {
 
     /// Restores a copy from the snapshot that `node` takes after entry `index`, and compares it
     /// immediately.
-    pub(super) fn restore(&mut self, node: NodeId, index: Index, machine: &S) -> RestoredCopy<S> {
-        let make = match &self.disks {
-            Some(disks) => disks(),
-            None => Rc::clone(&self.make),
+    pub(super) fn restore_copy(
+        &mut self,
+        node: NodeId,
+        index: Index,
+        machine: &S,
+    ) -> RestoredCopy<S> {
+        let make_machine = match &self.disk_factory {
+            Some(disk_factory) => disk_factory(),
+            None => Rc::clone(&self.make_machine),
         };
-        let mut copy = make(node);
+        let mut copy = make_machine(node);
         let replica = StateOwner::Restored(node, index);
         // The copy is not a node, so it must not crash.
-        if let Err(error) = may_crash::undisturbed(|| copy.restore(machine.snapshot())) {
+        if let Err(error) = may_crash::without_crashes(|| copy.restore(machine.snapshot())) {
             fail(
                 replica,
                 format!("{replica}: the snapshot is rejected: {error}"),
             );
         }
-        self.restored += 1;
-        let (expected, state) = ((self.show)(machine), (self.show)(&copy));
+        self.restore_count += 1;
+        let (expected, state) = ((self.format_state)(machine), (self.format_state)(&copy));
         if expected != state {
-            let difference = difference(&expected, &state);
+            let difference = describe_difference(&expected, &state);
             fail(
                 replica,
                 format!("node {node} and {replica} differ: {difference}"),
             );
         }
         RestoredCopy {
-            since: index,
+            snapshot_index: index,
             machine: copy,
-            _disks: make,
+            _disks: make_machine,
         }
     }
 
     /// Compares a node's response to a query with that of its restored copy.
-    pub(super) fn read(replica: StateOwner, query: &[u8], responses: (&[u8], &[u8])) {
+    pub(super) fn compare_reads(replica: StateOwner, query: &[u8], responses: (&[u8], &[u8])) {
         if responses.0 != responses.1 {
             fail(
                 replica,
                 format!(
                     "the query `{}` returns {} from the state itself and {} from {replica}",
-                    text(query),
+                    escape_truncated(query),
                     quoted(responses.0),
                     quoted(responses.1)
                 ),
@@ -313,7 +330,7 @@ fn fail(replica: StateOwner, detail: String) -> ! {
 /// Maximum bytes shown of a state, command or result.
 const SHOWN_BYTES_MAX: usize = 120;
 
-pub(super) fn text(bytes: &[u8]) -> String {
+pub(super) fn escape_truncated(bytes: &[u8]) -> String {
     match bytes.get(..SHOWN_BYTES_MAX) {
         Some(start) if bytes.len() > SHOWN_BYTES_MAX => format!("{}…", start.escape_ascii()),
         _ => bytes.escape_ascii().to_string(),
@@ -321,20 +338,23 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 fn quoted(bytes: &[u8]) -> String {
-    format!("`{}`", text(bytes))
+    format!("`{}`", escape_truncated(bytes))
 }
 
 /// Shows both states from shortly before their first difference.
-fn difference(first: &[u8], other: &[u8]) -> String {
-    let same = first.iter().zip(other).take_while(|(a, b)| a == b).count();
+fn describe_difference(first: &[u8], other: &[u8]) -> String {
+    let common_prefix_len = first.iter().zip(other).take_while(|(a, b)| a == b).count();
     let from = if first.len().max(other.len()) > SHOWN_BYTES_MAX {
-        same.saturating_sub(SHOWN_BYTES_MAX / 3)
+        common_prefix_len.saturating_sub(SHOWN_BYTES_MAX / 3)
     } else {
         0
     };
-    let part = |state: &[u8]| {
-        let before = if from > 0 { "…" } else { "" };
-        format!("`{before}{}`", text(state.get(from..).unwrap_or_default()))
+    let excerpt = |state: &[u8]| {
+        let ellipsis = if from > 0 { "…" } else { "" };
+        format!(
+            "`{ellipsis}{}`",
+            escape_truncated(state.get(from..).unwrap_or_default())
+        )
     };
     let hint = if is_reordered(first, other) {
         "; these are the same bytes in another order. If only the snapshot's order varies, as with a `HashMap`, use a \
@@ -342,7 +362,7 @@ fn difference(first: &[u8], other: &[u8]) -> String {
     } else {
         ""
     };
-    format!("{} and {}{hint}", part(first), part(other))
+    format!("{} and {}{hint}", excerpt(first), excerpt(other))
 }
 
 fn is_reordered(first: &[u8], other: &[u8]) -> bool {
@@ -355,4 +375,4 @@ fn is_reordered(first: &[u8], other: &[u8]) -> bool {
 }
 
 /// Shared by the replicas of one run.
-pub(super) type Shared<S> = Rc<core::cell::RefCell<Comparison<S>>>;
+pub(super) type SharedComparison<S> = Rc<core::cell::RefCell<Comparison<S>>>;

@@ -11,7 +11,7 @@ use super::{
     chance::Chance,
     minimise::minimise,
     run::{Outcome, Settings, run_subject},
-    subject::Typed,
+    subject::TypedSubject,
     workload::{Workload, is_permanent, permanent_rejection},
     world::purpose,
 };
@@ -32,12 +32,12 @@ use alloc::{
     vec::Vec,
 };
 use bytes::Bytes;
-use compare::{CRASH, Comparison, SAME_STATE, SNAPSHOT};
+use compare::{CRASH_PROPERTY, Comparison, SAME_STATE_PROPERTY, SNAPSHOT_PROPERTY};
 use core::{cell::RefCell, fmt, ops::Range};
 use replica::Replica;
 use std::io::Write as _;
 
-/// Runs `seeds` on a group of `S` replicas, with the commands that `command` generates. Nodes
+/// Runs `seeds` on a group of `S` replicas, with the commands that `generate_command` generates. Nodes
 /// crash, are partitioned, lag, and restore snapshots. After each entry, all replicas must have the
 /// same state.
 ///
@@ -80,18 +80,18 @@ use std::io::Write as _;
 /// replicas were compared.
 pub fn run_machine<A, S>(
     seeds: Range<u64>,
-    command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
+    generate_command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
 ) -> Outcome
 where
     A: Algorithm<Request = Request, Event = Event> + 'static,
     S: StateMachine + Default + 'static,
 {
-    MachineTest::new(|_| S::default(), command).hold::<A>(seeds)
+    MachineTest::new(|_| S::default(), generate_command).hold::<A>(seeds)
 }
 
 type MachineFactory<S> = Rc<dyn Fn(NodeId) -> S>;
-type Begin<S> = Rc<dyn Fn() -> MachineFactory<S>>;
-type Draw = Rc<dyn Fn(&mut Chance) -> Vec<u8>>;
+type DiskFactory<S> = Rc<dyn Fn() -> MachineFactory<S>>;
+type CommandGenerator = Rc<dyn Fn(&mut Chance) -> Vec<u8>>;
 type StateFormatter<S> = Rc<dyn Fn(&S) -> Vec<u8>>;
 
 /// A test of one kind of state machine.
@@ -109,9 +109,9 @@ type StateFormatter<S> = Rc<dyn Fn(&S) -> Vec<u8>>;
 /// # }
 /// ```
 pub struct MachineTest<S> {
-    begin: Begin<S>,
-    command: Draw,
-    show: StateFormatter<S>,
+    disk_factory: DiskFactory<S>,
+    generate_command: CommandGenerator,
+    format_state: StateFormatter<S>,
     is_on_disk: bool,
     copies_disks: bool,
     settings: Settings,
@@ -126,15 +126,15 @@ impl<S> fmt::Debug for MachineTest<S> {
 }
 
 impl<S: StateMachine + 'static> MachineTest<S> {
-    /// `machine` creates a node's empty state at each start. `command` generates a client's next
+    /// `machine` creates a node's empty state at each start. `generate_command` generates a client's next
     /// command or query. Both must be deterministic, with the given [`Chance`] as the only source
     /// of randomness.
     pub fn new(
         machine: impl Fn(NodeId) -> S + 'static,
-        command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
+        generate_command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
     ) -> Self {
-        let make: MachineFactory<S> = Rc::new(machine);
-        Self::from_parts(Rc::new(move || Rc::clone(&make)), command)
+        let make_machine: MachineFactory<S> = Rc::new(machine);
+        Self::from_parts(Rc::new(move || Rc::clone(&make_machine)), generate_command)
     }
 
     /// Like [`new`](Self::new), for states that are [kept on disk](StateMachine::applied). `disks`
@@ -153,30 +153,36 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     /// rest of a `BufWriter`, reaches the disk. After `kill -9` it would not.
     pub fn on_disk<M: Fn(NodeId) -> S + 'static>(
         disks: impl Fn() -> M + 'static,
-        command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
+        generate_command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
     ) -> Self {
         Self {
             is_on_disk: true,
-            ..Self::from_parts(Rc::new(move || Rc::new(disks())), command)
+            ..Self::from_parts(Rc::new(move || Rc::new(disks())), generate_command)
         }
     }
 
-    fn from_parts(begin: Begin<S>, command: impl Fn(&mut Chance) -> Vec<u8> + 'static) -> Self {
+    fn from_parts(
+        disk_factory: DiskFactory<S>,
+        generate_command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
+    ) -> Self {
         Self {
-            begin,
-            command: Rc::new(command),
-            show: Rc::new(|machine| machine.snapshot().flatten().collect()),
+            disk_factory,
+            generate_command: Rc::new(generate_command),
+            format_state: Rc::new(|machine| machine.snapshot().flatten().collect()),
             is_on_disk: false,
             copies_disks: false,
             settings: Settings::default(),
         }
     }
 
-    /// Compares and displays states by `text`. The default, the snapshot bytes, cannot reveal data
+    /// Compares and displays states by `format_state`. The default, the snapshot bytes, cannot reveal data
     /// that snapshots omit, so print the whole state if possible.
     #[must_use]
-    pub fn compare_by<T: Into<Vec<u8>>>(mut self, text: impl Fn(&S) -> T + 'static) -> Self {
-        self.show = Rc::new(move |machine| text(machine).into());
+    pub fn compare_by<T: Into<Vec<u8>>>(
+        mut self,
+        format_state: impl Fn(&S) -> T + 'static,
+    ) -> Self {
+        self.format_state = Rc::new(move |machine| format_state(machine).into());
         self
     }
 
@@ -205,47 +211,51 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
-        self.run_as::<A>(seed, &self.settings)
+        self.run_with_settings::<A>(seed, &self.settings)
     }
 
-    fn run_as<A>(&self, seed: u64, settings: &Settings) -> Outcome
+    fn run_with_settings<A>(&self, seed: u64, settings: &Settings) -> Outcome
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
-        let make = (self.begin)();
-        let disks = self.copies_disks.then(|| Rc::clone(&self.begin));
-        let comparison = Comparison::new(Rc::clone(&make), disks, Rc::clone(&self.show));
+        let make_machine = (self.disk_factory)();
+        let disks = self.copies_disks.then(|| Rc::clone(&self.disk_factory));
+        let comparison = Comparison::new(
+            Rc::clone(&make_machine),
+            disks,
+            Rc::clone(&self.format_state),
+        );
         let comparison = Rc::new(RefCell::new(comparison));
-        let limits = limits(seed);
-        let compared = Rc::clone(&comparison);
-        let serves = move |node| {
-            let replica = Replica::new(node, make(node), Rc::clone(&compared));
+        let limits = draw_limits(seed);
+        let shared_comparison = Rc::clone(&comparison);
+        let service_factory = move |node| {
+            let replica = Replica::new(node, make_machine(node), Rc::clone(&shared_comparison));
             Box::new(LogService::new(node, replica, limits)) as Box<_>
         };
-        let workload = Commands {
-            draw: Rc::clone(&self.command),
-            compared: {
+        let workload = CommandWorkload {
+            generate_command: Rc::clone(&self.generate_command),
+            check_counts: {
                 let (comparison, is_on_disk) = (Rc::clone(&comparison), self.is_on_disk);
                 Box::new(move || {
                     let comparison = comparison.borrow();
                     let mut counts = comparison.counts();
                     if is_on_disk {
-                        counts.push((CRASH, comparison.cut_short));
+                        counts.push((CRASH_PROPERTY, comparison.interrupted_count));
                     }
                     counts
                 })
             },
-            refused: None,
+            rejection: None,
         };
-        let mut subject = Typed::<A>::new(&|_| {});
-        subject.service_factory = Some(Box::new(serves));
+        let mut subject = TypedSubject::<A>::new(&|_| {});
+        subject.service_factory = Some(Box::new(service_factory));
         let (mut outcome, _) =
             run_subject(seed, settings, &mut subject, Some(Box::new(workload)), None);
         if let Some(violation) = &mut outcome.violation
             && violation.property == "panic"
-            && let Some(applying) = comparison.borrow().applying()
+            && let Some(current_command) = comparison.borrow().current_command()
         {
-            violation.detail = format!("{applying}: {}", violation.detail);
+            violation.detail = format!("{current_command}: {}", violation.detail);
         }
         outcome
     }
@@ -263,21 +273,21 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         for seed in seeds {
             let outcome = self.run::<A>(seed);
             if let Some(violation) = &outcome.violation {
-                panic!("{violation}\n{}", self.replay::<A>(seed));
+                panic!("{violation}\n{}", self.replay_hint::<A>(seed));
             }
             sum.add(&outcome);
         }
         assert!(
-            sum.checks.get(SAME_STATE) != Some(&0),
-            "never checked: {SAME_STATE}; no command was applied at two replicas: does `is_read` take commands for queries?"
+            sum.checks.get(SAME_STATE_PROPERTY) != Some(&0),
+            "never checked: {SAME_STATE_PROPERTY}; no command was applied at two replicas: does `is_read` take commands for queries?"
         );
         let hints = [
             (
-                SNAPSHOT,
+                SNAPSHOT_PROPERTY,
                 "run more seeds, and a state on disk with `MachineTest::with_copies`",
             ),
             (
-                CRASH,
+                CRASH_PROPERTY,
                 "run more seeds, and call `sim::may_crash` between two writes of `apply`. Under `#[cfg(test)]` that call is \
                  left out when the test is in a `tests` directory",
             ),
@@ -293,11 +303,11 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     }
 
     /// Describes the smallest run found that violates the same property.
-    fn replay<A>(&self, seed: u64) -> String
+    fn replay_hint<A>(&self, seed: u64) -> String
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
-        let rerun = |settings: &Settings| self.run_as::<A>(seed, settings);
+        let rerun = |settings: &Settings| self.run_with_settings::<A>(seed, settings);
         let text = format!(
             "replay it with {} and the seeds {seed}..{}",
             A::NAME,
@@ -326,7 +336,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
 
 /// Limits with frequent snapshots. Some seeds enable follower reads, leadership transfers and
 /// learners.
-fn limits(seed: u64) -> Limits {
+fn draw_limits(seed: u64) -> Limits {
     let mut rng = Chance::new(seed, purpose::MACHINE);
     Limits {
         snapshot_bytes: rng.within(30..=1_000) as usize,
@@ -344,23 +354,23 @@ fn limits(seed: u64) -> Limits {
 }
 
 /// Clients that send the commands drawn by the test.
-struct Commands {
-    draw: Draw,
-    compared: Box<dyn Fn() -> Vec<(&'static str, u64)>>,
+struct CommandWorkload {
+    generate_command: CommandGenerator,
+    check_counts: Box<dyn Fn() -> Vec<(&'static str, u64)>>,
     /// Why the service permanently rejected a generated command.
-    refused: Option<Refusal>,
+    rejection: Option<Refusal>,
 }
 
-impl Workload for Commands {
+impl Workload for CommandWorkload {
     fn next(&mut self, _: u32, _: Time, rng: &mut Chance) -> Bytes {
-        (self.draw)(rng).into()
+        (self.generate_command)(rng).into()
     }
 
     fn answered(&mut self, _: u32, _: Time, response: &Answer) {
         if let Answer::Refused(refusal) = response
             && is_permanent(*refusal)
         {
-            self.refused = Some(*refusal);
+            self.rejection = Some(*refusal);
         }
     }
 
@@ -371,9 +381,9 @@ impl Workload for Commands {
     fn ask(&mut self, _: u32, _: Time, _: Bytes) {}
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
-        match self.refused {
+        match self.rejection {
             Some(refusal) => Err(permanent_rejection(refusal)),
-            None => Ok((self.compared)()),
+            None => Ok((self.check_counts)()),
         }
     }
 }

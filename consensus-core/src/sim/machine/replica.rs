@@ -1,8 +1,9 @@
 //! Wraps a node's state machine, and compares each effect with that on the other replicas.
 
-use super::compare::{Comparison, RestoredCopy, Shared, StateOwner, text};
+use super::compare::{Comparison, RestoredCopy, SharedComparison, StateOwner, escape_truncated};
 use crate::{
-    Index, NodeId, OnDisk, StateMachine, Violation, service::checksum::Checksum, sim::run::message,
+    Index, NodeId, OnDisk, StateMachine, Violation, service::checksum::Checksum,
+    sim::run::panic_text,
 };
 use alloc::{boxed::Box, format, vec::Vec};
 use bytes::Bytes;
@@ -12,9 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 pub(super) struct Replica<S> {
     node: NodeId,
     machine: S,
-    shared: Shared<S>,
+    comparison: SharedComparison<S>,
     /// The last command that this replica applied.
-    last: Index,
+    last_applied: Index,
     /// Whether the replica has restored a snapshot and applied nothing since.
     is_restored: bool,
     /// A copy restored from this node's latest snapshot. It applies the same commands, so state
@@ -23,13 +24,13 @@ pub(super) struct Replica<S> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    pub(super) fn new(node: NodeId, machine: S, shared: Shared<S>) -> Self {
-        shared.borrow_mut().starts(node);
+    pub(super) fn new(node: NodeId, machine: S, comparison: SharedComparison<S>) -> Self {
+        comparison.borrow_mut().on_node_start(node);
         Self {
             node,
-            last: machine.applied(),
+            last_applied: machine.applied(),
             machine,
-            shared,
+            comparison,
             is_restored: false,
             copy: RefCell::new(None),
         }
@@ -37,12 +38,15 @@ impl<S: StateMachine> Replica<S> {
 
     /// Queries the state machine about a client's call. If the application panics, a real node
     /// rejects the call and continues; here the run ends with a violation.
-    fn consult<T>(&self, body: &[u8], callback: impl FnOnce(&S) -> T) -> T {
+    fn query_machine<T>(&self, body: &[u8], callback: impl FnOnce(&S) -> T) -> T {
         catch_unwind(AssertUnwindSafe(|| callback(&self.machine))).unwrap_or_else(|panic| {
-            let (node, panic_message) = (self.node, message(&*panic));
+            let (node, panic_message) = (self.node, panic_text(&*panic));
             resume_unwind(Box::new(Violation {
                 property: "panic",
-                detail: format!("node {node} is asked `{}`: {panic_message}", text(body)),
+                detail: format!(
+                    "node {node} is asked `{}`: {panic_message}",
+                    escape_truncated(body)
+                ),
             }))
         })
     }
@@ -56,23 +60,26 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     }
 
     fn apply_into(&mut self, index: Index, command: &[u8], result: &mut Vec<u8>) {
-        let mut shared = self.shared.borrow_mut();
+        let mut comparison = self.comparison.borrow_mut();
         if core::mem::take(&mut self.is_restored) {
-            shared.check_restored(self.node, index, &self.machine);
+            comparison.check_restored(self.node, index, &self.machine);
         }
         let replica = StateOwner::Node(self.node);
-        shared.before_apply(replica, index, command);
+        comparison.before_apply(replica, index, command);
         self.machine.apply_into(index, command, result);
         // States are compared after every command, so each is a batch of its own.
         self.machine.end_batch();
-        self.last = index;
-        shared.applied(replica, (index, command), result, &self.machine);
+        self.last_applied = index;
+        comparison.after_apply(replica, (index, command), result, &self.machine);
         if let Some(copy) = self.copy.get_mut() {
-            let (replica, mut result) = (StateOwner::Restored(self.node, copy.since), Vec::new());
-            shared.before_apply(replica, index, command);
+            let (replica, mut result) = (
+                StateOwner::Restored(self.node, copy.snapshot_index),
+                Vec::new(),
+            );
+            comparison.before_apply(replica, index, command);
             copy.machine.apply_into(index, command, &mut result);
             copy.machine.end_batch();
-            shared.applied(replica, (index, command), &result, &copy.machine);
+            comparison.after_apply(replica, (index, command), &result, &copy.machine);
         }
     }
 
@@ -103,7 +110,7 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     fn applied_result(&self, index: Index) -> Option<Bytes> {
         let stored_result = self.machine.applied_result(index);
         if let Some(result) = &stored_result {
-            self.shared
+            self.comparison
                 .borrow_mut()
                 .check_stored_result(self.node, index, result);
         }
@@ -111,7 +118,7 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
-        self.consult(body, |machine| machine.is_read(body))
+        self.query_machine(body, |machine| machine.is_read(body))
     }
 
     fn exceeds_limits(&self, body: &[u8]) -> bool {
@@ -119,15 +126,15 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     }
 
     fn who_leads(&self, body: &[u8], leader: Option<NodeId>) -> Option<Bytes> {
-        self.consult(body, |machine| machine.who_leads(body, leader))
+        self.query_machine(body, |machine| machine.who_leads(body, leader))
     }
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        let response = self.consult(query, |machine| machine.read(applied, query));
+        let response = self.query_machine(query, |machine| machine.read(applied, query));
         if let Some(copy) = &*self.copy.borrow() {
-            let replica = StateOwner::Restored(self.node, copy.since);
-            let copy_result = self.consult(query, |_| copy.machine.read(applied, query));
-            Comparison::<S>::read(replica, query, (&response, &copy_result));
+            let replica = StateOwner::Restored(self.node, copy.snapshot_index);
+            let copy_result = self.query_machine(query, |_| copy.machine.read(applied, query));
+            Comparison::<S>::compare_reads(replica, query, (&response, &copy_result));
         }
         response
     }
@@ -137,12 +144,14 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     fn snapshot(&self) -> S::Snapshot {
         // Copy an on-disk state only if it can get separate disks. Otherwise both would use the
         // same files.
-        let copies = self.machine.applied() == Index::ZERO || self.shared.borrow().copies_disks();
-        if self.last > Index::ZERO && copies {
-            let copy = self
-                .shared
-                .borrow_mut()
-                .restore(self.node, self.last, &self.machine);
+        let can_copy =
+            self.machine.applied() == Index::ZERO || self.comparison.borrow().copies_disks();
+        if self.last_applied > Index::ZERO && can_copy {
+            let copy = self.comparison.borrow_mut().restore_copy(
+                self.node,
+                self.last_applied,
+                &self.machine,
+            );
             self.copy.replace(Some(copy));
         }
         self.machine.snapshot()

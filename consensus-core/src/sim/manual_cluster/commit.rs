@@ -22,7 +22,7 @@ impl<A: CommitProtocol> Cluster<A> {
     #[must_use]
     pub fn new(count: u16, options: &A::Options) -> Self {
         let mut cluster = Self {
-            application: Self::resource,
+            application: Self::resource_response,
             keeps_history: false,
             ..Self::default()
         };
@@ -31,7 +31,7 @@ impl<A: CommitProtocol> Cluster<A> {
         cluster
     }
 
-    fn resource(&self, node_id: u16, event: &Event) -> Option<Request> {
+    fn resource_response(&self, node_id: u16, event: &Event) -> Option<Request> {
         match event.clone() {
             Event::Prepare { transaction, work } if !self.silent.contains(&node_id) => {
                 let vote = match self.refusing.contains(&node_id) {

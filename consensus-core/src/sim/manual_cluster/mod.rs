@@ -56,7 +56,7 @@ pub struct Cluster<A: Algorithm> {
     /// Atomic commit: nodes whose resources do not vote.
     pub silent: Vec<u16>,
     links: time::Links<A::Message>,
-    timeouts: time::Timeouts,
+    timeouts: time::TimeoutPolicy,
 }
 
 /// A cluster without nodes, application or invariants.
@@ -79,7 +79,7 @@ impl<A: Algorithm> Default for Cluster<A> {
             slow: Vec::new(),
             silent: Vec::new(),
             links: time::Links::default(),
-            timeouts: time::Timeouts::Shortest,
+            timeouts: time::TimeoutPolicy::Shortest,
         }
     }
 }
@@ -88,8 +88,8 @@ impl<A: Algorithm> Index<u16> for Cluster<A> {
     type Output = Node<A>;
 
     fn index(&self, node: u16) -> &Node<A> {
-        let running = self.nodes.get(&node);
-        running.unwrap_or_else(|| panic!("node {node} is not running"))
+        let running_node = self.nodes.get(&node);
+        running_node.unwrap_or_else(|| panic!("node {node} is not running"))
     }
 }
 
@@ -126,7 +126,7 @@ impl<A: Algorithm> Cluster<A> {
     /// If the node is not running, or recovery fails.
     pub fn crash(&mut self, node_id: u16) {
         let node = self.stop(node_id).expect("only a running node can crash");
-        let node = node.crashed();
+        let node = node.restart_after_crash();
         self.start(node_id, node.expect("a prefix of a log is a legal state"));
     }
 
@@ -135,8 +135,8 @@ impl<A: Algorithm> Cluster<A> {
     /// # Panics
     /// If it is not running.
     pub fn node(&mut self, node: u16) -> &mut Node<A> {
-        let running = self.nodes.get_mut(&node);
-        running.unwrap_or_else(|| panic!("node {node} is not running"))
+        let running_node = self.nodes.get_mut(&node);
+        running_node.unwrap_or_else(|| panic!("node {node} is not running"))
     }
 
     /// The running nodes, by ascending ID.
@@ -153,8 +153,8 @@ impl<A: Algorithm> Cluster<A> {
         let first_event = self[node_id].events.len();
         self.step(node_id, input);
         while self.syncs_immediately && !self[node_id].unsynced.is_empty() {
-            let durable = self.write(node_id);
-            self.step(node_id, durable);
+            let durable_input = self.flush_records(node_id);
+            self.step(node_id, durable_input);
         }
         let (now, timeouts) = (self.now, &mut self.timeouts);
         let node = self.nodes.get_mut(&node_id).expect("it has just stepped");
@@ -169,16 +169,16 @@ impl<A: Algorithm> Cluster<A> {
 
     /// Makes the records that node `node_id` has written so far durable.
     pub fn sync(&mut self, node_id: u16) {
-        let durable = self.write(node_id);
-        self.input(node_id, durable);
+        let durable_input = self.flush_records(node_id);
+        self.input(node_id, durable_input);
     }
 
     /// Moves a node's unsynced records to its disk, and returns the input that reports this.
-    fn write(&mut self, node_id: u16) -> Input<A> {
+    fn flush_records(&mut self, node_id: u16) -> Input<A> {
         for record in self[node_id].unsynced.clone() {
-            self.check(|invariants, _| invariants.durable(NodeId(node_id), &record));
+            self.check_invariants(|invariants, _| invariants.durable(NodeId(node_id), &record));
         }
-        Input::Durable(self.node(node_id).write())
+        Input::Durable(self.node(node_id).flush_records())
     }
 
     fn step(&mut self, node_id: u16, input: Input<A>) {
@@ -195,22 +195,24 @@ impl<A: Algorithm> Cluster<A> {
         }
         let events = node.events[first_event..].to_vec();
         for (to, message) in mem::take(&mut node.outbox) {
-            self.check(|invariants, _| invariants.sent(id, &message));
+            self.check_invariants(|invariants, _| invariants.sent(id, &message));
             if keeps_history {
                 self.sent.push((node_id, to.0, message.clone()));
             }
             self.network.push((node_id, to.0, message));
         }
         for event in events {
-            self.check(|invariants, _| invariants.told(id, &event));
+            self.check_invariants(|invariants, _| invariants.told(id, &event));
             if keeps_history {
                 self.events.push((node_id, event));
             }
         }
-        self.check(|invariants, nodes| invariants.stepped(id, &nodes[&node_id].protocol));
+        self.check_invariants(|invariants, nodes| {
+            invariants.stepped(id, &nodes[&node_id].protocol)
+        });
     }
 
-    fn check(
+    fn check_invariants(
         &mut self,
         check: impl FnOnce(&mut A::Invariants, &BTreeMap<u16, Node<A>>) -> Result<(), Violation>,
     ) {
@@ -265,11 +267,11 @@ impl<A: Algorithm> Cluster<A> {
         position.is_some()
     }
 
-    /// Delivers all messages, oldest first, dropping those to or from `down`.
-    pub fn settle_without(&mut self, down: &[u16]) {
+    /// Delivers all messages, oldest first, dropping those to or from `down_nodes`.
+    pub fn settle_without(&mut self, down_nodes: &[u16]) {
         while !self.network.is_empty() {
             let (from, to, message) = self.network.remove(0);
-            if !down.contains(&from) && !down.contains(&to) {
+            if !down_nodes.contains(&from) && !down_nodes.contains(&to) {
                 self.receive(from, to, message);
             }
         }

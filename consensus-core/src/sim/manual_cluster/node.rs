@@ -65,30 +65,31 @@ impl<A: Algorithm> Node<A> {
         disk: impl IntoIterator<Item = (Lsn, A::Record)>,
     ) -> Result<Self, RecoverError> {
         let disk: BTreeMap<_, _> = disk.into_iter().collect();
-        let recover = |boot| Self::incarnation(config.clone(), Boot(boot), disk.clone(), Lsn::ZERO);
+        let recover =
+            |boot| Self::recover_incarnation(config.clone(), Boot(boot), disk.clone(), Lsn::ZERO);
         recover(1).or_else(|_| {
             // If the records are valid, take the first boot number that they have not used.
-            let last = recover(Boot::OFFLINE.0)?;
+            let fallback_node = recover(Boot::OFFLINE.0)?;
             Ok((2..Boot::OFFLINE.0)
                 .find_map(|boot| recover(boot).ok())
-                .unwrap_or(last))
+                .unwrap_or(fallback_node))
         })
     }
 
     /// The next incarnation, which has only the synced records.
-    pub(super) fn crashed(self) -> Result<Self, RecoverError> {
-        let last = self.last();
-        Self::incarnation(self.config, Boot(self.boot.0 + 1), self.disk, last)
+    pub(super) fn restart_after_crash(self) -> Result<Self, RecoverError> {
+        let last_lsn = self.last();
+        Self::recover_incarnation(self.config, Boot(self.boot.0 + 1), self.disk, last_lsn)
     }
 
-    fn incarnation(
+    fn recover_incarnation(
         config: A::Config,
         boot: Boot,
         disk: BTreeMap<Lsn, A::Record>,
-        durable: Lsn,
+        durable_lsn: Lsn,
     ) -> Result<Self, RecoverError> {
         // LSNs keep growing even if all records were released.
-        let newest = disk.keys().next_back().copied().unwrap_or_default();
+        let newest_lsn = disk.keys().next_back().copied().unwrap_or_default();
         Ok(Self {
             protocol: A::recover(config.clone(), boot, disk.clone())?,
             disk,
@@ -102,7 +103,7 @@ impl<A: Algorithm> Node<A> {
             unsynced: Vec::new(),
             config,
             boot,
-            stepper: Stepper::new(durable.max(newest)),
+            stepper: Stepper::new(durable_lsn.max(newest_lsn)),
         })
     }
 
@@ -116,8 +117,8 @@ impl<A: Algorithm> Node<A> {
     pub fn batch(&mut self, inputs: impl IntoIterator<Item = Input<A>>) {
         self.step(Time::ZERO, inputs.into_iter().collect());
         while !self.unsynced.is_empty() {
-            let durable = self.write();
-            self.step(Time::ZERO, [Input::Durable(durable)].into());
+            let durable_lsn = self.flush_records();
+            self.step(Time::ZERO, [Input::Durable(durable_lsn)].into());
         }
         self.update_timers(Time::ZERO, |timeout| *timeout.start());
     }
@@ -142,7 +143,7 @@ impl<A: Algorithm> Node<A> {
     }
 
     /// Moves the unsynced records to the disk, and returns the last LSN.
-    pub(super) fn write(&mut self) -> Lsn {
+    pub(super) fn flush_records(&mut self) -> Lsn {
         let mut lsn = self.last();
         for record in mem::take(&mut self.unsynced) {
             lsn = lsn.next();
@@ -154,11 +155,11 @@ impl<A: Algorithm> Node<A> {
     pub(super) fn update_timers(
         &mut self,
         now: Time,
-        mut choose: impl FnMut(&RangeInclusive<Duration>) -> Duration,
+        mut choose_timeout: impl FnMut(&RangeInclusive<Duration>) -> Duration,
     ) {
         for (timer, timeout) in self.stepper.take_timers() {
             if let Some(timeout) = timeout {
-                self.deadlines.set(timer, now + choose(&timeout));
+                self.deadlines.set(timer, now + choose_timeout(&timeout));
                 self.timers.insert(timer, timeout);
             } else {
                 self.deadlines.cancel(timer);

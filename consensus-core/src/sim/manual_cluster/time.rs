@@ -6,65 +6,65 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::{ops::RangeInclusive, time::Duration};
 
 /// The one-way delay of every link.
-const LATENCY: Duration = Duration::from_millis(1);
+const LINK_LATENCY: Duration = Duration::from_millis(1);
 
 /// How a timeout is chosen from the range that the protocol asks for.
-pub(super) enum Timeouts {
+pub(super) enum TimeoutPolicy {
     Shortest,
     /// The state of a linear congruential generator. It is separate from the simulator's, so that
     /// changes there do not reorder the events of hand-written tests.
     Random(u64),
 }
 
-impl Timeouts {
+impl TimeoutPolicy {
     pub(super) fn choose(&mut self, range: &RangeInclusive<Duration>) -> Duration {
         let Self::Random(state) = self else {
             return *range.start();
         };
         *state = (state.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
-        let span = (*range.end() - *range.start()).as_micros() as u64;
-        *range.start() + Duration::from_micros((*state >> 33) % (span + 1))
+        let range_micros = (*range.end() - *range.start()).as_micros() as u64;
+        *range.start() + Duration::from_micros((*state >> 33) % (range_micros + 1))
     }
 }
 
 /// A link that transmits one message at a time.
 struct SlowLink<M> {
-    per_byte: Duration,
-    size: fn(&M) -> usize,
+    time_per_byte: Duration,
+    message_size: fn(&M) -> usize,
     idle_at: Time,
 }
 
 pub(super) struct Links<M> {
     /// By arrival time, then in send order.
     in_transit: BTreeMap<(Time, u64), Envelope<M>>,
-    transmitted: u64,
-    cut: BTreeSet<(u16, u16)>,
-    slow: BTreeMap<(u16, u16), SlowLink<M>>,
+    sent_count: u64,
+    cut_links: BTreeSet<(u16, u16)>,
+    slow_links: BTreeMap<(u16, u16), SlowLink<M>>,
 }
 
 impl<M> Default for Links<M> {
     fn default() -> Self {
         Self {
             in_transit: BTreeMap::new(),
-            transmitted: 0,
-            cut: BTreeSet::new(),
-            slow: BTreeMap::new(),
+            sent_count: 0,
+            cut_links: BTreeSet::new(),
+            slow_links: BTreeMap::new(),
         }
     }
 }
 
 impl<M> Links<M> {
     fn transmit(&mut self, now: Time, (from, to, message): Envelope<M>) {
-        let mut departs = now;
-        if let Some(link) = self.slow.get_mut(&(from, to))
-            && let size @ 1.. = (link.size)(&message)
+        let mut departs_at = now;
+        if let Some(link) = self.slow_links.get_mut(&(from, to))
+            && let size @ 1.. = (link.message_size)(&message)
         {
-            link.idle_at = now.max(link.idle_at) + link.per_byte * size as u32;
-            departs = link.idle_at;
+            link.idle_at = now.max(link.idle_at) + link.time_per_byte * size as u32;
+            departs_at = link.idle_at;
         }
-        self.transmitted += 1;
-        if !self.cut.contains(&(from, to)) {
-            let key = (departs + LATENCY, self.transmitted);
+        self.sent_count += 1;
+        if !self.cut_links.contains(&(from, to)) {
+            let key = (departs_at + LINK_LATENCY, self.sent_count);
             self.in_transit.insert(key, (from, to, message));
         }
     }
@@ -75,7 +75,7 @@ impl<M> Links<M> {
 impl<A: Algorithm> Cluster<A> {
     /// Draws each later timeout from its range. By default, timers expire as early as they may.
     pub fn randomize_timeouts(&mut self, seed: u64) {
-        self.timeouts = Timeouts::Random(seed);
+        self.timeouts = TimeoutPolicy::Random(seed);
     }
 
     /// Called before time passes or a link changes, so that each message sees the links as they
@@ -89,29 +89,29 @@ impl<A: Algorithm> Cluster<A> {
     /// Drops the messages between two nodes, in both directions, until [`heal`](Self::heal).
     pub fn cut(&mut self, a: u16, b: u16) {
         self.transmit();
-        self.links.cut.extend([(a, b), (b, a)]);
+        self.links.cut_links.extend([(a, b), (b, a)]);
     }
 
-    /// Restores all links that were [cut](Self::cut).
+    /// Restores all links that were [cut](Self::cut_links).
     pub fn heal(&mut self) {
         self.transmit();
-        self.links.cut.clear();
+        self.links.cut_links.clear();
     }
 
     /// Limits the bandwidth from one node to another. Messages of `size` zero do not queue.
     pub fn limit_bandwidth(
         &mut self,
         (from, to): (u16, u16),
-        per_byte: Duration,
+        time_per_byte: Duration,
         size: fn(&A::Message) -> usize,
     ) {
         self.transmit();
         let link = SlowLink {
-            per_byte,
-            size,
+            time_per_byte,
+            message_size: size,
             idle_at: Time::ZERO,
         };
-        self.links.slow.insert((from, to), link);
+        self.links.slow_links.insert((from, to), link);
     }
 
     /// Drops the messages in flight to and from a node, as a lost connection does.
@@ -120,16 +120,16 @@ impl<A: Algorithm> Cluster<A> {
         let is_affected = |from, to| from == node || to == node;
         let links = &mut self.links;
         (links.in_transit).retain(|_, (from, to, _)| !is_affected(*from, *to));
-        for ((from, to), link) in &mut links.slow {
+        for ((from, to), link) in &mut links.slow_links {
             if is_affected(*from, *to) {
                 link.idle_at = Time::ZERO;
             }
         }
     }
 
-    /// Lets `span` pass.
-    pub fn run(&mut self, span: Duration) {
-        let end = self.now + span;
+    /// Lets `duration` pass.
+    pub fn run(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.advance(end) {}
         self.now = end;
     }
@@ -148,7 +148,7 @@ impl<A: Algorithm> Cluster<A> {
         if let Some(arrival) = next.filter(|arrival| arrival.key().0 <= limit) {
             self.now = arrival.key().0;
             let (from, to, message) = arrival.remove();
-            if !self.links.cut.contains(&(from, to)) {
+            if !self.links.cut_links.contains(&(from, to)) {
                 self.receive(from, to, message);
             }
         } else if let Some((deadline, node, timer)) = timer {

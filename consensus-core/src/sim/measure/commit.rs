@@ -55,7 +55,7 @@ impl<O: Clone> Laboratory<O> {
             let nodes = 1..=self.nodes as u16;
             nodes.map(|node| world.counts_of(NodeId(node))).collect()
         };
-        let (before, total) = (counts(&world), world.counts());
+        let (before, total_before) = (counts(&world), world.counts());
         let mut cost = Bill::default();
         world.take_told();
         let work = votes.iter().map(|(node, _)| (*node, Bytes::new()));
@@ -69,38 +69,38 @@ impl<O: Clone> Laboratory<O> {
             result.map(drop).map_err(|e| e.to_string())
         };
         submit(&mut world, NodeId(1), begin)?;
-        let mut earlier = 0;
-        let end = start + DRAIN_DELAYS * (self.delay + self.sync);
+        let mut messages_before_now = 0;
+        let deadline = start + DRAIN_DELAYS * (self.delay + self.sync);
         loop {
             for (node, event) in world.take_told() {
                 let vote = votes.iter().find(|(voter, _)| *voter == node);
-                let now = world.now().since(start);
+                let elapsed = world.now().since(start);
                 let request = match (event, vote) {
                     (Event::Prepare { transaction, .. }, Some((_, vote))) => Request::Vote {
                         transaction,
                         vote: vote.clone(),
                     },
                     (Event::Commit { transaction, .. } | Event::Abort { transaction }, _) => {
-                        cost.known = now;
-                        cost.messages_known = earlier;
+                        cost.known = elapsed;
+                        cost.messages_known = messages_before_now;
                         let kept = Kept::Resource;
                         Request::Done { transaction, kept }
                     }
                     (Event::Ended { outcome, .. }, _) => {
                         cost.outcome = Some(outcome);
-                        cost.answered = now;
-                        cost.writes_answered = world.counts().syncs - total.syncs;
+                        cost.answered = elapsed;
+                        cost.writes_answered = world.counts().syncs - total_before.syncs;
                         continue;
                     }
                     _ => continue,
                 };
                 submit(&mut world, node, request)?;
             }
-            let next = world.next();
-            if next.is_some_and(|next| next > world.now()) {
-                earlier = world.counts().messages - total.messages;
+            let next_event_at = world.next();
+            if next_event_at.is_some_and(|next_event_at| next_event_at > world.now()) {
+                messages_before_now = world.counts().messages - total_before.messages;
             }
-            if next.is_none_or(|next| next > end)
+            if next_event_at.is_none_or(|next_event_at| next_event_at > deadline)
                 || world.step().map_err(|e| e.to_string())? == Step::Idle
             {
                 break;

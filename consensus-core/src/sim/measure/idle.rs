@@ -23,7 +23,7 @@ pub struct Idle {
 }
 
 impl<O: Clone> Laboratory<O> {
-    /// Counts the activity of a settled group without requests during `span`. If `prepare` is
+    /// Counts the activity of a settled group without requests during `duration`. If `prepare` is
     /// given, it is called with each protocol before its start, and the hosts provide the liveness
     /// reports required by [`Protocol::may_rest`](crate::Protocol::may_rest).
     ///
@@ -32,7 +32,7 @@ impl<O: Clone> Laboratory<O> {
     pub fn idle<A: Algorithm<Options = O>>(
         &self,
         prepare: Option<fn(&mut A)>,
-        span: Duration,
+        duration: Duration,
     ) -> Result<Idle, String> {
         let nodes = (1..=self.nodes as u16).map(NodeId);
         let members = Members::new(nodes).map_err(|e| e.to_string())?;
@@ -45,38 +45,41 @@ impl<O: Clone> Laboratory<O> {
         for node_index in 0..self.nodes {
             world.start(node_index).map_err(|e| e.to_string())?;
         }
-        pass(&mut world, self.settle)?;
-        let (counts, timers) = (world.counts(), world.expired());
-        let leader_changes = pass(&mut world, span)?;
-        let idle_counts = world.counts().since(counts);
+        run_counting_leader_changes(&mut world, self.settle)?;
+        let (counts_before, timers_before) = (world.counts(), world.expired());
+        let leader_changes = run_counting_leader_changes(&mut world, duration)?;
+        let idle_counts = world.counts().since(counts_before);
         Ok(Idle {
             messages: idle_counts.messages,
-            timers: world.expired() - timers,
+            timers: world.expired() - timers_before,
             records: idle_counts.records,
             leader_changes,
         })
     }
 }
 
-/// Advances time by `span`. Returns how often a node's view of the leader changed.
-fn pass<A: Algorithm>(world: &mut World<A>, span: Duration) -> Result<u64, String> {
-    let end = world.now() + span;
+/// Advances time by `duration`. Returns how often a node's view of the leader changed.
+fn run_counting_leader_changes<A: Algorithm>(
+    world: &mut World<A>,
+    duration: Duration,
+) -> Result<u64, String> {
+    let end = world.now() + duration;
     let leaders = |world: &World<A>| -> alloc::vec::Vec<_> {
         let nodes = world.members().iter();
         nodes
             .map(|node| world.protocol(node).and_then(A::leader))
             .collect()
     };
-    let (mut before, mut changes) = (leaders(world), 0);
+    let (mut previous, mut changes) = (leaders(world), 0);
     while world.next().is_some_and(|next| next <= end) {
         world.step().map_err(|e| e.to_string())?;
-        let now = leaders(world);
-        changes += now
+        let current = leaders(world);
+        changes += current
             .iter()
-            .zip(&before)
-            .filter(|(now, before)| now != before)
+            .zip(&previous)
+            .filter(|(current, previous)| current != previous)
             .count() as u64;
-        before = now;
+        previous = current;
     }
     Ok(changes)
 }

@@ -80,7 +80,7 @@ pub struct Decision {
 }
 
 /// Virtual time after which the measurement fails as undecided.
-const LIMIT: Duration = Duration::from_secs(60);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl<O: Clone> Laboratory<O> {
     /// Creates a settled cluster. Its events are kept for [`Self::decide`] and not passed to
@@ -121,17 +121,19 @@ impl<O: Clone> Laboratory<O> {
         let mut decision = self.measure_once::<A>(node, request, is_decision)?;
         // Rerun with syncs longer by an amount too small to reorder events. The added latency
         // counts the syncs on the critical path.
-        let probe = (self.delay / 1_000).max(Duration::from_nanos(1));
-        let longer = Self {
-            sync: self.sync + probe,
+        let extra_sync_time = (self.delay / 1_000).max(Duration::from_nanos(1));
+        let with_longer_syncs = Self {
+            sync: self.sync + extra_sync_time,
             ..self.clone()
         };
-        let longer = longer.measure_once::<A>(node, request, is_decision)?;
-        let writes = |a: Cost, b: Cost| {
-            (b.latency.saturating_sub(a.latency).as_nanos() / probe.as_nanos()) as u64
+        let with_longer_syncs = with_longer_syncs.measure_once::<A>(node, request, is_decision)?;
+        let sequential_writes = |a: Cost, b: Cost| {
+            (b.latency.saturating_sub(a.latency).as_nanos() / extra_sync_time.as_nanos()) as u64
         };
-        decision.asked.sequential_writes = writes(decision.asked, longer.asked);
-        decision.everybody.sequential_writes = writes(decision.everybody, longer.everybody);
+        decision.asked.sequential_writes =
+            sequential_writes(decision.asked, with_longer_syncs.asked);
+        decision.everybody.sequential_writes =
+            sequential_writes(decision.everybody, with_longer_syncs.everybody);
         Ok(decision)
     }
 
@@ -146,13 +148,13 @@ impl<O: Clone> Laboratory<O> {
             .members()
             .position(node)
             .ok_or_else(|| format!("no node {node}"))?;
-        let (start, before) = (world.now(), world.counts());
-        let end = start + LIMIT;
+        let (start, counts_before) = (world.now(), world.counts());
+        let end = start + DECISION_TIMEOUT;
         let cost = |world: &World<A>, counts: Counts| Cost {
             latency: world.now().since(start),
-            messages: counts.messages - before.messages,
-            bytes: counts.bytes - before.bytes,
-            forced_writes: counts.syncs - before.syncs,
+            messages: counts.messages - counts_before.messages,
+            bytes: counts.bytes - counts_before.bytes,
+            forced_writes: counts.syncs - counts_before.syncs,
             sequential_writes: 0,
         };
         let mut decision = Decision::default();
@@ -185,28 +187,31 @@ impl<O: Clone> Laboratory<O> {
             }
             counts = world.counts();
             if world.now() > end || world.step().map_err(|e| e.to_string())? == Step::Idle {
-                let missing = has_learned
+                let undecided_count = has_learned
                     .iter()
                     .filter(|has_learned| !**has_learned)
                     .count();
-                return Err(format!("{missing} nodes know nothing after {:?}", LIMIT));
+                return Err(format!(
+                    "{undecided_count} nodes know nothing after {:?}",
+                    DECISION_TIMEOUT
+                ));
             }
         }
-        decision.total = self.rest(&mut world, before)?;
+        decision.total = self.run_follow_up(&mut world, counts_before)?;
         Ok(decision)
     }
 
     /// Runs for a few more delays, so that the decision's follow-up work is counted.
-    fn rest<A: Algorithm<Options = O>>(
+    fn run_follow_up<A: Algorithm<Options = O>>(
         &self,
         world: &mut World<A>,
-        before: Counts,
+        counts_before: Counts,
     ) -> Result<Counts, String> {
         let end = world.now() + 4 * (self.delay + self.sync);
         while world.next().is_some_and(|next| next <= end) {
             world.step().map_err(|e| e.to_string())?;
         }
-        Ok(world.counts().since(before))
+        Ok(world.counts().since(counts_before))
     }
 }
 
@@ -238,7 +243,7 @@ pub struct Verdict {
 }
 
 impl<O: Clone> Duel<O> {
-    /// Runs one duel. `request` builds a node's proposal, `attempt` is the message kind that starts
+    /// Runs one duel. `request` builds a node's proposal, `attempt_kind` is the message kind that starts
     /// an attempt, such as `Prepare`, and `is_decision` returns whether an event reveals a
     /// decision.
     ///
@@ -248,7 +253,7 @@ impl<O: Clone> Duel<O> {
         &self,
         seed: u64,
         request: &dyn Fn(NodeId) -> A::Request,
-        attempt: &'static str,
+        attempt_kind: &'static str,
         is_decision: &dyn Fn(&A::Event) -> bool,
     ) -> Result<Verdict, String> {
         let members =
@@ -270,8 +275,10 @@ impl<O: Clone> Duel<O> {
             world.call_at(start_at, proposer);
         }
         let cutoff = self.delay * u32::try_from(self.cutoff).unwrap_or(u32::MAX);
-        let mut decided = None;
-        while decided.is_none() && world.next().is_some_and(|next| next <= Time::ZERO + cutoff) {
+        let mut decided_after = None;
+        while decided_after.is_none()
+            && world.next().is_some_and(|next| next <= Time::ZERO + cutoff)
+        {
             if let Step::Called(proposer) = world.step().map_err(|e| e.to_string())? {
                 let node_index = proposer as usize;
                 let input = Input::Request(request(NodeId(node_index as u16 + 1)));
@@ -283,13 +290,13 @@ impl<O: Clone> Duel<O> {
                 .map(core::mem::take)
                 .unwrap_or_default();
             if events.iter().any(|(_, event)| is_decision(event)) {
-                decided = Some(world.now().since(Time::ZERO));
+                decided_after = Some(world.now().since(Time::ZERO));
             }
         }
         let peers = self.nodes.saturating_sub(1).max(1) as u64;
         Ok(Verdict {
-            decided,
-            attempts: world.sent_of(attempt).div_ceil(peers),
+            decided: decided_after,
+            attempts: world.sent_of(attempt_kind).div_ceil(peers),
         })
     }
 }

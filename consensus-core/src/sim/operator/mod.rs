@@ -1,14 +1,14 @@
 //! The simulated operator: changes the membership, destroys and replaces disks, keeps nodes down,
 //! transfers leadership, backs up and restores, all concurrently with clients and faults.
 //!
-//! The operator only decides: it reads a [`View`] and returns an [`Action`], which the run
+//! The operator only decides: it reads a [`GroupView`] and returns an [`Action`], which the run
 //! executes. It never destroys a disk that the group needs, so a run must make progress once the
 //! faults stop.
 
 mod readmission;
 mod view;
 
-pub(super) use view::{NodeView, View};
+pub(super) use view::{GroupView, NodeView};
 
 use super::{chance::Chance, world::purpose};
 use crate::{
@@ -19,9 +19,9 @@ use crate::{
 };
 use alloc::{vec, vec::Vec};
 use bytes::Bytes;
-use readmission::{Move, Readmission, Style};
+use readmission::{Readmission, ReadmissionAction, ReadmissionMode};
 
-const MILLI: u64 = 1_000_000;
+const NANOS_PER_MS: u64 = 1_000_000;
 
 /// How many turns the operator waits for a response, or for a complete backup.
 const TIMEOUT_TURNS: u32 = 20;
@@ -88,7 +88,7 @@ impl Operated {
 
 /// What an operator may do in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Duties {
+pub(super) struct AllowedActions {
     /// Add, promote, demote and remove nodes, and transfer leadership.
     pub(super) changes_members: bool,
     pub(super) loses_disks: bool,
@@ -118,147 +118,160 @@ pub(super) enum Action {
     LoseDisk(usize),
     Destroy(usize),
     Replace(usize, OwnDisk),
-    Hold(usize),
+    HoldDown(usize),
     Release(usize),
     BackUp(usize),
     /// Restore the group if a complete backup exists.
     Restore,
 }
 
-struct Pending {
+struct PendingRequest {
     id: CallId,
     /// The node that was asked.
     node_index: usize,
     request: Manage,
     /// The node whose readmission this request is part of.
-    readmits: Option<usize>,
-    turns: u32,
+    readmitted_node: Option<usize>,
+    turns_waited: u32,
 }
 
 pub(super) struct Operator {
     pub(super) rng: Chance,
     pub(super) kind: NodeKind,
-    duties: Duties,
+    duties: AllowedActions,
     /// Mean time between two turns.
     mean_interval: u64,
     /// The operator removes initial members first, until none is left.
     replaces_all: bool,
     /// One in this many turns destroys a disk.
-    loses_every: u64,
+    disk_loss_one_in: u64,
     /// Turns until the restore, if this run has one.
-    restore_in: Option<u64>,
+    turns_until_restore: Option<u64>,
     /// Remaining turns for which clients are rejected, so that a backup can include everything that
     /// they have seen.
-    maintenance: u32,
+    maintenance_turns: u32,
     readmissions: Vec<Readmission>,
-    pending: Option<Pending>,
+    pending: Option<PendingRequest>,
     /// A change with an unknown outcome may still take effect.
-    is_uncertain: bool,
-    pub(super) done: Operated,
+    has_uncertain_change: bool,
+    pub(super) counts: Operated,
 }
 
 impl Operator {
-    pub(super) fn draw(seed: u64, kind: NodeKind, duties: Duties) -> Self {
+    pub(super) fn draw(seed: u64, kind: NodeKind, duties: AllowedActions) -> Self {
         let mut rng = Chance::new(seed, purpose::OPERATOR);
         let restores = duties.mixes_procedures && kind != NodeKind::Shards && rng.one_in(1, 6);
         Self {
             kind,
             duties,
-            mean_interval: rng.within(5 * MILLI..=60 * MILLI),
+            mean_interval: rng.within(5 * NANOS_PER_MS..=60 * NANOS_PER_MS),
             replaces_all: rng.one_in(1, 3),
-            loses_every: 2 << rng.below(4),
-            restore_in: restores.then(|| rng.within(10..=150)),
+            disk_loss_one_in: 2 << rng.below(4),
+            turns_until_restore: restores.then(|| rng.within(10..=150)),
             rng,
-            maintenance: 0,
+            maintenance_turns: 0,
             readmissions: Vec::new(),
             pending: None,
-            is_uncertain: false,
-            done: Operated::default(),
+            has_uncertain_change: false,
+            counts: Operated::default(),
         }
     }
 
     /// The time until the operator's next turn.
-    pub(super) fn pause(&mut self) -> u64 {
+    pub(super) fn next_turn_delay(&mut self) -> u64 {
         1 + self.rng.exponential(self.mean_interval)
     }
 
     pub(super) const fn rejects_clients(&self) -> bool {
-        self.maintenance > 0
+        self.maintenance_turns > 0
     }
 
     /// The operator stops working: the faults are over.
     pub(super) const fn stop(&mut self) {
-        self.maintenance = 0;
+        self.maintenance_turns = 0;
     }
 
-    /// Takes a turn. A request is made as `id`; `unused` is an ID for a new disk.
-    pub(super) fn act(&mut self, view: &View<'_>, id: CallId, unused: DiskId) -> Option<Action> {
+    /// Takes a turn. A request is made as `id`; `new_disk_id` is an ID for a new disk.
+    pub(super) fn take_turn(
+        &mut self,
+        view: &GroupView<'_>,
+        id: CallId,
+        new_disk_id: DiskId,
+    ) -> Option<Action> {
         if let Some(pending) = &mut self.pending {
-            pending.turns += 1;
+            pending.turns_waited += 1;
             let (node_index, call_id) = (pending.node_index, pending.id);
-            return (pending.turns >= TIMEOUT_TURNS).then(|| {
-                self.responded(view, call_id, &Answer::Unknown);
+            return (pending.turns_waited >= TIMEOUT_TURNS).then(|| {
+                self.on_response(view, call_id, &Answer::Unknown);
                 Action::Abandon(node_index, call_id)
             });
         }
-        if let Some(action) = self.restore(view) {
+        if let Some(action) = self.next_restore_action(view) {
             return Some(action);
         }
-        let (mut readmits, count) = (None, self.readmissions.len());
+        let (mut readmitted_node, count) = (None, self.readmissions.len());
         let action = if count > 0 && self.rng.one_in(3, 4) {
             let readmission = &mut self.readmissions[self.rng.below(count as u64) as usize];
-            readmits = Some(readmission.node_index);
-            match readmission.next(view, unused) {
-                Move::Act(action) => action,
-                Move::Change(change) => self.change(view, vec![change])?,
+            readmitted_node = Some(readmission.node_index);
+            match readmission.next_action(view, new_disk_id) {
+                ReadmissionAction::Act(action) => action,
+                ReadmissionAction::Change(change) => self.request_change(view, vec![change])?,
             }
         } else {
-            self.choose(view)?
+            self.choose_action(view)?
         };
         if let Action::Manage(node_index, request) = &action {
-            self.pending = Some(Pending {
+            self.pending = Some(PendingRequest {
                 id,
                 node_index: *node_index,
                 request: request.clone(),
-                readmits,
-                turns: 0,
+                readmitted_node,
+                turns_waited: 0,
             });
         }
         Some(action)
     }
 
-    fn restore(&mut self, view: &View<'_>) -> Option<Action> {
-        if self.restore_in.take_if(|turns| *turns == 0).is_some() {
-            self.maintenance = TIMEOUT_TURNS;
+    fn next_restore_action(&mut self, view: &GroupView<'_>) -> Option<Action> {
+        if self
+            .turns_until_restore
+            .take_if(|turns| *turns == 0)
+            .is_some()
+        {
+            self.maintenance_turns = TIMEOUT_TURNS;
         }
-        self.restore_in = self.restore_in.map(|turns| turns - 1);
-        self.maintenance = self.maintenance.checked_sub(1)?;
-        if self.maintenance == 0 {
+        self.turns_until_restore = self.turns_until_restore.map(|turns| turns - 1);
+        self.maintenance_turns = self.maintenance_turns.checked_sub(1)?;
+        if self.maintenance_turns == 0 {
             // No backup was complete in time. The operator tries again later.
-            self.restore_in = Some(self.rng.within(30..=150));
+            self.turns_until_restore = Some(self.rng.within(30..=150));
         }
         Some(match view.leader {
-            Some(leader) if self.maintenance % 4 == 3 => Action::BackUp(leader),
+            Some(leader) if self.maintenance_turns % 4 == 3 => Action::BackUp(leader),
             _ => Action::Restore,
         })
     }
 
     /// The group was restored: it has new members and new disks.
-    pub(super) fn restored(&mut self) {
-        (self.maintenance, self.restore_in, self.is_uncertain) = (0, None, false);
+    pub(super) fn on_restored(&mut self) {
+        (
+            self.maintenance_turns,
+            self.turns_until_restore,
+            self.has_uncertain_change,
+        ) = (0, None, false);
         self.readmissions.clear();
-        self.done.restored += 1;
+        self.counts.restored += 1;
     }
 
     /// Chooses a new action.
-    fn choose(&mut self, view: &View<'_>) -> Option<Action> {
+    fn choose_action(&mut self, view: &GroupView<'_>) -> Option<Action> {
         let node_index = self.rng.below(view.nodes.len() as u64) as usize;
         let node = &view.nodes[node_index];
         let is_member = view
-            .newest()
+            .newest_rosters()
             .iter()
             .any(|roster| view.is_member(node_index, roster));
-        if self.duties.loses_disks && self.rng.below(self.loses_every) == 0 {
+        if self.duties.loses_disks && self.rng.below(self.disk_loss_one_in) == 0 {
             // A node that has left comes back by the same steps.
             let is_idle = self
                 .readmissions
@@ -266,22 +279,24 @@ impl Operator {
                 .all(|readmission| readmission.node_index != node_index);
             let has_history = is_member || node.is_destroyed;
             let may_begin = self.duties.mixes_procedures || self.readmissions.is_empty();
-            let loses = is_idle && has_history && may_begin && self.can_spare(view, node_index);
-            return loses.then_some(Action::LoseDisk(node_index));
+            let should_lose_disk =
+                is_idle && has_history && may_begin && self.can_lose_disk(view, node_index);
+            return should_lose_disk.then_some(Action::LoseDisk(node_index));
         }
         match self.rng.below(16) {
             0 if self.duties.holds_nodes && is_member => {
-                let is_available = |other: usize| other != node_index && !view.nodes[other].is_held;
+                let is_available =
+                    |other: usize| other != node_index && !view.nodes[other].is_held_down;
                 view.has_quorums(&is_available)
-                    .then_some(Action::Hold(node_index))
+                    .then_some(Action::HoldDown(node_index))
             }
             // A node that the group needs returns soon. Any other may miss several memberships.
-            1..=4 if node.is_held && is_member => {
-                let is_needed = !view.has_quorums(&|other| !view.nodes[other].is_held);
+            1..=4 if node.is_held_down && is_member => {
+                let is_needed = !view.has_quorums(&|other| !view.nodes[other].is_held_down);
                 (is_needed || self.rng.one_in(1, 4)).then_some(Action::Release(node_index))
             }
             5 if self.duties.mixes_procedures && self.kind != NodeKind::Shards => {
-                self.done.backups += 1;
+                self.counts.backups += 1;
                 Some(Action::BackUp(node_index))
             }
             _ if self.duties.changes_members => self.choose_change(view),
@@ -289,17 +304,18 @@ impl Operator {
         }
     }
 
-    fn choose_change(&mut self, view: &View<'_>) -> Option<Action> {
-        let newest = view.newest();
-        let roster = self.rng.pick(&newest)?;
+    fn choose_change(&mut self, view: &GroupView<'_>) -> Option<Action> {
+        let newest_rosters = view.newest_rosters();
+        let roster = self.rng.pick(&newest_rosters)?;
         let nodes_where = |predicate: &dyn Fn(usize, NodeId) -> bool| -> Vec<usize> {
             let is_idle = |node_index: &usize| {
                 self.readmissions
                     .iter()
                     .all(|readmission| readmission.node_index != *node_index)
             };
-            let all = (0..view.nodes.len()).filter(is_idle);
-            all.filter(|node_index| predicate(*node_index, view.nodes[*node_index].id))
+            let node_indexes = (0..view.nodes.len()).filter(is_idle);
+            node_indexes
+                .filter(|node_index| predicate(*node_index, view.nodes[*node_index].id))
                 .collect()
         };
         let contains = |list: &[Member], node| list.iter().any(|member| member.node == node);
@@ -316,15 +332,15 @@ impl Operator {
         let leaving = nodes_where(&|node_index, node| {
             let (node_view, replaces_all) = (&view.nodes[node_index], self.replaces_all);
             contains(&roster.members.voters, node)
-                && !node_view.is_held
+                && !node_view.is_held_down
                 && (node_view.disk.is_initial() || !replaces_all)
         });
         let mut pick = |candidates: &[usize]| self.rng.pick(candidates);
         let (voter, learner, absent) = (pick(&voters), pick(&learners), pick(&absent));
         let leaving = pick(&leaving).or(voter.filter(|_| self.rng.one_in(1, 4)));
         let id = |node_index: Option<usize>| node_index.map(|node_index| view.nodes[node_index].id);
-        let shrinks = roster.members.voters.len() > 2 || self.rng.one_in(1, 4);
-        let is_joint = self.kind != NodeKind::Shards;
+        let may_shrink = roster.members.voters.len() > 2 || self.rng.one_in(1, 4);
+        let supports_joint = self.kind != NodeKind::Shards;
         let changes = match self.rng.below(12) {
             0 => {
                 return Some(Action::Manage(
@@ -333,17 +349,17 @@ impl Operator {
                 ));
             }
             // It leads already: nothing would be transferred.
-            1 if voter == view.leader || !is_joint => return None,
+            1 if voter == view.leader || !supports_joint => return None,
             1 => {
                 // A node may request a transfer to itself.
                 let target = [view.leader?, voter?][self.rng.below(2) as usize];
                 return Some(Action::Manage(target, Manage::Transfer(id(voter))));
             }
-            2 if shrinks => vec![MemberChange::Demote(id(voter)?)],
-            3 if shrinks && (is_joint || self.rng.one_in(1, 3)) => {
+            2 if may_shrink => vec![MemberChange::Demote(id(voter)?)],
+            3 if may_shrink && (supports_joint || self.rng.one_in(1, 3)) => {
                 vec![MemberChange::Remove(id(leaving)?)]
             }
-            4 | 5 if is_joint => vec![
+            4 | 5 if supports_joint => vec![
                 MemberChange::Promote(id(learner)?),
                 MemberChange::Remove(id(leaving)?),
             ],
@@ -352,7 +368,7 @@ impl Operator {
             _ => {
                 let node = &view.nodes[absent?];
                 let is_new = node.disk == OwnDisk::new_node(node.disk.id());
-                if node.is_held && self.rng.one_in(1, 2) {
+                if node.is_held_down && self.rng.one_in(1, 2) {
                     return Some(Action::Release(absent?));
                 }
                 vec![MemberChange::AddLearner(Member {
@@ -365,22 +381,28 @@ impl Operator {
                 })]
             }
         };
-        self.change(view, changes)
+        self.request_change(view, changes)
     }
 
-    fn change(&mut self, view: &View<'_>, changes: Vec<MemberChange>) -> Option<Action> {
-        let node_index = self.pick_target(view).filter(|_| view.survives(&changes))?;
+    fn request_change(
+        &mut self,
+        view: &GroupView<'_>,
+        changes: Vec<MemberChange>,
+    ) -> Option<Action> {
+        let node_index = self
+            .pick_target(view)
+            .filter(|_| view.keeps_quorum_after(&changes))?;
         Some(Action::Manage(node_index, Manage::Change(changes)))
     }
 
     /// The node that gets a request.
-    fn pick_target(&mut self, view: &View<'_>) -> Option<usize> {
+    fn pick_target(&mut self, view: &GroupView<'_>) -> Option<usize> {
         if self.kind != NodeKind::Shards {
             return view.leader;
         }
         // Any machine can forward the request to the leaders of all shards.
-        let all = 0..view.nodes.len();
-        let eligible = all.filter(|node_index| {
+        let node_indexes = 0..view.nodes.len();
+        let eligible = node_indexes.filter(|node_index| {
             view.nodes[*node_index].is_running && view.is_member_everywhere(*node_index)
         });
         self.rng.pick(&eligible.collect::<Vec<_>>())
@@ -388,9 +410,10 @@ impl Operator {
 
     /// Whether the group can afford to lose the disk at `node_index`, whatever the outcome of
     /// earlier requests.
-    pub(super) fn can_spare(&self, view: &View<'_>, node_index: usize) -> bool {
-        let is_changing = |pending: &Pending| matches!(pending.request, Manage::Change(_));
-        let is_certain = !self.is_uncertain && !self.pending.as_ref().is_some_and(is_changing);
+    pub(super) fn can_lose_disk(&self, view: &GroupView<'_>, node_index: usize) -> bool {
+        let is_changing = |pending: &PendingRequest| matches!(pending.request, Manage::Change(_));
+        let is_certain =
+            !self.has_uncertain_change && !self.pending.as_ref().is_some_and(is_changing);
         is_certain && view.has_quorums(&|other| other != node_index)
     }
 
@@ -398,27 +421,27 @@ impl Operator {
     /// action.
     pub(super) fn lose_disk(
         &mut self,
-        view: &View<'_>,
+        view: &GroupView<'_>,
         node_index: usize,
-        unused: DiskId,
+        new_disk_id: DiskId,
     ) -> Action {
         let style = match (self.kind, self.rng.below(8)) {
-            _ if !self.duties.mixes_procedures => Style::StartAfterAdding,
+            _ if !self.duties.mixes_procedures => ReadmissionMode::StartAfterAdding,
             // The machine's other groups keep running.
-            (NodeKind::Host, _) | (_, 0 | 1) => Style::StartFirst,
-            (_, 2) => Style::Unnamed,
-            (NodeKind::Single, 3) => Style::Retire,
-            _ => Style::StartAfterAdding,
+            (NodeKind::Host, _) | (_, 0 | 1) => ReadmissionMode::StartFirst,
+            (_, 2) => ReadmissionMode::WithoutDiskId,
+            (NodeKind::Single, 3) => ReadmissionMode::Retire,
+            _ => ReadmissionMode::StartAfterAdding,
         };
-        self.done.disks_lost += u64::from(
-            view.newest()
+        self.counts.disks_lost += u64::from(
+            view.newest_rosters()
                 .iter()
                 .any(|roster| view.is_member(node_index, roster)),
         );
         self.readmissions
             .retain(|readmission| readmission.node_index != node_index);
         let mut readmission = Readmission::new(node_index, style);
-        let Move::Act(action) = readmission.next(view, unused) else {
+        let ReadmissionAction::Act(action) = readmission.next_action(view, new_disk_id) else {
             unreachable!("a readmission begins with the loss of a disk");
         };
         self.readmissions.push(readmission);
@@ -426,47 +449,53 @@ impl Operator {
     }
 
     /// Handles the response to the request `id`.
-    pub(super) fn responded(&mut self, view: &View<'_>, id: CallId, reply: &Answer) -> Response {
+    pub(super) fn on_response(
+        &mut self,
+        view: &GroupView<'_>,
+        id: CallId,
+        reply: &Answer,
+    ) -> ResponseEffect {
         let Some(pending) = self.pending.take_if(|pending| pending.id == id) else {
-            return Response::default();
+            return ResponseEffect::default();
         };
         let is_done = matches!(reply, Answer::Done(_));
         let changes = match pending.request {
             Manage::Transfer(to) => {
-                self.done.transferred += u64::from(is_done && to.is_some());
-                return Response::default();
+                self.counts.transferred += u64::from(is_done && to.is_some());
+                return ResponseEffect::default();
             }
             Manage::Change(changes) => changes,
         };
-        self.is_uncertain = !is_done && (self.is_uncertain || *reply == Answer::Unknown);
-        let mut response = Response {
+        self.has_uncertain_change =
+            !is_done && (self.has_uncertain_change || *reply == Answer::Unknown);
+        let mut response = ResponseEffect {
             is_settled: is_done,
             action: None,
         };
         let mut readmissions = self.readmissions.iter();
-        if let Some(position) =
-            readmissions.position(|readmission| Some(readmission.node_index) == pending.readmits)
+        if let Some(position) = readmissions
+            .position(|readmission| Some(readmission.node_index) == pending.readmitted_node)
         {
-            if self.readmissions[position].responded(view, reply) {
+            if self.readmissions[position].on_response(view, reply) {
                 let style = self.readmissions.swap_remove(position).style;
-                self.done.readmitted += u64::from(style != Style::Retire);
+                self.counts.readmitted += u64::from(style != ReadmissionMode::Retire);
             }
             return response;
         }
         for change in changes.iter().filter(|_| is_done) {
-            let place_of = |node| view.nodes.iter().position(|node_view| node_view.id == node);
+            let index_of = |node| view.nodes.iter().position(|node_view| node_view.id == node);
             match change {
                 MemberChange::AddLearner(member) => {
-                    self.done.added += 1;
-                    response.action = place_of(member.node).map(Action::Release);
+                    self.counts.added += 1;
+                    response.action = index_of(member.node).map(Action::Release);
                 }
-                MemberChange::Promote(_) => self.done.promoted += 1,
+                MemberChange::Promote(_) => self.counts.promoted += 1,
                 // The response promises that the group no longer needs the node, so it may be
                 // destroyed immediately. Otherwise it keeps running.
                 MemberChange::Remove(node) => {
-                    self.done.removed += 1;
+                    self.counts.removed += 1;
                     if self.kind == NodeKind::Single && self.rng.one_in(1, 2) {
-                        response.action = place_of(*node).map(Action::Destroy);
+                        response.action = index_of(*node).map(Action::Destroy);
                     }
                 }
                 MemberChange::Demote(_) | MemberChange::SetContext(..) => {}
@@ -478,7 +507,7 @@ impl Operator {
 
 /// The consequences of a response.
 #[derive(Default)]
-pub(super) struct Response {
+pub(super) struct ResponseEffect {
     /// A change is complete: no earlier membership is needed any more.
     pub(super) is_settled: bool,
     pub(super) action: Option<Action>,

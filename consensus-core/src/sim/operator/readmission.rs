@@ -3,7 +3,7 @@
 //! The group removes the node, adds it as a learner with a new disk, and promotes it. The manual
 //! starts the node after the second step. The operator also starts it earlier, which must be safe.
 
-use super::{Action, view::View};
+use super::{Action, view::GroupView};
 use crate::{
     Decoder, DiskId, Field as _, Index,
     admission::OwnDisk,
@@ -14,13 +14,13 @@ use bytes::Bytes;
 
 /// How the new disk is introduced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Style {
+pub(super) enum ReadmissionMode {
     /// The node starts once the group has added it with its disk ID.
     StartAfterAdding,
     /// The node starts on the new disk before the group has removed it.
     StartFirst,
     /// The group adds the node without a disk ID, and the node is told the index of that entry.
-    Unnamed,
+    WithoutDiskId,
     /// The node is removed, and does not come back.
     Retire,
 }
@@ -36,7 +36,7 @@ enum Step {
 }
 
 /// The next move of a readmission.
-pub(super) enum Move {
+pub(super) enum ReadmissionAction {
     Act(Action),
     Change(MemberChange),
 }
@@ -45,13 +45,13 @@ pub(super) enum Move {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Readmission {
     pub(super) node_index: usize,
-    pub(super) style: Style,
+    pub(super) style: ReadmissionMode,
     step: Step,
     disk: DiskId,
 }
 
 impl Readmission {
-    pub(super) fn new(node_index: usize, style: Style) -> Self {
+    pub(super) fn new(node_index: usize, style: ReadmissionMode) -> Self {
         Self {
             node_index,
             style,
@@ -60,22 +60,28 @@ impl Readmission {
         }
     }
 
-    /// `unused` is an ID for the next disk.
-    pub(super) fn next(&mut self, view: &View<'_>, unused: DiskId) -> Move {
+    /// `new_disk_id` is an ID for the next disk.
+    pub(super) fn next_action(
+        &mut self,
+        view: &GroupView<'_>,
+        new_disk_id: DiskId,
+    ) -> ReadmissionAction {
         let (node_index, node) = (self.node_index, view.nodes[self.node_index].id);
         match self.step {
             Step::Format => {
-                (self.disk, self.step) = (unused, Step::Remove);
-                Move::Act(match self.style {
-                    Style::StartFirst => Action::Replace(node_index, OwnDisk::replacement(unused)),
+                (self.disk, self.step) = (new_disk_id, Step::Remove);
+                ReadmissionAction::Act(match self.style {
+                    ReadmissionMode::StartFirst => {
+                        Action::Replace(node_index, OwnDisk::replacement(new_disk_id))
+                    }
                     _ => Action::Destroy(node_index),
                 })
             }
-            Step::Remove => Move::Change(MemberChange::Remove(node)),
-            Step::Add => Move::Change(MemberChange::AddLearner(Member {
+            Step::Remove => ReadmissionAction::Change(MemberChange::Remove(node)),
+            Step::Add => ReadmissionAction::Change(MemberChange::AddLearner(Member {
                 node,
                 disk: match self.style {
-                    Style::Unnamed => DiskId::default(),
+                    ReadmissionMode::WithoutDiskId => DiskId::default(),
                     _ => self.disk,
                 },
                 context: Bytes::new(),
@@ -83,23 +89,25 @@ impl Readmission {
             Step::Start(entry) => {
                 self.step = Step::Promote;
                 let disk = OwnDisk::replacement(self.disk).or_unnamed_from(entry);
-                Move::Act(Action::Replace(node_index, disk))
+                ReadmissionAction::Act(Action::Replace(node_index, disk))
             }
-            Step::Promote => Move::Change(MemberChange::Promote(node)),
+            Step::Promote => ReadmissionAction::Change(MemberChange::Promote(node)),
         }
     }
 
     /// Takes the response to the last change. Returns whether the procedure is over.
-    pub(super) fn responded(&mut self, view: &View<'_>, response: &Answer) -> bool {
+    pub(super) fn on_response(&mut self, view: &GroupView<'_>, response: &Answer) -> bool {
         let node = view.nodes[self.node_index].id;
         let is_impossible = *response == Answer::Refused(Refusal::Impossible);
         let is_done = matches!(response, Answer::Done(_));
         self.step = match (self.step, response) {
             (Step::Remove, _) if is_done || is_impossible => match self.style {
-                Style::Retire => return true,
+                ReadmissionMode::Retire => return true,
                 _ => Step::Add,
             },
-            (Step::Add, Answer::Done(_)) if self.style == Style::StartFirst => Step::Promote,
+            (Step::Add, Answer::Done(_)) if self.style == ReadmissionMode::StartFirst => {
+                Step::Promote
+            }
             (Step::Add, Answer::Done(entry)) => {
                 let entry = Index::take(&mut Decoder::new(entry.clone()));
                 Step::Start(entry.expect("the response to a change is its index"))
@@ -109,8 +117,8 @@ impl Readmission {
             (Step::Promote, _) if is_done => return true,
             // Either an earlier attempt succeeded, or the node that was asked is behind.
             (Step::Promote, _) if is_impossible => {
-                let newest = view.newest();
-                let mut rosters_with_node = newest
+                let newest_rosters = view.newest_rosters();
+                let mut rosters_with_node = newest_rosters
                     .iter()
                     .filter(|roster| roster.members.find(node).is_some());
                 let is_learner = |member: &Member| member.node == node;

@@ -8,30 +8,30 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// One node of a [`View`].
+/// One node of a [`GroupView`].
 pub(in crate::sim) struct NodeView {
     pub(in crate::sim) id: NodeId,
     pub(in crate::sim) disk: OwnDisk,
     pub(in crate::sim) is_running: bool,
-    pub(in crate::sim) is_held: bool,
+    pub(in crate::sim) is_held_down: bool,
     pub(in crate::sim) is_destroyed: bool,
     /// Empty while the node is down.
     pub(in crate::sim) rosters: Vec<Roster>,
 }
 
 /// One moment of a group, or of all shards. Nodes are in the order of their places.
-pub(in crate::sim) struct View<'a> {
+pub(in crate::sim) struct GroupView<'a> {
     pub(in crate::sim) nodes: Vec<NodeView>,
     pub(in crate::sim) leader: Option<usize>,
     /// Memberships that decide entries, or may yet do so.
     pub(in crate::sim) memberships: &'a [SeenMembership],
     /// How many of these voters must work for the group to make progress.
-    pub(in crate::sim) quorum: &'a dyn Fn(&Members) -> usize,
+    pub(in crate::sim) quorum_size: &'a dyn Fn(&Members) -> usize,
 }
 
-impl View<'_> {
+impl GroupView<'_> {
     /// For each log, the roster of the running node that has committed most.
-    pub(in crate::sim) fn newest(&self) -> Vec<&Roster> {
+    pub(in crate::sim) fn newest_rosters(&self) -> Vec<&Roster> {
         let mut newest: Vec<&Roster> = Vec::new();
         for roster in self.nodes.iter().flat_map(|node| &node.rosters) {
             match newest
@@ -49,15 +49,17 @@ impl View<'_> {
     /// Whether the nodes for which `is_available` holds are a quorum of every membership that may
     /// decide.
     pub(in crate::sim) fn has_quorums(&self, is_available: &dyn Fn(usize) -> bool) -> bool {
-        let mut all = self.memberships.iter();
-        all.all(|seen| self.is_quorum(seen.index, &seen.members, is_available))
+        let mut memberships = self.memberships.iter();
+        memberships
+            .all(|membership| self.is_quorum(membership.index, &membership.members, is_available))
     }
 
     /// Whether the nodes with intact disks are a quorum of every membership that `changes` lead to.
-    pub(super) fn survives(&self, changes: &[MemberChange]) -> bool {
-        self.newest().iter().all(|roster| {
-            let next = roster.members.changed(changes, |_| true).ok();
-            next.is_none_or(|next| self.is_quorum(roster.index, &next, &|_| true))
+    pub(super) fn keeps_quorum_after(&self, changes: &[MemberChange]) -> bool {
+        self.newest_rosters().iter().all(|roster| {
+            let next_members = roster.members.changed(changes, |_| true).ok();
+            next_members
+                .is_none_or(|next_members| self.is_quorum(roster.index, &next_members, &|_| true))
         })
     }
 
@@ -67,7 +69,7 @@ impl View<'_> {
         members: &Membership,
         is_available: &dyn Fn(usize) -> bool,
     ) -> bool {
-        let counts = |voter: &&Member| {
+        let counts_toward_quorum = |voter: &&Member| {
             let node_index = self.nodes.iter().position(|node| node.id == voter.node);
             node_index.is_some_and(|node_index| {
                 let node = &self.nodes[node_index];
@@ -77,8 +79,10 @@ impl View<'_> {
             })
         };
         [&members.voters, &members.outgoing].iter().all(|voters| {
-            let all = Members::new(voters.iter().map(|voter| voter.node)).ok();
-            all.is_none_or(|all| voters.iter().filter(counts).count() >= (self.quorum)(&all))
+            let voter_ids = Members::new(voters.iter().map(|voter| voter.node)).ok();
+            voter_ids.is_none_or(|voter_ids| {
+                voters.iter().filter(counts_toward_quorum).count() >= (self.quorum_size)(&voter_ids)
+            })
         })
     }
 
@@ -90,19 +94,25 @@ impl View<'_> {
 
     /// Whether any membership that may decide lists the node with its current disk.
     pub(in crate::sim) fn may_be_member(&self, node_index: usize) -> bool {
-        let (node, mut all) = (&self.nodes[node_index], self.memberships.iter());
-        all.any(|seen| node.disk.is_in(node.id, seen.index, &seen.members))
+        let (node, mut memberships) = (&self.nodes[node_index], self.memberships.iter());
+        memberships.any(|membership| {
+            node.disk
+                .is_in(node.id, membership.index, &membership.members)
+        })
     }
 
     /// Whether every membership of the node's own logs lists it with its current disk.
     pub(in crate::sim) fn is_member_everywhere(&self, node_index: usize) -> bool {
         let node = &self.nodes[node_index];
-        let is_own = |seen: &&SeenMembership| {
+        let is_own = |membership: &&SeenMembership| {
             node.rosters
                 .iter()
-                .any(|own_roster| own_roster.log == seen.log)
+                .any(|own_roster| own_roster.log == membership.log)
         };
         let mut own_memberships = self.memberships.iter().filter(is_own);
-        own_memberships.all(|seen| node.disk.is_in(node.id, seen.index, &seen.members))
+        own_memberships.all(|membership| {
+            node.disk
+                .is_in(node.id, membership.index, &membership.members)
+        })
     }
 }

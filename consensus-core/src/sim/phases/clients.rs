@@ -1,6 +1,8 @@
 //! The clients of a simulated run: their requests, choice of node, and handling of responses.
 
-use super::{Client, MILLI, OPERATOR, Phase, Phases, REQUIRED_OPERATIONS, ReceivedCall};
+use super::{
+    Client, NANOS_PER_MS, OPERATOR_CLIENT, Phase, PhaseRunner, REQUIRED_OPERATIONS, ReceivedCall,
+};
 use crate::{
     ClientId, Contract, NodeId, Sequence, Time, Violation,
     service::{Answer, Call, CallId, Manage, Refusal},
@@ -9,20 +11,20 @@ use crate::{
 use alloc::format;
 use bytes::Bytes;
 
-impl Phases<'_> {
-    pub(super) fn schedule_client(&mut self, client: usize, mean: u64) {
-        let due_at = self.world.now + 1 + self.rng.exponential(mean);
+impl PhaseRunner<'_> {
+    pub(super) fn schedule_client(&mut self, client: usize, mean_delay: u64) {
+        let due_at = self.world.now + 1 + self.rng.exponential(mean_delay);
         self.world.call_at(
             Time::from_nanos(due_at),
-            Callback::Client(client as u32).word(),
+            Callback::Client(client as u32).encode(),
         );
     }
 
     pub(super) fn pick_node(&mut self) -> usize {
         if self.core.is_empty() && self.operator.is_some() {
             // Clients do not know spare nodes or permanently lost ones.
-            let mut candidates = self.intact();
-            candidates.retain(|node_index| !self.world.nodes[*node_index].is_held);
+            let mut candidates = self.intact_nodes();
+            candidates.retain(|node_index| !self.world.nodes[*node_index].is_held_down);
             self.rng.pick(&candidates).unwrap_or_default()
         } else if self.core.is_empty() {
             self.rng.below(self.world.nodes.len() as u64) as usize
@@ -32,24 +34,29 @@ impl Phases<'_> {
     }
 
     pub(super) fn send_call(&mut self, client: usize) -> Result<(), Violation> {
-        if self.clients[client].call.is_some() {
+        if self.clients[client].pending_call.is_some() {
             return Ok(());
         }
         let now = self.world.now();
-        if !self.clients[client].opened && self.phase < Phase::Closing {
+        if !self.clients[client].is_session_open && self.phase < Phase::Closing {
             return self.send(client, 0, Bytes::new());
         }
-        if self.clients[client].repeats && matches!(self.phase, Phase::Safety | Phase::Liveness) {
-            let me = &self.clients[client];
-            let (sequence, body) = (me.sequence, me.body.clone());
-            self.world.note(None, || {
+        if self.clients[client].is_retrying && matches!(self.phase, Phase::Safety | Phase::Liveness)
+        {
+            let client_state = &self.clients[client];
+            let (sequence, body) = (client_state.sequence, client_state.body.clone());
+            self.world.trace_event(None, || {
                 trace::What::Note(format!("client {client} repeats its call {sequence}"))
             });
             return self.send(client, sequence, body);
         }
         let body = match self.phase {
             Phase::Safety if self.operations_left == 0 => {
-                if self.clients.iter().all(|client| client.call.is_none()) {
+                if self
+                    .clients
+                    .iter()
+                    .all(|client| client.pending_call.is_none())
+                {
                     self.phase = Phase::Lingering;
                 }
                 return Ok(());
@@ -60,14 +67,14 @@ impl Phases<'_> {
                 self.workload.next(client as u32, now, &mut self.rng)
             }
             Phase::Liveness => {
-                if self.clients[client].done >= REQUIRED_OPERATIONS {
-                    self.close();
+                if self.clients[client].completed_operations >= REQUIRED_OPERATIONS {
+                    self.try_begin_closing();
                     return Ok(());
                 }
                 self.workload.next(client as u32, now, &mut self.rng)
             }
             Phase::Closing => {
-                let Some((node_index, body)) = self.closing.last().cloned() else {
+                let Some((node_index, body)) = self.closing_calls.last().cloned() else {
                     return Ok(());
                 };
                 if self.world.contract == Contract::AtomicCommit
@@ -81,7 +88,7 @@ impl Phases<'_> {
                 self.workload.ask(client as u32, now, body.clone());
                 body
             }
-            Phase::CatchingUp | Phase::Over => return Ok(()),
+            Phase::CatchingUp | Phase::Finished => return Ok(()),
         };
         let sequence = self.clients[client].sequence + 1;
         self.send(client, sequence, body)
@@ -91,12 +98,12 @@ impl Phases<'_> {
         if self.phase == Phase::Safety && self.rng.one_in(1, 6) {
             self.clients[client].node_index = self.pick_node();
         }
-        self.calls += 1;
-        let id = CallId(u64::from(self.calls) << 16 | client as u64);
-        let me = &mut self.clients[client];
-        (me.sequence, me.body) = (sequence, body.clone());
-        me.call = Some((id, me.node_index));
-        let node_index = me.node_index;
+        self.call_count += 1;
+        let id = CallId(u64::from(self.call_count) << 16 | client as u64);
+        let client_state = &mut self.clients[client];
+        (client_state.sequence, client_state.body) = (sequence, body.clone());
+        client_state.pending_call = Some((id, client_state.node_index));
+        let node_index = client_state.node_index;
         let call = Call {
             id,
             client: ClientId(client as u128 + 1),
@@ -105,21 +112,23 @@ impl Phases<'_> {
         };
         // After the safety phase, no client times out before a protocol has had time to retry.
         let timeout = match self.phase {
-            Phase::Safety => self.behaviour.timeout,
-            _ => self.behaviour.timeout.max(5_000 * MILLI),
+            Phase::Safety => self.client_config.timeout,
+            _ => self.client_config.timeout.max(5_000 * NANOS_PER_MS),
         };
         let due_at = Time::from_nanos(self.world.now + timeout);
-        self.world
-            .call_at(due_at, Callback::Timeout(client as u32, self.calls).word());
-        let is_owed = self.has_sessions && self.core.contains(&node_index);
-        let only_reads = is_owed && self.world.only_reads(node_index, &call);
+        self.world.call_at(
+            due_at,
+            Callback::Timeout(client as u32, self.call_count).encode(),
+        );
+        let must_respond = self.has_sessions && self.core.contains(&node_index);
+        let is_read_only = must_respond && self.world.only_reads(node_index, &call);
         if !self.world.call(node_index, call)? {
             self.on_response(client, &Answer::Refused(Refusal::ShuttingDown));
-        } else if is_owed {
-            self.received.push(ReceivedCall {
+        } else if must_respond {
+            self.received_calls.push(ReceivedCall {
                 id,
                 node_index,
-                only_reads,
+                is_read_only,
                 response: None,
                 overtaken_by: None,
             });
@@ -128,21 +137,21 @@ impl Phases<'_> {
         // that would depose it, and would reject every call forever.
         let stays_full =
             self.phase >= Phase::Liveness && self.world.contract == Contract::ReplicatedLog;
-        if (stays_full || self.world.may_quiesce()) && self.world.nodes[node_index].disk.full {
-            let id = CallId(u64::from(self.calls) << 16 | OPERATOR);
+        if (stays_full || self.world.may_quiesce()) && self.world.nodes[node_index].disk.is_full {
+            let id = CallId(u64::from(self.call_count) << 16 | OPERATOR_CLIENT);
             self.world.manage(node_index, id, Manage::Transfer(None))?;
         }
         Ok(())
     }
 
-    pub(super) fn timeout(&mut self, client: usize, call: u32) -> Result<(), Violation> {
-        let Some((id, node_index)) = self.clients[client].call else {
+    pub(super) fn on_timeout(&mut self, client: usize, call_number: u32) -> Result<(), Violation> {
+        let Some((id, node_index)) = self.clients[client].pending_call else {
             return Ok(());
         };
-        if id.0 >> 16 != u64::from(call) {
+        if id.0 >> 16 != u64::from(call_number) {
             return Ok(());
         }
-        self.gives_up(id);
+        self.on_call_abandoned(id);
         self.world.abandon(node_index, id)?;
         self.on_response(client, &Answer::Unknown);
         Ok(())
@@ -150,20 +159,20 @@ impl Phases<'_> {
 
     pub(super) fn handle_responses(&mut self) -> Result<(), Violation> {
         while let Some((_, id, response)) = self.world.responses.pop() {
-            if id.0 & 0xffff == OPERATOR {
+            if id.0 & 0xffff == OPERATOR_CLIENT {
                 self.on_operator_response(id, &response)?;
                 continue;
             }
             // Record the response even if it is too late for the client.
-            let mut received = self.received.iter_mut().rev();
+            let mut received = self.received_calls.iter_mut().rev();
             if let Some(call) = received.find(|call| call.id == id) {
                 call.response = Some(response.clone());
             }
             let client = (id.0 & 0xffff) as usize;
             // Ignore it if the client has abandoned the call.
             if self.clients[client]
-                .call
-                .is_some_and(|(waiting, _)| waiting == id)
+                .pending_call
+                .is_some_and(|(pending_id, _)| pending_id == id)
             {
                 self.on_response(client, &response);
             }
@@ -173,55 +182,56 @@ impl Phases<'_> {
 
     /// Whether a client retries its call after this response. The service must execute the call
     /// only once.
-    fn repeats(&mut self, client: usize, response: &Answer) -> bool {
+    fn should_retry(&mut self, client: usize, response: &Answer) -> bool {
         match response {
             Answer::Done(_) => false,
             Answer::Unknown => {
-                let rng = self.repeating.as_mut();
+                let rng = self.retry_rng.as_mut();
                 self.phase < Phase::Closing && rng.is_some_and(|rng| rng.one_in(3, 4))
             }
             // This attempt was not executed, but an earlier one may have been.
             Answer::Refused(refusal) => {
-                self.clients[client].repeats && *refusal != Refusal::SessionExpired
+                self.clients[client].is_retrying && *refusal != Refusal::SessionExpired
             }
         }
     }
 
     fn on_response(&mut self, client: usize, response: &Answer) {
         let now = self.world.now();
-        self.clients[client].call = None;
-        let opening = !self.clients[client].opened;
-        let repeats = !opening && self.repeats(client, response);
-        self.clients[client].repeats = repeats;
-        if !opening && !repeats {
+        self.clients[client].pending_call = None;
+        let is_opening_session = !self.clients[client].is_session_open;
+        let should_retry = !is_opening_session && self.should_retry(client, response);
+        self.clients[client].is_retrying = should_retry;
+        if !is_opening_session && !should_retry {
             self.workload.answered(client as u32, now, response);
         }
-        let mut pause = self.behaviour.think_time;
+        let mut delay = self.client_config.think_time;
         match response {
-            Answer::Done(_) if opening => {
-                self.clients[client].refused = 0;
-                self.clients[client].opened = true;
+            Answer::Done(_) if is_opening_session => {
+                self.clients[client].consecutive_rejections = 0;
+                self.clients[client].is_session_open = true;
             }
             // In the safety phase, any result counts.
             Answer::Done(_) if self.phase > Phase::Safety && !self.workload.is_done(response) => {
-                self.answered += 1;
-                let me = &mut self.clients[client];
-                me.refused = (me.refused + 1).min(6);
-                pause = pause.max((5 * MILLI) << me.refused);
+                self.finished_count += 1;
+                let client_state = &mut self.clients[client];
+                client_state.consecutive_rejections =
+                    (client_state.consecutive_rejections + 1).min(6);
+                delay = delay.max((5 * NANOS_PER_MS) << client_state.consecutive_rejections);
             }
             Answer::Done(_) => {
-                self.clients[client].refused = 0;
-                self.answered += 1;
+                self.clients[client].consecutive_rejections = 0;
+                self.finished_count += 1;
                 match self.phase {
-                    Phase::Liveness => self.clients[client].done += 1,
-                    Phase::Closing => self.closed(client),
-                    Phase::Safety | Phase::Lingering | Phase::CatchingUp | Phase::Over => {}
+                    Phase::Liveness => self.clients[client].completed_operations += 1,
+                    Phase::Closing => self.on_closing_response(client),
+                    Phase::Safety | Phase::Lingering | Phase::CatchingUp | Phase::Finished => {}
                 }
             }
             Answer::Unknown => {
-                if !opening && !repeats {
-                    self.answered += 1;
-                    self.unknown += 1;
+                if !is_opening_session && !should_retry {
+                    self.finished_count += 1;
+                    self.unknown_count += 1;
                 }
                 if self.rng.one_in(1, 2) {
                     self.clients[client].node_index = self.pick_node();
@@ -229,27 +239,28 @@ impl Phases<'_> {
             }
             Answer::Refused(refusal) => {
                 if is_permanent(*refusal) {
-                    self.refused = Some(*refusal);
+                    self.permanent_refusal = Some(*refusal);
                 }
                 // Certainly not executed, so the operation does not count. The deadline bounds the
                 // retries.
-                if self.phase == Phase::Safety && !opening && !repeats {
+                if self.phase == Phase::Safety && !is_opening_session && !should_retry {
                     self.operations_left += 1;
                 }
-                let me = &mut self.clients[client];
-                me.refused = (me.refused + 1).min(6);
-                pause = pause.max((5 * MILLI) << me.refused);
+                let client_state = &mut self.clients[client];
+                client_state.consecutive_rejections =
+                    (client_state.consecutive_rejections + 1).min(6);
+                delay = delay.max((5 * NANOS_PER_MS) << client_state.consecutive_rejections);
                 let hint = match refusal {
                     Refusal::NotLeader(hint) => *hint,
                     _ => None,
                 };
-                self.clients[client].node_index = self.hinted(hint);
+                self.clients[client].node_index = self.follow_hint(hint);
             }
         }
-        self.schedule_client(client, pause);
+        self.schedule_client(client, delay);
     }
 
-    fn hinted(&mut self, hint: Option<NodeId>) -> usize {
+    fn follow_hint(&mut self, hint: Option<NodeId>) -> usize {
         // The hinted leader may be outside the core and broken, so occasionally try another node.
         match hint.and_then(|node| self.world.members.position(node)) {
             Some(node_index) if self.rng.one_in(3, 4) => node_index,
@@ -258,36 +269,38 @@ impl Phases<'_> {
     }
 
     /// When every client is served, requests the closing reads at every node of the core.
-    fn close(&mut self) {
-        let served = |client: &Client| client.done >= REQUIRED_OPERATIONS && client.call.is_none();
-        if self.phase != Phase::Liveness || !self.clients.iter().all(served) {
+    fn try_begin_closing(&mut self) {
+        let is_served = |client: &Client| {
+            client.completed_operations >= REQUIRED_OPERATIONS && client.pending_call.is_none()
+        };
+        if self.phase != Phase::Liveness || !self.clients.iter().all(is_served) {
             return;
         }
         self.phase = Phase::Closing;
         let bodies = self.workload.closing();
         for body in bodies.iter().rev() {
             let node_indexes = self.core.iter().rev();
-            self.closing
+            self.closing_calls
                 .extend(node_indexes.map(|node_index| (*node_index, body.clone())));
         }
         self.next_closing_call();
     }
 
-    fn closed(&mut self, client: usize) {
+    fn on_closing_response(&mut self, client: usize) {
         if client == 0 {
-            self.closing.pop();
+            self.closing_calls.pop();
             self.next_closing_call();
         }
     }
 
     fn next_closing_call(&mut self) {
-        match self.closing.last() {
+        match self.closing_calls.last() {
             Some((node_index, _)) => {
                 self.clients[0].node_index = *node_index;
-                self.schedule_client(0, MILLI);
+                self.schedule_client(0, NANOS_PER_MS);
             }
             None if self.operator.is_some() => self.await_members(),
-            None => self.phase = Phase::Over,
+            None => self.phase = Phase::Finished,
         }
     }
 }

@@ -1,15 +1,15 @@
 //! The operator's part of a run: its turns, its actions, and the liveness check after any history
 //! of membership changes.
 
-use super::{MILLI, OPERATOR, Phase, Phases};
+use super::{NANOS_PER_MS, OPERATOR_CLIENT, Phase, PhaseRunner};
 use crate::{
     Decoder, Field as _, Index, Members, NodeId, Time, Violation,
     fault::FaultKind,
     service::{Answer, CallId},
     sim::{
         chance::Chance,
-        faults::{Callback, leader},
-        operator::{Action, NodeKind, NodeView, Operator, View},
+        faults::{Callback, presumed_leader},
+        operator::{Action, GroupView, NodeKind, NodeView, Operator},
         trace::What,
         world::{AnyWorld, purpose},
     },
@@ -24,7 +24,7 @@ pub(in crate::sim) enum MachineRequest {
 }
 
 /// Calls `callback` with the operator's view of `world`.
-fn view<T>(world: &dyn AnyWorld, callback: &mut dyn FnMut(&View<'_>) -> T) -> T {
+fn with_view<T>(world: &dyn AnyWorld, callback: &mut dyn FnMut(&GroupView<'_>) -> T) -> T {
     let identities = world.identities.as_ref();
     let identities = identities.expect("a run with an operator has identities");
     let nodes = world.nodes.iter().zip(&identities.nodes).enumerate();
@@ -32,15 +32,15 @@ fn view<T>(world: &dyn AnyWorld, callback: &mut dyn FnMut(&View<'_>) -> T) -> T 
         id: node.id,
         disk: identity.disk,
         is_running: node.is_running(),
-        is_held: node.is_held,
+        is_held_down: node.is_held_down,
         is_destroyed: node.disk.damage.is_some(),
         rosters: world.rosters(node_index),
     });
-    callback(&View {
+    callback(&GroupView {
         nodes: nodes.collect(),
-        leader: leader(world),
+        leader: presumed_leader(world),
         memberships: &identities.memberships,
-        quorum: &|voters| world.quorum(voters),
+        quorum_size: &|voters| world.quorum_size(voters),
     })
 }
 
@@ -58,43 +58,45 @@ pub(in crate::sim) fn choose_core(
     }
     while !untried.is_empty() {
         let node_index = untried.swap_remove(rng.below(untried.len() as u64) as usize);
-        let smaller: Vec<_> = core
+        let smaller_core: Vec<_> = core
             .iter()
             .copied()
             .filter(|other| *other != node_index)
             .collect();
-        if has_quorums(&smaller) {
-            core = smaller;
+        if has_quorums(&smaller_core) {
+            core = smaller_core;
         }
     }
     core
 }
 
-impl Phases<'_> {
-    pub(super) fn operate_later(&mut self) {
+impl PhaseRunner<'_> {
+    pub(super) fn schedule_operator(&mut self) {
         if let Some(operator) = &mut self.operator {
-            let pause = match self.phase < Phase::Liveness {
-                true => operator.pause(),
-                false => 50 * MILLI,
+            let delay = match self.phase < Phase::Liveness {
+                true => operator.next_turn_delay(),
+                false => 50 * NANOS_PER_MS,
             };
-            let due_at = Time::from_nanos(self.world.now + pause);
-            self.world.call_at(due_at, Callback::Operator.word());
+            let due_at = Time::from_nanos(self.world.now + delay);
+            self.world.call_at(due_at, Callback::Operator.encode());
         }
     }
 
     /// The operator's turn.
-    pub(super) fn operate(&mut self) -> Result<(), Violation> {
-        self.operate_later();
+    pub(super) fn run_operator_turn(&mut self) -> Result<(), Violation> {
+        self.schedule_operator();
         if self.phase >= Phase::Liveness {
             return self.supervise();
         }
-        self.calls += 1;
-        let id = CallId(u64::from(self.calls) << 16 | OPERATOR);
-        let unused = self.world.unused_disk();
+        self.call_count += 1;
+        let id = CallId(u64::from(self.call_count) << 16 | OPERATOR_CLIENT);
+        let new_disk_id = self.world.new_disk_id();
         let Some(operator) = &mut self.operator else {
             return Ok(());
         };
-        let action = view(&*self.world, &mut |view| operator.act(view, id, unused));
+        let action = with_view(&*self.world, &mut |view| {
+            operator.take_turn(view, id, new_disk_id)
+        });
         self.world.refuses_calls = operator.rejects_clients();
         action.map_or(Ok(()), |action| self.execute(action, id))
     }
@@ -112,10 +114,10 @@ impl Phases<'_> {
             return Ok(());
         };
         let kind = operator.kind;
-        let response = view(&*self.world, &mut |view| {
-            operator.responded(view, id, reply)
+        let effect = with_view(&*self.world, &mut |view| {
+            operator.on_response(view, id, reply)
         });
-        if response.is_settled
+        if effect.is_settled
             && let Answer::Done(entry) = reply
         {
             let entry = Index::take(&mut Decoder::new(entry.clone())).unwrap_or_default();
@@ -123,7 +125,7 @@ impl Phases<'_> {
             self.world
                 .settle_memberships((kind != NodeKind::Shards).then_some(entry));
         }
-        response
+        effect
             .action
             .map_or(Ok(()), |action| self.execute(action, id))
     }
@@ -133,7 +135,7 @@ impl Phases<'_> {
         let world = &mut *self.world;
         match action {
             Action::Manage(node_index, request) => {
-                world.note(Some(node_index), || {
+                world.trace_event(Some(node_index), || {
                     What::Note(format!("the operator asks {request:?}"))
                 });
                 world.manage(node_index, id, request)?;
@@ -145,24 +147,26 @@ impl Phases<'_> {
             Action::LoseDisk(node_index) => self.lose_disk(node_index)?,
             Action::Destroy(node_index) => world.destroy(node_index),
             Action::Replace(node_index, disk) => {
-                let seen = world
+                let last_membership = world
                     .identities
                     .iter()
                     .flat_map(|identities| identities.memberships.last());
-                let contacts: Vec<NodeId> = seen.flat_map(|seen| seen.members.nodes()).collect();
-                let all = world.nodes.iter().map(|node| node.id);
+                let contacts: Vec<NodeId> = last_membership
+                    .flat_map(|last_membership| last_membership.members.nodes())
+                    .collect();
+                let all_nodes = world.nodes.iter().map(|node| node.id);
                 let contacts = if contacts.len() > 1 {
                     contacts
                 } else {
-                    all.collect()
+                    all_nodes.collect()
                 };
                 if !world.shares_machines {
-                    world.nodes[node_index].is_held = false;
+                    world.nodes[node_index].is_held_down = false;
                 }
                 world.replace_disk(node_index, disk, &contacts)?;
             }
-            Action::Hold(node_index) => world.hold(node_index),
-            Action::Release(node_index) if world.nodes[node_index].is_held => {
+            Action::HoldDown(node_index) => world.hold_down(node_index),
+            Action::Release(node_index) if world.nodes[node_index].is_held_down => {
                 world.release(node_index)?
             }
             Action::Release(_) => {}
@@ -174,7 +178,7 @@ impl Phases<'_> {
 
     /// Restores the group on as many nodes as it began with, if a complete backup exists.
     fn restore(&mut self) -> Result<(), Violation> {
-        let backup = self.world.complete_backup().cloned();
+        let backup = self.world.find_complete_backup().cloned();
         let (Some(operator), Some(backup)) = (&mut self.operator, backup) else {
             return Ok(());
         };
@@ -183,36 +187,40 @@ impl Phases<'_> {
             nodes.remove(operator.rng.below(nodes.len() as u64) as usize);
         }
         let initial_members = Members::new(nodes).expect("as many as the initial members");
-        operator.restored();
+        operator.on_restored();
         self.world.refuses_calls = false;
         self.world.restore(backup, initial_members)
     }
 
-    pub(in crate::sim) fn can_spare(&self, node_index: usize) -> bool {
-        let can_spare = |operator: &Operator| {
-            view(&*self.world, &mut |view| {
-                operator.can_spare(view, node_index)
+    pub(in crate::sim) fn can_lose_disk(&self, node_index: usize) -> bool {
+        let can_lose_disk = |operator: &Operator| {
+            with_view(&*self.world, &mut |view| {
+                operator.can_lose_disk(view, node_index)
             })
         };
-        self.operator.as_ref().is_some_and(can_spare)
+        self.operator.as_ref().is_some_and(can_lose_disk)
     }
 
     pub(in crate::sim) fn lose_disk(&mut self, node_index: usize) -> Result<(), Violation> {
-        let unused = self.world.unused_disk();
+        let new_disk_id = self.world.new_disk_id();
         let Some(operator) = &mut self.operator else {
             return Ok(());
         };
-        let action = view(&*self.world, &mut |view| {
-            operator.lose_disk(view, node_index, unused)
+        let action = with_view(&*self.world, &mut |view| {
+            operator.lose_disk(view, node_index, new_disk_id)
         });
-        *self.faults.fired.entry(FaultKind::Wipe).or_default() += 1;
+        *self
+            .faults
+            .injected_counts
+            .entry(FaultKind::Wipe)
+            .or_default() += 1;
         self.execute(action, CallId::default())
     }
 
     /// Whether the nodes at `node_indexes` are a quorum of every membership that may decide.
     pub(in crate::sim) fn has_quorums(&self, node_indexes: &[usize]) -> bool {
         let is_available = |node_index| node_indexes.contains(&node_index);
-        view(&*self.world, &mut |view| view.has_quorums(&is_available))
+        with_view(&*self.world, &mut |view| view.has_quorums(&is_available))
     }
 
     /// Heals `core` and keeps all other nodes down: a member that a leader outside the core could
@@ -224,11 +232,11 @@ impl Phases<'_> {
         self.world.refuses_calls = false;
         for node_index in 0..self.world.nodes.len() {
             match core.contains(&node_index) {
-                true => self.world.nodes[node_index].is_held = false,
-                false => self.world.hold(node_index),
+                true => self.world.nodes[node_index].is_held_down = false,
+                false => self.world.hold_down(node_index),
             }
         }
-        self.healed = core.clone();
+        self.healed_nodes = core.clone();
         self.heal(core)?;
         // Clients call only members. A machine with shards serves calls itself, which requires that
         // its peers accept its disk in all shards.
@@ -236,15 +244,15 @@ impl Phases<'_> {
             .operator
             .as_ref()
             .is_some_and(|operator| operator.kind == NodeKind::Shards);
-        let mut serving = self.core.clone();
-        view(&*self.world, &mut |view| {
-            serving.retain(|node_index| match has_shards {
+        let mut serving_nodes = self.core.clone();
+        with_view(&*self.world, &mut |view| {
+            serving_nodes.retain(|node_index| match has_shards {
                 true => view.is_member_everywhere(*node_index),
                 false => view.may_be_member(*node_index),
             });
         });
-        if !serving.is_empty() {
-            self.core = serving;
+        if !serving_nodes.is_empty() {
+            self.core = serving_nodes;
         }
         Ok(())
     }
@@ -252,20 +260,20 @@ impl Phases<'_> {
     /// Supervises the fault-free phases. An abandoned request may still change the membership, in
     /// which case more nodes are healed.
     fn supervise(&mut self) -> Result<(), Violation> {
-        if self.healed.is_empty() || self.phase == Phase::Over {
+        if self.healed_nodes.is_empty() || self.phase == Phase::Finished {
             return Ok(());
         }
-        if !self.has_quorums(&self.healed) {
-            let intact = self.intact();
-            if !self.has_quorums(&intact) {
-                (self.phase, self.owes_progress) = (Phase::Over, false);
+        if !self.has_quorums(&self.healed_nodes) {
+            let intact_nodes = self.intact_nodes();
+            if !self.has_quorums(&intact_nodes) {
+                (self.phase, self.must_make_progress) = (Phase::Finished, false);
             } else if self.world.shares_machines {
                 self.machine_request = Some(MachineRequest::HealAll);
             } else {
-                self.heal_only(intact)?;
+                self.heal_only(intact_nodes)?;
             }
-        } else if self.phase == Phase::CatchingUp && self.lagging().is_none() {
-            self.phase = Phase::Over;
+        } else if self.phase == Phase::CatchingUp && self.describe_lagging_member().is_none() {
+            self.phase = Phase::Finished;
         }
         Ok(())
     }
@@ -273,9 +281,9 @@ impl Phases<'_> {
     /// Called once the clients are served. Every running member must now reach the commit index.
     pub(super) fn await_members(&mut self) {
         self.phase = Phase::CatchingUp;
-        self.targets = view(&*self.world, &mut |view| {
-            let newest = view.newest();
-            newest
+        self.catch_up_targets = with_view(&*self.world, &mut |view| {
+            let newest_rosters = view.newest_rosters();
+            newest_rosters
                 .iter()
                 .map(|roster| (roster.log, roster.committed))
                 .collect()
@@ -283,23 +291,27 @@ impl Phases<'_> {
     }
 
     /// Describes a running member that has not reached its target, if there is one.
-    fn lagging(&self) -> Option<String> {
-        view(&*self.world, &mut |view| {
-            for newest in view.newest() {
-                let target = self.targets.iter().find(|(log, _)| *log == newest.log);
+    fn describe_lagging_member(&self) -> Option<String> {
+        with_view(&*self.world, &mut |view| {
+            for newest_roster in view.newest_rosters() {
+                let target = self
+                    .catch_up_targets
+                    .iter()
+                    .find(|(log, _)| *log == newest_roster.log);
                 let target = target.map_or(Index::ZERO, |(_, index)| *index);
                 for (node_index, node) in view.nodes.iter().enumerate() {
                     let own_roster = node
                         .rosters
                         .iter()
-                        .find(|own_roster| own_roster.log == newest.log);
+                        .find(|own_roster| own_roster.log == newest_roster.log);
                     if let Some(own_roster) =
                         own_roster.filter(|own_roster| own_roster.committed < target)
-                        && view.is_member(node_index, newest)
+                        && view.is_member(node_index, newest_roster)
                     {
-                        let (node, log, reached) = (node.id, own_roster.log, own_roster.committed);
+                        let (node, log, commit_index) =
+                            (node.id, own_roster.log, own_roster.committed);
                         return Some(format!(
-                            "node {node} is a running member of log {log}, and stays at {reached} \
+                            "node {node} is a running member of log {log}, and stays at {commit_index} \
                              although {target} is committed"
                         ));
                     }
@@ -315,21 +327,27 @@ impl Phases<'_> {
         let Some(operator) = &mut self.operator else {
             return Ok(None);
         };
-        operator.done.quorum_lost = u64::from(!self.owes_progress);
-        operator.done.all_replaced = u64::from(view(&*self.world, &mut |view| {
-            let initial = (0..view.nodes.len())
+        operator.counts.quorum_lost = u64::from(!self.must_make_progress);
+        operator.counts.all_replaced = u64::from(with_view(&*self.world, &mut |view| {
+            let initial_nodes = (0..view.nodes.len())
                 .filter(|node_index| view.nodes[*node_index].disk.is_initial());
-            let newest = view.newest();
-            let mut still_members =
-                initial.filter(|node_index| newest.iter().any(|r| view.is_member(*node_index, r)));
+            let newest_rosters = view.newest_rosters();
+            let mut still_members = initial_nodes.filter(|node_index| {
+                newest_rosters
+                    .iter()
+                    .any(|r| view.is_member(*node_index, r))
+            });
             still_members.next().is_none()
         }));
-        match self.lagging().filter(|_| self.owes_progress) {
+        match self
+            .describe_lagging_member()
+            .filter(|_| self.must_make_progress)
+        {
             Some(detail) => Err(Violation {
                 property: PROPERTY,
                 detail,
             }),
-            None => Ok(Some((PROPERTY, self.targets.len() as u64))),
+            None => Ok(Some((PROPERTY, self.catch_up_targets.len() as u64))),
         }
     }
 }

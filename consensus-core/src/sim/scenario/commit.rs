@@ -38,15 +38,15 @@ use bytes::Bytes;
 /// checkpoint is restored. An abort counts until the node is in doubt again or its disk is wiped.
 #[derive(Clone, Debug, Default)]
 pub struct CommitWords {
-    tokens: u64,
+    last_token: u64,
     /// The node at which each pending request waits.
-    waiting: SortedMap<Token, NodeId>,
+    pending_requests: SortedMap<Token, NodeId>,
     name_by_token: SortedMap<Token, String>,
-    names: SortedMap<String, Transaction>,
+    transaction_by_name: SortedMap<String, Transaction>,
     outcomes: SortedMap<(Transaction, NodeId), Outcome>,
     /// Commits from before a node's last start. A checkpoint may contain them.
     earlier_commits: SortedSet<(Transaction, NodeId)>,
-    last: SortedMap<NodeId, &'static str>,
+    last_response: SortedMap<NodeId, &'static str>,
     /// Transactions that are prepared or in doubt at a resource.
     locked: SortedSet<(Transaction, NodeId)>,
     blocked: SortedSet<(Transaction, NodeId)>,
@@ -54,7 +54,7 @@ pub struct CommitWords {
     replies: Vec<(NodeId, Request)>,
 }
 
-fn outcome(word: &str) -> Result<Outcome, String> {
+fn parse_outcome(word: &str) -> Result<Outcome, String> {
     match word {
         "commit" => Ok(Outcome::Commit),
         "abort" => Ok(Outcome::Abort),
@@ -84,27 +84,27 @@ fn ensure(condition: bool, error: &str) -> Result<(), String> {
 }
 
 impl CommitWords {
-    fn token(&mut self, node: NodeId) -> Token {
-        self.tokens += 1;
-        self.waiting.insert(Token(self.tokens), node);
-        Token(self.tokens)
+    fn new_token(&mut self, node: NodeId) -> Token {
+        self.last_token += 1;
+        self.pending_requests.insert(Token(self.last_token), node);
+        Token(self.last_token)
     }
 
-    fn transaction(&self, name: &str) -> Result<Transaction, String> {
-        let transaction = self.names.get(name).copied();
+    fn find_transaction(&self, name: &str) -> Result<Transaction, String> {
+        let transaction = self.transaction_by_name.get(name).copied();
         transaction.ok_or_else(|| format!("`{name}` has not begun"))
     }
 
-    fn begin(
+    fn parse_begin(
         &mut self,
         node: &str,
         name: &str,
-        parts: &[&str],
+        participants: &[&str],
     ) -> Result<(NodeId, Request), String> {
         let node = parse_node(node)?;
         let mut work = Vec::new();
-        for part in parts {
-            let (at_node, vote_word) = part.split_once(':').unwrap_or((part, "yes"));
+        for participant in participants {
+            let (at_node, vote_word) = participant.split_once(':').unwrap_or((participant, "yes"));
             if vote_word != "later" && vote(vote_word.as_bytes()).is_none() {
                 return Err(format!(
                     "`{vote_word}` is not a vote; write yes, no, readonly or later"
@@ -115,7 +115,7 @@ impl CommitWords {
                 Bytes::copy_from_slice(vote_word.as_bytes()),
             ));
         }
-        let token = self.token(node);
+        let token = self.new_token(node);
         self.name_by_token.insert(token, name.to_string());
         Ok((node, Request::Begin { token, work }))
     }
@@ -130,15 +130,15 @@ impl CommitWords {
     }
 
     fn parse_request(&mut self, words: &[&str]) -> Option<Result<(NodeId, Request), String>> {
-        let names = self.names.clone();
+        let transaction_by_name = self.transaction_by_name.clone();
         let transaction_named = |name: &str| {
-            let transaction = names.get(name).copied();
+            let transaction = transaction_by_name.get(name).copied();
             transaction.ok_or_else(|| format!("`{name}` has not begun"))
         };
         let request_at =
             |node: &str, request: Result<Request, String>| Ok((parse_node(node)?, request?));
         Some(match words {
-            ["begin", node, name, parts @ ..] => self.begin(node, name, parts),
+            ["begin", node, name, participants @ ..] => self.parse_begin(node, name, participants),
             ["vote", node, name, word] => self.vote(node, name, word),
             ["abort", node, name] => request_at(
                 node,
@@ -146,12 +146,12 @@ impl CommitWords {
             ),
             ["inquire", node, name] => transaction_named(name).and_then(|transaction| {
                 let node = parse_node(node)?;
-                let token = self.token(node);
+                let token = self.new_token(node);
                 Ok((node, Request::Inquire { token, transaction }))
             }),
             ["decide", node, name, word] => {
                 let request = transaction_named(name).and_then(|transaction| {
-                    let outcome = outcome(word)?;
+                    let outcome = parse_outcome(word)?;
                     Ok(Request::DecideByHand {
                         transaction,
                         outcome,
@@ -165,7 +165,7 @@ impl CommitWords {
                     .map(|transaction| Request::AcknowledgeDamage { transaction }),
             ),
             ["list", node] => parse_node(node).map(|node| {
-                let token = self.token(node);
+                let token = self.new_token(node);
                 (node, Request::ListInDoubt { token })
             }),
             ["checkpoint", node] => {
@@ -186,8 +186,8 @@ impl CommitWords {
     }
 
     fn on_response(&mut self, node: NodeId, token: Token, word: &'static str) {
-        self.waiting.remove(&token);
-        self.last.insert(node, word);
+        self.pending_requests.remove(&token);
+        self.last_response.insert(node, word);
     }
 
     fn expect_outcome(
@@ -196,7 +196,7 @@ impl CommitWords {
         word: &str,
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
-        let (transaction, outcome) = (self.transaction(name)?, outcome(word)?);
+        let (transaction, outcome) = (self.find_transaction(name)?, parse_outcome(word)?);
         let outcomes = self.outcomes.iter().filter(|((t, node), _)| {
             *t == transaction && at_node.is_none_or(|at_node| at_node == *node)
         });
@@ -210,8 +210,8 @@ impl CommitWords {
         ensure(has_outcome, "no node was told anything that still counts")
     }
 
-    fn no_outcome(&self, name: &str, at_node: Option<NodeId>) -> Result<(), String> {
-        let transaction = self.transaction(name)?;
+    fn expect_no_outcome(&self, name: &str, at_node: Option<NodeId>) -> Result<(), String> {
+        let transaction = self.find_transaction(name)?;
         let mut outcomes = self.outcomes.iter().filter(|((t, node), _)| {
             *t == transaction && at_node.is_none_or(|at_node| at_node == *node)
         });
@@ -222,7 +222,7 @@ impl CommitWords {
     }
 
     fn parse_key(&self, node: &str, name: &str) -> Result<(Transaction, NodeId), String> {
-        Ok((self.transaction(name)?, parse_node(node)?))
+        Ok((self.find_transaction(name)?, parse_node(node)?))
     }
 }
 
@@ -258,7 +258,7 @@ where
         match event {
             Event::Started { token, transaction } => {
                 if let Some(name) = self.name_by_token.get(token) {
-                    self.names.insert(name.clone(), *transaction);
+                    self.transaction_by_name.insert(name.clone(), *transaction);
                 }
             }
             Event::Prepare { transaction, work } => {
@@ -293,7 +293,9 @@ where
             Event::Rejected {
                 token: COORDINATOR_MOVED,
                 ..
-            } => self.waiting.retain(|_, waiting| *waiting != node),
+            } => self
+                .pending_requests
+                .retain(|_, pending_requests| *pending_requests != node),
             Event::Rejected { token, .. } => self.on_response(node, *token, "rejected"),
             Event::InDoubt { token, .. } => self.on_response(node, *token, "listed"),
             Event::Blocked { transaction, .. } => {
@@ -319,18 +321,19 @@ where
     }
 
     fn crashed(&mut self, node: NodeId) {
-        self.waiting.retain(|_, waiting| *waiting != node);
+        self.pending_requests
+            .retain(|_, pending_requests| *pending_requests != node);
         self.locked.retain(|(_, at_node)| *at_node != node);
         self.blocked.retain(|(_, at_node)| *at_node != node);
     }
 
     fn restarted(&mut self, node: NodeId) {
-        let earlier = &mut self.earlier_commits;
-        earlier.retain(|(_, at_node)| *at_node != node);
+        let earlier_commits = &mut self.earlier_commits;
+        earlier_commits.retain(|(_, at_node)| *at_node != node);
         self.outcomes.retain(|key, outcome| {
             let is_rebuilt = key.1 == node && *outcome == Outcome::Commit;
             if is_rebuilt {
-                earlier.insert(*key);
+                earlier_commits.insert(*key);
             }
             !is_rebuilt
         });
@@ -352,14 +355,14 @@ where
             ["outcome", name, word, "at", node] => {
                 parse_node(node).and_then(|node| self.expect_outcome(name, word, Some(node)))
             }
-            ["no", "outcome", name] => self.no_outcome(name, None),
+            ["no", "outcome", name] => self.expect_no_outcome(name, None),
             ["no", "outcome", name, "at", node] => {
-                parse_node(node).and_then(|node| self.no_outcome(name, Some(node)))
+                parse_node(node).and_then(|node| self.expect_no_outcome(name, Some(node)))
             }
             ["answer", node, word] => {
-                parse_node(node).and_then(|node| match self.last.get(&node) {
-                    Some(last) if last == word => Ok(()),
-                    Some(last) => Err(format!("the last response was: {last}")),
+                parse_node(node).and_then(|node| match self.last_response.get(&node) {
+                    Some(last_response) if last_response == word => Ok(()),
+                    Some(last_response) => Err(format!("the last response was: {last_response}")),
                     None => Err("it was told nothing".to_string()),
                 })
             }
@@ -377,6 +380,6 @@ where
 
     /// Counts clients without a response, and resources that still hold locks.
     fn waiting(&self) -> usize {
-        self.waiting.len() + self.locked.len()
+        self.pending_requests.len() + self.locked.len()
     }
 }

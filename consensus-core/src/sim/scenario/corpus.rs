@@ -13,13 +13,13 @@ use std::{
 };
 
 /// Sets an option from its name and value in a scenario.
-type Set<O> = fn(&mut O, &str, &str) -> Result<(), String>;
+type SetOption<O> = fn(&mut O, &str, &str) -> Result<(), String>;
 
 /// One crate's scenarios, using the steps of contract `W`. Setting `UPDATE_EXPECT=1` rewrites the
 /// transcripts; review the diff like code.
 pub struct Corpus<A: Algorithm, W> {
     directory: PathBuf,
-    set: Set<A::Options>,
+    set_option: SetOption<A::Options>,
     words: PhantomData<W>,
 }
 
@@ -32,18 +32,18 @@ impl<A: Algorithm, W> fmt::Debug for Corpus<A, W> {
 }
 
 impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
-    /// `crate_root` is the crate's `CARGO_MANIFEST_DIR`. `set` parses the options of a `nodes`
+    /// `crate_root` is the crate's `CARGO_MANIFEST_DIR`. `set_option` parses the options of a `nodes`
     /// step.
     #[must_use]
-    pub fn new(crate_root: &str, set: Set<A::Options>) -> Self {
+    pub fn new(crate_root: &str, set_option: SetOption<A::Options>) -> Self {
         Self {
             directory: Path::new(crate_root).join("testdata"),
-            set,
+            set_option,
             words: PhantomData,
         }
     }
 
-    fn file(&self, name: &str) -> PathBuf {
+    fn scenario_path(&self, name: &str) -> PathBuf {
         self.directory.join(name).with_extension("txt")
     }
 
@@ -57,8 +57,8 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
     )]
     pub fn check(&self, name: &str) -> Transcript {
         let update = std::env::var_os("UPDATE_EXPECT").is_some();
-        let play = |text: &str| play_with::<A, W>(text, &self.set);
-        golden(&self.file(name), update, play).unwrap_or_else(|error| panic!("{error}"))
+        let play = |text: &str| play_with::<A, W>(text, &self.set_option);
+        golden(&self.scenario_path(name), update, play).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Checks that the scenario `name` detects the planted `bug` by failing.
@@ -66,21 +66,21 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
     /// # Panics
     /// If the scenario passes despite the bug, or cannot be read.
     pub fn catches(&self, name: &str, bug: &dyn fmt::Debug, plant: impl Fn(&mut A::Options)) {
-        const PLANTED: &str = "planted";
-        let file = self.file(name);
+        const PLANT_BUG_OPTION: &str = "planted";
+        let file = self.scenario_path(name);
         let text =
             fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         let line = |line: &str| match line.starts_with("nodes ") {
-            true => format!("{line} {PLANTED}\n"),
+            true => format!("{line} {PLANT_BUG_OPTION}\n"),
             false => format!("{line}\n"),
         };
         let text: String = text.lines().map(line).collect();
         let configure = |options: &mut A::Options, name: &str, value: &str| {
-            if name == PLANTED {
+            if name == PLANT_BUG_OPTION {
                 plant(options);
                 return Ok(());
             }
-            (self.set)(options, name, value)
+            (self.set_option)(options, name, value)
         };
         let play = || -> Result<Transcript, ScenarioError> { play_with::<A, W>(&text, &configure) };
         match catch_unwind(AssertUnwindSafe(play)) {

@@ -51,11 +51,11 @@ pub fn golden(
     play: impl FnOnce(&str) -> Result<Transcript, ScenarioError>,
 ) -> Result<Transcript, GoldenError> {
     let name = || format!("{}", file.display());
-    let failed = |error| GoldenError::File {
+    let file_error = |error| GoldenError::File {
         file: name(),
         error,
     };
-    let text = fs::read_to_string(file).map_err(failed)?;
+    let text = fs::read_to_string(file).map_err(file_error)?;
     let (script, expected) = text.split_once("\n----\n").unwrap_or((text.trim_end(), ""));
     let transcript = play(script).map_err(|error| GoldenError::Scenario {
         file: name(),
@@ -66,11 +66,11 @@ pub fn golden(
         return Ok(transcript);
     }
     if update {
-        fs::write(file, format!("{script}\n----\n{actual}")).map_err(failed)?;
+        fs::write(file, format!("{script}\n----\n{actual}")).map_err(file_error)?;
         return Ok(transcript);
     }
-    let lines = expected.lines().count().max(actual.lines().count());
-    let first_difference = (0..lines)
+    let line_count = expected.lines().count().max(actual.lines().count());
+    let first_difference = (0..line_count)
         .find(|i| expected.lines().nth(*i) != actual.lines().nth(*i))
         .unwrap_or(0);
     let line = |text: &str| String::from(text.lines().nth(first_difference).unwrap_or("(nothing)"));

@@ -7,7 +7,7 @@ use alloc::{string::String, vec::Vec};
 /// `key@version`, transactions `coordinator:boot:sequence`, and terms and members plain numbers.
 #[must_use]
 pub fn plain(text: &str) -> String {
-    let text = unwrap(text);
+    let text = strip_wrappers(text);
     let text = rewrite(&text, "Ballot { round: ", |fields| {
         let mut parts = fields.split(", ");
         let round = parts.next()?;
@@ -54,7 +54,7 @@ fn name_lowest_ballots(text: &str) -> String {
 }
 
 /// Replaces newtypes and byte strings by their content.
-fn unwrap(text: &str) -> String {
+fn strip_wrappers(text: &str) -> String {
     const WRAPPERS: [&str; 9] = [
         "NodeId(",
         "Boot(",
@@ -69,11 +69,11 @@ fn unwrap(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     // For every open parenthesis, whether it belongs to a wrapper.
-    let mut open: Vec<bool> = Vec::new();
+    let mut open_parens: Vec<bool> = Vec::new();
     while let Some(c) = rest.chars().next() {
         let starts_word = !out.ends_with(|c: char| c.is_alphanumeric());
         if starts_word && let Some(wrapper) = WRAPPERS.iter().find(|w| rest.starts_with(**w)) {
-            open.push(true);
+            open_parens.push(true);
             rest = &rest[wrapper.len()..];
             continue;
         }
@@ -83,8 +83,8 @@ fn unwrap(text: &str) -> String {
         }
         rest = &rest[c.len_utf8()..];
         match c {
-            '(' => open.push(false),
-            ')' if open.pop() == Some(true) => continue,
+            '(' => open_parens.push(false),
+            ')' if open_parens.pop() == Some(true) => continue,
             _ => {}
         }
         out.push(c);
@@ -103,7 +103,7 @@ fn rewrite(text: &str, start: &str, f: impl Fn(&str) -> Option<String>) -> Strin
         };
         out.push_str(&rest[..offset]);
         match f(&contents[..end]) {
-            Some(short) => out.push_str(&short),
+            Some(replacement) => out.push_str(&replacement),
             None => out.push_str(&rest[offset..offset + start.len() + end + 2]),
         }
         rest = &contents[end + 2..];

@@ -139,8 +139,8 @@ pub fn unreadable<A: Algorithm, W: Words<A>>(
 ) -> Vec<ScenarioError> {
     let mut errors = Vec::new();
     for (line_index, line) in script(text).lines().enumerate() {
-        let line = bare(line, A::NAME);
-        if let Err(reason) = stage::read::<A, W>(line, configure) {
+        let line = step_text(line, A::NAME);
+        if let Err(reason) = stage::validate_line::<A, W>(line, configure) {
             errors.push(ScenarioError {
                 line: line_index + 1,
                 text: line.to_string(),
@@ -153,15 +153,15 @@ pub fn unreadable<A: Algorithm, W: Words<A>>(
 }
 
 /// Strips a line's comment and `on` prefix. Returns an empty string if the line is for an algorithm
-/// other than `name`.
-pub(super) fn bare<'a>(line: &'a str, name: &str) -> &'a str {
+/// other than `algorithm_name`.
+pub(super) fn step_text<'a>(line: &'a str, algorithm_name: &str) -> &'a str {
     let line = line.split('#').next().unwrap_or_default().trim();
     let prefixed = line
         .split_once(char::is_whitespace)
         .filter(|(word, _)| *word == "on")
         .and_then(|(_, rest)| rest.trim_start().split_once(char::is_whitespace));
     match prefixed {
-        Some((algorithm, step)) if algorithm == name => step.trim_start(),
+        Some((algorithm, step)) if algorithm == algorithm_name => step.trim_start(),
         Some(_) => "",
         None => line,
     }

@@ -26,14 +26,14 @@ use bytes::Bytes;
 /// value survived a restart, use a new `read` and `expect newest`.
 #[derive(Clone, Debug, Default)]
 pub struct RegisterWords {
-    tokens: u64,
-    waiting: SortedMap<Token, NodeId>,
-    chosen: SortedMap<(Instance, NodeId), Bytes>,
-    newest: SortedMap<(Bytes, NodeId), (Version, Bytes)>,
-    last: SortedMap<NodeId, &'static str>,
+    last_token: u64,
+    pending_requests: SortedMap<Token, NodeId>,
+    chosen_values: SortedMap<(Instance, NodeId), Bytes>,
+    read_results: SortedMap<(Bytes, NodeId), (Version, Bytes)>,
+    last_response: SortedMap<NodeId, &'static str>,
 }
 
-fn instance(text: &str) -> Result<Instance, String> {
+fn parse_instance(text: &str) -> Result<Instance, String> {
     text.split_once('@')
         .and_then(|(key, version)| {
             let version = Version(version.parse().ok()?);
@@ -46,22 +46,22 @@ fn instance(text: &str) -> Result<Instance, String> {
 }
 
 impl RegisterWords {
-    fn token(&mut self, node: NodeId) -> Token {
-        self.tokens += 1;
-        self.waiting.insert(Token(self.tokens), node);
-        Token(self.tokens)
+    fn new_token(&mut self, node: NodeId) -> Token {
+        self.last_token += 1;
+        self.pending_requests.insert(Token(self.last_token), node);
+        Token(self.last_token)
     }
 
-    fn chosen(
+    fn expect_chosen(
         &self,
         instance_text: &str,
         value: &str,
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
-        let instance = instance(instance_text)?;
+        let instance = parse_instance(instance_text)?;
         let mut was_reported = false;
-        for ((chosen, node), actual) in &self.chosen {
-            if *chosen == instance && at_node.is_none_or(|at_node| at_node == *node) {
+        for ((chosen_values, node), actual) in &self.chosen_values {
+            if *chosen_values == instance && at_node.is_none_or(|at_node| at_node == *node) {
                 was_reported = true;
                 if actual != value.as_bytes() {
                     let node = super::super::trace::name(*node);
@@ -78,7 +78,7 @@ impl RegisterWords {
 
     fn expect_nothing_chosen(&self, at_node: Option<NodeId>) -> Result<(), String> {
         match self
-            .chosen
+            .chosen_values
             .iter()
             .find(|((_, node), _)| at_node.is_none_or(|at_node| at_node == *node))
         {
@@ -93,9 +93,14 @@ impl RegisterWords {
         }
     }
 
-    fn newest(&self, instance_text: &str, value: &str, at_node: NodeId) -> Result<(), String> {
-        let instance = instance(instance_text)?;
-        match self.newest.get(&(instance.key, at_node)) {
+    fn expect_newest(
+        &self,
+        instance_text: &str,
+        value: &str,
+        at_node: NodeId,
+    ) -> Result<(), String> {
+        let instance = parse_instance(instance_text)?;
+        match self.read_results.get(&(instance.key, at_node)) {
             Some((version, actual))
                 if *version == instance.version && actual == value.as_bytes() =>
             {
@@ -132,12 +137,12 @@ where
         let (verb, rest) = words.split_first()?;
         let request = match (*verb, rest) {
             ("propose", [node, instance_text, value]) => parse_node(node).and_then(|node| {
-                let instance = instance(instance_text)?;
+                let instance = parse_instance(instance_text)?;
                 let value = Bytes::copy_from_slice(value.as_bytes());
                 Ok((
                     node,
                     Request::Propose {
-                        token: self.token(node),
+                        token: self.new_token(node),
                         instance,
                         value,
                     },
@@ -145,11 +150,11 @@ where
             }),
             ("read", [node, key]) => parse_node(node).map(|node| {
                 let key = Bytes::copy_from_slice(key.as_bytes());
-                self.newest.remove(&(key.clone(), node));
+                self.read_results.remove(&(key.clone(), node));
                 (
                     node,
                     Request::Read {
-                        token: self.token(node),
+                        token: self.new_token(node),
                         key,
                     },
                 )
@@ -158,7 +163,7 @@ where
                 Ok((
                     node,
                     Request::Forget {
-                        instance: instance(instance_text)?,
+                        instance: parse_instance(instance_text)?,
                     },
                 ))
             }),
@@ -168,13 +173,14 @@ where
     }
 
     fn told(&mut self, node: NodeId, event: &Event) {
-        let (token, word) = match event {
+        let (token, response_kind) = match event {
             Event::Chosen {
                 token,
                 instance,
                 value,
             } => {
-                self.chosen.insert((instance.clone(), node), value.clone());
+                self.chosen_values
+                    .insert((instance.clone(), node), value.clone());
                 (*token, "chosen")
             }
             Event::Newest {
@@ -183,7 +189,7 @@ where
                 version,
                 value,
             } => {
-                self.newest
+                self.read_results
                     .insert((key.clone(), node), (*version, value.clone()));
                 (Some(*token), "newest")
             }
@@ -192,47 +198,52 @@ where
             Event::Rejected { token, .. } => (Some(*token), "rejected"),
         };
         if let Some(token) = token {
-            self.waiting.remove(&token);
-            self.last.insert(node, word);
+            self.pending_requests.remove(&token);
+            self.last_response.insert(node, response_kind);
         }
     }
 
     fn crashed(&mut self, node: NodeId) {
-        self.waiting.retain(|_, waiting| *waiting != node);
+        self.pending_requests
+            .retain(|_, pending_requests| *pending_requests != node);
     }
 
     fn wiped(&mut self, node: NodeId) {
-        self.chosen.retain(|(_, reporter), _| *reporter != node);
-        self.newest.retain(|(_, reporter), _| *reporter != node);
+        self.chosen_values
+            .retain(|(_, reporter), _| *reporter != node);
+        self.read_results
+            .retain(|(_, reporter), _| *reporter != node);
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {
         Some(match words {
-            ["chosen", instance_text, value] => self.chosen(instance_text, value, None),
-            ["chosen", instance_text, value, "at", node] => {
-                parse_node(node).and_then(|node| self.chosen(instance_text, value, Some(node)))
-            }
+            ["chosen", instance_text, value] => self.expect_chosen(instance_text, value, None),
+            ["chosen", instance_text, value, "at", node] => parse_node(node)
+                .and_then(|node| self.expect_chosen(instance_text, value, Some(node))),
             ["nothing", "chosen"] => self.expect_nothing_chosen(None),
             ["nothing", "chosen", "at", node] => {
                 parse_node(node).and_then(|at_node| self.expect_nothing_chosen(Some(at_node)))
             }
             ["newest", instance_text, "at", node] => {
-                parse_node(node).and_then(|node| self.newest(instance_text, "", node))
+                parse_node(node).and_then(|node| self.expect_newest(instance_text, "", node))
             }
             ["newest", instance_text, value, "at", node] => {
-                parse_node(node).and_then(|node| self.newest(instance_text, value, node))
+                parse_node(node).and_then(|node| self.expect_newest(instance_text, value, node))
             }
-            [word @ ("superseded" | "undecided" | "rejected"), "at", node] => parse_node(node)
-                .and_then(|node| match self.last.get(&node) {
-                    Some(last) if last == word => Ok(()),
-                    Some(last) => Err(format!("the last response was: {last}")),
-                    None => Err("it was told nothing".to_string()),
-                }),
+            [
+                response_kind @ ("superseded" | "undecided" | "rejected"),
+                "at",
+                node,
+            ] => parse_node(node).and_then(|node| match self.last_response.get(&node) {
+                Some(last_response) if last_response == response_kind => Ok(()),
+                Some(last_response) => Err(format!("the last response was: {last_response}")),
+                None => Err("it was told nothing".to_string()),
+            }),
             _ => return None,
         })
     }
 
     fn waiting(&self) -> usize {
-        self.waiting.len()
+        self.pending_requests.len()
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{
     Configure, ScenarioError, Transcript, Words,
-    play::bare,
-    stage::Stage,
+    play::step_text,
+    stage::ScenarioCluster,
     step::{self, Step},
 };
 use crate::{
@@ -23,19 +23,19 @@ use core::{fmt, time::Duration};
 pub struct Session<'a, A: Algorithm, W> {
     configure: &'a Configure<'a, A::Options>,
     watch: Option<Watch<A>>,
-    stage: Option<Stage<A, W>>,
+    stage: Option<ScenarioCluster<A, W>>,
     title: String,
     /// The number of lines run so far.
-    line: usize,
+    line_number: usize,
     /// The last step, with its line number and text.
-    last: Option<(usize, String, Step)>,
+    last_step: Option<(usize, String, Step)>,
 }
 
 impl<A: Algorithm, W> fmt::Debug for Session<'_, A, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
             .field("title", &self.title)
-            .field("line", &self.line)
+            .field("line", &self.line_number)
             .finish_non_exhaustive()
     }
 }
@@ -49,8 +49,8 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
             watch: None,
             stage: None,
             title: String::new(),
-            line: 0,
-            last: None,
+            line_number: 0,
+            last_step: None,
         }
     }
 
@@ -64,37 +64,44 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// # Errors
     /// If the line cannot be parsed, finds no message or node to act on, violates an invariant, or
     /// fails an expectation. The session cannot continue after that.
-    pub fn play(&mut self, line: &str) -> Result<(), ScenarioError> {
-        if self.line == 0 {
-            self.title = line.trim_start_matches('#').trim().to_string();
+    pub fn play(&mut self, line_number: &str) -> Result<(), ScenarioError> {
+        if self.line_number == 0 {
+            self.title = line_number.trim_start_matches('#').trim().to_string();
         }
-        self.line += 1;
-        let line = bare(line, A::NAME);
-        if line.is_empty() {
+        self.line_number += 1;
+        let line_number = step_text(line_number, A::NAME);
+        if line_number.is_empty() {
             return Ok(());
         }
-        let step = step::read(line).map_err(|reason| self.error(self.line, line, reason))?;
-        let done = match (&mut self.stage, step.clone()) {
+        let step = step::parse(line_number)
+            .map_err(|reason| self.error(self.line_number, line_number, reason))?;
+        let result = match (&mut self.stage, step.clone()) {
             (_, Step::Algorithm(names)) if !names.iter().any(|name| name == A::NAME) => {
                 Err(alloc::format!("this is played on {}", A::NAME))
             }
             (None, Step::Algorithm(_)) => return Ok(()),
             (Some(_), Step::Algorithm(_)) => Err("this step belongs before `nodes`".to_string()),
             (None, Step::Nodes { count, options }) => {
-                let set = Stage::set(count, &options, self.configure, line, self.watch.take());
-                set.map(|stage| self.stage = Some(stage))
+                let new_stage = ScenarioCluster::new(
+                    count,
+                    &options,
+                    self.configure,
+                    line_number,
+                    self.watch.take(),
+                );
+                new_stage.map(|stage| self.stage = Some(stage))
             }
             (None, _) => Err("the first step is `nodes N`".to_string()),
-            (Some(stage), step) => stage.play(step, line),
+            (Some(stage), step) => stage.execute_step(step, line_number),
         };
-        self.last = Some((self.line, line.to_string(), step));
-        done.map_err(|reason| self.error(self.line, line, reason))
+        self.last_step = Some((self.line_number, line_number.to_string(), step));
+        result.map_err(|reason| self.error(self.line_number, line_number, reason))
     }
 
     /// The cluster, or `None` before the `nodes` step.
     #[must_use]
     pub fn world(&self) -> Option<&World<A>> {
-        self.stage.as_ref().map(Stage::world)
+        self.stage.as_ref().map(ScenarioCluster::world)
     }
 
     /// The trace so far.
@@ -106,16 +113,20 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// The time until the next event, or `None` if there is none.
     #[must_use]
     pub fn idle(&self) -> Option<Duration> {
-        self.stage.as_ref()?.idle()
+        self.stage.as_ref()?.time_until_next_event()
     }
 
     /// The IDs of the messages in flight, each with its arrival time if no step intervenes. Held
     /// messages have none.
     #[must_use]
     pub fn arrivals(&self) -> Vec<(u64, Option<Time>)> {
-        let all = self.stage.as_ref().map(Stage::arrivals).unwrap_or_default();
+        let arrivals = self
+            .stage
+            .as_ref()
+            .map(ScenarioCluster::arrivals)
+            .unwrap_or_default();
         let to_arrival = |(id, nanos): (u64, Option<u64>)| (id, nanos.map(Time::from_nanos));
-        all.into_iter().map(to_arrival).collect()
+        arrivals.into_iter().map(to_arrival).collect()
     }
 
     /// Whether the link from `from` to `to` is open.
@@ -129,24 +140,24 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     ///
     /// # Errors
     /// As [`play`](Self::play).
-    pub fn pass(&mut self, span: Duration) -> Result<(), ScenarioError> {
-        let Some((line, text, Step::Pass(passed))) = &mut self.last else {
-            return self.play(&alloc::format!("pass {span:?}"));
+    pub fn pass(&mut self, duration: Duration) -> Result<(), ScenarioError> {
+        let Some((line_number, text, Step::Pass(total_duration))) = &mut self.last_step else {
+            return self.play(&alloc::format!("pass {duration:?}"));
         };
         let Some(stage) = &mut self.stage else {
             return Ok(());
         };
-        *passed += span;
-        *text = alloc::format!("pass {passed:?}");
-        let (line, text) = (*line, text.clone());
-        let done = stage.pass_on(span, &text);
-        done.map_err(|reason| self.error(line, &text, reason))
+        *total_duration += duration;
+        *text = alloc::format!("pass {total_duration:?}");
+        let (line_number, text) = (*line_number, text.clone());
+        let result = stage.extend_pass(duration, &text);
+        result.map_err(|reason| self.error(line_number, &text, reason))
     }
 
-    fn error(&self, line: usize, text: &str, reason: String) -> ScenarioError {
+    fn error(&self, line_number: usize, text: &str, reason: String) -> ScenarioError {
         let stage = self.stage.as_ref();
         ScenarioError {
-            line,
+            line: line_number,
             text: text.to_string(),
             reason,
             transcript: stage.map_or(String::new(), |s| s.transcript("").to_string()),
@@ -159,7 +170,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// If the scenario does not end with `until converged`, `pass`, `expect stuck` or `breaks`,
     /// optionally followed by expectations.
     pub fn finish(self) -> Result<Transcript, ScenarioError> {
-        if let (Some(stage), Some((.., step))) = (&self.stage, &self.last)
+        if let (Some(stage), Some((.., step))) = (&self.stage, &self.last_step)
             && matches!(
                 step,
                 Step::UntilConverged | Step::Pass(_) | Step::Expect(_) | Step::Breaks(..)
@@ -168,9 +179,12 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
         {
             return Ok(stage.transcript(&self.title));
         }
-        let (line, text, _) = self.last.clone().unwrap_or((0, String::new(), Step::Heal));
+        let (line_number, text, _) =
+            self.last_step
+                .clone()
+                .unwrap_or((0, String::new(), Step::Heal));
         let reason =
             "a scenario ends alive: with `until converged`, `pass`, `expect stuck` or `breaks`";
-        Err(self.error(line, &text, reason.to_string()))
+        Err(self.error(line_number, &text, reason.to_string()))
     }
 }

@@ -15,7 +15,7 @@ use core::time::Duration;
 
 /// A pattern that selects messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Choice {
+pub(super) struct MessagePattern {
     /// `None` matches any node.
     pub(super) from: Option<NodeId>,
     pub(super) to: Option<NodeId>,
@@ -27,7 +27,7 @@ pub(super) struct Choice {
 
 /// What a step does with a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verb {
+pub(super) enum MessageAction {
     Deliver,
     Drop,
     Duplicate,
@@ -37,11 +37,11 @@ pub(super) enum Verb {
 
 /// When a disk syncs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Syncs {
-    AtOnce,
-    ByHand,
+pub(super) enum SyncMode {
+    Immediate,
+    Manual,
     /// After about this many nanoseconds, while time passes.
-    Takes(u64),
+    Delayed(u64),
 }
 
 /// A link between nodes, in one or both directions.
@@ -77,8 +77,8 @@ pub(super) enum Step {
         options: Vec<(String, String)>,
     },
     Disk {
-        who: NodeSelector,
-        syncs: Syncs,
+        targets: NodeSelector,
+        sync_mode: SyncMode,
     },
     Seed(u64),
     /// Time passes, and everything takes as long as configured.
@@ -89,9 +89,9 @@ pub(super) enum Step {
     Mend(Link),
     Pause(NodeSelector),
     Resume(NodeSelector),
-    Message(Verb, Choice),
+    Message(MessageAction, MessagePattern),
     /// Acts on the message with this ID.
-    OneMessage(Verb, u64),
+    MessageById(MessageAction, u64),
     DeliverAll,
     Inject {
         from: NodeId,
@@ -106,7 +106,7 @@ pub(super) enum Step {
     Wipe(NodeId),
     Reclaim(NodeId),
     /// The host of `at` reports that `lost` has missed its liveness probes.
-    Report {
+    ReportUnreachable {
         lost: NodeId,
         at: NodeId,
     },
@@ -129,14 +129,14 @@ pub(super) enum Step {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Expect {
-    Sent(Choice),
+    Sent(MessagePattern),
     NoMessage {
         kind: Option<String>,
         from: Option<NodeId>,
     },
     Disk {
         node: NodeId,
-        holds: bool,
+        is_expected: bool,
         text: String,
     },
     Status {
@@ -151,7 +151,7 @@ pub(super) enum Expect {
 
 impl Step {
     /// Whether the cluster runs freely during this step, with immediate syncs.
-    pub(super) fn is_free(&self) -> bool {
+    pub(super) fn runs_freely(&self) -> bool {
         matches!(
             self,
             Self::DeliverAll
@@ -165,7 +165,7 @@ impl Step {
     }
 }
 
-pub(super) fn read(line: &str) -> Result<Step, String> {
+pub(super) fn parse(line: &str) -> Result<Step, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let rest = |from: usize| words.get(from..).unwrap_or_default().join(" ");
     Ok(match words.as_slice() {
@@ -178,51 +178,57 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
                 .map_err(|_| format!("`{count}` is not a number of nodes"))?,
             options: options
                 .iter()
-                .map(|option| option_of(option))
+                .map(|option| parse_option(option))
                 .collect::<Result<_, _>>()?,
         },
         ["disk", target, "by", "hand"] => Step::Disk {
-            who: parse_selector(target)?,
-            syncs: Syncs::ByHand,
+            targets: parse_selector(target)?,
+            sync_mode: SyncMode::Manual,
         },
         ["disk", target, "at", "once"] => Step::Disk {
-            who: parse_selector(target)?,
-            syncs: Syncs::AtOnce,
+            targets: parse_selector(target)?,
+            sync_mode: SyncMode::Immediate,
         },
-        ["disk", target, "takes", span] => Step::Disk {
-            who: parse_selector(target)?,
-            syncs: Syncs::Takes(time(span)?.as_nanos() as u64),
+        ["disk", target, "takes", duration] => Step::Disk {
+            targets: parse_selector(target)?,
+            sync_mode: SyncMode::Delayed(parse_duration(duration)?.as_nanos() as u64),
         },
-        ["seed", seed] => Step::Seed(number(seed, "seed")?),
-        ["pass", span] => Step::Pass(time(span)?),
-        ["delay", links, span] => Step::Delay(link(links)?, time(span)?),
-        ["lose", links, share] => Step::Lose(link(links)?, rate(share)?),
-        ["cut", links] => Step::Cut(link(links)?),
-        ["mend", links] => Step::Mend(link(links)?),
-        ["isolate", node] => Step::Cut(link(&format!("{node}-*"))?),
-        ["deaf", node] => Step::Cut(link(&format!("*->{node}"))?),
-        ["mute", node] => Step::Cut(link(&format!("{node}->*"))?),
+        ["seed", seed] => Step::Seed(parse_number(seed, "seed")?),
+        ["pass", duration] => Step::Pass(parse_duration(duration)?),
+        ["delay", links, duration] => Step::Delay(parse_link(links)?, parse_duration(duration)?),
+        ["lose", links, share] => Step::Lose(parse_link(links)?, parse_rate(share)?),
+        ["cut", links] => Step::Cut(parse_link(links)?),
+        ["mend", links] => Step::Mend(parse_link(links)?),
+        ["isolate", node] => Step::Cut(parse_link(&format!("{node}-*"))?),
+        ["deaf", node] => Step::Cut(parse_link(&format!("*->{node}"))?),
+        ["mute", node] => Step::Cut(parse_link(&format!("{node}->*"))?),
         ["pause", target] => Step::Pause(parse_selector(target)?),
         ["resume", target] => Step::Resume(parse_selector(target)?),
-        [verb, "message", id] if self::verb(verb).is_some() => {
-            let verb = self::verb(verb).unwrap_or(Verb::Hold);
-            Step::OneMessage(verb, number(id, "message")?)
+        [verb, "message", id] if parse_action(verb).is_some() => {
+            let verb = parse_action(verb).unwrap_or(MessageAction::Hold);
+            Step::MessageById(verb, parse_number(id, "message")?)
         }
-        ["release", link, ..] => Step::Message(Verb::Release, choice(link, &words[2..])?),
+        ["release", link, ..] => {
+            Step::Message(MessageAction::Release, parse_pattern(link, &words[2..])?)
+        }
         ["deliver", "all"] => Step::DeliverAll,
-        ["deliver", link, ..] => Step::Message(Verb::Deliver, choice(link, &words[2..])?),
-        ["drop", link, ..] => Step::Message(Verb::Drop, choice(link, &words[2..])?),
-        ["duplicate", link, ..] => Step::Message(Verb::Duplicate, choice(link, &words[2..])?),
-        ["hold", link, ..] => Step::Message(Verb::Hold, choice(link, &words[2..])?),
+        ["deliver", link, ..] => {
+            Step::Message(MessageAction::Deliver, parse_pattern(link, &words[2..])?)
+        }
+        ["drop", link, ..] => Step::Message(MessageAction::Drop, parse_pattern(link, &words[2..])?),
+        ["duplicate", link, ..] => {
+            Step::Message(MessageAction::Duplicate, parse_pattern(link, &words[2..])?)
+        }
+        ["hold", link, ..] => Step::Message(MessageAction::Hold, parse_pattern(link, &words[2..])?),
         ["inject", link, bytes] => {
-            let choice = choice(link, &[])?;
-            let (Some(from), Some(to)) = (choice.from, choice.to) else {
+            let pattern = parse_pattern(link, &[])?;
+            let (Some(from), Some(to)) = (pattern.from, pattern.to) else {
                 return Err("name both ends".to_string());
             };
             Step::Inject {
                 from,
                 to,
-                bytes: hex(bytes).ok_or("write bytes as hexadecimal pairs")?,
+                bytes: parse_hex(bytes).ok_or("write bytes as hexadecimal pairs")?,
             }
         }
         ["sync", node, "up", "to", record] => Step::SyncUpTo(
@@ -239,7 +245,7 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
         ["restart", target] => Step::Restart(parse_selector(target)?),
         ["wipe", node] => Step::Wipe(parse_node(node)?),
         ["reclaim", node] => Step::Reclaim(parse_node(node)?),
-        ["unreachable", lost, "at", observer] => Step::Report {
+        ["unreachable", lost, "at", observer] => Step::ReportUnreachable {
             lost: parse_node(lost)?,
             at: parse_node(observer)?,
         },
@@ -247,16 +253,18 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
             timer: (*timer).to_string(),
             node: parse_node(node)?,
         },
-        ["advance", span] => Step::Advance(time(span)?),
+        ["advance", duration] => Step::Advance(parse_duration(duration)?),
         ["heal"] => Step::Heal,
         ["until", "converged"] => Step::UntilConverged,
-        ["until", _, ..] => match read(&format!("expect {}", rest(1)))? {
+        ["until", _, ..] => match parse(&format!("expect {}", rest(1)))? {
             Step::Expect(expect) => Step::Until(expect),
             _ => return Err("`until` wants what `expect` wants".to_string()),
         },
-        ["run", span] => Step::Run(time(span)?),
+        ["run", duration] => Step::Run(parse_duration(duration)?),
         ["elect", node] => Step::Elect(parse_node(node)?),
-        ["expect", "sent", link, ..] => Step::Expect(Expect::Sent(choice(link, &words[3..])?)),
+        ["expect", "sent", link, ..] => {
+            Step::Expect(Expect::Sent(parse_pattern(link, &words[3..])?))
+        }
         ["expect", "no", "message"] => Step::Expect(Expect::NoMessage {
             kind: None,
             from: None,
@@ -267,12 +275,12 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
         }),
         ["expect", "disk", node, "no", _, ..] => Step::Expect(Expect::Disk {
             node: parse_node(node)?,
-            holds: false,
+            is_expected: false,
             text: rest(4),
         }),
         ["expect", "disk", node, _, ..] => Step::Expect(Expect::Disk {
             node: parse_node(node)?,
-            holds: true,
+            is_expected: true,
             text: rest(3),
         }),
         ["expect", "status", node, _, ..] => Step::Expect(Expect::Status {
@@ -284,7 +292,7 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
         ["expect", "blocked"] => Step::Expect(Expect::Blocked),
         ["expect", "stuck"] => Step::Expect(Expect::Stuck),
         ["breaks", property, "by", _, ..] => {
-            Step::Breaks((*property).to_string(), Box::new(read(&rest(3))?))
+            Step::Breaks((*property).to_string(), Box::new(parse(&rest(3))?))
         }
         ["expect", words @ ..] => Step::Expect(Expect::Contract(
             words.iter().map(|word| (*word).to_string()).collect(),
@@ -293,33 +301,33 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
     })
 }
 
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     fault::duration(text).map_err(|e| e.to_string())
 }
 
-fn rate(text: &str) -> Result<Rate, String> {
+fn parse_rate(text: &str) -> Result<Rate, String> {
     fault::rate(text).map_err(|e| e.to_string())
 }
 
-fn number(text: &str, description: &str) -> Result<u64, String> {
+fn parse_number(text: &str, description: &str) -> Result<u64, String> {
     let number = text.parse();
     number.map_err(|_| format!("`{text}` is not a {description} number"))
 }
 
-fn verb(word: &str) -> Option<Verb> {
+fn parse_action(word: &str) -> Option<MessageAction> {
     Some(match word {
-        "deliver" => Verb::Deliver,
-        "drop" => Verb::Drop,
-        "duplicate" => Verb::Duplicate,
-        "hold" => Verb::Hold,
-        "release" => Verb::Release,
+        "deliver" => MessageAction::Deliver,
+        "drop" => MessageAction::Drop,
+        "duplicate" => MessageAction::Duplicate,
+        "hold" => MessageAction::Hold,
+        "release" => MessageAction::Release,
         _ => return None,
     })
 }
 
 /// `a->b`, `a-b` for both directions, `*` for every node, `all` for every link.
-fn link(text: &str) -> Result<Link, String> {
-    let end = |text: &str| match text {
+fn parse_link(text: &str) -> Result<Link, String> {
+    let parse_endpoint = |text: &str| match text {
         "*" => Ok(None),
         node => parse_node(node).map(Some),
     };
@@ -333,7 +341,7 @@ fn link(text: &str) -> Result<Link, String> {
             ));
         }
     };
-    let (from, to) = (end(endpoints.0)?, end(endpoints.1)?);
+    let (from, to) = (parse_endpoint(endpoints.0)?, parse_endpoint(endpoints.1)?);
     Ok(Link {
         from,
         to,
@@ -390,48 +398,54 @@ const EXAMPLES: &[&str] = &[
 ];
 
 /// Formats `write X or Y` from the examples that start with `prefix`. `None` if there are none.
-fn written(prefix: &str, examples: &[&str]) -> Option<String> {
-    let all = EXAMPLES.iter().chain(examples);
-    let same = all.filter(|example| {
+fn usage_hint(prefix: &str, examples: &[&str]) -> Option<String> {
+    let all_examples = EXAMPLES.iter().chain(examples);
+    let matching_examples = all_examples.filter(|example| {
         let rest = example.strip_prefix(prefix);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     });
-    let same: Vec<String> = same.map(|example| format!("`{example}`")).collect();
-    (!same.is_empty()).then(|| format!("write {}", same.join(" or ")))
+    let matching_examples: Vec<String> = matching_examples
+        .map(|example| format!("`{example}`"))
+        .collect();
+    (!matching_examples.is_empty()).then(|| format!("write {}", matching_examples.join(" or ")))
 }
 
 /// The error for a step with a known verb but invalid arguments.
 pub(super) fn usage_error(verb: &str, examples: &[&str]) -> String {
-    written(verb, examples).unwrap_or_else(|| format!("`{verb}` wants other words"))
+    usage_hint(verb, examples).unwrap_or_else(|| format!("`{verb}` wants other words"))
 }
 
 /// The error for a step that neither this parser nor the contract knows.
-pub(super) fn unknown(words: &[&str], contract: &str, examples: &[&str]) -> String {
+pub(super) fn unknown_step(words: &[&str], contract_keywords: &str, examples: &[&str]) -> String {
     let verb = words.first().copied().unwrap_or_default();
-    written(verb, examples).unwrap_or_else(|| {
+    usage_hint(verb, examples).unwrap_or_else(|| {
         let mut steps: Vec<&str> = EXAMPLES
             .iter()
             .filter_map(|example| example.split(' ').next())
             .collect();
         steps.dedup();
         let (line, steps) = (words.join(" "), steps.join(", "));
-        format!("`{line}` is not a step; choose from {steps}, {contract}")
+        format!("`{line}` is not a step; choose from {steps}, {contract_keywords}")
     })
 }
 
 /// The error for an expectation that neither this parser nor the contract knows.
-pub(super) fn unknown_expectation(words: &[&str], contract: &str, examples: &[&str]) -> String {
+pub(super) fn unknown_expectation(
+    words: &[&str],
+    contract_keywords: &str,
+    examples: &[&str],
+) -> String {
     let first = words.first().copied().unwrap_or_default();
-    written(&format!("expect {first}"), examples).unwrap_or_else(|| {
+    usage_hint(&format!("expect {first}"), examples).unwrap_or_else(|| {
         format!(
             "`{}` is not an expectation; choose from sent, no message, disk, status, up, down, \
-             blocked, stuck, {contract}",
+             blocked, stuck, {contract_keywords}",
             words.join(" ")
         )
     })
 }
 
-fn option_of(text: &str) -> Result<(String, String), String> {
+fn parse_option(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     if name.is_empty() {
         return Err(format!("`{text}` is not an option; write name=value"));
@@ -451,11 +465,11 @@ fn parse_selector(text: &str) -> Result<NodeSelector, String> {
     }
 }
 
-fn choice(link: &str, rest: &[&str]) -> Result<Choice, String> {
+fn parse_pattern(link: &str, rest: &[&str]) -> Result<MessagePattern, String> {
     let (from, to) = link
         .split_once("->")
         .ok_or_else(|| format!("`{link}` is not a link; write a->b, a->* or *->b"))?;
-    let end = |text: &str| {
+    let parse_endpoint = |text: &str| {
         if text == "*" {
             Ok(None)
         } else {
@@ -467,9 +481,9 @@ fn choice(link: &str, rest: &[&str]) -> Result<Choice, String> {
         .map_or((None, String::new()), |(kind, text)| {
             ((*kind != "*").then(|| (*kind).to_string()), text.join(" "))
         });
-    Ok(Choice {
-        from: end(from)?,
-        to: end(to)?,
+    Ok(MessagePattern {
+        from: parse_endpoint(from)?,
+        to: parse_endpoint(to)?,
         kind,
         text,
     })
@@ -488,7 +502,7 @@ fn parse_keep(words: &[&str]) -> Result<Keep, String> {
     })
 }
 
-fn hex(text: &str) -> Option<Vec<u8>> {
+fn parse_hex(text: &str) -> Option<Vec<u8>> {
     (text.len().is_multiple_of(2) && text.is_ascii()).then_some(())?;
     (0..text.len())
         .step_by(2)

@@ -15,13 +15,13 @@ use bytes::Bytes;
 /// for which it has voted without knowing the outcome.
 pub type Count<A> = fn(&A) -> usize;
 
-const FIRST: Transaction = first(1);
+const FIRST_TRANSACTION: Transaction = first(1);
 
 /// Rewrites the whole log of `node`, in as many steps as that takes.
 fn rewrite_log<A: CommitProtocol>(cluster: &mut Cluster<A>, node: u16) {
-    let last = cluster[node].last();
-    while cluster[node].disk.keys().any(|lsn| *lsn <= last) {
-        cluster.input(node, Input::Reclaim(last.next()));
+    let last_lsn = cluster[node].last();
+    while cluster[node].disk.keys().any(|lsn| *lsn <= last_lsn) {
+        cluster.input(node, Input::Reclaim(last_lsn.next()));
     }
 }
 
@@ -42,7 +42,10 @@ pub fn all_vote_yes_and_nothing_fails_commits<A: CommitProtocol>(
                 Some((Outcome::Commit, AbortReason::None))
             );
             for node in 1..=nodes {
-                assert_eq!(cluster.outcome(node, FIRST), Some(Outcome::Commit));
+                assert_eq!(
+                    cluster.outcome(node, FIRST_TRANSACTION),
+                    Some(Outcome::Commit)
+                );
                 assert_eq!(in_doubt(&cluster[node].protocol), 0);
             }
             assert_eq!(live(&cluster[1].protocol), 0);
@@ -62,8 +65,8 @@ pub fn one_no_aborts_everywhere<A: CommitProtocol>(variants: &[A::Options], live
             reason: "no".into(),
         };
         assert_eq!(cluster.answer(1), Some((Outcome::Abort, reason)));
-        assert_eq!(cluster.outcome(1, FIRST), Some(Outcome::Abort));
-        assert_eq!(cluster.outcome(3, FIRST), Some(Outcome::Abort));
+        assert_eq!(cluster.outcome(1, FIRST_TRANSACTION), Some(Outcome::Abort));
+        assert_eq!(cluster.outcome(3, FIRST_TRANSACTION), Some(Outcome::Abort));
         assert_eq!(live(&cluster[1].protocol), 0);
     }
 }
@@ -86,7 +89,7 @@ pub fn a_resource_that_has_only_read_gets_no_outcome<A: CommitProtocol>(
             cluster.silent = vec![2, 3];
             cluster.begin(1, participants);
             cluster.settle();
-            let (transaction, vote) = (FIRST, Vote::ReadOnly);
+            let (transaction, vote) = (FIRST_TRANSACTION, Vote::ReadOnly);
             cluster.ask(3, Request::Vote { transaction, vote });
             if restarts {
                 cluster.crash(3);
@@ -129,8 +132,8 @@ pub fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes<A: CommitPro
                 cluster.ask(2, Request::Checkpoint { state });
             }
         }
-        for rewritten in [false, true] {
-            if rewritten {
+        for is_rewritten in [false, true] {
+            if is_rewritten {
                 rewrite_log(&mut cluster, 2);
             }
             cluster.crash(2);
@@ -173,7 +176,7 @@ pub fn an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator<
     assert_eq!(cluster[1].protocol.unresolved(), Some(unconfirmed));
     let transaction = Transaction {
         sequence: 2,
-        ..FIRST
+        ..FIRST_TRANSACTION
     };
     let kept = Kept::Resource;
     cluster.ask(3, Request::Done { transaction, kept });
@@ -199,7 +202,7 @@ pub fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_appl
             (cluster.slow, cluster.refusing) = (vec![2], vec![3]);
             cluster.begin(1, &[2, 3]);
             cluster.settle();
-            let transaction = FIRST;
+            let transaction = FIRST_TRANSACTION;
             assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
             assert_eq!(live(&cluster[1].protocol), 1);
             if is_rewritten {
@@ -226,9 +229,9 @@ pub fn a_client_that_asks_a_participant_is_sent_to_the_coordinator<A: CommitProt
     let mut cluster = Cluster::<A>::new(3, &A::Options::default());
     cluster.begin(1, &[2, 3]);
     cluster.deliver_to(2);
-    let (token, transaction) = (Token(2), FIRST);
+    let (token, transaction) = (Token(2), FIRST_TRANSACTION);
     let work = vec![(NodeId(3), "it".into())];
-    let rejected = Event::Rejected {
+    let rejection = Event::Rejected {
         token,
         reason: Reason::NotCoordinator {
             hint: Some(NodeId(1)),
@@ -240,7 +243,7 @@ pub fn a_client_that_asks_a_participant_is_sent_to_the_coordinator<A: CommitProt
     ] {
         cluster.node(2).events.clear();
         cluster.ask(2, request);
-        assert!(cluster.node(2).events.contains(&rejected));
+        assert!(cluster.node(2).events.contains(&rejection));
     }
 }
 
@@ -251,8 +254,16 @@ pub fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions<A: 
 ) {
     let members = Members::new([1, 2].map(NodeId)).expect("distinct nodes");
     let config = A::config(&A::Options::default(), &members, NodeId(2));
-    let voted = |sequence| (Lsn(sequence), yes_vote(Transaction { sequence, ..FIRST }));
-    let records = (1..=10_000).map(voted);
+    let vote_record = |sequence| {
+        (
+            Lsn(sequence),
+            yes_vote(Transaction {
+                sequence,
+                ..FIRST_TRANSACTION
+            }),
+        )
+    };
+    let records = (1..=10_000).map(vote_record);
     let node = A::recover(config.expect("valid options"), Boot(2), records);
     let node = node.expect("a legal disk");
     let text = node.describe();

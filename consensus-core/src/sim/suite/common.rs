@@ -21,16 +21,16 @@ pub fn the_same_seed_takes_the_same_steps<A: Algorithm>(seeds: Range<u64>) {
 
 /// Recording a trace does not change a run.
 pub fn tracing_does_not_change_a_run<A: Algorithm>(seeds: Range<u64>) {
-    let traced = Settings {
+    let trace_settings = Settings {
         trace: true,
         ..Settings::default()
     };
     for seed in seeds {
-        let (with, without) = (
-            run::<A>(seed, &traced),
+        let (with_trace, without_trace) = (
+            run::<A>(seed, &trace_settings),
             run::<A>(seed, &Settings::default()),
         );
-        assert_eq!(with.trace_hash, without.trace_hash);
-        assert!(!with.trace.is_empty() && without.trace.is_empty());
+        assert_eq!(with_trace.trace_hash, without_trace.trace_hash);
+        assert!(!with_trace.trace.is_empty() && without_trace.trace.is_empty());
     }
 }

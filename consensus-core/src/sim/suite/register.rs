@@ -7,15 +7,15 @@ use crate::{
 };
 use alloc::format;
 
-const CHOSEN: &str = "nodes 3\npropose a k@1 X\nuntil converged\nexpect chosen k@1 X at a";
-const READ: &str = "read a k\nuntil converged\nexpect newest k@1 X at a";
+const CHOOSE_SCRIPT: &str = "nodes 3\npropose a k@1 X\nuntil converged\nexpect chosen k@1 X at a";
+const READ_SCRIPT: &str = "read a k\nuntil converged\nexpect newest k@1 X at a";
 
 /// A chosen value survives a power loss of all nodes.
 pub fn a_learned_value_counts_after_a_restart_and_a_read_finds_it<
     A: Algorithm<Request = Request, Event = Event>,
 >() {
     let restart = "crash all\nrestart all\nuntil converged";
-    let text = format!("{CHOSEN}\n{restart}\nexpect chosen k@1 X at a\n{READ}");
+    let text = format!("{CHOOSE_SCRIPT}\n{restart}\nexpect chosen k@1 X at a\n{READ_SCRIPT}");
     play::<A, RegisterWords>(&text).expect("it survives");
 }
 
@@ -23,18 +23,23 @@ pub fn a_learned_value_counts_after_a_restart_and_a_read_finds_it<
 pub fn an_emptied_disk_and_a_new_read_make_a_node_forget_a_learned_value<
     A: Algorithm<Request = Request, Event = Event>,
 >() {
-    let wiped = "crash all\nwipe a\nwipe b\nwipe c";
-    let wiped_while_it_runs = "disk a by hand\npropose a j@1 Y\nwipe a\nfail-sync a";
-    let read_again = format!("{READ}\nread a k");
-    for (steps, last) in [
-        (wiped, "expect chosen k@1 X"),
-        (wiped_while_it_runs, "expect chosen k@1 X at a"),
+    let wipe_all = "crash all\nwipe a\nwipe b\nwipe c";
+    let wipe_while_running = "disk a by hand\npropose a j@1 Y\nwipe a\nfail-sync a";
+    let read_again = format!("{READ_SCRIPT}\nread a k");
+    for (steps, expectation) in [
+        (wipe_all, "expect chosen k@1 X"),
+        (wipe_while_running, "expect chosen k@1 X at a"),
         (read_again.as_str(), "expect newest k@1 X at a"),
     ] {
-        let text = format!("{CHOSEN}\n{steps}\n{last}");
+        let text = format!("{CHOOSE_SCRIPT}\n{steps}\n{expectation}");
         let error = play::<A, RegisterWords>(&text).expect_err(&text);
         // The same expectation may appear on an earlier line, where it holds.
-        let at = (error.line, error.text.as_str());
-        assert_eq!(at, (text.lines().count(), last), "{}", error.reason);
+        let failed_line = (error.line, error.text.as_str());
+        assert_eq!(
+            failed_line,
+            (text.lines().count(), expectation),
+            "{}",
+            error.reason
+        );
     }
 }

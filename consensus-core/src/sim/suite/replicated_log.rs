@@ -20,17 +20,17 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeSet, rc::Rc, vec, vec::Vec};
 use core::{cell::Cell, ops::Range, time::Duration};
 
-/// An algorithm of the replicated log contract. Most tests need its [`view`](Algorithm::view).
+/// An algorithm of the replicated log contract. Most tests need its [`log_view`](Algorithm::view).
 pub trait LogProtocol: Algorithm<Request = Request, Event = Event> + 'static {}
 
 impl<A: Algorithm<Request = Request, Event = Event> + 'static> LogProtocol for A {}
 
-pub(super) fn view(protocol: &impl Algorithm) -> LogView {
+pub(super) fn log_view(protocol: &impl Algorithm) -> LogView {
     protocol.view().expect("this test needs `Algorithm::view`")
 }
 
 /// Starts three nodes, and returns them with their leader and a follower.
-pub(super) fn elect<A: LogProtocol>(options: &A::Options) -> (Cluster<A>, u16, u16) {
+pub(super) fn start_and_elect<A: LogProtocol>(options: &A::Options) -> (Cluster<A>, u16, u16) {
     let mut cluster = Cluster::<A>::default();
     cluster.randomize_timeouts(1);
     cluster.bootstrap(3, options);
@@ -40,13 +40,13 @@ pub(super) fn elect<A: LogProtocol>(options: &A::Options) -> (Cluster<A>, u16, u
 }
 
 fn leaders<A: LogProtocol>(cluster: &Cluster<A>) -> Vec<u16> {
-    let is_leader = |node: &u16| view(&cluster[*node].protocol).role == LogRole::Leader;
+    let is_leader = |node: &u16| log_view(&cluster[*node].protocol).role == LogRole::Leader;
     (1..=3).filter(is_leader).collect()
 }
 
 /// The manifest of an empty snapshot of all committed entries.
-pub(super) fn manifest(protocol: &impl Algorithm) -> Manifest {
-    let LogView { commit, epoch, .. } = view(protocol);
+pub(super) fn empty_manifest(protocol: &impl Algorithm) -> Manifest {
+    let LogView { commit, epoch, .. } = log_view(protocol);
     Manifest {
         id: SnapshotId(commit.0.into()),
         index: commit,
@@ -58,7 +58,7 @@ pub(super) fn manifest(protocol: &impl Algorithm) -> Manifest {
 }
 
 /// Asserts that no seed has violated a property, and sums their counts.
-fn sum_of(outcomes: impl Iterator<Item = Outcome>) -> Outcome {
+fn check_and_sum(outcomes: impl Iterator<Item = Outcome>) -> Outcome {
     let mut sum = Outcome::default();
     for outcome in outcomes {
         let Outcome { seed, drawn, .. } = &outcome;
@@ -68,9 +68,9 @@ fn sum_of(outcomes: impl Iterator<Item = Outcome>) -> Outcome {
     sum
 }
 
-/// Plays the scenarios of [`REPLICATED_LOG`]. `set` parses their options.
-pub fn the_scenarios_of_the_contract_hold<A: LogProtocol>(set: &Configure<'_, A::Options>) {
-    play_shared::<A, LogWords>(REPLICATED_LOG, set)
+/// Plays the scenarios of [`REPLICATED_LOG`]. `configure` parses their options.
+pub fn the_scenarios_of_the_contract_hold<A: LogProtocol>(configure: &Configure<'_, A::Options>) {
+    play_shared::<A, LogWords>(REPLICATED_LOG, configure)
         .unwrap_or_else(|(name, error)| panic!("{name}: {error}\n{}", error.transcript));
 }
 
@@ -80,14 +80,17 @@ pub fn members_and_leaders_may_change_under_faults<A: LogProtocol>(
     seeds: Range<u64>,
     adjust: fn(&mut A::Options),
 ) {
-    sum_of(seeds.map(|seed| run_with::<A>(seed, &Settings::default(), &adjust, None)));
+    check_and_sum(seeds.map(|seed| run_with::<A>(seed, &Settings::default(), &adjust, None)));
 }
 
 /// `adjust` must make snapshots frequent, and retain no entries for lagging followers.
 pub fn lagging_nodes_catch_up_by_snapshots<A: LogProtocol>(adjust: fn(&mut A::Options)) {
     let run = |seed| run_with::<A>(seed, &Settings::default(), &adjust, None);
-    let (kept, received) = sum_of((0..100).map(run)).snapshots;
-    assert!(kept > 1_000 && received > 60, "{kept}, {received}");
+    let (taken_count, received_count) = check_and_sum((0..100).map(run)).snapshots;
+    assert!(
+        taken_count > 1_000 && received_count > 60,
+        "{taken_count}, {received_count}"
+    );
 }
 
 /// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
@@ -156,8 +159,8 @@ pub fn a_node_that_does_not_know_its_disk_is_found<A: LogProtocol>(seeds: Range<
         let options = with_operator::<A>().with_driver_bug(DriverBug::OwnDiskNotSet);
         simulate(seed, options).outcome.violation
     });
-    let liveness = ["liveness", "members catch up"];
-    assert!(violations.any(|violation| !liveness.contains(&violation.property)));
+    let liveness_properties = ["liveness", "members catch up"];
+    assert!(violations.any(|violation| !liveness_properties.contains(&violation.property)));
 }
 
 /// In ten minutes a quiescent group sends at most `messages_max` messages. `is_busy` must accept
@@ -166,18 +169,24 @@ pub fn an_idle_group_costs_next_to_nothing<A: LogProtocol>(
     messages_max: u64,
     is_busy: fn(&Idle) -> bool,
 ) {
-    let settle = Duration::from_secs(60);
+    let settle_time = Duration::from_secs(60);
     let laboratory = Laboratory::<A::Options> {
-        settle,
+        settle: settle_time,
         ..Laboratory::default()
     };
-    let idle = |prepare| laboratory.idle::<A>(prepare, 10 * settle);
-    let awake = idle(None).expect("no violation");
-    assert!(is_busy(&awake), "{awake:?}");
-    let quiescent = idle(Some(|node| node.may_rest(10))).expect("no violation");
-    assert!(quiescent.messages <= messages_max, "{quiescent:?}");
-    assert!(quiescent.timers <= 100, "{quiescent:?}");
-    assert_eq!((quiescent.records, quiescent.leader_changes), (0, 0));
+    let measure_idle = |prepare| laboratory.idle::<A>(prepare, 10 * settle_time);
+    let awake_cost = measure_idle(None).expect("no violation");
+    assert!(is_busy(&awake_cost), "{awake_cost:?}");
+    let quiescent_cost = measure_idle(Some(|node| node.may_rest(10))).expect("no violation");
+    assert!(
+        quiescent_cost.messages <= messages_max,
+        "{quiescent_cost:?}"
+    );
+    assert!(quiescent_cost.timers <= 100, "{quiescent_cost:?}");
+    assert_eq!(
+        (quiescent_cost.records, quiescent_cost.leader_changes),
+        (0, 0)
+    );
 }
 
 /// Hosts report unreachable nodes. `adjust` applies to even seeds, and may shorten the heartbeat
@@ -187,18 +196,18 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
 ) {
     // How often leaders have woken, and how often they have quiesced.
     let counts = Rc::new([Cell::new(0_u64), Cell::new(0)]);
-    sum_of((0..400_u64).map(|seed| {
+    check_and_sum((0..400_u64).map(|seed| {
         let prepare: fn(&mut A) = match seed % 3 {
             0 => |node| node.may_rest(0),
             1 => |node| node.may_rest(1),
             _ => |node| node.may_rest(3),
         };
-        let (counts, mut quiescent) = (Rc::clone(&counts), BTreeSet::new());
+        let (counts, mut quiescent_leaders) = (Rc::clone(&counts), BTreeSet::new());
         let options = RunOptions::default().with_watch(move |_, world: &World<A>, id: NodeId| {
             let leader = world.protocol(id).filter(|node| node.leader() == Some(id));
             match leader.is_some_and(|node| !node.is_awake()) {
-                false if quiescent.remove(&id) => counts[0].update(|count| count + 1),
-                true if quiescent.insert(id) => counts[1].update(|count| count + 1),
+                false if quiescent_leaders.remove(&id) => counts[0].update(|count| count + 1),
+                true if quiescent_leaders.insert(id) => counts[1].update(|count| count + 1),
                 _ => {}
             }
         });
@@ -220,9 +229,9 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
 pub fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported<A: LogProtocol>() {
     const TOKEN: Token = Token(7);
     let (token, reason) = (Some(TOKEN), Reason::TransferFailed);
-    let rejected = Event::Rejected { token, reason };
-    for (cancels, expected) in [(false, vec![&rejected]), (true, vec![])] {
-        let (mut cluster, leader, target) = elect::<A>(&A::Options::default());
+    let rejection = Event::Rejected { token, reason };
+    for (cancels, expected) in [(false, vec![&rejection]), (true, vec![])] {
+        let (mut cluster, leader, target) = start_and_elect::<A>(&A::Options::default());
         cluster.cut(leader, target);
         let to = Some(NodeId(target));
         cluster.ask(leader, Request::TransferLeadership { token: TOKEN, to });
@@ -255,7 +264,7 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
     let (leader, nodes) = (NodeId(1), [1, 2, 3].map(NodeId));
     group.settle(|_, _| None);
     assert_eq!(group.protocol(leader).leader(), Some(leader));
-    let mut last = view(group.protocol(leader)).last;
+    let mut last_index = log_view(group.protocol(leader)).last;
     let mut measure = |size: usize| {
         let mut batch = Commands::default();
         (0..size).for_each(|_| batch.push(&PAYLOAD));
@@ -267,14 +276,14 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
         }
         let after = counters();
         // Spread the commit index and compact the logs, as on long-running nodes.
-        last.0 += (BATCHES * size) as u64;
+        last_index.0 += (BATCHES * size) as u64;
         for node in nodes {
             group.input(node, Input::Timer(heartbeat));
         }
         group.settle(|_, _| None);
         for node in nodes {
-            let manifest = Box::new(manifest(group.protocol(node)));
-            assert_eq!(manifest.index, last, "node {node}");
+            let manifest = Box::new(empty_manifest(group.protocol(node)));
+            assert_eq!(manifest.index, last_index, "node {node}");
             group.input(node, Input::Request(Request::SnapshotTaken(manifest)));
             group.settle(|_, _| None);
             let durable = group.durable(node);
@@ -287,12 +296,16 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
     measure(1);
     measure(64);
     for size in [1, 4, 64, 256] {
-        let [_, [allocations, reallocations, bytes], again] = [size; 3].map(&mut measure);
+        let [_, [allocations, reallocations, bytes], repeat_counts] = [size; 3].map(&mut measure);
         assert_eq!(allocations, BATCHES, "{size}");
         assert!(reallocations <= BATCHES, "{size}");
         // A run stores the end offsets of its commands after their bytes.
         let run_bytes = size * (PAYLOAD.len() + 8) + 80;
         assert!(bytes <= BATCHES * run_bytes, "{size}");
-        assert_eq!((allocations, bytes), (again[0], again[2]), "{size}");
+        assert_eq!(
+            (allocations, bytes),
+            (repeat_counts[0], repeat_counts[2]),
+            "{size}"
+        );
     }
 }

@@ -2,7 +2,7 @@
 //! entries it retains meanwhile. The `options` must retain no entries that a snapshot covers, and
 //! have a heartbeat interval of 50 ms.
 
-use super::replicated_log::{LogProtocol, elect, manifest, view};
+use super::replicated_log::{LogProtocol, empty_manifest, log_view, start_and_elect};
 use crate::{
     Index, Input, NodeId,
     contract::replicated_log::{Event, LogView, Manifest, Member, Request},
@@ -12,7 +12,7 @@ use crate::{
 use alloc::{boxed::Box, vec, vec::Vec};
 use core::{mem, time::Duration};
 
-const HEARTBEAT: Duration = Duration::from_millis(50);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 const MIB: usize = 1 << 20;
 
 /// A leader that has offered a snapshot to a follower. The test plays the driver, which moves the
@@ -32,11 +32,11 @@ pub struct Transfer<A: LogProtocol> {
 impl<A: LogProtocol> Transfer<A> {
     /// Starts a cluster whose snapshots have `size` bytes, and runs it until the first offer.
     pub fn start(options: &A::Options, size: u64) -> Self {
-        let (mut cluster, leader, follower) = elect::<A>(options);
+        let (mut cluster, leader, follower) = start_and_elect::<A>(options);
         // The snapshots are invented, and a history would keep every payload alive.
         (cluster.invariants, cluster.keeps_history) = (None, false);
         (1..=3).for_each(|node| cluster.cut(node, follower));
-        let mut first = manifest(&cluster[leader].protocol);
+        let mut first = empty_manifest(&cluster[leader].protocol);
         let member = |node| Member {
             node: NodeId(node),
             disk: Default::default(),
@@ -57,9 +57,9 @@ impl<A: LogProtocol> Transfer<A> {
 
     /// Restores the link between the leader and the follower.
     pub fn connect(&mut self) {
-        let third = 6 - self.leader - self.follower;
+        let third_node = 6 - self.leader - self.follower;
         self.cluster.heal();
-        self.cluster.cut(third, self.follower);
+        self.cluster.cut(third_node, self.follower);
     }
 
     /// Cuts that link.
@@ -72,9 +72,9 @@ impl<A: LogProtocol> Transfer<A> {
         for _ in 0..count {
             let (token, commands) = (None, Commands::one(&vec![0; bytes]));
             self.request(Request::Propose { token, commands });
-            self.cluster.run(HEARTBEAT / 10);
+            self.cluster.run(HEARTBEAT_INTERVAL / 10);
         }
-        let mut manifest = manifest(&self.cluster[self.leader].protocol);
+        let mut manifest = empty_manifest(&self.cluster[self.leader].protocol);
         (manifest.members, manifest.size) = (self.first.members.clone(), self.first.size);
         self.request(Request::SnapshotTaken(Box::new(manifest.clone())));
         manifest
@@ -86,7 +86,7 @@ impl<A: LogProtocol> Transfer<A> {
 
     /// The log of a node.
     pub fn log(&self, node: u16) -> LogView {
-        view(&self.cluster[node].protocol)
+        log_view(&self.cluster[node].protocol)
     }
 
     /// The snapshots that were offered since the last call.
@@ -102,7 +102,7 @@ impl<A: LogProtocol> Transfer<A> {
     /// The next snapshot that is offered. Panics if that takes more than ten heartbeats.
     pub fn next_offer(&mut self) -> Index {
         self.take_offers();
-        self.await_offers(10 * HEARTBEAT)[0]
+        self.await_offers(10 * HEARTBEAT_INTERVAL)[0]
     }
 
     /// Runs until there are offers to take.
@@ -114,7 +114,7 @@ impl<A: LogProtocol> Transfer<A> {
                 return offers;
             }
             assert!(self.cluster.now < deadline, "no snapshot is offered");
-            self.cluster.run(HEARTBEAT / 10);
+            self.cluster.run(HEARTBEAT_INTERVAL / 10);
         }
     }
 
@@ -133,14 +133,15 @@ impl<A: LogProtocol> Transfer<A> {
     /// Hands the first snapshot to the follower.
     pub fn complete(&mut self) {
         let (from, manifest) = (NodeId(self.leader), Box::new(self.first.clone()));
-        let received = Request::SnapshotReceived { from, manifest };
-        self.cluster.ask(self.follower, received);
+        let request = Request::SnapshotReceived { from, manifest };
+        self.cluster.ask(self.follower, request);
     }
 
     /// Asks the leader to reclaim its whole log. Returns its last compacted entry.
     pub fn reclaim(&mut self) -> Index {
-        let last = self.cluster[self.leader].last();
-        self.cluster.input(self.leader, Input::Reclaim(last.next()));
+        let last_lsn = self.cluster[self.leader].last();
+        self.cluster
+            .input(self.leader, Input::Reclaim(last_lsn.next()));
         self.log(self.leader).base
     }
 }
@@ -152,7 +153,7 @@ pub fn a_snapshot_that_fails_twice_at_the_same_byte_gives_way_to_the_next<A: Log
     for offsets in [&[100][..], &[100, 200]] {
         let mut transfer = Transfer::<A>::start(options, 0);
         transfer.progress(100);
-        let second = transfer.commit(1, MIB);
+        let second_snapshot = transfer.commit(1, MIB);
         for offset in offsets {
             transfer.progress(*offset);
             transfer.fail();
@@ -162,7 +163,7 @@ pub fn a_snapshot_that_fails_twice_at_the_same_byte_gives_way_to_the_next<A: Log
         transfer.progress(50);
         transfer.progress(offsets[offsets.len() - 1]);
         transfer.fail();
-        assert_eq!(transfer.next_offer(), second.index);
+        assert_eq!(transfer.next_offer(), second_snapshot.index);
     }
 }
 
@@ -175,11 +176,11 @@ pub fn a_transfer_that_stalls_and_fails_once_resumes<A: LogProtocol>(
     let mut transfer = Transfer::<A>::start(options, 0);
     transfer.progress(100);
     transfer.commit(1, MIB);
-    transfer.cluster.run(25 * HEARTBEAT);
+    transfer.cluster.run(25 * HEARTBEAT_INTERVAL);
     // The offer is repeated in case it was lost.
     assert_eq!(transfer.await_offers(backoff), [transfer.first.index]);
     transfer.fail();
-    let offers = transfer.await_offers(10 * HEARTBEAT + backoff);
+    let offers = transfer.await_offers(10 * HEARTBEAT_INTERVAL + backoff);
     assert_eq!(offers, [transfer.first.index]);
 }
 
@@ -202,10 +203,10 @@ pub fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever<A: LogProtoco
     transfer.disconnect();
     let (mut entries, mut bytes) = (Vec::new(), Vec::new());
     for offset in 1..=10 {
-        let newest = transfer.commit(4, MIB);
+        let newest_snapshot = transfer.commit(4, MIB);
         transfer.progress(offset);
         let log = transfer.log(transfer.leader);
-        entries.push(newest.index.0 - log.base.0);
+        entries.push(newest_snapshot.index.0 - log.base.0);
         bytes.push(log.bytes);
     }
     let rounds = entries.iter().take_while(|count| **count > 0).count();

@@ -50,11 +50,11 @@ pub(crate) struct Identity {
     pub(crate) rosters: Vec<Roster>,
     claim: Claim,
     /// The source of `rosters`: the protocol's version, or the service's membership.
-    source: Option<(u64, Option<Group>)>,
+    roster_source: Option<(u64, Option<Group>)>,
     /// By place. Survives a crash.
-    bootstrap: Vec<Option<DiskId>>,
+    bootstrap_disks: Vec<Option<DiskId>>,
     /// The last accepted claim, by place. Lost in a crash.
-    accepted: Vec<Option<Claim>>,
+    accepted_claims: Vec<Option<Claim>>,
 }
 
 impl Identity {
@@ -63,9 +63,9 @@ impl Identity {
             disk,
             rosters: Vec::new(),
             claim: Claim::of(disk, &[]),
-            source: None,
-            bootstrap: vec![None; node_count],
-            accepted: vec![None; node_count],
+            roster_source: None,
+            bootstrap_disks: vec![None; node_count],
+            accepted_claims: vec![None; node_count],
         }
     }
 }
@@ -77,61 +77,63 @@ pub(crate) struct Identities {
     pub(crate) memberships: Vec<SeenMembership>,
     /// Readmitted nodes that have just replayed a membership from before their admission. Drained
     /// by the run.
-    pub(crate) replaying: Vec<usize>,
+    pub(crate) replaying_nodes: Vec<usize>,
     /// For each log, the index before which no membership is needed.
-    settled: SortedMap<u16, Index>,
-    bootstrap: BootstrapDisks,
-    planted: Option<DriverBug>,
+    settled_indexes: SortedMap<u16, Index>,
+    bootstrap_mode: BootstrapDisks,
+    driver_bug: Option<DriverBug>,
     /// How many disks were formatted.
-    formatted: u64,
+    formatted_count: u64,
 }
 
 impl Identities {
-    pub(crate) const fn new(bootstrap: BootstrapDisks, planted: Option<DriverBug>) -> Self {
+    pub(crate) const fn new(bootstrap_mode: BootstrapDisks, driver_bug: Option<DriverBug>) -> Self {
         Self {
             nodes: Vec::new(),
             memberships: Vec::new(),
-            replaying: Vec::new(),
-            settled: SortedMap::new(),
-            bootstrap,
-            planted,
-            formatted: 0,
+            replaying_nodes: Vec::new(),
+            settled_indexes: SortedMap::new(),
+            bootstrap_mode,
+            driver_bug,
+            formatted_count: 0,
         }
     }
 
-    const fn format(&mut self) -> DiskId {
-        self.formatted += 1;
-        DiskId((self.formatted as u128) << 64 | 1)
+    const fn next_disk_id(&mut self) -> DiskId {
+        self.formatted_count += 1;
+        DiskId((self.formatted_count as u128) << 64 | 1)
     }
 
     /// Gives each node a new disk. `is_initial` says, by place, which nodes bootstrap the group.
     pub(crate) fn bootstrap(&mut self, is_initial: &[bool]) {
-        let ids: Vec<_> = is_initial.iter().map(|_| self.format()).collect();
-        let all = || ids.iter().copied().zip(is_initial.iter().copied());
+        let ids: Vec<_> = is_initial.iter().map(|_| self.next_disk_id()).collect();
+        let node_disks = || ids.iter().copied().zip(is_initial.iter().copied());
         let identity = |(id, is_initial): (DiskId, bool)| {
             if !is_initial {
                 return Identity::new(OwnDisk::new_node(id), ids.len());
             }
             let mut identity = Identity::new(OwnDisk::initial(id), ids.len());
-            if self.bootstrap == BootstrapDisks::Recorded {
-                let recorded = all().map(|(id, is_initial)| is_initial.then_some(id));
-                identity.bootstrap = recorded.collect();
+            if self.bootstrap_mode == BootstrapDisks::Recorded {
+                let recorded = node_disks().map(|(id, is_initial)| is_initial.then_some(id));
+                identity.bootstrap_disks = recorded.collect();
             }
             identity
         };
-        self.nodes = all().map(identity).collect();
+        self.nodes = node_disks().map(identity).collect();
         self.memberships.clear();
-        self.settled = SortedMap::new();
+        self.settled_indexes = SortedMap::new();
     }
 
     pub(super) fn record_membership(&mut self, log: u16, index: Index, members: &Membership) {
-        if Some(&index) < self.settled.get(&log) {
+        if Some(&index) < self.settled_indexes.get(&log) {
             return;
         }
         // Each snapshot repeats the membership under a higher index.
-        let is_same = |seen: &&mut SeenMembership| seen.log == log && seen.members == *members;
+        let is_same = |membership: &&mut SeenMembership| {
+            membership.log == log && membership.members == *members
+        };
         match self.memberships.iter_mut().find(is_same) {
-            Some(seen) => seen.index = seen.index.max(index),
+            Some(membership) => membership.index = membership.index.max(index),
             None => self.memberships.push(SeenMembership {
                 log,
                 index,
@@ -140,21 +142,24 @@ impl Identities {
         }
     }
 
-    /// Whether the node at `node_index` accepts `peer`, which is at `other`. The claim is
+    /// Whether the node at `node_index` accepts `peer`, which is at `peer_index`. The claim is
     /// remembered only if the peer `is_up`.
-    fn admits(&mut self, node_index: usize, other: usize, peer: NodeId, is_up: bool) -> bool {
+    fn admits(&mut self, node_index: usize, peer_index: usize, peer: NodeId, is_up: bool) -> bool {
         let [local, remote] =
-            (self.nodes.get_disjoint_mut([node_index, other])).expect("two nodes");
+            (self.nodes.get_disjoint_mut([node_index, peer_index])).expect("two nodes");
         let claim = &remote.claim;
-        let history = PeerHistory::new(local.bootstrap[other], local.accepted[other].as_ref());
-        let rosters = local.source.is_some().then_some(&local.rosters[..]);
+        let history = PeerHistory::new(
+            local.bootstrap_disks[peer_index],
+            local.accepted_claims[peer_index].as_ref(),
+        );
+        let rosters = local.roster_source.is_some().then_some(&local.rosters[..]);
         if admission::admit(rosters, peer, claim, history).is_err() {
             return false;
         }
-        if is_up && local.accepted[other].as_ref() != Some(claim) {
-            local.accepted[other] = Some(claim.clone());
-            if self.bootstrap != BootstrapDisks::Unknown && remote.disk.is_initial() {
-                local.bootstrap[other].get_or_insert(claim.disk);
+        if is_up && local.accepted_claims[peer_index].as_ref() != Some(claim) {
+            local.accepted_claims[peer_index] = Some(claim.clone());
+            if self.bootstrap_mode != BootstrapDisks::Unknown && remote.disk.is_initial() {
+                local.bootstrap_disks[peer_index].get_or_insert(claim.disk);
             }
         }
         true
@@ -163,12 +168,12 @@ impl Identities {
 
 impl<A: Algorithm> World<A> {
     /// Prepares a protocol that has just been recovered. Returns its disk, if it joined later.
-    pub(super) fn identify(&mut self, node_index: usize, protocol: &mut A) -> Option<DiskId> {
+    pub(super) fn init_identity(&mut self, node_index: usize, protocol: &mut A) -> Option<DiskId> {
         let identities = self.env.identities.as_mut()?;
         let identity = &mut identities.nodes[node_index];
-        identity.source = None;
-        identity.accepted.fill(None);
-        if identities.planted != Some(DriverBug::OwnDiskNotSet) {
+        identity.roster_source = None;
+        identity.accepted_claims.fill(None);
+        if identities.driver_bug != Some(DriverBug::OwnDiskNotSet) {
             protocol.set_own_disk(identity.disk);
         }
         (!identity.disk.is_initial()).then(|| identity.disk.id())
@@ -176,14 +181,14 @@ impl<A: Algorithm> World<A> {
 
     /// Reads a node's rosters after a batch, as a real driver does.
     #[inline]
-    pub(super) fn follow_rosters(&mut self, node_index: usize) {
+    pub(super) fn refresh_rosters(&mut self, node_index: usize) {
         let (Some(identities), Some(process)) = (&self.env.identities, &self.processes[node_index])
         else {
             return;
         };
         let version = process.protocol.rosters_version();
         let group = process.outbox.group.as_deref().filter(|_| !A::HAS_ROSTERS);
-        let source = identities.nodes[node_index].source.as_ref();
+        let source = identities.nodes[node_index].roster_source.as_ref();
         let is_current = source.is_some_and(|(v, g)| (*v, g.as_ref()) == (version, group));
         if !is_current && (A::HAS_ROSTERS || group.is_some()) {
             self.env
@@ -218,15 +223,15 @@ impl Environment {
         let identity = &mut identities.nodes[node_index];
         let disk = identity.disk;
         rosters.extend(group.map(|group| Roster::of_group(group, node.id, disk)));
-        if identities.planted == Some(DriverBug::OwnDiskNotSet) {
+        if identities.driver_bug == Some(DriverBug::OwnDiskNotSet) {
             for roster in &mut rosters {
                 let history = [(roster.index, &roster.members)];
                 roster.standing = disk.standing(node.id, history, roster.committed);
             }
         }
-        identity.source = Some((version, group.cloned()));
+        identity.roster_source = Some((version, group.cloned()));
         identity.claim = Claim::of(disk, &rosters);
-        if identities.planted == Some(DriverBug::ClaimWithoutIndexes) {
+        if identities.driver_bug == Some(DriverBug::ClaimWithoutIndexes) {
             identity.claim.logs.clear();
         }
         // A node that joined later only guesses the initial membership.
@@ -237,30 +242,31 @@ impl Environment {
         let is_old =
             |roster: &Roster| roster.standing == Standing::Joining && roster.index > Index::ZERO;
         if rosters.iter().any(is_old) && !self.shares_machines {
-            identities.replaying.push(node_index);
+            identities.replaying_nodes.push(node_index);
         }
         identities.nodes[node_index].rosters = rosters;
     }
 
     /// Whether two nodes accept each other's disks, without which they have no connection.
     #[inline]
-    pub(super) fn are_connected(&mut self, node_index: usize, other: usize) -> bool {
+    pub(super) fn are_connected(&mut self, node_index: usize, peer_index: usize) -> bool {
         let Some(identities) = &mut self.identities else {
             return true;
         };
         let nodes = &self.nodes;
         // A node that is down decides nothing. Its earlier messages may still arrive.
-        let mut admits = |node_index: usize, other: usize| {
-            let is_up = nodes[other].is_up;
-            !nodes[node_index].is_up || identities.admits(node_index, other, nodes[other].id, is_up)
+        let mut admits = |node_index: usize, peer_index: usize| {
+            let is_up = nodes[peer_index].is_up;
+            !nodes[node_index].is_up
+                || identities.admits(node_index, peer_index, nodes[peer_index].id, is_up)
         };
-        node_index == other || admits(node_index, other) && admits(other, node_index)
+        node_index == peer_index || admits(node_index, peer_index) && admits(peer_index, node_index)
     }
 
     /// An ID that no disk has had.
-    pub(crate) fn unused_disk(&mut self) -> DiskId {
+    pub(crate) fn new_disk_id(&mut self) -> DiskId {
         let identities = self.identities.as_mut();
-        identities.map_or(DiskId::default(), Identities::format)
+        identities.map_or(DiskId::default(), Identities::next_disk_id)
     }
 
     /// An operator's change is complete, so earlier memberships decide nothing any more. `entry` is
@@ -272,11 +278,12 @@ impl Environment {
         let rosters = || identities.nodes.iter().flat_map(|node| &node.rosters);
         for roster in rosters().filter(|roster| roster.is_settled()) {
             let index = entry.unwrap_or(roster.index);
-            let settled = identities.settled.entry(roster.log).or_default();
+            let settled = identities.settled_indexes.entry(roster.log).or_default();
             *settled = index.max(*settled);
         }
-        let settled = &identities.settled;
-        let is_needed = |seen: &SeenMembership| Some(&seen.index) >= settled.get(&seen.log);
+        let settled = &identities.settled_indexes;
+        let is_needed =
+            |membership: &SeenMembership| Some(&membership.index) >= settled.get(&membership.log);
         identities.memberships.retain(is_needed);
     }
 }

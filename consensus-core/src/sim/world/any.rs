@@ -16,7 +16,7 @@ pub(crate) trait Processes {
     fn env(&mut self) -> &mut Environment;
 
     /// The node has work. It runs now, or a little later if it gathers inputs or is slow.
-    fn ready(&mut self, node_index: usize) -> Result<(), Violation>;
+    fn run_or_schedule(&mut self, node_index: usize) -> Result<(), Violation>;
 
     /// Passes a report to a service. Its requests are handled in the node's next batch.
     fn report_snapshot(&mut self, node_index: usize, report: SnapshotReport);
@@ -44,10 +44,10 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
     fn resume(&mut self, node_index: usize) -> Result<(), Violation>;
 
     /// Changes the rate of a node's clock, in millionths.
-    fn skew(&mut self, node_index: usize, rate: u64);
+    fn set_clock_rate(&mut self, node_index: usize, rate: u64);
 
     /// The node's records up to `upto` have become durable.
-    fn synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation>;
+    fn on_synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation>;
 
     /// Tells the node at `node_index`, if it is up, that `node` is unreachable.
     fn report_unreachable(&mut self, node_index: usize, node: NodeId) -> Result<(), Violation>;
@@ -62,10 +62,10 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
     fn rosters(&self, node_index: usize) -> Vec<Roster>;
 
     /// How many of `voters` are a quorum.
-    fn quorum(&self, voters: &Members) -> usize;
+    fn quorum_size(&self, voters: &Members) -> usize;
 
     /// The algorithm's invariants, and how often each was checked.
-    fn checks(&self) -> (&'static [&'static str], &[u64]);
+    fn invariant_checks(&self) -> (&'static [&'static str], &[u64]);
 
     /// Configures a node for its next start, with the given initial members.
     fn configure(&mut self, node_index: usize, initial_members: &Members) -> Result<(), String>;
@@ -91,12 +91,12 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
 }
 
 /// A world that owns its hooks.
-pub(crate) struct Hooked<A: Algorithm> {
+pub(crate) struct HookedWorld<A: Algorithm> {
     pub(crate) typed: World<A>,
     pub(crate) hooks: Hooks<A>,
 }
 
-impl<A: Algorithm> Hooked<A> {
+impl<A: Algorithm> HookedWorld<A> {
     pub(crate) fn new(typed: World<A>) -> Self {
         let hooks = Hooks::default();
         Self { typed, hooks }
@@ -112,7 +112,7 @@ impl<A: Algorithm> Hooked<A> {
     }
 }
 
-impl<A: Algorithm> Deref for Hooked<A> {
+impl<A: Algorithm> Deref for HookedWorld<A> {
     type Target = Environment;
 
     fn deref(&self) -> &Environment {
@@ -120,13 +120,13 @@ impl<A: Algorithm> Deref for Hooked<A> {
     }
 }
 
-impl<A: Algorithm> DerefMut for Hooked<A> {
+impl<A: Algorithm> DerefMut for HookedWorld<A> {
     fn deref_mut(&mut self) -> &mut Environment {
         &mut self.typed.env
     }
 }
 
-impl<A: Algorithm> AnyWorld for Hooked<A> {
+impl<A: Algorithm> AnyWorld for HookedWorld<A> {
     fn step(&mut self) -> Result<Step, Violation> {
         self.driver().step()
     }
@@ -153,25 +153,25 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
 
     fn only_reads(&mut self, node_index: usize, call: &Call) -> bool {
         let mut driver = self.driver();
-        let serving = driver.serving(node_index);
-        serving.is_some_and(|context| context.service.only_reads(call))
+        let service_context = driver.service_context(node_index);
+        service_context.is_some_and(|context| context.service.only_reads(call))
     }
 
     fn resume(&mut self, node_index: usize) -> Result<(), Violation> {
         let node = &mut self.nodes[node_index];
-        node.paused = node.paused.saturating_sub(1);
-        self.driver().ready(node_index)
+        node.pause_depth = node.pause_depth.saturating_sub(1);
+        self.driver().run_or_schedule(node_index)
     }
 
-    fn skew(&mut self, node_index: usize, rate: u64) {
+    fn set_clock_rate(&mut self, node_index: usize, rate: u64) {
         let now = self.now;
-        self.nodes[node_index].clock.skew(now, rate);
-        self.nodes[node_index].armed = u64::MAX;
-        self.driver().arm(node_index);
+        self.nodes[node_index].clock.set_rate(now, rate);
+        self.nodes[node_index].next_wake_at = u64::MAX;
+        self.driver().schedule_wake(node_index);
     }
 
-    fn synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
-        self.driver().synced(node_index, upto)
+    fn on_synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
+        self.driver().on_synced(node_index, upto)
     }
 
     fn report_unreachable(&mut self, node_index: usize, node: NodeId) -> Result<(), Violation> {
@@ -181,12 +181,12 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
 
     fn back_up(&mut self, node_index: usize) -> Result<(), Violation> {
         let mut driver = self.driver();
-        let Some(context) = driver.serving(node_index) else {
+        let Some(context) = driver.service_context(node_index) else {
             return Ok(());
         };
         context.service.keep_snapshot(context.now, context.outbox);
-        driver.serviced(node_index);
-        driver.ready(node_index)
+        driver.drain_outbox(node_index);
+        driver.run_or_schedule(node_index)
     }
 
     fn leader_at(&self, node_index: usize) -> Option<NodeId> {
@@ -197,14 +197,14 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
         self.typed.rosters(node_index)
     }
 
-    fn quorum(&self, voters: &Members) -> usize {
+    fn quorum_size(&self, voters: &Members) -> usize {
         match A::CONTRACT {
             Contract::ReplicatedLog => A::needed(self.typed.options_of(0), voters),
             _ => crate::majority(voters.count()),
         }
     }
 
-    fn checks(&self) -> (&'static [&'static str], &[u64]) {
+    fn invariant_checks(&self) -> (&'static [&'static str], &[u64]) {
         (A::Invariants::PROPERTIES, self.typed.invariants.judged())
     }
 
@@ -216,7 +216,7 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
         let world = &mut self.typed;
         world.records[node_index].trim(&world.env.nodes[node_index].disk);
         for packet in world.packets.iter_mut().flatten() {
-            packet.is_void |= [packet.from, packet.to].contains(&(node_index as u16));
+            packet.is_stale |= [packet.from, packet.to].contains(&(node_index as u16));
         }
     }
 
@@ -225,7 +225,7 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
     }
 
     fn reset_invariants(&mut self) {
-        self.typed.invariants = A::Invariants::new(&self.typed.config[0]);
+        self.typed.invariants = A::Invariants::new(&self.typed.node_configs[0]);
         if let Some(guarantees) = &mut self.guarantees {
             guarantees.on_restore();
         }

@@ -10,20 +10,20 @@ use alloc::{format, string::ToString};
 use core::fmt::Debug;
 
 impl<A: Algorithm> World<A> {
-    pub(super) fn write(&mut self, node_index: usize) {
+    pub(super) fn write_records(&mut self, node_index: usize) {
         let (env, Some(process)) = (&mut self.env, &mut self.processes[node_index]) else {
             return;
         };
-        let forced = process.stepper.effects.forced;
+        let forced_lsn = process.stepper.effects.forced_lsn;
         let (_, _, records) = process.stepper.take_records();
         for record in records {
-            env.append(node_index, &record, A::entries(&record), forced);
+            env.append(node_index, &record, A::entries(&record), forced_lsn);
             self.records[node_index].push(record);
         }
-        env.nodes[node_index].disk.force(forced);
+        env.nodes[node_index].disk.force(forced_lsn);
         if env.trace.is_some() {
-            for (to, message) in &process.stepper.effects.held {
-                env.trace_held(node_index, *to, message, process.stepper.effects.forced);
+            for (to, message) in &process.stepper.effects.held_messages {
+                env.trace_held(node_index, *to, message, process.stepper.effects.forced_lsn);
             }
         }
         env.schedule_sync(node_index);
@@ -31,7 +31,7 @@ impl<A: Algorithm> World<A> {
 
     pub(super) fn report_durable(&mut self, node_index: usize) -> Result<(), Violation> {
         let node = &mut self.env.nodes[node_index];
-        while let Some(lsn) = node.disk.unreported() {
+        while let Some(lsn) = node.disk.next_unreported() {
             self.invariants
                 .durable(node.id, &self.records[node_index][lsn])?;
         }
@@ -41,22 +41,29 @@ impl<A: Algorithm> World<A> {
 
 impl<A: Algorithm> Driver<'_, A> {
     /// A sync has ended, successfully or not.
-    pub(crate) fn sync_ended(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
+    pub(crate) fn on_sync_finished(
+        &mut self,
+        node_index: usize,
+        upto: Lsn,
+    ) -> Result<(), Violation> {
         let env = &mut self.world.env;
-        if env.nodes[node_index].disk.fails {
+        if env.nodes[node_index].disk.fails_next_sync {
             // After a failed sync, the state of this process is not trusted any more.
-            env.note(Some(node_index), || {
+            env.trace_event(Some(node_index), || {
                 What::Fault("a sync fails: the node stops".to_string())
             });
             self.crash(node_index, None);
-            self.world.env.stopped.push((node_index, FaultKind::Eio));
+            self.world
+                .env
+                .stopped_nodes
+                .push((node_index, FaultKind::Eio));
             return Ok(());
         }
         env.counts.syncs += 1;
-        env.by_node[node_index].syncs += 1;
-        env.nodes[node_index].syncs += 1;
+        env.counts_by_node[node_index].syncs += 1;
+        env.nodes[node_index].sync_count += 1;
         if env.nodes[node_index].disk.end_sync(upto) {
-            self.synced(node_index, upto)?;
+            self.on_synced(node_index, upto)?;
         }
         let env = &mut self.world.env;
         if env.nodes[node_index].disk.needs_sync() && env.may_start_sync(node_index) {
@@ -66,21 +73,21 @@ impl<A: Algorithm> Driver<'_, A> {
     }
 
     /// Records up to `upto` have become durable.
-    pub(super) fn synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
+    pub(super) fn on_synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
         if let Some(process) = &mut self.world.processes[node_index] {
-            process.durable = Some(upto);
+            process.pending_durable_lsn = Some(upto);
         }
         self.world
             .env
-            .note(Some(node_index), || What::Synced { upto });
-        self.watched(node_index);
+            .trace_event(Some(node_index), || What::Synced { upto });
+        self.notify_watch(node_index);
         self.world.report_durable(node_index)?;
-        if let Some(before) = self.world.env.reclaimable(node_index)
+        if let Some(before) = self.world.env.reclaim_lsn(node_index)
             && let Some(process) = &mut self.world.processes[node_index]
         {
             process.inbox.push(Input::Reclaim(before));
         }
-        self.ready(node_index)
+        self.run_or_schedule(node_index)
     }
 }
 
@@ -95,11 +102,11 @@ impl Environment {
     ) {
         let lsn = self.nodes[node_index].disk.append();
         let forced = lsn <= forced;
-        for counts in [&mut self.counts, &mut self.by_node[node_index]] {
+        for counts in [&mut self.counts, &mut self.counts_by_node[node_index]] {
             counts.records += 1;
             counts.forced += u64::from(forced);
         }
-        self.note(Some(node_index), || {
+        self.trace_event(Some(node_index), || {
             let text = format!("{record:?}");
             What::Wrote { lsn, text, forced }
         });
@@ -113,7 +120,7 @@ impl Environment {
 
     fn may_start_sync(&self, node_index: usize) -> bool {
         let node = &self.nodes[node_index];
-        !self.is_manual && node.is_up && node.disk.outstanding < self.settings.sync_depth
+        !self.is_manual && node.is_up && node.disk.syncs_in_flight < self.settings.sync_depth
     }
 
     /// Syncs a node's new records: now if outputs wait for them, and otherwise after a while.
@@ -123,11 +130,11 @@ impl Environment {
             if self.may_start_sync(node_index) {
                 self.start_sync(node_index);
             }
-        } else if !self.is_manual && node.disk.is_dirty() && !node.lazy {
-            node.lazy = true;
+        } else if !self.is_manual && node.disk.is_dirty() && !node.is_lazy_sync_scheduled {
+            node.is_lazy_sync_scheduled = true;
             let (node, incarnation) = (node_index as u16, node.incarnation);
             let due_at = self.now + self.disk_rng.within(10_000_000..=100_000_000);
-            self.push(due_at, ScheduledEvent::Lazy { node, incarnation });
+            self.schedule(due_at, ScheduledEvent::LazySync { node, incarnation });
         }
     }
 
@@ -141,7 +148,7 @@ impl Environment {
         let due_at = self.now + settings.sync_least + jitter + node.disk.extra_latency;
         let upto = node.disk.start_sync().0;
         let incarnation = node.incarnation;
-        self.push(
+        self.schedule(
             due_at,
             ScheduledEvent::Synced {
                 node: node_index as u16,
@@ -152,8 +159,8 @@ impl Environment {
     }
 
     /// A full disk has space again: pending records are written.
-    pub(crate) fn make_room(&mut self, node_index: usize) {
-        self.nodes[node_index].disk.full = false;
+    pub(crate) fn clear_disk_full(&mut self, node_index: usize) {
+        self.nodes[node_index].disk.is_full = false;
         if self.nodes[node_index].disk.is_dirty() && self.may_start_sync(node_index) {
             self.start_sync(node_index);
         }
@@ -162,27 +169,28 @@ impl Environment {
     /// Deletes the whole segments that precede `before`.
     pub(super) fn release_records(&mut self, node_index: usize, before: Lsn) {
         let disk = &mut self.nodes[node_index].disk;
-        let first = disk.first();
+        let first_lsn = disk.first_lsn();
         disk.release(before, self.settings.segment);
-        if disk.first() > first && !self.shortened.contains(&node_index) {
-            self.shortened.push(node_index);
+        if disk.first_lsn() > first_lsn && !self.truncated_nodes.contains(&node_index) {
+            self.truncated_nodes.push(node_index);
         }
     }
 
     /// The record before which a node is asked to reclaim its log, if that is due.
-    fn reclaimable(&self, node_index: usize) -> Option<Lsn> {
+    fn reclaim_lsn(&self, node_index: usize) -> Option<Lsn> {
         let (limit, node) = (self.settings.reclaim, &self.nodes[node_index]);
-        let is_due = limit > 0 && node.disk.retained() > limit && node.syncs.is_multiple_of(8);
-        is_due.then(|| Lsn(node.disk.first().0 + node.disk.retained() as u64 / 2))
+        let is_due =
+            limit > 0 && node.disk.retained_count() > limit && node.sync_count.is_multiple_of(8);
+        is_due.then(|| Lsn(node.disk.first_lsn().0 + node.disk.retained_count() as u64 / 2))
     }
 
     /// Traces a message that waits for the record `after`, unless the trace has shown it recently.
     fn trace_held(&mut self, node_index: usize, to: NodeId, message: &dyn Debug, after: Lsn) {
         let (node, text) = (self.nodes[node_index].id, format!("{message:?}"));
         let held_event = What::Held { to, text, after };
-        let mut recent = self.trace.iter().flatten().rev().take(64);
-        if !recent.any(|event| event.node == node && event.what == held_event) {
-            self.note(Some(node_index), || held_event);
+        let mut recent_events = self.trace.iter().flatten().rev().take(64);
+        if !recent_events.any(|event| event.node == node && event.what == held_event) {
+            self.trace_event(Some(node_index), || held_event);
         }
     }
 }

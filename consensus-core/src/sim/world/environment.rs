@@ -1,14 +1,14 @@
 //! The part of a simulated world that is the same for every algorithm: time, the event queue, the
 //! network, and the machines with their clocks and disks.
 
-use super::{Counts, Identities, WorldConfig, host::Host, purpose, read_back, snapshots};
+use super::{Counts, Identities, WorldConfig, host::LivenessProbes, purpose, read_back, snapshots};
 use crate::{
     Contract, Index, Members, NodeId, Time,
     fault::FaultKind,
     service::{Answer, CallId},
     sim::{
         chance::{Chance, TraceHash},
-        guarantees::Guarantees,
+        guarantees::GuaranteeChecker,
         network::Network,
         process::Node,
         trace::{TraceEvent, What},
@@ -23,7 +23,7 @@ pub(super) enum ScheduledEvent {
     /// The message in this slot arrives.
     Arrive(u32),
     /// A node starts a batch.
-    Run { node: u16, incarnation: u32 },
+    RunBatch { node: u16, incarnation: u32 },
     /// Timers of a node may have expired.
     Timers { node: u16, incarnation: u32 },
     /// A sync has ended.
@@ -33,7 +33,7 @@ pub(super) enum ScheduledEvent {
         upto: u64,
     },
     /// A sync begins for records that no output waits for.
-    Lazy { node: u16, incarnation: u32 },
+    LazySync { node: u16, incarnation: u32 },
     /// The snapshot transfer in this slot advances.
     Snapshot(u32),
     /// Hosts send liveness probes, and report silent nodes.
@@ -42,24 +42,24 @@ pub(super) enum ScheduledEvent {
     Call(u64),
 }
 
-struct Entry {
+struct QueueEntry {
     due_at: u64,
     sequence: u64,
-    due: ScheduledEvent,
+    event: ScheduledEvent,
 }
 
-impl PartialEq for Entry {
+impl PartialEq for QueueEntry {
     fn eq(&self, other: &Self) -> bool {
         self.sequence == other.sequence
     }
 }
-impl Eq for Entry {}
-impl PartialOrd for Entry {
+impl Eq for QueueEntry {}
+impl PartialOrd for QueueEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Entry {
+impl Ord for QueueEntry {
     /// Reversed for the max-heap: the earliest entry first, with ties in scheduling order.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.due_at, other.sequence).cmp(&(self.due_at, self.sequence))
@@ -77,10 +77,10 @@ pub(crate) struct Environment {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     pub(crate) now: u64,
-    sequence: u64,
-    queue: BinaryHeap<Entry>,
+    last_event_sequence: u64,
+    queue: BinaryHeap<QueueEntry>,
     /// The ID of the last message.
-    pub(super) messages: u64,
+    pub(super) last_message_id: u64,
     pub(super) disk_rng: Chance,
     pub(super) snapshot_rng: Chance,
     pub(super) transfers: Vec<Option<snapshots::SnapshotTransfer>>,
@@ -88,41 +88,41 @@ pub(crate) struct Environment {
     pub(crate) timer_rng: Chance,
     pub(super) hash: TraceHash,
     /// Names of message kinds seen so far.
-    pub(crate) kinds: Vec<&'static str>,
+    pub(crate) message_kinds: Vec<&'static str>,
     /// How many were sent of each.
     pub(super) kind_counts: Vec<u64>,
     /// Manual mode: the scenario delivers each message, sync and timer explicitly.
     pub(crate) is_manual: bool,
     /// Events are passed to the services. Otherwise they are only recorded.
-    pub(super) serve: bool,
+    pub(super) delivers_events: bool,
     /// Responses to clients that have not been taken yet.
     pub(crate) responses: Vec<(NodeId, CallId, Answer)>,
     pub(crate) counts: Counts,
     /// The same for each node, without snapshots.
-    pub(super) by_node: Vec<Counts>,
-    pub(crate) events: u64,
+    pub(super) counts_by_node: Vec<Counts>,
+    pub(crate) event_count: u64,
     /// Whether a crash may lose unsynced records, and whether it may tear them.
     pub(crate) crash_damage: (bool, bool),
     /// How often a crash has lost records, and torn them.
-    pub(crate) losses: (u64, u64),
+    pub(crate) loss_counts: (u64, u64),
     /// Decides on crashes at the points that a state machine marks. `None` disables them.
-    pub(crate) crashes: Option<Chance>,
+    pub(crate) crash_rng: Option<Chance>,
     /// Nodes that stopped because a sync failed or their state machine crashed. Drained by the run.
-    pub(crate) stopped: Vec<(usize, FaultKind)>,
+    pub(crate) stopped_nodes: Vec<(usize, FaultKind)>,
     /// Nodes that meet the condition of a waiting fault. Drained by the run.
-    pub(crate) trapped: Vec<usize>,
+    pub(crate) nodes_to_crash: Vec<usize>,
     /// Nodes whose disks have dropped old records. Drained by the run.
-    pub(crate) shortened: Vec<usize>,
+    pub(crate) truncated_nodes: Vec<usize>,
     pub(crate) trace: Option<Vec<TraceEvent>>,
     /// Nodes may quiesce after this many idle heartbeats.
     pub(crate) quiesce_after: Option<u8>,
     /// The memory limit of every node's replicated log.
-    pub(super) log_memory: usize,
+    pub(super) log_memory_max: usize,
     /// How often evicted entries were read back, at all nodes.
-    pub(crate) reads_back: u64,
-    pub(super) host: Option<Host>,
+    pub(crate) read_back_count: u64,
+    pub(super) host: Option<LivenessProbes>,
     /// Timers that have expired, at all nodes.
-    pub(super) expired: u64,
+    pub(super) expired_timers: u64,
     /// None in runs without an operator, in which no node ever has another disk.
     pub(crate) identities: Option<Identities>,
     /// The nodes are replicas on machines that also run other groups.
@@ -130,9 +130,9 @@ pub(crate) struct Environment {
     /// The operator has closed the service for maintenance.
     pub(crate) refuses_calls: bool,
     /// The highest index that any service has applied.
-    pub(super) applied: Index,
+    pub(super) highest_applied: Index,
     /// `None` outside seeded runs, where a test may bypass the services.
-    pub(crate) guarantees: Option<Guarantees>,
+    pub(crate) guarantees: Option<GuaranteeChecker>,
 }
 
 impl Environment {
@@ -153,43 +153,43 @@ impl Environment {
             has_rosters,
             guarantees: None,
             nodes: members.iter().map(Node::new).collect(),
-            by_node: vec![Counts::default(); members.count()],
+            counts_by_node: vec![Counts::default(); members.count()],
             members,
             initial_members: initial_members.clone(),
             settings,
             network,
             now: 0,
-            sequence: 0,
+            last_event_sequence: 0,
             queue: BinaryHeap::new(),
-            messages: 0,
+            last_message_id: 0,
             disk_rng: Chance::new(seed, purpose::DISK),
             snapshot_rng: Chance::new(seed, purpose::SNAPSHOT),
             transfers: Vec::new(),
             timer_rng: Chance::new(seed, purpose::TIMER),
             hash: TraceHash::default(),
-            kinds: Vec::new(),
+            message_kinds: Vec::new(),
             kind_counts: Vec::new(),
             is_manual: false,
-            serve: true,
+            delivers_events: true,
             responses: Vec::new(),
             counts: Counts::default(),
-            events: 0,
+            event_count: 0,
             crash_damage: (true, true),
-            losses: (0, 0),
-            crashes: None,
-            stopped: Vec::new(),
-            trapped: Vec::new(),
-            shortened: Vec::new(),
+            loss_counts: (0, 0),
+            crash_rng: None,
+            stopped_nodes: Vec::new(),
+            nodes_to_crash: Vec::new(),
+            truncated_nodes: Vec::new(),
             trace: None,
             quiesce_after: None,
-            log_memory: read_back::log_memory(seed),
-            reads_back: 0,
+            log_memory_max: read_back::log_memory_limit(seed),
+            read_back_count: 0,
             host: None,
-            expired: 0,
+            expired_timers: 0,
             identities: None,
             shares_machines: false,
             refuses_calls: false,
-            applied: Index::ZERO,
+            highest_applied: Index::ZERO,
         }
     }
 
@@ -198,7 +198,7 @@ impl Environment {
     }
 
     /// The time of the next event.
-    pub(crate) fn next(&self) -> Option<Time> {
+    pub(crate) fn next_event_at(&self) -> Option<Time> {
         self.queue
             .peek()
             .map(|entry| Time::from_nanos(entry.due_at))
@@ -209,31 +209,31 @@ impl Environment {
     }
 
     pub(crate) fn call_at(&mut self, time: Time, callback: u64) {
-        self.push(time.as_nanos(), ScheduledEvent::Call(callback));
+        self.schedule(time.as_nanos(), ScheduledEvent::Call(callback));
     }
 
-    pub(super) fn push(&mut self, time: u64, due: ScheduledEvent) {
-        self.sequence += 1;
-        self.queue.push(Entry {
+    pub(super) fn schedule(&mut self, time: u64, event: ScheduledEvent) {
+        self.last_event_sequence += 1;
+        self.queue.push(QueueEntry {
             due_at: time,
-            sequence: self.sequence,
-            due,
+            sequence: self.last_event_sequence,
+            event,
         });
     }
 
     /// Advances the time to the next event, and returns that event.
-    pub(super) fn pop(&mut self) -> Option<ScheduledEvent> {
-        let Entry { due_at, due, .. } = self.queue.pop()?;
+    pub(super) fn pop_event(&mut self) -> Option<ScheduledEvent> {
+        let QueueEntry { due_at, event, .. } = self.queue.pop()?;
         debug_assert!(due_at >= self.now, "time runs backwards");
         self.now = due_at;
-        self.events += 1;
+        self.event_count += 1;
         self.hash.write_u64(due_at);
-        Some(due)
+        Some(event)
     }
 
     /// Appends to the trace, if one is kept.
     #[inline]
-    pub(crate) fn note(&mut self, node_index: Option<usize>, event: impl FnOnce() -> What) {
+    pub(crate) fn trace_event(&mut self, node_index: Option<usize>, event: impl FnOnce() -> What) {
         if self.trace.is_some() {
             self.append_to_trace(node_index, event());
         }

@@ -9,15 +9,15 @@ use alloc::{vec, vec::Vec};
 #[derive(Clone, Copy, Debug)]
 struct ProbeState {
     /// The arrival time of the newest probe.
-    last_heard: u64,
+    last_heard_at: u64,
     /// The incarnation that sent it.
     boot: Boot,
     /// How often the peer has been reported since it was last heard, and below, when.
-    reports: u8,
-    reported: u64,
+    report_count: u8,
+    last_reported_at: u64,
 }
 
-pub(super) struct Host {
+pub(super) struct LivenessProbes {
     /// Nanoseconds between two probes.
     probe_interval: u64,
     /// A node that is silent for this long is reported.
@@ -27,12 +27,12 @@ pub(super) struct Host {
     /// The incarnation of each receiver. A new one starts with fresh state.
     boots: Vec<Boot>,
     /// The reports of the last exchange: the receiver's index, and the unreachable node.
-    reported: Vec<(usize, NodeId)>,
+    last_reports: Vec<(usize, NodeId)>,
 }
 
-impl Host {
+impl LivenessProbes {
     /// Makes all hosts treat a node's next incarnation as new, whatever its boot number.
-    pub(super) fn forget(&mut self, node_index: usize) {
+    pub(super) fn forget_incarnation(&mut self, node_index: usize) {
         self.boots[node_index] = Boot(0);
         let probes = self.probes.iter_mut().skip(node_index);
         probes
@@ -51,7 +51,7 @@ impl<A: Algorithm> World<A> {
     /// reported.
     pub fn host(&mut self, prepare: fn(&mut A)) {
         let timeouts = A::timeouts(&self.options);
-        self.prepare = Some(prepare);
+        self.enable_quiescence = Some(prepare);
         self.env
             .start_probes(&timeouts.expect("a protocol that quiesces has a timeout"));
     }
@@ -61,21 +61,21 @@ impl Environment {
     /// Makes the hosts exchange liveness probes from now on.
     pub(crate) fn start_probes(&mut self, timeouts: &Timeouts) {
         let timeout = timeouts.silence_max().as_nanos() as u64;
-        let count = self.nodes.len();
+        let node_count = self.nodes.len();
         let probe = ProbeState {
-            last_heard: self.now,
+            last_heard_at: self.now,
             boot: Boot(1),
-            reports: 0,
-            reported: 0,
+            report_count: 0,
+            last_reported_at: 0,
         };
-        self.host = Some(Host {
+        self.host = Some(LivenessProbes {
             probe_interval: (timeout / 4).max(1),
             timeout,
-            probes: vec![probe; count * count],
-            boots: vec![Boot(1); count],
-            reported: Vec::new(),
+            probes: vec![probe; node_count * node_count],
+            boots: vec![Boot(1); node_count],
+            last_reports: Vec::new(),
         });
-        self.push(self.now, ScheduledEvent::Probes);
+        self.schedule(self.now, ScheduledEvent::Probes);
     }
 
     /// Whether nodes may quiesce, on their own [hosts](World::host) or on those of another group.
@@ -85,61 +85,63 @@ impl Environment {
 
     /// Takes the hosts' latest reports, for their other groups: the receiver's index, and the
     /// unreachable node.
-    pub(crate) fn take_reported(&mut self) -> Vec<(usize, NodeId)> {
-        let reported = self.host.as_mut().map(|host| &mut host.reported);
-        reported.map(core::mem::take).unwrap_or_default()
+    pub(crate) fn take_unreachable_reports(&mut self) -> Vec<(usize, NodeId)> {
+        let last_reports = self.host.as_mut().map(|host| &mut host.last_reports);
+        last_reports.map(core::mem::take).unwrap_or_default()
     }
 
     /// Returns the reports that are due: the receiver's index, and the unreachable node.
     pub(super) fn exchange_probes(&mut self) -> Vec<(usize, NodeId)> {
-        let (now, count) = (self.now, self.nodes.len());
+        let (now, node_count) = (self.now, self.nodes.len());
         // A host connects to any disk, and each of its groups admits peers by itself.
         let mut are_connected =
-            |pair| self.shares_machines || self.are_connected(pair / count, pair % count);
-        let connected: Vec<bool> = (0..count * count).map(&mut are_connected).collect();
+            |pair| self.shares_machines || self.are_connected(pair / node_count, pair % node_count);
+        let connected: Vec<bool> = (0..node_count * node_count)
+            .map(&mut are_connected)
+            .collect();
         let Some(host) = &mut self.host else {
             return Vec::new();
         };
-        let (interval, mut lost) = (host.probe_interval, Vec::new());
-        for to in 0..count {
+        let (interval, mut unreachable_reports) = (host.probe_interval, Vec::new());
+        for to in 0..node_count {
             let receiver = &self.nodes[to];
             if !receiver.is_running() {
                 continue;
             }
             let is_new = core::mem::replace(&mut host.boots[to], receiver.boot) != receiver.boot;
-            for from in (0..count).filter(|from| *from != to) {
+            for from in (0..node_count).filter(|from| *from != to) {
                 let sender = &self.nodes[from];
-                let probe = &mut host.probes[to * count + from];
+                let probe = &mut host.probes[to * node_count + from];
                 if is_new {
-                    (probe.last_heard, probe.boot, probe.reports) = (now, sender.boot, 0);
+                    (probe.last_heard_at, probe.boot, probe.report_count) = (now, sender.boot, 0);
                 }
                 if sender.is_running()
-                    && connected[to * count + from]
+                    && connected[to * node_count + from]
                     && let Some(arrives_at) = self.network.route(now, from, to, "Sign").arrives_at
                 {
-                    probe.last_heard = probe.last_heard.max(arrives_at);
+                    probe.last_heard_at = probe.last_heard_at.max(arrives_at);
                     if core::mem::replace(&mut probe.boot, sender.boot) != sender.boot {
-                        (probe.reports, probe.reported) = (1, now);
-                        lost.push((to, sender.id));
+                        (probe.report_count, probe.last_reported_at) = (1, now);
+                        unreachable_reports.push((to, sender.id));
                     }
                 }
-                let is_silent = now >= probe.last_heard + host.timeout;
-                let is_due = match probe.reports {
+                let is_silent = now >= probe.last_heard_at + host.timeout;
+                let is_due = match probe.report_count {
                     0 => is_silent,
-                    1 => now >= probe.reported + host.timeout,
+                    1 => now >= probe.last_reported_at + host.timeout,
                     _ => false,
                 };
                 if is_due {
-                    probe.reports += 1;
-                    probe.reported = now;
-                    lost.push((to, sender.id));
-                } else if probe.reports > 1 && !is_silent {
-                    probe.reports = 0;
+                    probe.report_count += 1;
+                    probe.last_reported_at = now;
+                    unreachable_reports.push((to, sender.id));
+                } else if probe.report_count > 1 && !is_silent {
+                    probe.report_count = 0;
                 }
             }
         }
-        host.reported.clone_from(&lost);
-        self.push(now + interval, ScheduledEvent::Probes);
-        lost
+        host.last_reports.clone_from(&unreachable_reports);
+        self.schedule(now + interval, ScheduledEvent::Probes);
+        unreachable_reports
     }
 }

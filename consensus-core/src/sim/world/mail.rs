@@ -20,7 +20,9 @@ impl<A: Algorithm> World<A> {
         self.invariants.sent(from, &message)?;
         let kind = message.kind();
         message.hash(&mut self.env.hash);
-        let id = self.env.sent(node_index, to, (kind, &message), early);
+        let id = self
+            .env
+            .record_send(node_index, to, (kind, &message), early);
         let Some(target) = self.env.members.position(to) else {
             return Ok(());
         };
@@ -32,55 +34,55 @@ impl<A: Algorithm> World<A> {
             return Ok(());
         }
         self.env.counts.messages += 1;
-        self.env.by_node[node_index].messages += 1;
+        self.env.counts_by_node[node_index].messages += 1;
         if self.env.settings.wire {
-            message = self.through_bytes(node_index, &message)?;
+            message = self.codec_round_trip(node_index, &message)?;
         }
         let packet = Packet {
             id,
             from: node_index as u16,
             to: target as u16,
-            sent: self.env.now,
-            is_void: false,
+            sent_at: self.env.now,
+            is_stale: false,
             message,
         };
         if self.env.is_manual {
-            self.put_flight(packet);
+            self.insert_packet(packet);
             return Ok(());
         }
         let (duplicate_at, arrives_at) = self.env.route(node_index, target, id, kind);
         if let Some(time) = duplicate_at {
-            let slot = self.put_flight(packet.clone());
-            self.env.push(time, ScheduledEvent::Arrive(slot));
+            let slot = self.insert_packet(packet.clone());
+            self.env.schedule(time, ScheduledEvent::Arrive(slot));
         }
         if let Some(time) = arrives_at {
-            let slot = self.put_flight(packet);
-            self.env.push(time, ScheduledEvent::Arrive(slot));
+            let slot = self.insert_packet(packet);
+            self.env.schedule(time, ScheduledEvent::Arrive(slot));
         }
         Ok(())
     }
 
     /// Encodes and decodes a message of the node at `node_index`.
-    fn through_bytes(
+    fn codec_round_trip(
         &mut self,
         node_index: usize,
         message: &A::Message,
     ) -> Result<A::Message, Violation> {
-        self.bytes.clear();
-        message.encode(&mut self.bytes);
-        self.env.counts.bytes += self.bytes.len() as u64;
-        self.env.by_node[node_index].bytes += self.bytes.len() as u64;
-        match A::Message::decode(bytes::Bytes::copy_from_slice(&self.bytes)) {
-            Ok(read) if read == *message => Ok(read),
-            read => Err(Violation {
+        self.encode_buffer.clear();
+        message.encode(&mut self.encode_buffer);
+        self.env.counts.bytes += self.encode_buffer.len() as u64;
+        self.env.counts_by_node[node_index].bytes += self.encode_buffer.len() as u64;
+        match A::Message::decode(bytes::Bytes::copy_from_slice(&self.encode_buffer)) {
+            Ok(decoded) if decoded == *message => Ok(decoded),
+            decoded => Err(Violation {
                 property: "codec",
-                detail: format!("{message:?} reads back as {read:?}"),
+                detail: format!("{message:?} reads back as {decoded:?}"),
             }),
         }
     }
 
-    fn put_flight(&mut self, packet: Packet<A::Message>) -> u32 {
-        match self.free.pop() {
+    fn insert_packet(&mut self, packet: Packet<A::Message>) -> u32 {
+        match self.free_slots.pop() {
             Some(slot) => {
                 self.packets[slot as usize] = Some(packet);
                 slot
@@ -92,16 +94,16 @@ impl<A: Algorithm> World<A> {
         }
     }
 
-    pub(crate) fn take_flight(&mut self, slot: u32) -> Option<Packet<A::Message>> {
+    pub(crate) fn take_packet(&mut self, slot: u32) -> Option<Packet<A::Message>> {
         let packet = self.packets.get_mut(slot as usize)?.take();
         if packet.is_some() {
-            self.free.push(slot);
+            self.free_slots.push(slot);
         }
         packet
     }
 
     /// Duplicates a message in flight.
-    pub(crate) fn double(&mut self, slot: u32) {
+    pub(crate) fn duplicate_packet(&mut self, slot: u32) {
         if let Some(packet) = self.packets.get(slot as usize).cloned().flatten() {
             let (id, kind) = (packet.id, packet.message.kind());
             let sender = usize::from(packet.from);
@@ -110,39 +112,39 @@ impl<A: Algorithm> World<A> {
                 self.env.nodes[usize::from(packet.to)].id,
             );
             self.env
-                .note(Some(sender), || What::Doubled { id, from, to, kind });
-            self.put_flight(packet);
+                .trace_event(Some(sender), || What::Doubled { id, from, to, kind });
+            self.insert_packet(packet);
         }
     }
 
     /// The messages in flight, in sending order.
     pub(crate) fn in_flight(&self) -> Vec<(u32, &Packet<A::Message>)> {
-        let mut all: Vec<_> = self
+        let mut packets: Vec<_> = self
             .packets
             .iter()
             .enumerate()
             .filter_map(|(slot, packet)| Some((slot as u32, packet.as_ref()?)))
             .collect();
-        all.sort_by_key(|(_, packet)| packet.id);
-        all
+        packets.sort_by_key(|(_, packet)| packet.id);
+        packets
     }
 }
 
 impl<A: Algorithm> Driver<'_, A> {
     /// A message arrives. It is lost if the receiver is down.
-    pub(crate) fn arrive(&mut self, packet: Packet<A::Message>) -> Result<(), Violation> {
+    pub(crate) fn deliver_packet(&mut self, packet: Packet<A::Message>) -> Result<(), Violation> {
         let World { env, processes, .. } = &mut *self.world;
         let (sender, node_index) = (usize::from(packet.from), usize::from(packet.to));
-        if packet.is_void || !env.are_connected(node_index, sender) {
+        if packet.is_stale || !env.are_connected(node_index, sender) {
             return Ok(());
         }
         let (from, message) = (env.nodes[sender].id, packet.message);
-        env.arrived(sender, node_index, packet.id, (message.kind(), &message));
+        env.record_arrival(sender, node_index, packet.id, (message.kind(), &message));
         let Some(process) = &mut processes[node_index] else {
             return Ok(());
         };
         process.inbox.push(Input::Receive { from, message });
-        self.ready(node_index)
+        self.run_or_schedule(node_index)
     }
 }
 
@@ -151,23 +153,27 @@ type MessageDescription<'a> = (&'static str, &'a dyn Debug);
 
 impl Environment {
     /// Counts and traces a message that the node at `node_index` sends. Returns its ID.
-    fn sent(
+    fn record_send(
         &mut self,
         node_index: usize,
         to: NodeId,
         (kind, message): MessageDescription<'_>,
         early: Option<Early>,
     ) -> u64 {
-        match self.kinds.iter().position(|known_kind| *known_kind == kind) {
+        match self
+            .message_kinds
+            .iter()
+            .position(|known_kind| *known_kind == kind)
+        {
             Some(kind_index) => self.kind_counts[kind_index] += 1,
             None => {
-                self.kinds.push(kind);
+                self.message_kinds.push(kind);
                 self.kind_counts.push(1);
             }
         }
-        self.messages += 1;
-        let id = self.messages;
-        self.note(Some(node_index), || What::Sent {
+        self.last_message_id += 1;
+        let id = self.last_message_id;
+        self.trace_event(Some(node_index), || What::Sent {
             id,
             to,
             kind,
@@ -193,13 +199,13 @@ impl Environment {
         }
         if arrives_at.is_none() {
             let (from, to) = (self.nodes[node_index].id, self.nodes[target].id);
-            self.note(Some(node_index), || What::Lost { id, from, to, kind });
+            self.trace_event(Some(node_index), || What::Lost { id, from, to, kind });
         }
         (duplicate_at, arrives_at)
     }
 
     /// Traces a message that reaches the machine at `node_index`.
-    fn arrived(
+    fn record_arrival(
         &mut self,
         sender: usize,
         node_index: usize,
@@ -209,11 +215,11 @@ impl Environment {
         let (from, to) = (self.nodes[sender].id, self.nodes[node_index].id);
         self.hash.write_u64(id);
         match self.nodes[node_index].is_up {
-            true => self.note(Some(node_index), || {
+            true => self.trace_event(Some(node_index), || {
                 let text = format!("{message:?}");
                 What::Received { id, from, text }
             }),
-            false => self.note(Some(sender), || What::Lost { id, from, to, kind }),
+            false => self.trace_event(Some(sender), || What::Lost { id, from, to, kind }),
         }
     }
 }

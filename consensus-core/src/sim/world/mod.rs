@@ -17,7 +17,7 @@ mod snapshots;
 
 pub use admission::DriverBug;
 pub(crate) use admission::{BootstrapDisks, Identities, SeenMembership};
-pub(crate) use any::{AnyWorld, Hooked, Processes};
+pub(crate) use any::{AnyWorld, HookedWorld, Processes};
 pub(crate) use environment::Environment;
 pub(crate) use nodes::{Driver, Hooks};
 
@@ -46,7 +46,7 @@ pub(crate) mod purpose {
     pub(crate) const SNAPSHOT: u64 = 8;
     pub(crate) const MACHINE: u64 = 9;
     pub(crate) const OPERATOR: u64 = 10;
-    pub(crate) const REPEAT: u64 = 11;
+    pub(crate) const RETRY: u64 = 11;
     pub(crate) const CRASH: u64 = 12;
     pub(crate) const GROUPS: u64 = 13;
     pub(crate) const OPERATED_NODES: u64 = 14;
@@ -101,9 +101,9 @@ pub(crate) struct Packet<M> {
     pub(crate) from: u16,
     pub(crate) to: u16,
     /// The world's time at which it was sent.
-    pub(crate) sent: u64,
+    pub(crate) sent_at: u64,
     /// The sender's or receiver's disk has been replaced since.
-    pub(crate) is_void: bool,
+    pub(crate) is_stale: bool,
     pub(crate) message: M,
 }
 
@@ -139,7 +139,7 @@ impl Counts {
     /// The difference from an earlier count.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
-        self.combined(before, |now, before| now - before)
+        self.combined(before, |current, before| current - before)
     }
 
     /// Subtracts the counts of `others`, saturating at zero.
@@ -172,22 +172,22 @@ pub struct World<A: Algorithm> {
     options: A::Options,
     /// The options of each node; empty if all have those of the cluster.
     node_options: Vec<A::Options>,
-    config: Vec<A::Config>,
+    node_configs: Vec<A::Config>,
     /// By place. `None` while the node is down.
     pub(crate) processes: Vec<Option<Process<A>>>,
     /// The contents of each node's disk.
     records: Vec<Records<A::Record>>,
     invariants: A::Invariants,
     packets: Vec<Option<Packet<A::Message>>>,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     out: Output<A>,
-    bytes: Vec<u8>,
+    encode_buffer: Vec<u8>,
     /// The events delivered to applications, if they are recorded.
     pub(crate) recorded_events: Option<Vec<(NodeId, A::Event)>>,
     /// Called with the protocol of every node before its start.
-    prepare: Option<fn(&mut A)>,
+    enable_quiescence: Option<fn(&mut A)>,
     /// Called with every node's protocol before its start, with or without quiescence.
-    pub(crate) plant: Option<fn(&mut A)>,
+    pub(crate) before_start: Option<fn(&mut A)>,
 }
 
 impl<A: Algorithm> World<A> {
@@ -212,7 +212,7 @@ impl<A: Algorithm> World<A> {
         options: A::Options,
         settings: WorldConfig,
     ) -> Result<Self, String> {
-        let config = members
+        let node_configs = members
             .iter()
             .map(|node| A::config(&options, initial_members, node))
             .collect::<Result<Vec<_>, _>>()?;
@@ -223,19 +223,19 @@ impl<A: Algorithm> World<A> {
         records.resize_with(count, Records::new);
         Ok(Self {
             env: Environment::new(algorithm, initial_members, (seed, members), settings),
-            invariants: A::Invariants::new(&config[0]),
+            invariants: A::Invariants::new(&node_configs[0]),
             options,
             node_options: Vec::new(),
-            config,
+            node_configs,
             processes,
             records,
             packets: Vec::new(),
-            free: Vec::new(),
+            free_slots: Vec::new(),
             out: Output::default(),
-            bytes: Vec::new(),
+            encode_buffer: Vec::new(),
             recorded_events: None,
-            prepare: None,
-            plant: None,
+            enable_quiescence: None,
+            before_start: None,
         })
     }
 
@@ -246,7 +246,8 @@ impl<A: Algorithm> World<A> {
     /// Configures a node for its next start, as one of `initial_members`.
     fn configure(&mut self, node_index: usize, initial_members: &Members) -> Result<(), String> {
         let node = self.env.nodes[node_index].id;
-        self.config[node_index] = A::config(self.options_of(node_index), initial_members, node)?;
+        self.node_configs[node_index] =
+            A::config(self.options_of(node_index), initial_members, node)?;
         Ok(())
     }
 
@@ -254,10 +255,10 @@ impl<A: Algorithm> World<A> {
     pub(crate) fn set_node_options(&mut self, options: Vec<A::Options>) -> Result<(), String> {
         self.node_options = options;
         let initial_members = self.env.initial_members.clone();
-        for node_index in 0..self.config.len() {
+        for node_index in 0..self.node_configs.len() {
             self.configure(node_index, &initial_members)?;
         }
-        self.invariants = A::Invariants::new(&self.config[0]);
+        self.invariants = A::Invariants::new(&self.node_configs[0]);
         Ok(())
     }
 
@@ -301,20 +302,22 @@ impl<A: Algorithm> World<A> {
     /// How many timers have expired so far, at all nodes.
     #[must_use]
     pub const fn expired(&self) -> u64 {
-        self.env.expired
+        self.env.expired_timers
     }
 
     /// The counts of one node's messages, syncs and records. Zero for a non-member.
     #[must_use]
     pub fn counts_of(&self, node: NodeId) -> Counts {
         let node_index = self.env.members.position(node);
-        node_index.map_or(Counts::default(), |node_index| self.env.by_node[node_index])
+        node_index.map_or(Counts::default(), |node_index| {
+            self.env.counts_by_node[node_index]
+        })
     }
 
     /// Drops messages from `from` to `to` until [`mend`](Self::mend) is called. Has no effect on
     /// non-members.
     pub fn cut(&mut self, from: NodeId, to: NodeId) {
-        if let Some((from, to)) = self.link(from, to) {
+        if let Some((from, to)) = self.link_indexes(from, to) {
             self.env.network.close(from, to);
         }
     }
@@ -322,21 +325,21 @@ impl<A: Algorithm> World<A> {
     /// Undoes one [`cut`](Self::cut).
     #[doc(alias = "heal")]
     pub fn mend(&mut self, from: NodeId, to: NodeId) {
-        if let Some((from, to)) = self.link(from, to) {
+        if let Some((from, to)) = self.link_indexes(from, to) {
             self.env.network.open(from, to);
         }
     }
 
     /// Messages from `from` to `to` take this much longer than the configured delay.
     pub fn distance(&mut self, from: NodeId, to: NodeId, extra_delay: Duration) {
-        if let Some((from, to)) = self.link(from, to) {
+        if let Some((from, to)) = self.link_indexes(from, to) {
             self.env
                 .network
-                .lengthen(from, to, extra_delay.as_nanos() as u64);
+                .set_extra_delay(from, to, extra_delay.as_nanos() as u64);
         }
     }
 
-    fn link(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
+    fn link_indexes(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
         Some((
             self.env.members.position(from)?,
             self.env.members.position(to)?,
@@ -353,7 +356,7 @@ impl<A: Algorithm> World<A> {
     pub fn sent_of(&self, kind: &str) -> u64 {
         let kind_index = self
             .env
-            .kinds
+            .message_kinds
             .iter()
             .position(|known_kind| *known_kind == kind);
         kind_index.map_or(0, |kind_index| self.env.kind_counts[kind_index])
@@ -361,7 +364,7 @@ impl<A: Algorithm> World<A> {
 
     /// From now on services get no events; they are kept for [`take_told`](Self::take_told).
     pub fn observe(&mut self) {
-        self.env.serve = false;
+        self.env.delivers_events = false;
         self.recorded_events = Some(Vec::new());
     }
 
@@ -386,9 +389,9 @@ impl<A: Algorithm> World<A> {
     pub fn records(&self, node: NodeId) -> impl Iterator<Item = (Lsn, &A::Record, bool)> {
         let node_index = self.env.members.position(node);
         node_index.into_iter().flat_map(|node_index| {
-            let synced = self.env.nodes[node_index].disk.synced();
+            let synced_lsn = self.env.nodes[node_index].disk.synced_lsn();
             let records = self.records[node_index].iter();
-            records.map(move |(lsn, record)| (lsn, record, lsn <= synced))
+            records.map(move |(lsn, record)| (lsn, record, lsn <= synced_lsn))
         })
     }
 
@@ -400,7 +403,7 @@ impl<A: Algorithm> World<A> {
     /// The time of the next event.
     #[must_use]
     pub fn next(&self) -> Option<Time> {
-        self.env.next()
+        self.env.next_event_at()
     }
 
     /// Advances to the next event.

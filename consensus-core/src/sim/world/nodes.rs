@@ -7,7 +7,7 @@ use crate::{
     service::{Answer, Call, CallId, Manage, Outbox, Refusal, Service, SnapshotReport},
     sim::{
         disk::Keep,
-        may_crash::survives,
+        may_crash::run_with_crashes,
         process::{Clock, Process, ServiceFactory},
         trace::What,
     },
@@ -71,7 +71,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
     }
 
     /// `None` while the node is down.
-    pub(super) fn serving(&mut self, node_index: usize) -> Option<ServiceContext<'_, A>> {
+    pub(super) fn service_context(&mut self, node_index: usize) -> Option<ServiceContext<'_, A>> {
         let World { env, processes, .. } = &mut *self.world;
         let process = processes[node_index].as_mut()?;
         Some(ServiceContext {
@@ -86,7 +86,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
     }
 
     /// Calls the function that watches the world, if there is one.
-    pub(super) fn watched(&mut self, node_index: usize) {
+    pub(super) fn notify_watch(&mut self, node_index: usize) {
         if let Some(watch) = &mut self.hooks.watch {
             watch(self.world, self.world.env.nodes[node_index].id);
         }
@@ -94,27 +94,29 @@ impl<'a, A: Algorithm> Driver<'a, A> {
 
     pub(super) fn step(&mut self) -> Result<Step, Violation> {
         let env = &mut self.world.env;
-        let Some(due) = env.pop() else {
+        let Some(event) = env.pop_event() else {
             return Ok(Step::Idle);
         };
-        match due {
+        match event {
             ScheduledEvent::Arrive(slot) => {
-                if let Some(packet) = self.world.take_flight(slot) {
-                    self.arrive(packet)?;
+                if let Some(packet) = self.world.take_packet(slot) {
+                    self.deliver_packet(packet)?;
                 }
             }
-            ScheduledEvent::Run { node, incarnation } => {
+            ScheduledEvent::RunBatch { node, incarnation } => {
                 let node = usize::from(node);
                 if env.nodes[node].incarnation == incarnation {
-                    env.nodes[node].due = false;
-                    self.run(node)?;
+                    env.nodes[node].is_batch_scheduled = false;
+                    self.run_until_idle(node)?;
                 }
             }
             ScheduledEvent::Timers { node, incarnation } => {
                 let node = usize::from(node);
-                if env.nodes[node].incarnation == incarnation && env.nodes[node].armed == env.now {
-                    env.nodes[node].armed = u64::MAX;
-                    self.ready(node)?;
+                if env.nodes[node].incarnation == incarnation
+                    && env.nodes[node].next_wake_at == env.now
+                {
+                    env.nodes[node].next_wake_at = u64::MAX;
+                    self.run_or_schedule(node)?;
                 }
             }
             ScheduledEvent::Synced {
@@ -124,13 +126,13 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             } => {
                 let node = usize::from(node);
                 if env.nodes[node].incarnation == incarnation {
-                    self.sync_ended(node, Lsn(upto))?;
+                    self.on_sync_finished(node, Lsn(upto))?;
                 }
             }
-            ScheduledEvent::Lazy { node, incarnation } => {
+            ScheduledEvent::LazySync { node, incarnation } => {
                 let node = usize::from(node);
                 if env.nodes[node].incarnation == incarnation {
-                    env.nodes[node].lazy = false;
+                    env.nodes[node].is_lazy_sync_scheduled = false;
                     if env.nodes[node].disk.is_dirty() {
                         env.start_sync(node);
                     }
@@ -152,28 +154,28 @@ impl<'a, A: Algorithm> Driver<'a, A> {
 
     pub(super) fn start(&mut self, node_index: usize) -> Result<bool, Violation> {
         let (world, hooks) = (&mut *self.world, &mut *self.hooks);
-        let Some((id, boot)) = world.env.boot(node_index) else {
+        let Some((id, boot)) = world.env.begin_incarnation(node_index) else {
             return Ok(false);
         };
         let records = world.records[node_index].iter();
         let records = records.map(|(lsn, record)| (lsn, record.clone()));
-        let config = world.config[node_index].clone();
-        let recovered = A::recover_within(config, boot, records, world.env.log_memory);
-        let mut protocol = recovered.map_err(|error| unrecoverable(id, &error))?;
-        if let Some(prepare) = &world.prepare {
-            prepare(&mut protocol);
+        let config = world.node_configs[node_index].clone();
+        let recovered = A::recover_within(config, boot, records, world.env.log_memory_max);
+        let mut protocol = recovered.map_err(|error| recovery_violation(id, &error))?;
+        if let Some(enable_quiescence) = &world.enable_quiescence {
+            enable_quiescence(&mut protocol);
         }
-        if let Some(after) = world.env.quiesce_after {
-            protocol.may_rest(after);
+        if let Some(quiesce_after) = world.env.quiesce_after {
+            protocol.may_rest(quiesce_after);
         }
-        if let Some(plant) = &world.plant {
-            plant(&mut protocol);
+        if let Some(before_start) = &world.before_start {
+            before_start(&mut protocol);
         }
-        let joined_with = world.identify(node_index, &mut protocol);
+        let joined_with = world.init_identity(node_index, &mut protocol);
         let service = match &hooks.service_factory {
-            Some(serves) => {
+            Some(make_service) => {
                 hooks.services.resize_with(world.processes.len(), || None);
-                hooks.services[node_index] = Some(serves(id));
+                hooks.services[node_index] = Some(make_service(id));
                 None
             }
             None => Some(A::service(
@@ -183,22 +185,22 @@ impl<'a, A: Algorithm> Driver<'a, A> {
                 boot,
             )),
         };
-        let last = world.env.nodes[node_index].disk.last();
-        let process = world.processes[node_index].insert(Process::new(protocol, service, last));
+        let last_lsn = world.env.nodes[node_index].disk.last_lsn();
+        let process = world.processes[node_index].insert(Process::new(protocol, service, last_lsn));
         process.inbox.push(Input::Start);
-        world.env.started(node_index);
+        world.env.record_start(node_index);
         if let Some(disk) = joined_with
-            && let Some(serving) = self.serving(node_index)
+            && let Some(context) = self.service_context(node_index)
         {
-            serving.service.joined_with(disk);
+            context.service.joined_with(disk);
         }
         let world = &mut *self.world;
-        world.follow_rosters(node_index);
+        world.refresh_rosters(node_index);
         world.report_durable(node_index)?;
         if let Some(process) = &world.processes[node_index] {
             world.invariants.stepped(id, &process.protocol)?;
         }
-        self.run(node_index)?;
+        self.run_until_idle(node_index)?;
         Ok(true)
     }
 
@@ -211,20 +213,20 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(service) = self.hooks.services.get_mut(node_index) {
             *service = None;
         }
-        world.env.crashed(node_index, keep);
+        world.env.record_crash(node_index, keep);
         world.records[node_index].trim(&world.env.nodes[node_index].disk);
-        self.watched(node_index);
+        self.notify_watch(node_index);
         true
     }
 
     pub(super) fn call(&mut self, node_index: usize, call: Call) -> Result<bool, Violation> {
-        let Some(context) = self.serving(node_index) else {
+        let Some(context) = self.service_context(node_index) else {
             return Ok(false);
         };
-        if context.env.accepts(node_index, call.id) {
+        if context.env.admit_call(node_index, call.id) {
             // The requests stay in the outbox until the node runs, so that later calls join the batch.
             context.service.call(context.now, call, context.outbox);
-            self.ready(node_index)?;
+            self.run_or_schedule(node_index)?;
         }
         Ok(true)
     }
@@ -236,23 +238,23 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         id: CallId,
         request: Manage,
     ) -> Result<(), Violation> {
-        let Some(context) = self.serving(node_index) else {
+        let Some(context) = self.service_context(node_index) else {
             return Ok(());
         };
         context.env.hash.write_u64(id.0);
         context
             .service
             .manage(context.now, id, request, context.outbox);
-        self.ready(node_index)
+        self.run_or_schedule(node_index)
     }
 
     pub(super) fn abandon(&mut self, node_index: usize, id: CallId) -> Result<(), Violation> {
-        let Some(context) = self.serving(node_index) else {
+        let Some(context) = self.service_context(node_index) else {
             return Ok(());
         };
         context.service.abandon(context.now, id, context.outbox);
-        self.serviced(node_index);
-        self.ready(node_index)
+        self.drain_outbox(node_index);
+        self.run_or_schedule(node_index)
     }
 
     pub(crate) fn input(&mut self, node_index: usize, input: Input<A>) -> Result<bool, Violation> {
@@ -260,12 +262,12 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             return Ok(false);
         };
         process.inbox.push(input);
-        self.ready(node_index)?;
+        self.run_or_schedule(node_index)?;
         Ok(true)
     }
 
     /// Passes the service's requests to the protocol, and its responses to the clients.
-    pub(super) fn serviced(&mut self, node_index: usize) {
+    pub(super) fn drain_outbox(&mut self, node_index: usize) {
         let Some(Process { inbox, outbox, .. }) = &mut self.world.processes[node_index] else {
             return;
         };
@@ -286,7 +288,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
     /// Runs batches until nothing is left to do at this time. Never inlined, so that an unoptimised
     /// program links the instance of an optimised dependency.
     #[inline(never)]
-    fn run(&mut self, node_index: usize) -> Result<(), Violation> {
+    fn run_until_idle(&mut self, node_index: usize) -> Result<(), Violation> {
         loop {
             let World { env, processes, .. } = &mut *self.world;
             let node = &env.nodes[node_index];
@@ -297,26 +299,26 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             let now = node.clock.read(env.now);
             if !env.is_manual {
                 while let Some(timer) = process.timers.pop(now) {
-                    env.expired += 1;
+                    env.expired_timers += 1;
                     process.inbox.push(Input::Timer(timer));
                 }
             }
-            if let Some(context) = self.serving(node_index)
+            if let Some(context) = self.service_context(node_index)
                 && context.service.next_wake().is_some_and(|wake| wake <= now)
             {
                 context.service.wake(now, context.outbox);
             }
-            self.serviced(node_index);
+            self.drain_outbox(node_index);
             let process = self.world.processes[node_index].as_ref();
             if !process.is_some_and(Process::has_work) && !self.world.read_back(node_index)? {
-                self.arm(node_index);
+                self.schedule_wake(node_index);
                 return Ok(());
             }
-            self.batch(node_index, now)?;
+            self.run_batch(node_index, now)?;
         }
     }
 
-    fn batch(&mut self, node_index: usize, now: Time) -> Result<(), Violation> {
+    fn run_batch(&mut self, node_index: usize, now: Time) -> Result<(), Violation> {
         let world = &mut *self.world;
         let mut out = mem::take(&mut world.out);
         let (env, Some(process)) = (&mut world.env, &mut world.processes[node_index]) else {
@@ -325,11 +327,11 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if env.trace.is_some() {
             for input in &process.inbox {
                 if !matches!(input, Input::Receive { .. } | Input::Start) {
-                    env.note_debug(node_index, What::Input, input);
+                    env.trace_debug(node_index, What::Input, input);
                 }
             }
         }
-        process.batch(now, &mut out);
+        process.run_batch(now, &mut out);
         for (timer, range) in process.stepper.take_timers() {
             match range {
                 Some(range) => process.timers.set(timer, now + env.timer_rng.span(range)),
@@ -339,10 +341,10 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         let id = env.nodes[node_index].id;
         world.invariants.stepped(id, &process.protocol)?;
         if process.stepper.effects.has_records() {
-            world.write(node_index);
+            world.write_records(node_index);
         }
-        world.follow_rosters(node_index);
-        if let Some(before) = out.release.take() {
+        world.refresh_rosters(node_index);
+        if let Some(before) = out.release_before.take() {
             world.env.release_records(node_index, before);
             world.records[node_index].trim(&world.env.nodes[node_index].disk);
         }
@@ -357,9 +359,9 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             }
         }
         self.world.out = out;
-        self.serviced(node_index);
-        self.watched(node_index);
-        self.world.env.spring_trap(node_index);
+        self.drain_outbox(node_index);
+        self.notify_watch(node_index);
+        self.world.env.count_down_to_crash(node_index);
         Ok(())
     }
 
@@ -375,25 +377,28 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(guarantees) = &mut world.env.guarantees {
             guarantees.on_event::<A>(id, &event);
         }
-        world.env.note_debug(node_index, What::Told, &event);
+        world.env.trace_debug(node_index, What::Told, &event);
         if let Some(events) = &mut world.recorded_events {
             events.push((id, event.clone()));
         }
-        let Some(context) = self.serving(node_index).filter(|context| context.env.serve) else {
+        let Some(context) = self
+            .service_context(node_index)
+            .filter(|context| context.env.delivers_events)
+        else {
             return Ok(());
         };
-        if !survives(&mut context.env.crashes, || {
+        if !run_with_crashes(&mut context.env.crash_rng, || {
             context.service.event(now, event, context.outbox)
         }) {
-            self.crashed_inside(node_index);
+            self.on_state_machine_crash(node_index);
             return Ok(());
         }
         if let Some(reason) = context.service.failure() {
             return Err(state_mismatch(id, reason));
         }
-        context.env.applied = context
+        context.env.highest_applied = context
             .env
-            .applied
+            .highest_applied
             .max(context.service.applied().unwrap_or_default());
         if !context.outbox.snapshots.is_empty() {
             let orders = mem::take(&mut context.outbox.snapshots);
@@ -403,18 +408,21 @@ impl<'a, A: Algorithm> Driver<'a, A> {
     }
 
     /// Handles a crash at a point that the node's state machine marked.
-    fn crashed_inside(&mut self, node_index: usize) {
-        self.world.env.note(Some(node_index), || {
+    fn on_state_machine_crash(&mut self, node_index: usize) {
+        self.world.env.trace_event(Some(node_index), || {
             What::Fault("kill inside the state machine".into())
         });
         self.crash(node_index, None);
-        self.world.env.stopped.push((node_index, FaultKind::Kill));
+        self.world
+            .env
+            .stopped_nodes
+            .push((node_index, FaultKind::Kill));
     }
 
     /// Schedules the next check of a node's timers.
-    pub(super) fn arm(&mut self, node_index: usize) {
-        if let Some(next) = self.hooks.next_wake(self.world, node_index) {
-            self.world.env.arm(node_index, next);
+    pub(super) fn schedule_wake(&mut self, node_index: usize) {
+        if let Some(next_wake) = self.hooks.next_wake(self.world, node_index) {
+            self.world.env.schedule_wake(node_index, next_wake);
         }
     }
 }
@@ -424,30 +432,30 @@ impl<A: Algorithm> Processes for Driver<'_, A> {
         &mut self.world.env
     }
 
-    fn ready(&mut self, node_index: usize) -> Result<(), Violation> {
-        match self.world.env.defers_batch(node_index) {
+    fn run_or_schedule(&mut self, node_index: usize) -> Result<(), Violation> {
+        match self.world.env.try_defer_batch(node_index) {
             true => Ok(()),
-            false => self.run(node_index),
+            false => self.run_until_idle(node_index),
         }
     }
 
     fn report_snapshot(&mut self, node_index: usize, report: SnapshotReport) {
-        let Some(context) = self.serving(node_index) else {
+        let Some(context) = self.service_context(node_index) else {
             return;
         };
-        if survives(&mut context.env.crashes, || {
+        if run_with_crashes(&mut context.env.crash_rng, || {
             context
                 .service
                 .snapshot(context.now, report, context.outbox)
         }) {
-            self.serviced(node_index);
+            self.drain_outbox(node_index);
         } else {
-            self.crashed_inside(node_index);
+            self.on_state_machine_crash(node_index);
         }
     }
 }
 
-fn unrecoverable(node: NodeId, error: &RecoverError) -> Violation {
+fn recovery_violation(node: NodeId, error: &RecoverError) -> Violation {
     Violation {
         property: "recovery",
         detail: format!("node {node} does not start from a legal disk: {error}"),
@@ -463,9 +471,9 @@ fn state_mismatch(node: NodeId, reason: &str) -> Violation {
 
 impl Environment {
     /// Begins a node's next incarnation. `None` if the node is up, or cannot or must not start.
-    fn boot(&mut self, node_index: usize) -> Option<(NodeId, Boot)> {
+    fn begin_incarnation(&mut self, node_index: usize) -> Option<(NodeId, Boot)> {
         let node = &mut self.nodes[node_index];
-        if node.is_up || node.disk.damage.is_some() || node.is_held {
+        if node.is_up || node.disk.damage.is_some() || node.is_held_down {
             return None;
         }
         node.boot = Boot(node.boot.0 + 1);
@@ -473,55 +481,56 @@ impl Environment {
         // Drop the old process's snapshot readers. They may hold a resource that the new process
         // needs, such as a file lock.
         for transfer in self.transfers.iter_mut().flatten() {
-            transfer.crashed(node_index);
+            transfer.on_crash(node_index);
         }
-        node.armed = u64::MAX;
-        node.due = false;
-        node.lazy = false;
+        node.next_wake_at = u64::MAX;
+        node.is_batch_scheduled = false;
+        node.is_lazy_sync_scheduled = false;
         if !self.is_manual {
-            node.clock = Clock::started(self.now);
+            node.clock = Clock::starting_at(self.now);
         }
         Some((node.id, node.boot))
     }
 
     /// Records that a node has recovered from its disk.
-    fn started(&mut self, node_index: usize) {
+    fn record_start(&mut self, node_index: usize) {
         let node = &mut self.nodes[node_index];
         node.is_up = true;
-        let (boot, records) = (node.boot, node.disk.retained());
+        let (boot, records) = (node.boot, node.disk.retained_count());
         self.hash
             .write_u64(u64::from(boot.0) << 16 | node_index as u64);
-        self.note(Some(node_index), || What::Restarted { boot, records });
+        self.trace_event(Some(node_index), || What::Restarted { boot, records });
     }
 
     /// Records a crash, and decides which unsynced records survive it unless `keep` does.
-    fn crashed(&mut self, node_index: usize, keep: Option<Keep>) {
+    fn record_crash(&mut self, node_index: usize, keep: Option<Keep>) {
         let node = &mut self.nodes[node_index];
         node.is_up = false;
         node.incarnation += 1;
-        let (loses, tears) = self.crash_damage;
-        let keep = keep.unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_rng, loses, tears));
+        let (may_lose, may_tear) = self.crash_damage;
+        let keep =
+            keep.unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_rng, may_lose, may_tear));
         let loss = node.disk.crash(keep);
         if loss.lost > 0 {
             if loss.kept > 0 {
-                self.losses.1 += 1;
+                self.loss_counts.1 += 1;
             } else {
-                self.losses.0 += 1;
+                self.loss_counts.0 += 1;
             }
         }
         self.hash
             .write_u64(loss.lost << 32 | loss.kept << 16 | node_index as u64);
-        self.note(Some(node_index), || What::Crashed {
+        self.trace_event(Some(node_index), || What::Crashed {
             kept: loss.kept,
             lost: loss.lost,
         });
     }
 
     /// Whether a call may reach the node's service. Otherwise it is rejected here.
-    fn accepts(&mut self, node_index: usize, id: CallId) -> bool {
+    fn admit_call(&mut self, node_index: usize, id: CallId) -> bool {
         let node = &self.nodes[node_index];
         self.hash.write_u64(id.0);
-        let refusal = match (node.disk.full, self.refuses_calls) {
+        let refusal = match (node.disk.is_full, self.refuses_calls) {
             (true, _) => Refusal::DiskFull,
             (false, true) => Refusal::Busy,
             (false, false) => return true,
@@ -533,7 +542,7 @@ impl Environment {
     /// Passes a service's responses to the clients.
     fn respond(&mut self, node_index: usize, responses: &mut Vec<(CallId, Answer)>) {
         for (id, response) in responses.drain(..) {
-            self.note_debug(node_index, What::Answered, &response);
+            self.trace_debug(node_index, What::Answered, &response);
             self.responses
                 .push((self.nodes[node_index].id, id, response));
         }
@@ -541,40 +550,43 @@ impl Environment {
 
     /// Whether a node's next batch runs a little later, because the node gathers inputs or is slow.
     /// If so, schedules it.
-    fn defers_batch(&mut self, node_index: usize) -> bool {
+    fn try_defer_batch(&mut self, node_index: usize) -> bool {
         let node = &mut self.nodes[node_index];
-        let wait = self.settings.gather + node.slow;
-        if wait > 0 && !mem::replace(&mut node.due, true) {
+        let delay = self.settings.gather + node.processing_delay;
+        if delay > 0 && !mem::replace(&mut node.is_batch_scheduled, true) {
             let (node, incarnation) = (node_index as u16, node.incarnation);
-            self.push(self.now + wait, ScheduledEvent::Run { node, incarnation });
+            self.schedule(
+                self.now + delay,
+                ScheduledEvent::RunBatch { node, incarnation },
+            );
         }
-        wait > 0
+        delay > 0
     }
 
     /// Counts a batch toward a fault that waits for unsynced records.
-    fn spring_trap(&mut self, node_index: usize) {
+    fn count_down_to_crash(&mut self, node_index: usize) {
         let node = &mut self.nodes[node_index];
-        if node.trap > 0 && node.disk.pending() > 0 {
-            node.trap -= 1;
-            if node.trap == 0 {
-                self.trapped.push(node_index);
+        if node.batches_until_crash > 0 && node.disk.unsynced_count() > 0 {
+            node.batches_until_crash -= 1;
+            if node.batches_until_crash == 0 {
+                self.nodes_to_crash.push(node_index);
             }
         }
     }
 
-    /// Schedules a check of a node's timers for when its clock shows `next`.
-    fn arm(&mut self, node_index: usize, next: Time) {
+    /// Schedules a check of a node's timers for when its clock shows `next_wake`.
+    fn schedule_wake(&mut self, node_index: usize, next_wake: Time) {
         let node = &mut self.nodes[node_index];
-        let wake_at = node.clock.world_time(next).max(self.now);
-        if self.is_manual || wake_at >= node.armed || node.paused > 0 {
+        let wake_at = node.clock.world_time(next_wake).max(self.now);
+        if self.is_manual || wake_at >= node.next_wake_at || node.pause_depth > 0 {
             return;
         }
-        node.armed = wake_at;
+        node.next_wake_at = wake_at;
         let (node, incarnation) = (node_index as u16, node.incarnation);
-        self.push(wake_at, ScheduledEvent::Timers { node, incarnation });
+        self.schedule(wake_at, ScheduledEvent::Timers { node, incarnation });
     }
 
-    fn note_debug(&mut self, node_index: usize, to_event: fn(String) -> What, value: &dyn Debug) {
-        self.note(Some(node_index), || to_event(format!("{value:?}")));
+    fn trace_debug(&mut self, node_index: usize, to_event: fn(String) -> What, value: &dyn Debug) {
+        self.trace_event(Some(node_index), || to_event(format!("{value:?}")));
     }
 }

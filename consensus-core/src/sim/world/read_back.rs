@@ -6,12 +6,12 @@ use alloc::format;
 
 /// From this seed on, two in four seeds limit the memory of logs to a few entries. Lower seeds,
 /// which tests and bug reports name, keep their traces.
-const SMALL_MEMORY_SEEDS: u64 = 10_000;
+const FIRST_SMALL_MEMORY_SEED: u64 = 10_000;
 
 /// The memory limit of every log in the run of `seed`.
-pub(super) const fn log_memory(seed: u64) -> usize {
+pub(super) const fn log_memory_limit(seed: u64) -> usize {
     const LIMITS: [usize; 5] = [0, 300, 800, 1_500, 3_000];
-    match seed >= SMALL_MEMORY_SEEDS && seed % 4 < 2 {
+    match seed >= FIRST_SMALL_MEMORY_SEED && seed % 4 < 2 {
         true => LIMITS[(seed / 4 % LIMITS.len() as u64) as usize],
         false => usize::MAX,
     }
@@ -33,14 +33,14 @@ impl<A: Algorithm> World<A> {
         let Some((mut read, log, eviction)) = request else {
             return Ok(false);
         };
-        let lsns = node.disk.readable(read.records());
+        let lsns = node.disk.readable_lsns(read.records());
         for run in lsns
             .map(|lsn| &self.records[node_index][lsn])
             .filter_map(|record| A::entries_of(log, record))
         {
             read.add(run);
         }
-        self.env.reads_back += 1;
+        self.env.read_back_count += 1;
         eviction.load(&read).map_err(|missing| Violation {
             property: "evicted entries are on disk",
             detail: format!("node {}: {missing}", node.id),

@@ -7,14 +7,14 @@ use crate::{
     contract::replicated_log::{History, Member, Membership},
     fault::FaultKind,
     sim::{
-        disk::{File, Keep},
+        disk::{Keep, SnapshotFile},
         trace::What,
     },
 };
 use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
 
-fn cannot_start(detail: String) -> Violation {
+fn start_failure(detail: String) -> Violation {
     Violation {
         property: "recovery",
         detail,
@@ -26,20 +26,20 @@ impl dyn AnyWorld + '_ {
     pub(crate) fn destroy(&mut self, node_index: usize) {
         self.crash(node_index, None);
         self.nodes[node_index].disk.damage = Some(FaultKind::Wipe);
-        self.note(Some(node_index), || {
+        self.trace_event(Some(node_index), || {
             What::Note("its disk is destroyed".into())
         });
     }
 
     /// Kills a node, and keeps it down until it is [released](Self::release).
-    pub(crate) fn hold(&mut self, node_index: usize) {
+    pub(crate) fn hold_down(&mut self, node_index: usize) {
         self.crash(node_index, None);
-        self.nodes[node_index].is_held = true;
-        self.note(Some(node_index), || What::Note("it stays down".into()));
+        self.nodes[node_index].is_held_down = true;
+        self.trace_event(Some(node_index), || What::Note("it stays down".into()));
     }
 
     pub(crate) fn release(&mut self, node_index: usize) -> Result<(), Violation> {
-        self.nodes[node_index].is_held = false;
+        self.nodes[node_index].is_held_down = false;
         self.start(node_index).map(drop)
     }
 
@@ -56,25 +56,25 @@ impl dyn AnyWorld + '_ {
         let contacts = contacts.iter().copied().filter(|other| *other != node);
         let others =
             Members::new(self.initial_members.others(node)).or_else(|_| Members::new(contacts));
-        let others = others.map_err(|error| cannot_start(format!("{error}")))?;
-        self.configure(node_index, &others).map_err(cannot_start)?;
-        let starts = self.erase(node_index);
-        let count = self.nodes.len();
+        let others = others.map_err(|error| start_failure(format!("{error}")))?;
+        self.configure(node_index, &others).map_err(start_failure)?;
+        let should_start = self.erase_disk(node_index);
+        let node_count = self.nodes.len();
         if let Some(identities) = &mut self.identities {
-            identities.nodes[node_index] = Identity::new(disk, count);
+            identities.nodes[node_index] = Identity::new(disk, node_count);
         }
         self.report_disk_replaced(node);
-        self.note(Some(node_index), || {
+        self.trace_event(Some(node_index), || {
             What::Note(format!("it has a new disk: {disk:?}"))
         });
-        if starts {
+        if should_start {
             self.start(node_index)?;
         }
         self.report_restart(node_index)
     }
 
     /// Empties a node's disk. Returns whether its machine is up, so that it may start again.
-    fn erase(&mut self, node_index: usize) -> bool {
+    fn erase_disk(&mut self, node_index: usize) -> bool {
         // The machine's faults persist. Groups that share a log keep their LSNs.
         let was_up = self.crash(node_index, Some(Keep::All));
         let env: &mut Environment = self;
@@ -84,7 +84,7 @@ impl dyn AnyWorld + '_ {
             // The boot number was on the disk.
             node.boot = Boot(0);
             if let Some(host) = &mut env.host {
-                host.forget(node_index);
+                host.forget_incarnation(node_index);
             }
         }
         self.forget_disk(node_index);
@@ -104,17 +104,19 @@ impl dyn AnyWorld + '_ {
 
     /// A snapshot that holds every entry that any node has applied. A restore from it loses nothing
     /// that a client has seen, so the clients' history stays linearizable.
-    pub(crate) fn complete_backup(&self) -> Option<&File> {
-        let intact = self.nodes.iter().filter(|node| node.disk.damage.is_none());
-        let files = intact.flat_map(|node| &node.disk.files);
+    pub(crate) fn find_complete_backup(&self) -> Option<&SnapshotFile> {
+        let intact_nodes = self.nodes.iter().filter(|node| node.disk.damage.is_none());
+        let files = intact_nodes.flat_map(|node| &node.disk.snapshots);
         let mut files = files.filter(|file| file.manifest.id.is_self_contained());
-        files.find(|file| file.manifest.index == self.applied && self.applied > Index::ZERO)
+        files.find(|file| {
+            file.manifest.index == self.highest_applied && self.highest_applied > Index::ZERO
+        })
     }
 
     /// Replaces the group by a new one that `initial_members` bootstrap from `backup`.
     pub(crate) fn restore(
         &mut self,
-        mut backup: File,
+        mut backup: SnapshotFile,
         initial_members: Members,
     ) -> Result<(), Violation> {
         let voters = initial_members.iter().map(|node| Member {
@@ -132,23 +134,23 @@ impl dyn AnyWorld + '_ {
             return Ok(());
         }
         let index = backup.manifest.index;
-        self.note(None, || {
+        self.trace_event(None, || {
             What::Note(format!(
                 "{initial_members:?} are restored from a backup at {index}"
             ))
         });
-        let mut starting = Vec::new();
+        let mut nodes_to_start = Vec::new();
         for node_index in 0..self.nodes.len() {
             let node = self.nodes[node_index].id;
             self.configure(node_index, &initial_members)
-                .map_err(cannot_start)?;
-            starting.extend(self.erase(node_index).then_some(node_index));
+                .map_err(start_failure)?;
+            nodes_to_start.extend(self.erase_disk(node_index).then_some(node_index));
             if initial_members.contains(node) {
                 self.write_restored(node_index, &history);
-                self.nodes[node_index].disk.seed(backup.clone());
+                self.nodes[node_index].disk.finish_restore(backup.clone());
             }
             if !self.shares_machines {
-                self.nodes[node_index].is_held = !initial_members.contains(node);
+                self.nodes[node_index].is_held_down = !initial_members.contains(node);
             }
         }
         let is_initial: Vec<_> = self
@@ -162,7 +164,7 @@ impl dyn AnyWorld + '_ {
         }
         self.reset_invariants();
         self.initial_members = initial_members;
-        starting
+        nodes_to_start
             .into_iter()
             .try_for_each(|node_index| self.start(node_index).map(drop))
     }

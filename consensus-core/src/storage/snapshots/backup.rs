@@ -28,7 +28,7 @@ pub struct Backup {
     section: Range<u64>,
     cluster: ClusterId,
     manifest: Manifest,
-    chunks: u64,
+    chunk_count: u64,
 }
 
 impl Backup {
@@ -37,8 +37,8 @@ impl Backup {
     /// # Errors
     /// A description of the defect and its location.
     pub fn verify(file: &Path) -> Result<Self, SnapshotError> {
-        let opened = File::open(file).map_err(io_error("open", file))?;
-        Self::verify_open(opened, file)
+        let handle = File::open(file).map_err(io_error("open", file))?;
+        Self::verify_open(handle, file)
     }
 
     /// Like [`verify`](Self::verify), for a file that is already open for reading. On some network
@@ -46,36 +46,34 @@ impl Backup {
     ///
     /// # Errors
     /// The same as [`verify`](Self::verify).
-    pub fn verify_open(opened: File, file: &Path) -> Result<Self, SnapshotError> {
-        Self::verify_section(opened, file, WHOLE_FILE)
+    pub fn verify_open(handle: File, file: &Path) -> Result<Self, SnapshotError> {
+        Self::verify_section(handle, file, WHOLE_FILE)
     }
 
     /// Like [`verify_open`](Self::verify_open), for a snapshot that is embedded in a larger file.
     /// The offsets in errors are relative to `section`.
     #[doc(hidden)]
     pub fn verify_section(
-        opened: File,
+        handle: File,
         file: &Path,
         section: Range<u64>,
     ) -> Result<Self, SnapshotError> {
-        let verified = Self::verify_any(opened, file, section)?;
-        match verified.manifest.id.is_self_contained() {
-            true => Ok(verified),
-            false => Err(SnapshotError::NotSelfContained {
-                file: verified.file,
-            }),
+        let backup = Self::verify_any(handle, file, section)?;
+        match backup.manifest.id.is_self_contained() {
+            true => Ok(backup),
+            false => Err(SnapshotError::NotSelfContained { file: backup.file }),
         }
     }
 
     /// Verifies a full snapshot or a checkpoint.
-    fn verify_any(opened: File, file: &Path, section: Range<u64>) -> Result<Self, SnapshotError> {
-        let (mut scanner, cluster) = scan(opened, file, section.clone())?;
+    fn verify_any(handle: File, file: &Path, section: Range<u64>) -> Result<Self, SnapshotError> {
+        let (mut scanner, cluster) = open_scanner(handle, file, section.clone())?;
         let section = section.start..section.start + scanner.length();
-        let mut chunks = 0;
+        let mut chunk_count = 0;
         let manifest = loop {
-            match scanner.next()? {
-                Piece::Chunk(_) => chunks += 1,
-                Piece::End(manifest) => break manifest,
+            match scanner.next_piece()? {
+                Piece::Chunk(_) => chunk_count += 1,
+                Piece::Trailer(manifest) => break manifest,
             }
         };
         Ok(Self {
@@ -83,7 +81,7 @@ impl Backup {
             section,
             cluster,
             manifest,
-            chunks,
+            chunk_count,
         })
     }
 
@@ -93,11 +91,11 @@ impl Backup {
     /// # Errors
     /// The same as [`verify`](Self::verify).
     pub fn in_folder(snapshot_dir: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
-        let file = snapshot_dir.join(super::name(manifest, super::COMPLETE_EXTENSION));
-        let opened = File::open(&file).map_err(io_error("open", &file))?;
-        let verified = Self::verify_any(opened, &file, WHOLE_FILE)?;
-        if (verified.manifest.id, verified.manifest.index) == (manifest.id, manifest.index) {
-            return Ok(verified);
+        let file = snapshot_dir.join(super::file_name(manifest, super::COMPLETE_EXTENSION));
+        let handle = File::open(&file).map_err(io_error("open", &file))?;
+        let backup = Self::verify_any(handle, &file, WHOLE_FILE)?;
+        if (backup.manifest.id, backup.manifest.index) == (manifest.id, manifest.index) {
+            return Ok(backup);
         }
         Err(SnapshotError::Missing {
             dir: snapshot_dir.to_owned(),
@@ -160,28 +158,28 @@ impl Backup {
         &self,
     ) -> Result<impl Iterator<Item = Result<Bytes, SnapshotError>> + Send + use<>, SnapshotError>
     {
-        let opened = File::open(&self.file).map_err(io_error("open", &self.file))?;
-        let (mut scanner, _) = scan(opened, &self.file, self.section.clone())?;
-        let verified = (self.manifest.id, self.manifest.index);
-        let (mut remaining_chunks, mut has_ended) = (self.chunks, false);
+        let handle = File::open(&self.file).map_err(io_error("open", &self.file))?;
+        let (mut scanner, _) = open_scanner(handle, &self.file, self.section.clone())?;
+        let verified_identity = (self.manifest.id, self.manifest.index);
+        let (mut remaining_chunks, mut has_ended) = (self.chunk_count, false);
         Ok(core::iter::from_fn(move || {
             if has_ended {
                 return None;
             }
-            let next = scanner.next();
-            has_ended = remaining_chunks == 0 || next.is_err();
+            let piece = scanner.next_piece();
+            has_ended = remaining_chunks == 0 || piece.is_err();
             remaining_chunks = remaining_chunks.saturating_sub(1);
-            match next {
+            match piece {
                 Ok(Piece::Chunk(chunk)) if !has_ended => Some(Ok(chunk)),
                 // Only the trailer identifies the snapshot.
-                Ok(Piece::End(manifest))
-                    if has_ended && (manifest.id, manifest.index) == verified =>
+                Ok(Piece::Trailer(manifest))
+                    if has_ended && (manifest.id, manifest.index) == verified_identity =>
                 {
                     None
                 }
                 Ok(_) => {
                     has_ended = true;
-                    Some(Err(scanner.changed()))
+                    Some(Err(scanner.changed_error()))
                 }
                 Err(error) => Some(Err(error)),
             }
@@ -189,29 +187,29 @@ impl Backup {
     }
 }
 
-fn scan(
-    opened: File,
+fn open_scanner(
+    handle: File,
     file: &Path,
     section: Range<u64>,
 ) -> Result<(Scanner, ClusterId), SnapshotError> {
-    Scanner::of_any_cluster(Box::new(ReadOnly(opened, section)), file.to_owned())
+    Scanner::of_any_cluster(Box::new(ReadOnlySection(handle, section)), file.to_owned())
 }
 
 /// A read-only view of a section of a file, because backups may be on read-only storage.
-struct ReadOnly(File, Range<u64>);
+struct ReadOnlySection(File, Range<u64>);
 
 fn read_only_error<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
-impl LogFile for ReadOnly {
+impl LogFile for ReadOnlySection {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let offset = self.1.start.saturating_add(offset);
         let count = self.1.end.saturating_sub(offset).min(bytes.len() as u64) as usize;
         loop {
             match self.0.read_at(&mut bytes[..count], offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                read => return read,
+                result => return result,
             }
         }
     }

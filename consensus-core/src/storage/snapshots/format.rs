@@ -33,21 +33,21 @@ const MAGIC: [u8; 8] = *b"CSNAPSHT";
 const VERSION_FULL: u32 = 1;
 /// The newest version. Only checkpoints have it, so that earlier releases reject exactly those.
 const VERSION: u32 = 2;
-const HEADER: usize = 32;
+const HEADER_BYTES: usize = 32;
 /// Takes the place of a frame's length to mark the trailer.
-const END: u32 = u32::MAX;
+const TRAILER_MARKER: u32 = u32::MAX;
 /// The size of the trailer before its manifest.
-const END_HEAD: u64 = 12;
+const TRAILER_PREFIX_BYTES: u64 = 12;
 /// The size of the read buffer.
-const READ: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The size of the write buffer. It is large because every direct write waits for the disk.
-const WRITE: usize = 1 << 20;
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// Bounds the amount of unsynced data. Otherwise a sync of the log on the same disk could have to
 /// wait for all of it.
-pub(super) const SYNC_EVERY: u64 = 2 << 20;
+pub(super) const SYNC_INTERVAL_BYTES: u64 = 2 << 20;
 
-fn frame_crc(number: u64, length: u32, bytes: &[u8]) -> u32 {
-    let seed = crc32c_append(crc32c(&number.to_le_bytes()), &length.to_le_bytes());
+fn frame_crc(frame_number: u64, length: u32, bytes: &[u8]) -> u32 {
+    let seed = crc32c_append(crc32c(&frame_number.to_le_bytes()), &length.to_le_bytes());
     crc32c_append(seed, bytes)
 }
 
@@ -60,7 +60,7 @@ pub(super) struct Writer<'a> {
     avoided_lengths: Vec<u64>,
     buffer: Vec<u8>,
     offset: u64,
-    synced: u64,
+    synced_offset: u64,
 }
 
 impl<'a> Writer<'a> {
@@ -77,7 +77,7 @@ impl<'a> Writer<'a> {
             avoided_lengths,
             buffer: Vec::new(),
             offset: 0,
-            synced: 0,
+            synced_offset: 0,
         }
     }
 
@@ -91,7 +91,7 @@ impl<'a> Writer<'a> {
         should_continue: impl Fn() -> bool,
     ) -> Result<u64, SnapshotError> {
         let path = self.path;
-        let stopped = || {
+        let stopped_error = || {
             let file = path.into();
             Err(SnapshotError::Stopped { file })
         };
@@ -104,33 +104,36 @@ impl<'a> Writer<'a> {
         self.buffer.extend_from_slice(&version.to_le_bytes());
         let crc = crc32c(&self.buffer);
         self.buffer.extend_from_slice(&crc.to_le_bytes());
-        let mut number = 0;
+        let mut frame_number = 0;
         for chunk in chunks {
             if !should_continue() {
-                return stopped();
+                return stopped_error();
             }
-            let length = u32::try_from(chunk.len()).unwrap_or(END);
-            assert!(length < END, "a snapshot chunk must be smaller than 4 GiB");
+            let length = u32::try_from(chunk.len()).unwrap_or(TRAILER_MARKER);
+            assert!(
+                length < TRAILER_MARKER,
+                "a snapshot chunk must be smaller than 4 GiB"
+            );
             self.buffer.extend_from_slice(&length.to_le_bytes());
-            let crc = frame_crc(number, length, &chunk);
+            let crc = frame_crc(frame_number, length, &chunk);
             self.buffer.extend_from_slice(&crc.to_le_bytes());
             self.buffer.extend_from_slice(&chunk);
-            number += 1;
-            if self.buffer.len() >= WRITE {
-                self.out()?;
+            frame_number += 1;
+            if self.buffer.len() >= WRITE_BUFFER_BYTES {
+                self.flush()?;
             }
         }
         if !should_continue() {
-            return stopped();
+            return stopped_error();
         }
-        let end = self.end(manifest, number);
-        let length = end.len() as u32;
-        self.buffer.extend_from_slice(&END.to_le_bytes());
-        let crc = frame_crc(u64::MAX, length, &end);
+        let trailer = self.encode_trailer(manifest, frame_number);
+        let length = trailer.len() as u32;
+        self.buffer.extend_from_slice(&TRAILER_MARKER.to_le_bytes());
+        let crc = frame_crc(u64::MAX, length, &trailer);
         self.buffer.extend_from_slice(&crc.to_le_bytes());
         self.buffer.extend_from_slice(&length.to_le_bytes());
-        self.buffer.extend_from_slice(&end);
-        self.out()?;
+        self.buffer.extend_from_slice(&trailer);
+        self.flush()?;
         // Direct writes have padded the last block.
         if self.file.length().map_err(io_error("read", path))? > self.offset {
             self.file
@@ -144,43 +147,50 @@ impl<'a> Writer<'a> {
     /// Encodes the trailer's body: the manifest and the frame count. Readers ignore the manifest's
     /// size and use the file's length, so the size can be set to a longer varint to avoid a length
     /// in `avoided_lengths`.
-    fn end(&self, manifest: &Manifest, frames: u64) -> Vec<u8> {
-        let before = self.offset + self.buffer.len() as u64 + END_HEAD;
+    fn encode_trailer(&self, manifest: &Manifest, frame_count: u64) -> Vec<u8> {
+        let body_offset = self.offset + self.buffer.len() as u64 + TRAILER_PREFIX_BYTES;
         let encode_with_size = |size| {
-            let mut end = Vec::new();
+            let mut trailer = Vec::new();
             let manifest = manifest.clone();
-            Manifest { size, ..manifest }.put(&mut end);
-            wire::put_varint(frames, &mut end);
-            end
+            Manifest { size, ..manifest }.put(&mut trailer);
+            wire::put_varint(frame_count, &mut trailer);
+            trailer
         };
-        let is_free = |end: &Vec<u8>| !self.avoided_lengths.contains(&(before + end.len() as u64));
-        let others = [u64::MAX, u64::from(u32::MAX)]
+        let has_allowed_length = |trailer: &Vec<u8>| {
+            !self
+                .avoided_lengths
+                .contains(&(body_offset + trailer.len() as u64))
+        };
+        let alternatives = [u64::MAX, u64::from(u32::MAX)]
             .into_iter()
             .map(encode_with_size);
-        let end = encode_with_size(manifest.size);
-        match is_free(&end) {
-            true => end,
-            false => others.into_iter().find(is_free).unwrap_or(end),
+        let trailer = encode_with_size(manifest.size);
+        match has_allowed_length(&trailer) {
+            true => trailer,
+            false => alternatives
+                .into_iter()
+                .find(has_allowed_length)
+                .unwrap_or(trailer),
         }
     }
 
-    fn out(&mut self) -> Result<(), SnapshotError> {
+    fn flush(&mut self) -> Result<(), SnapshotError> {
         let (bytes, end) = (&self.buffer[..], self.offset + self.buffer.len() as u64);
         let blocks_end = end.next_multiple_of(BLOCK);
-        let written = match self
+        let result = match self
             .direct
             .append([bytes].into_iter(), self.offset, blocks_end)
         {
             Ok(false) => write_all(self.file, bytes, self.offset),
-            written => written.map(drop),
+            result => result.map(drop),
         };
-        written.map_err(io_error("write", self.path))?;
+        result.map_err(io_error("write", self.path))?;
         self.offset = end;
         self.buffer.clear();
-        self.buffer.shrink_to(WRITE * 2);
-        if self.offset - self.synced >= SYNC_EVERY {
+        self.buffer.shrink_to(WRITE_BUFFER_BYTES * 2);
+        if self.offset - self.synced_offset >= SYNC_INTERVAL_BYTES {
             self.file.sync().map_err(io_error("sync", self.path))?;
-            self.synced = self.offset;
+            self.synced_offset = self.offset;
         }
         Ok(())
     }
@@ -193,16 +203,16 @@ pub(super) struct Scanner {
     length: u64,
     /// The offset of the next frame.
     offset: u64,
-    number: u64,
+    frame_number: u64,
     buffer: Vec<u8>,
     /// The range of the file that is in `buffer`.
-    buffered: core::ops::Range<u64>,
+    buffered_range: core::ops::Range<u64>,
 }
 
 /// A chunk or the trailer.
 pub(super) enum Piece {
     Chunk(Bytes),
-    End(Manifest),
+    Trailer(Manifest),
 }
 
 impl Scanner {
@@ -234,14 +244,14 @@ impl Scanner {
             path,
             length,
             offset: 0,
-            number: 0,
+            frame_number: 0,
             buffer: Vec::new(),
-            buffered: 0..0,
+            buffered_range: 0..0,
         };
-        let header = scanner.take(HEADER)?;
-        let (body, crc) = header.split_at(HEADER - 4);
+        let header = scanner.read_bytes(HEADER_BYTES)?;
+        let (body, crc) = header.split_at(HEADER_BYTES - 4);
         if body[..8] != MAGIC || crc32c(body).to_le_bytes() != *crc {
-            return Err(scanner.damaged(0, "it does not begin like a snapshot"));
+            return Err(scanner.damage_error(0, "it does not begin like a snapshot"));
         }
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&body[8..24]);
@@ -262,13 +272,15 @@ impl Scanner {
     }
 
     /// Reads the manifest from the trailer without reading the frames. Returns `None` if the last
-    /// [`READ`] bytes hold no valid trailer.
-    pub(super) fn trailer(mut self) -> Option<Manifest> {
-        self.offset = self.offset.max(self.length.saturating_sub(READ as u64));
-        let tail = self.take((self.length - self.offset) as usize).ok()?;
+    /// [`READ_BUFFER_BYTES`] bytes hold no valid trailer.
+    pub(super) fn find_trailer(mut self) -> Option<Manifest> {
+        self.offset = self
+            .offset
+            .max(self.length.saturating_sub(READ_BUFFER_BYTES as u64));
+        let tail = self.read_bytes((self.length - self.offset) as usize).ok()?;
         // The trailer stores its length at its start, so try every position from the end.
         (0..tail.len()).rev().find_map(|start| {
-            let rest = tail[start..].strip_prefix(&END.to_le_bytes())?;
+            let rest = tail[start..].strip_prefix(&TRAILER_MARKER.to_le_bytes())?;
             let (crc, rest) = rest.split_first_chunk()?;
             let (length, body) = rest.split_first_chunk()?;
             let length = u32::from_le_bytes(*length);
@@ -286,22 +298,22 @@ impl Scanner {
     /// Reads all frames, and checks their checksums and the snapshot's ID.
     pub(super) fn verify(mut self, id: SnapshotId) -> Result<Manifest, SnapshotError> {
         loop {
-            match self.next()? {
+            match self.next_piece()? {
                 Piece::Chunk(_) => {}
-                Piece::End(manifest) if manifest.id == id => return Ok(manifest),
-                Piece::End(_) => {
-                    return Err(self.damaged(0, "its contents do not match its file name"));
+                Piece::Trailer(manifest) if manifest.id == id => return Ok(manifest),
+                Piece::Trailer(_) => {
+                    return Err(self.damage_error(0, "its contents do not match its file name"));
                 }
             }
         }
     }
 
     /// The error for a file that has changed since it was verified.
-    pub(super) fn changed(&self) -> SnapshotError {
-        self.damaged(self.offset, "it was changed while it was read")
+    pub(super) fn changed_error(&self) -> SnapshotError {
+        self.damage_error(self.offset, "it was changed while it was read")
     }
 
-    fn damaged(&self, offset: u64, problem: &'static str) -> SnapshotError {
+    fn damage_error(&self, offset: u64, problem: &'static str) -> SnapshotError {
         // A snapshot that has been pruned meanwhile shrinks.
         if self.file.is_at(&self.path).is_ok_and(|exists| !exists) {
             return io_error("read", &self.path)(std::io::ErrorKind::NotFound.into());
@@ -314,73 +326,73 @@ impl Scanner {
     }
 
     /// Reads the next chunk or the trailer, which must be the end of the file.
-    pub(super) fn next(&mut self) -> Result<Piece, SnapshotError> {
-        let begin = self.offset;
-        let head = self.take(8)?;
+    pub(super) fn next_piece(&mut self) -> Result<Piece, SnapshotError> {
+        let frame_offset = self.offset;
+        let head = self.read_bytes(8)?;
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]);
         let crc = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
-        if length == END {
-            return self.end(begin, crc).map(Piece::End);
+        if length == TRAILER_MARKER {
+            return self.read_trailer(frame_offset, crc).map(Piece::Trailer);
         }
-        let chunk = self.take(length as usize)?;
-        if frame_crc(self.number, length, &chunk) != crc {
-            return Err(self.damaged(begin, "a chunk's checksum is wrong"));
+        let chunk = self.read_bytes(length as usize)?;
+        if frame_crc(self.frame_number, length, &chunk) != crc {
+            return Err(self.damage_error(frame_offset, "a chunk's checksum is wrong"));
         }
-        self.number += 1;
+        self.frame_number += 1;
         Ok(Piece::Chunk(chunk))
     }
 
-    fn end(&mut self, begin: u64, crc: u32) -> Result<Manifest, SnapshotError> {
-        let length = self.take(4)?;
+    fn read_trailer(&mut self, frame_offset: u64, crc: u32) -> Result<Manifest, SnapshotError> {
+        let length = self.read_bytes(4)?;
         let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]);
-        let end = self.take(length as usize)?;
-        if frame_crc(u64::MAX, length, &end) != crc {
-            return Err(self.damaged(begin, "the checksum of its trailer is wrong"));
+        let trailer = self.read_bytes(length as usize)?;
+        if frame_crc(u64::MAX, length, &trailer) != crc {
+            return Err(self.damage_error(frame_offset, "the checksum of its trailer is wrong"));
         }
-        let mut input = Decoder::new(end);
+        let mut input = Decoder::new(trailer);
         let manifest = Manifest::take(&mut input);
-        let frames = input.varint("frames");
-        match (manifest, frames) {
-            (Ok(mut manifest), Ok(frames)) if frames == self.number => {
+        let frame_count = input.varint("frames");
+        match (manifest, frame_count) {
+            (Ok(mut manifest), Ok(frame_count)) if frame_count == self.frame_number => {
                 if self.offset != self.length || input.remaining() > 0 {
-                    return Err(self.damaged(self.offset, "something follows its end"));
+                    return Err(self.damage_error(self.offset, "something follows its end"));
                 }
                 manifest.size = self.length;
                 Ok(manifest)
             }
-            _ => Err(self.damaged(begin, "its trailer does not match its contents")),
+            _ => Err(self.damage_error(frame_offset, "its trailer does not match its contents")),
         }
     }
 
     /// Reads the next `count` bytes. Rejects a length that extends past the end of the file.
-    fn take(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
+    fn read_bytes(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
         let end = self.offset + count as u64;
         if end > self.length {
-            return Err(self.damaged(self.offset, "it ends too early"));
+            return Err(self.damage_error(self.offset, "it ends too early"));
         }
-        if count >= READ {
+        if count >= READ_BUFFER_BYTES {
             let mut bytes = vec![0; count];
-            self.fill(&mut bytes, self.offset)?;
+            self.read_exact_at(&mut bytes, self.offset)?;
             self.offset = end;
             return Ok(bytes.into());
         }
-        if self.offset < self.buffered.start || end > self.buffered.end {
-            let size = (self.length - self.offset).min(READ as u64) as usize;
+        if self.offset < self.buffered_range.start || end > self.buffered_range.end {
+            let size = (self.length - self.offset).min(READ_BUFFER_BYTES as u64) as usize;
             let mut buffer = core::mem::take(&mut self.buffer);
             buffer.resize(size, 0);
-            self.fill(&mut buffer, self.offset)?;
-            self.buffered = self.offset..self.offset + size as u64;
+            self.read_exact_at(&mut buffer, self.offset)?;
+            self.buffered_range = self.offset..self.offset + size as u64;
             self.buffer = buffer;
         }
-        let from = (self.offset - self.buffered.start) as usize;
+        let from = (self.offset - self.buffered_range.start) as usize;
         self.offset = end;
         Ok(Bytes::copy_from_slice(&self.buffer[from..from + count]))
     }
 
-    fn fill(&self, mut bytes: &mut [u8], mut offset: u64) -> Result<(), SnapshotError> {
+    fn read_exact_at(&self, mut bytes: &mut [u8], mut offset: u64) -> Result<(), SnapshotError> {
         while !bytes.is_empty() {
             match self.file.read_at(bytes, offset) {
-                Ok(0) => return Err(self.damaged(offset, "it ends too early")),
+                Ok(0) => return Err(self.damage_error(offset, "it ends too early")),
                 Ok(count) => {
                     bytes = &mut bytes[count..];
                     offset += count as u64;

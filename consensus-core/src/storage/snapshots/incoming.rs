@@ -2,7 +2,7 @@
 
 use super::{
     error::{SnapshotError, io_error},
-    format::SYNC_EVERY,
+    format::SYNC_INTERVAL_BYTES,
 };
 use crate::{
     contract::replicated_log::Manifest,
@@ -17,7 +17,7 @@ pub struct Incoming {
     pub(super) file: Box<dyn LogFile>,
     pub(super) path: PathBuf,
     offset: u64,
-    synced: u64,
+    synced_offset: u64,
 }
 
 impl core::fmt::Debug for Incoming {
@@ -36,7 +36,7 @@ impl Incoming {
             file,
             path,
             offset: 0,
-            synced: 0,
+            synced_offset: 0,
         }
     }
 
@@ -73,9 +73,9 @@ impl Incoming {
         }
         write_all(&*self.file, bytes, self.offset).map_err(io_error("write", &self.path))?;
         self.offset += bytes.len() as u64;
-        if self.offset - self.synced >= SYNC_EVERY {
+        if self.offset - self.synced_offset >= SYNC_INTERVAL_BYTES {
             self.file.sync().map_err(io_error("sync", &self.path))?;
-            self.synced = self.offset;
+            self.synced_offset = self.offset;
         }
         Ok(())
     }

@@ -52,15 +52,15 @@ use std::{
     },
     vec::Vec,
 };
-use undeleted::Undeleted;
+use undeleted::FailedDeletions;
 
 /// The number of times that this process has opened a snapshot directory.
-static OPENED: AtomicU64 = AtomicU64::new(0);
+static OPEN_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Distinguishes a store's incomplete files from those of an earlier store on the same directory.
 fn next_store_number() -> u64 {
     let Some(process) = crate::platform::simulated() else {
-        return OPENED.fetch_add(1, Relaxed);
+        return OPEN_COUNT.fetch_add(1, Relaxed);
     };
     // The counter would depend on the other simulations in this process.
     let mut number = [0; 8];
@@ -69,7 +69,7 @@ fn next_store_number() -> u64 {
 }
 
 /// The extensions of incomplete files.
-const WRITING: &str = "writing";
+const WRITING_EXTENSION: &str = "writing";
 const INCOMING_EXTENSION: &str = "arriving";
 /// The extension of a complete file.
 const COMPLETE_EXTENSION: &str = "snapshot";
@@ -83,9 +83,9 @@ pub struct SnapshotStore {
     dir: PathBuf,
     cluster: ClusterId,
     /// Makes the names of this store's temporary files unique within the process.
-    number: u64,
+    store_number: u64,
     snapshots: Mutex<SortedMap<SnapshotId, StoredSnapshot>>,
-    undeleted: Undeleted,
+    failed_deletions: FailedDeletions,
     /// Shared with every [`Retained`].
     retainers: Arc<()>,
 }
@@ -161,15 +161,15 @@ impl SnapshotStore {
             files,
             dir: dir.to_owned(),
             cluster,
-            number: next_store_number(),
+            store_number: next_store_number(),
             snapshots: Mutex::default(),
-            undeleted: Undeleted::default(),
+            failed_deletions: FailedDeletions::default(),
             retainers: Arc::default(),
         };
         for name in store.files().list(dir).map_err(io_error("list", dir))? {
             let path = dir.join(&name);
             match name.rsplit_once('.') {
-                Some((_, WRITING | INCOMING_EXTENSION)) => store.abandon(&path),
+                Some((_, WRITING_EXTENSION | INCOMING_EXTENSION)) => store.delete_incomplete(&path),
                 Some((stem, COMPLETE_EXTENSION)) => {
                     if let Some(position) = parse_stem(stem) {
                         store.discover(position, path);
@@ -183,8 +183,8 @@ impl SnapshotStore {
         }
         // Make both the directory's entries and the directory itself durable.
         store.files().sync_dir(dir).map_err(io_error("sync", dir))?;
-        let synced = store.files().sync_parent(dir, existed);
-        synced.map_err(|(parent, error)| io_error("sync", &parent)(error))?;
+        let sync_result = store.files().sync_parent(dir, existed);
+        sync_result.map_err(|(parent, error)| io_error("sync", &parent)(error))?;
         Ok(store)
     }
 
@@ -198,19 +198,19 @@ impl SnapshotStore {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enter(
+    fn register(
         &self,
         (index, id): (Index, SnapshotId),
         path: PathBuf,
-        verified: Result<Manifest, SnapshotError>,
+        manifest_result: Result<Manifest, SnapshotError>,
         is_verified: bool,
     ) {
         let readers = Arc::default();
-        let size = verified.as_ref().ok().map(|manifest| manifest.size);
+        let size = manifest_result.as_ref().ok().map(|manifest| manifest.size);
         let stored = StoredSnapshot {
             path,
             index,
-            manifest: verified,
+            manifest: manifest_result,
             is_verified,
             is_inherited: false,
             size,
@@ -219,35 +219,39 @@ impl SnapshotStore {
         self.lock().insert(id, stored);
     }
 
-    fn unfinished(&self, manifest: &Manifest, state: &str) -> PathBuf {
-        self.dir
-            .join(name(manifest, &format!("{}.{state}", self.number)))
+    fn temp_path(&self, manifest: &Manifest, extension: &str) -> PathBuf {
+        self.dir.join(file_name(
+            manifest,
+            &format!("{}.{extension}", self.store_number),
+        ))
     }
 
     /// Deletes an incomplete file that is no longer wanted. A failed deletion is retried later.
-    fn abandon(&self, path: &Path) {
-        let _ = self.undeleted.delete(self.files(), path);
+    fn delete_incomplete(&self, path: &Path) {
+        let _ = self.failed_deletions.delete(self.files(), path);
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn LogFile>, SnapshotError> {
-        self.undeleted.try_again(self.files());
-        self.undeleted.replaced(path);
+        self.failed_deletions.retry(self.files());
+        self.failed_deletions.cancel(path);
         self.files().create(path).map_err(io_error("create", path))
     }
 
     /// Reads a whole file and verifies its checksums and its ID.
     fn verify(&self, path: &Path, id: SnapshotId) -> Result<Manifest, SnapshotError> {
-        self.scan(path)?.verify(id)
+        self.open_scanner(path)?.verify(id)
     }
 
     /// Registers a file that was found on opening. Reads only the trailer of a large file.
     fn discover(&self, (index, id): (Index, SnapshotId), path: PathBuf) {
-        let large = self.scan(&path).ok();
-        let large = large.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_MAX);
-        let trailer = large.and_then(Scanner::trailer).filter(|m| m.id == id);
+        let large_file = self.open_scanner(&path).ok();
+        let large_file = large_file.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_MAX);
+        let trailer = large_file
+            .and_then(Scanner::find_trailer)
+            .filter(|m| m.id == id);
         let is_verified = trailer.is_none();
-        let verified = trailer.map_or_else(|| self.verify(&path, id), Ok);
-        self.enter((index, id), path, verified, is_verified);
+        let manifest_result = trailer.map_or_else(|| self.verify(&path, id), Ok);
+        self.register((index, id), path, manifest_result, is_verified);
     }
 
     fn is_unverified(&self, id: SnapshotId) -> bool {
@@ -257,17 +261,17 @@ impl SnapshotStore {
     }
 
     /// The manifest of a snapshot, if it is stored and intact. The log may refer to it from now on.
-    fn intact(&self, id: SnapshotId) -> Option<Manifest> {
+    fn claim_intact(&self, id: SnapshotId) -> Option<Manifest> {
         if self.is_unverified(id) {
             self.verify_again(id).ok()?;
         }
-        let mut all = self.lock();
-        let stored = all.get_mut(&id)?;
+        let mut snapshots = self.lock();
+        let stored = snapshots.get_mut(&id)?;
         stored.is_inherited = false;
         stored.manifest.clone().ok()
     }
 
-    fn scan(&self, path: &Path) -> Result<Scanner, SnapshotError> {
+    fn open_scanner(&self, path: &Path) -> Result<Scanner, SnapshotError> {
         let file = self.files().open(path).map_err(io_error("open", path))?;
         Scanner::new(file, path.to_owned(), self.cluster)
     }
@@ -316,7 +320,7 @@ impl SnapshotStore {
     /// # Errors
     /// Why the snapshot is unusable.
     pub fn verify_again(&self, id: SnapshotId) -> Result<(), SnapshotError> {
-        let (path, _, _reading) = self.lookup(id)?;
+        let (path, _, _reader_guard) = self.lookup(id)?;
         let Err(error) = self.verify(&path, id) else {
             if let Some(stored) = self.lock().get_mut(&id) {
                 stored.is_verified = true;
@@ -363,7 +367,7 @@ impl SnapshotStore {
         chunks: impl Iterator<Item = Bytes>,
         should_continue: impl Fn() -> bool,
     ) -> Result<Manifest, SnapshotError> {
-        if let Some(stored) = self.intact(manifest.id) {
+        if let Some(stored) = self.claim_intact(manifest.id) {
             return Ok(stored);
         }
         let snapshots = self.lock();
@@ -385,16 +389,16 @@ impl SnapshotStore {
             let length = file.and_then(|file| file.length()).ok();
             stored.size.into_iter().chain(length).collect()
         });
-        let path = self.unfinished(manifest, WRITING);
+        let path = self.temp_path(manifest, WRITING_EXTENSION);
         let file = self.create(&path)?;
         // Iterating the chunks runs application code, which may panic.
-        let mut unfinished = Unfinished {
+        let mut guard = TempFileGuard {
             store: self,
             path: &path,
-            is_whole: false,
+            is_complete: false,
         };
         let direct = self.files().open_direct(&path);
-        let written = Writer::new((&*file, direct), &path, damaged_lengths)
+        let result = Writer::new((&*file, direct), &path, damaged_lengths)
             .write(self.cluster, manifest, chunks, &should_continue)
             .and_then(|size| {
                 if !should_continue() {
@@ -406,14 +410,14 @@ impl SnapshotStore {
                 };
                 self.publish(&path, &manifest).map(|()| manifest)
             });
-        unfinished.is_whole = written.is_ok();
-        written
+        guard.is_complete = result.is_ok();
+        result
     }
 
     /// Renames a complete, synced file to its final name and syncs the directory.
     fn publish(&self, from: &Path, manifest: &Manifest) -> Result<(), SnapshotError> {
-        let path = self.dir.join(name(manifest, COMPLETE_EXTENSION));
-        self.undeleted.replaced(&path);
+        let path = self.dir.join(file_name(manifest, COMPLETE_EXTENSION));
+        self.failed_deletions.cancel(&path);
         self.files()
             .rename(from, &path)
             .map_err(io_error("rename", from))?;
@@ -421,7 +425,7 @@ impl SnapshotStore {
             .sync_dir(&self.dir)
             .map_err(io_error("sync", &self.dir))?;
         let position = (manifest.index, manifest.id);
-        self.enter(position, path, Ok(manifest.clone()), true);
+        self.register(position, path, Ok(manifest.clone()), true);
         Ok(())
     }
 
@@ -431,10 +435,10 @@ impl SnapshotStore {
     /// # Errors
     /// On an I/O error.
     pub fn receive(&self, manifest: &Manifest) -> Result<Option<Incoming>, SnapshotError> {
-        if self.intact(manifest.id).is_some() {
+        if self.claim_intact(manifest.id).is_some() {
             return Ok(None);
         }
-        let path = self.unfinished(manifest, INCOMING_EXTENSION);
+        let path = self.temp_path(manifest, INCOMING_EXTENSION);
         let file = self.create(&path)?;
         Ok(Some(Incoming::new(manifest.clone(), file, path)))
     }
@@ -451,15 +455,18 @@ impl SnapshotStore {
             path,
             ..
         } = incoming;
-        let finished = file
+        let result = file
             .sync()
             .map_err(io_error("sync", &path))
             .and_then(|()| self.verify(&path, manifest.id))
-            .and_then(|verified| {
-                if (verified.index, verified.epoch, verified.size)
-                    == (manifest.index, manifest.epoch, manifest.size)
+            .and_then(|verified_manifest| {
+                if (
+                    verified_manifest.index,
+                    verified_manifest.epoch,
+                    verified_manifest.size,
+                ) == (manifest.index, manifest.epoch, manifest.size)
                 {
-                    self.publish(&path, &verified)
+                    self.publish(&path, &verified_manifest)
                 } else {
                     Err(SnapshotError::Damaged {
                         file: path.clone(),
@@ -468,15 +475,15 @@ impl SnapshotStore {
                     })
                 }
             });
-        if finished.is_err() {
-            self.abandon(&path);
+        if result.is_err() {
+            self.delete_incomplete(&path);
         }
-        finished
+        result
     }
 
     /// Abandons a partially received snapshot.
     pub fn discard(&self, incoming: Incoming) {
-        self.abandon(&incoming.path);
+        self.delete_incomplete(&incoming.path);
     }
 
     fn lookup(&self, id: SnapshotId) -> Result<(PathBuf, Manifest, Arc<()>), SnapshotError> {
@@ -500,22 +507,22 @@ impl SnapshotStore {
         &self,
         id: SnapshotId,
     ) -> Result<impl Iterator<Item = Bytes> + Send + use<>, SnapshotError> {
-        let (path, _, reading) = self.lookup(id)?;
-        let mut scanner = self.scan(&path)?;
-        let unverified = self.is_unverified(id).then(|| self.scan(&path));
-        let (mut unverified, mut is_first) = (unverified.transpose()?, true);
+        let (path, _, reader_guard) = self.lookup(id)?;
+        let mut scanner = self.open_scanner(&path)?;
+        let verifier = self.is_unverified(id).then(|| self.open_scanner(&path));
+        let (mut verifier, mut is_first) = (verifier.transpose()?, true);
         Ok(core::iter::from_fn(move || {
-            let _ = &reading;
+            let _ = &reader_guard;
             // A service whose state is on disk usually reads only the first chunk.
             if !core::mem::take(&mut is_first)
-                && let Some(Err(error)) = unverified.take().map(|snapshot| snapshot.verify(id))
+                && let Some(Err(error)) = verifier.take().map(|snapshot| snapshot.verify(id))
             {
                 resume_unwind(Box::new(error.to_string()));
             }
-            match scanner.next() {
+            match scanner.next_piece() {
                 Ok(Piece::Chunk(chunk)) => Some(chunk),
-                Ok(Piece::End(_)) => None,
-                Err(error) if unverified.is_some() => resume_unwind(Box::new(error.to_string())),
+                Ok(Piece::Trailer(_)) => None,
+                Err(error) if verifier.is_some() => resume_unwind(Box::new(error.to_string())),
                 Err(error) => panic!("a snapshot that was verified: {error}"),
             }
         }))
@@ -526,9 +533,9 @@ impl SnapshotStore {
     /// # Errors
     /// If the snapshot is corrupt or missing.
     pub fn outgoing(&self, id: SnapshotId) -> Result<Outgoing, SnapshotError> {
-        let (path, manifest, reading) = self.lookup(id)?;
+        let (path, manifest, reader_guard) = self.lookup(id)?;
         let file = self.files().open(&path).map_err(io_error("open", &path))?;
-        Ok(Outgoing::new(manifest.size, file, path, reading))
+        Ok(Outgoing::new(manifest.size, file, path, reader_guard))
     }
 
     /// Deletes the snapshots older than `id`, including corrupt ones, unless they are being read.
@@ -540,8 +547,8 @@ impl SnapshotStore {
     pub fn retire_before(&self, id: SnapshotId) -> Result<usize, SnapshotError> {
         let obsolete: Vec<PathBuf> = {
             let mut snapshots = self.lock();
-            let full = snapshots.iter().filter(|(id, _)| !id.is_checkpoint());
-            let retained = full.map(|(id, stored)| (stored.index, *id)).max();
+            let full_snapshots = snapshots.iter().filter(|(id, _)| !id.is_checkpoint());
+            let retained = full_snapshots.map(|(id, stored)| (stored.index, *id)).max();
             let retained = retained.filter(|_| Arc::strong_count(&self.retainers) > 1);
             let Some(Ok(newest)) = snapshots.get(&id).map(|stored| stored.manifest.clone()) else {
                 return Ok(0);
@@ -558,10 +565,10 @@ impl SnapshotStore {
             *snapshots = remaining;
             obsolete.into_values().map(|stored| stored.path).collect()
         };
-        let deleted = obsolete
+        let deletion_results = obsolete
             .iter()
-            .map(|path| self.undeleted.delete(self.files(), path));
-        let errors = deleted.filter_map(Result::err).collect::<Vec<_>>();
+            .map(|path| self.failed_deletions.delete(self.files(), path));
+        let errors = deletion_results.filter_map(Result::err).collect::<Vec<_>>();
         errors.into_iter().next().map_or(Ok(obsolete.len()), Err)
     }
 
@@ -574,18 +581,20 @@ impl SnapshotStore {
     #[doc(hidden)]
     pub fn retire_orphans(&self, current: Option<SnapshotId>) -> Result<(), SnapshotError> {
         // The lock is held throughout, so that no writer reuses a name before its file is deleted.
-        let mut all = self.lock();
-        let after = match current.map(|id| all.get(&id)) {
+        let mut snapshots = self.lock();
+        let current_index = match current.map(|id| snapshots.get(&id)) {
             None => Index::ZERO,
             Some(Some(stored)) if stored.manifest.is_ok() => stored.index,
             // An orphan may be the only intact copy of the state.
             Some(_) => return Ok(()),
         };
         let mut result = Ok(());
-        all.retain(|_, stored| {
+        snapshots.retain(|_, stored| {
             let is_unused = stored.is_inherited && Arc::strong_count(&stored.readers) == 1;
-            let is_orphan = is_unused && stored.index > after && stored.manifest.is_ok();
-            if is_orphan && let Err(error) = self.undeleted.delete(self.files(), &stored.path) {
+            let is_orphan = is_unused && stored.index > current_index && stored.manifest.is_ok();
+            if is_orphan
+                && let Err(error) = self.failed_deletions.delete(self.files(), &stored.path)
+            {
                 result = Err(error);
             }
             !is_orphan
@@ -595,21 +604,21 @@ impl SnapshotStore {
 }
 
 /// Guards a file that is being written, and deletes it unless it is completed.
-struct Unfinished<'a> {
+struct TempFileGuard<'a> {
     store: &'a SnapshotStore,
     path: &'a Path,
-    is_whole: bool,
+    is_complete: bool,
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for TempFileGuard<'_> {
     fn drop(&mut self) {
-        if !self.is_whole {
-            self.store.abandon(self.path);
+        if !self.is_complete {
+            self.store.delete_incomplete(self.path);
         }
     }
 }
 
-fn name(manifest: &Manifest, extension: &str) -> String {
+fn file_name(manifest: &Manifest, extension: &str) -> String {
     let (index, id) = (manifest.index.0, manifest.id.0);
     format!("{index:016x}-{id:032x}.{extension}")
 }

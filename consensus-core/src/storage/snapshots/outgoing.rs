@@ -9,7 +9,7 @@ pub struct Outgoing {
     size: u64,
     file: Box<dyn LogFile>,
     path: PathBuf,
-    _reading: Arc<()>,
+    _reader_guard: Arc<()>,
 }
 
 impl core::fmt::Debug for Outgoing {
@@ -21,18 +21,18 @@ impl core::fmt::Debug for Outgoing {
 }
 
 impl Outgoing {
-    /// The file is not deleted while `reading` is held.
+    /// The file is not deleted while `reader_guard` is held.
     pub(super) const fn new(
         size: u64,
         file: Box<dyn LogFile>,
         path: PathBuf,
-        reading: Arc<()>,
+        reader_guard: Arc<()>,
     ) -> Self {
         Self {
             size,
             file,
             path,
-            _reading: reading,
+            _reader_guard: reader_guard,
         }
     }
 

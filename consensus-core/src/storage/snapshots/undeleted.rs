@@ -13,9 +13,9 @@ use std::{
 /// Obsolete files whose deletion failed. They only waste space. A full ZFS needs space to delete a
 /// file, and a file on a network share may be in use.
 #[derive(Default)]
-pub(super) struct Undeleted(Mutex<Vec<PathBuf>>);
+pub(super) struct FailedDeletions(Mutex<Vec<PathBuf>>);
 
-impl Undeleted {
+impl FailedDeletions {
     fn lock(&self) -> MutexGuard<'_, Vec<PathBuf>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -23,23 +23,23 @@ impl Undeleted {
     /// Deletes a file.
     ///
     /// # Errors
-    /// If the deletion fails. [`try_again`](Self::try_again) then retries it.
+    /// If the deletion fails. [`retry`](Self::retry) then retries it.
     pub(super) fn delete(&self, files: Files<'_>, path: &Path) -> Result<(), SnapshotError> {
-        let mut undeleted = self.lock();
+        let mut pending_paths = self.lock();
         remove(files, path).map_err(|error| {
-            undeleted.push(path.to_owned());
+            pending_paths.push(path.to_owned());
             io_error("remove", path)(error)
         })
     }
 
     /// Retries the failed deletions. Those that fail again stay on the list.
-    pub(super) fn try_again(&self, files: Files<'_>) {
+    pub(super) fn retry(&self, files: Files<'_>) {
         self.lock().retain(|path| remove(files, path).is_err());
     }
 
     /// Cancels the pending deletion of `path`, because a new file is about to take that name.
-    pub(super) fn replaced(&self, path: &Path) {
-        self.lock().retain(|undeleted| undeleted != path);
+    pub(super) fn cancel(&self, path: &Path) {
+        self.lock().retain(|pending_path| pending_path != path);
     }
 }
 
@@ -48,11 +48,11 @@ fn remove(files: Files<'_>, path: &Path) -> io::Result<()> {
         // Its writer has just abandoned it, or an earlier call succeeded although it reported an
         // error.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => {
+        result => {
             // The log's syncs get their turns between the steps.
-            let mut rest = removed?;
-            while let Some(file) = rest {
-                rest = file.shrink(step_bytes());
+            let mut remainder = result?;
+            while let Some(file) = remainder {
+                remainder = file.shrink(step_bytes());
             }
             Ok(())
         }

@@ -34,10 +34,10 @@ impl Worker for WriterTask {
         let mut future = self.future.lock().unwrap_or_else(PoisonError::into_inner);
         self.inbox.set_urgent(is_urgent);
         // Taken out, so that a writer that has panicked is never polled again.
-        if let Some(mut running) = future.take() {
+        if let Some(mut writer_future) = future.take() {
             let context = &mut Context::from_waker(Waker::noop());
-            if running.as_mut().poll(context).is_pending() {
-                *future = Some(running);
+            if writer_future.as_mut().poll(context).is_pending() {
+                *future = Some(writer_future);
             }
         }
         future.is_none()

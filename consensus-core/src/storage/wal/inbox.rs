@@ -56,9 +56,9 @@ impl Command {
     }
 
     /// The encoded size of its records in a write group.
-    pub(super) fn cost(&self) -> u64 {
-        let cost = |append: &Append| GroupBuffer::cost(append.count(), self.bytes());
-        self.records().map_or(0, cost)
+    pub(super) fn encoded_len(&self) -> u64 {
+        let encoded_len = |append: &Append| GroupBuffer::encoded_len(append.count(), self.bytes());
+        self.records().map_or(0, encoded_len)
     }
 }
 
@@ -66,26 +66,26 @@ impl Command {
 struct Inner {
     commands: Vec<Command>,
     /// A queued command is forced: messages or events wait for it.
-    forced: bool,
+    has_forced: bool,
     /// When the oldest command was queued. Set only while none is forced.
-    since: Option<Instant>,
-    stopping: bool,
+    oldest_queued_at: Option<Instant>,
+    is_stopping: bool,
     /// The writer has work other than commands.
-    called: bool,
+    needs_identity_update: bool,
     /// New commands are dropped, because an earlier one was not written.
-    closed: bool,
-    asleep: bool,
+    is_closed: bool,
+    is_writer_asleep: bool,
 }
 
 /// Why the writer woke up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wake {
+pub(super) enum WakeReason {
     /// There are commands.
     Work,
     /// The timer has expired.
     Timer,
     /// The identity file needs an update.
-    Called,
+    IdentityUpdate,
     /// The log is closing, and the queue is empty.
     Stop,
 }
@@ -94,25 +94,25 @@ pub(super) enum Wake {
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     inner: Mutex<Inner>,
-    wake: Condvar,
-    backlog: AtomicUsize,
-    syncs: AtomicU64,
+    wakeup: Condvar,
+    backlog_bytes: AtomicUsize,
+    sync_count: AtomicU64,
     usage: Mutex<LogUsage>,
     needs_reclaim: AtomicBool,
     forbids_downgrade: AtomicBool,
-    reclaim: Mutex<BTreeMap<GroupId, Lsn>>,
+    reclaim_requests: Mutex<BTreeMap<GroupId, Lsn>>,
     /// Recycled buffers of large batches that are already written.
-    spare: Mutex<Vec<Vec<u8>>>,
+    spare_buffers: Mutex<Vec<Vec<u8>>>,
     simulated: Option<Arc<dyn Simulated>>,
     /// The simulation's only thread is waiting for the writer, so virtual time cannot advance.
     is_urgent: AtomicBool,
 }
 
 /// The maximum number of recycled buffers, and below, the maximum size of each.
-const SPARES: usize = 2;
-const SPARE_BYTES: usize = 4 << 20;
+const SPARE_BUFFERS_MAX: usize = 2;
+const SPARE_BUFFER_BYTES_MAX: usize = 4 << 20;
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // No code panics while holding these locks.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -143,67 +143,72 @@ impl Inbox {
     }
 
     /// Queues a command. Wakes the writer only if it sleeps and its deadline changes.
-    pub(super) fn push(&self, command: Command, forced: bool, bytes: usize) {
-        let mut inner = locked(&self.inner);
-        if inner.closed {
+    pub(super) fn push(&self, command: Command, is_forced: bool, bytes: usize) {
+        let mut inner = lock(&self.inner);
+        if inner.is_closed {
             return;
         }
-        self.backlog.fetch_add(bytes, Ordering::Relaxed);
-        let first = inner.commands.is_empty();
+        self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let was_empty = inner.commands.is_empty();
         inner.commands.push(command);
-        let wake = inner.asleep && (first || (forced && !inner.forced));
-        inner.forced |= forced;
-        if first && !forced {
-            inner.since = Some(self.now());
+        let wakeup = inner.is_writer_asleep && (was_empty || (is_forced && !inner.has_forced));
+        inner.has_forced |= is_forced;
+        if was_empty && !is_forced {
+            inner.oldest_queued_at = Some(self.now());
         }
         drop(inner);
-        if wake {
-            self.wake.notify_one();
+        if wakeup {
+            self.wakeup.notify_one();
         }
     }
 
     pub(super) fn stop(&self) {
-        locked(&self.inner).stopping = true;
-        self.wake.notify_one();
+        lock(&self.inner).is_stopping = true;
+        self.wakeup.notify_one();
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        locked(&self.inner).stopping
+        lock(&self.inner).is_stopping
     }
 
     /// Drains the queue into `commands`, without waiting.
-    pub(super) fn take(&self, commands: &mut Vec<Command>) {
-        let mut inner = locked(&self.inner);
+    pub(super) fn drain_into(&self, commands: &mut Vec<Command>) {
+        let mut inner = lock(&self.inner);
         drain(&mut inner, commands);
     }
 
-    /// Waits for a forced command, a command that has been queued for `lazily`, `timer`, an
+    /// Waits for a forced command, a command that has been queued for `lazy_timeout`, `timer`, an
     /// identity update, or shutdown. Due commands are moved into `commands`, which must be empty.
     pub(super) async fn wait(
         &self,
         commands: &mut Vec<Command>,
-        lazily: Duration,
+        lazy_timeout: Duration,
         timer: Option<Instant>,
-    ) -> Wake {
+    ) -> WakeReason {
         self.wait_for(|inner| {
-            if core::mem::take(&mut inner.called) {
-                return Ok(Wake::Called);
+            if core::mem::take(&mut inner.needs_identity_update) {
+                return Ok(WakeReason::IdentityUpdate);
             }
             if inner.commands.is_empty() {
-                if inner.stopping {
-                    return Ok(Wake::Stop);
+                if inner.is_stopping {
+                    return Ok(WakeReason::Stop);
                 }
-            } else if inner.forced || inner.stopping || self.is_urgent() {
+            } else if inner.has_forced || inner.is_stopping || self.is_urgent() {
                 drain(inner, commands);
-                return Ok(Wake::Work);
+                return Ok(WakeReason::Work);
             }
-            let (due, now) = (inner.since.map(|since| since + lazily), self.now());
-            if due.is_some_and(|due| due <= now) {
+            let (lazy_deadline, now) = (
+                inner
+                    .oldest_queued_at
+                    .map(|oldest_queued_at| oldest_queued_at + lazy_timeout),
+                self.now(),
+            );
+            if lazy_deadline.is_some_and(|lazy_deadline| lazy_deadline <= now) {
                 drain(inner, commands);
-                return Ok(Wake::Work);
+                return Ok(WakeReason::Work);
             }
-            match [due, timer].into_iter().flatten().min() {
-                Some(next) if next <= now => Ok(Wake::Timer),
+            match [lazy_deadline, timer].into_iter().flatten().min() {
+                Some(next) if next <= now => Ok(WakeReason::Timer),
                 next => Err(next.map(|next| next - now)),
             }
         })
@@ -212,19 +217,21 @@ impl Inbox {
 
     /// Waits for `pause`, or until the log is being closed.
     pub(super) async fn pause(&self, pause: Duration) {
-        let until = self.now() + pause;
-        self.wait_for(|inner| match until.saturating_duration_since(self.now()) {
-            remaining if remaining.is_zero() || inner.stopping => Ok(()),
-            remaining => Err(Some(remaining)),
-        })
+        let deadline = self.now() + pause;
+        self.wait_for(
+            |inner| match deadline.saturating_duration_since(self.now()) {
+                remaining if remaining.is_zero() || inner.is_stopping => Ok(()),
+                remaining => Err(Some(remaining)),
+            },
+        )
         .await;
     }
 
     /// Waits for as long as a simulated sync takes. A real sync takes its time by itself.
-    pub(super) async fn sync_latency(&self) {
+    pub(super) async fn simulate_sync_latency(&self) {
         if let Some(process) = self.simulated() {
-            let until = self.now() + process.sync_latency();
-            let is_over = || self.is_urgent() || until <= self.now();
+            let deadline = self.now() + process.sync_latency();
+            let is_over = || self.is_urgent() || deadline <= self.now();
             self.wait_for(|_| is_over().then_some(()).ok_or(None)).await;
         }
     }
@@ -236,52 +243,52 @@ impl Inbox {
         mut check: impl FnMut(&mut Inner) -> Result<T, Option<Duration>>,
     ) -> T {
         poll_fn(|_| {
-            let mut inner = locked(&self.inner);
+            let mut inner = lock(&self.inner);
             loop {
                 let timeout = match check(&mut inner) {
                     Ok(value) => return Poll::Ready(value),
                     Err(_) if self.simulated.is_some() => return Poll::Pending,
                     Err(timeout) => timeout,
                 };
-                inner.asleep = true;
+                inner.is_writer_asleep = true;
                 inner = match timeout {
                     None => self
-                        .wake
+                        .wakeup
                         .wait(inner)
                         .unwrap_or_else(PoisonError::into_inner),
                     Some(timeout) => {
-                        let waited = self.wake.wait_timeout(inner, timeout);
-                        waited.unwrap_or_else(PoisonError::into_inner).0
+                        let wait_result = self.wakeup.wait_timeout(inner, timeout);
+                        wait_result.unwrap_or_else(PoisonError::into_inner).0
                     }
                 };
-                inner.asleep = false;
+                inner.is_writer_asleep = false;
             }
         })
         .await
     }
 
     pub(super) fn backlog(&self) -> usize {
-        self.backlog.load(Ordering::Relaxed)
+        self.backlog_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn syncs(&self) -> u64 {
-        self.syncs.load(Ordering::Relaxed)
+    pub(super) fn sync_count(&self) -> u64 {
+        self.sync_count.load(Ordering::Relaxed)
     }
 
     /// Counts the sync of one write group.
-    pub(super) fn synced(&self) {
-        self.syncs.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn count_sync(&self) {
+        self.sync_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Subtracts `bytes`, which are now durable, from the backlog.
-    pub(super) fn written(&self, bytes: usize) {
-        self.backlog.fetch_sub(bytes, Ordering::Relaxed);
+    pub(super) fn reduce_backlog(&self, bytes: usize) {
+        self.backlog_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Commands are dropped from now on.
     pub(super) fn close(&self) {
-        let mut inner = locked(&self.inner);
-        inner.closed = true;
+        let mut inner = lock(&self.inner);
+        inner.is_closed = true;
         inner.commands = Vec::new();
     }
 
@@ -289,8 +296,8 @@ impl Inbox {
     /// command.
     pub(super) fn forbid_downgrade(&self) {
         self.forbids_downgrade.store(true, Ordering::Release);
-        locked(&self.inner).called = true;
-        self.wake.notify_one();
+        lock(&self.inner).needs_identity_update = true;
+        self.wakeup.notify_one();
     }
 
     pub(super) fn forbids_downgrade(&self) -> bool {
@@ -298,49 +305,53 @@ impl Inbox {
     }
 
     /// A recycled buffer, or an empty one.
-    pub(super) fn spare(&self) -> Vec<u8> {
-        locked(&self.spare).pop().unwrap_or_default()
+    pub(super) fn take_spare_buffer(&self) -> Vec<u8> {
+        lock(&self.spare_buffers).pop().unwrap_or_default()
     }
 
     /// Keeps a buffer for the next batch.
-    pub(super) fn give_back(&self, buffer: Vec<u8>) {
-        let mut spare = locked(&self.spare);
-        if spare.len() < SPARES && buffer.capacity() <= SPARE_BYTES {
-            spare.push(buffer);
+    pub(super) fn recycle_buffer(&self, buffer: Vec<u8>) {
+        let mut spare_buffers = lock(&self.spare_buffers);
+        if spare_buffers.len() < SPARE_BUFFERS_MAX && buffer.capacity() <= SPARE_BUFFER_BYTES_MAX {
+            spare_buffers.push(buffer);
         }
     }
 
     pub(super) fn usage(&self) -> LogUsage {
-        *locked(&self.usage)
+        *lock(&self.usage)
     }
 
     /// Publishes the log's size in bytes and, if given, the groups that are asked to reclaim.
-    pub(super) fn set_usage(&self, usage: LogUsage, reclaim: Option<BTreeMap<GroupId, Lsn>>) {
-        *locked(&self.usage) = usage;
-        if let Some(reclaim) = reclaim {
-            self.update_reclaim(|requests| *requests = reclaim);
+    pub(super) fn set_usage(
+        &self,
+        usage: LogUsage,
+        reclaim_requests: Option<BTreeMap<GroupId, Lsn>>,
+    ) {
+        *lock(&self.usage) = usage;
+        if let Some(reclaim_requests) = reclaim_requests {
+            self.update_reclaim(|requests| *requests = reclaim_requests);
         }
     }
 
     /// Clears the request to reclaim, which `group` has fulfilled.
-    pub(super) fn has_reclaimed(&self, group: GroupId) {
+    pub(super) fn clear_reclaim_request(&self, group: GroupId) {
         self.update_reclaim(|requests| {
             requests.remove(&group);
         });
     }
 
     fn update_reclaim(&self, change: impl FnOnce(&mut BTreeMap<GroupId, Lsn>)) {
-        let mut requests = locked(&self.reclaim);
+        let mut requests = lock(&self.reclaim_requests);
         change(&mut requests);
         self.needs_reclaim
             .store(!requests.is_empty(), Ordering::Release);
     }
 
-    pub(super) fn reclaim(&self, group: GroupId) -> Option<Lsn> {
+    pub(super) fn reclaim_request(&self, group: GroupId) -> Option<Lsn> {
         if !self.needs_reclaim.load(Ordering::Acquire) {
             return None;
         }
-        locked(&self.reclaim).get(&group).copied()
+        lock(&self.reclaim_requests).get(&group).copied()
     }
 }
 
@@ -350,6 +361,6 @@ fn drain(inner: &mut Inner, commands: &mut Vec<Command>) {
     } else {
         commands.append(&mut inner.commands);
     }
-    inner.forced = false;
-    inner.since = None;
+    inner.has_forced = false;
+    inner.oldest_queued_at = None;
 }

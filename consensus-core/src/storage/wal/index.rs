@@ -2,8 +2,8 @@
 
 use super::{
     FileSystem,
-    kept::copy,
-    layout::{Flaw, Frame, GroupHeader, align, segment_name},
+    kept::copy_records,
+    layout::{Flaw, Frame, GroupHeader, align_to_sector, segment_name},
 };
 use crate::{
     GroupId, Lsn,
@@ -30,13 +30,13 @@ pub(super) struct Location {
     pub(super) segment: u64,
     /// The segment's checksum seed.
     pub(super) seed: u32,
-    pub(super) bytes: Range<u64>,
+    pub(super) byte_range: Range<u64>,
 }
 
 /// The unit of reading: the location of a protocol group's records up to `last`.
 #[derive(Clone, Debug)]
 struct Extent {
-    last: Lsn,
+    last_lsn: Lsn,
     location: Location,
 }
 
@@ -44,7 +44,7 @@ struct Extent {
 struct GroupIndex {
     /// Oldest first.
     extents: VecDeque<Extent>,
-    released: Lsn,
+    released_before: Lsn,
 }
 
 /// A sparse index of the durable records, shared by the writer and the readers.
@@ -56,8 +56,8 @@ impl RecordIndex {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that the write group at `location` holds the records of `group` up to `last`.
-    pub(super) fn append(&self, group: GroupId, last: Lsn, location: &Location) {
+    /// Notes that the write group at `location` holds the records of `group` up to `last_lsn`.
+    pub(super) fn append(&self, group: GroupId, last_lsn: Lsn, location: &Location) {
         let mut groups = self.lock();
         let length_max = (EXTENT_BYTES * groups.len() as u64).min(EXTENT_BYTES_MAX);
         let extents = &mut groups.entry(group).or_default().extents;
@@ -65,13 +65,15 @@ impl RecordIndex {
             // A write group may have several frames of one protocol group, and is never split.
             Some(extent)
                 if extent.location.segment == location.segment
-                    && (location.bytes.end == extent.location.bytes.end
-                        || location.bytes.end - extent.location.bytes.start <= length_max) =>
+                    && (location.byte_range.end == extent.location.byte_range.end
+                        || location.byte_range.end - extent.location.byte_range.start
+                            <= length_max) =>
             {
-                (extent.last, extent.location.bytes.end) = (last, location.bytes.end);
+                (extent.last_lsn, extent.location.byte_range.end) =
+                    (last_lsn, location.byte_range.end);
             }
             _ => extents.push_back(Extent {
-                last,
+                last_lsn,
                 location: location.clone(),
             }),
         }
@@ -80,21 +82,21 @@ impl RecordIndex {
     pub(super) fn release(&self, group: GroupId, before: Lsn) {
         let mut groups = self.lock();
         let index = groups.entry(group).or_default();
-        index.released = index.released.max(before);
-        let is_released = |extent: &mut Extent| extent.last < before;
+        index.released_before = index.released_before.max(before);
+        let is_released = |extent: &mut Extent| extent.last_lsn < before;
         while index.extents.pop_front_if(is_released).is_some() {}
     }
 
     fn first(&self, group: GroupId) -> Lsn {
-        let released = self.lock().get(&group).map(|index| index.released);
-        released.unwrap_or_default().max(Lsn(1))
+        let released_before = self.lock().get(&group).map(|index| index.released_before);
+        released_before.unwrap_or_default().max(Lsn(1))
     }
 
     /// The oldest extent with a record from `from` on.
     fn find(&self, group: GroupId, from: Lsn) -> Option<Extent> {
         let groups = self.lock();
         let extents = &groups.get(&group)?.extents;
-        let position = extents.partition_point(|extent| extent.last < from);
+        let position = extents.partition_point(|extent| extent.last_lsn < from);
         extents.get(position).cloned()
     }
 }
@@ -133,18 +135,18 @@ impl Reader {
             file: path.display().to_string(),
             reason,
         };
-        let bytes = self.read_bytes(&path, &location.bytes);
+        let bytes = self.read_bytes(&path, &location.byte_range);
         let bytes = bytes.map_err(|error| failure(error.to_string()))?;
         let (mut frames, mut position) = (Vec::new(), 0);
         while position < bytes.len() as u64 {
-            let offset = location.bytes.start + position;
+            let offset = location.byte_range.start + position;
             let header = GroupHeader::decode_at(&bytes[position as usize..], offset, location.seed);
             let length = header.and_then(|header| {
-                header.frames(&bytes, position, &mut frames)?;
+                header.decode_frames(&bytes, position, &mut frames)?;
                 Ok(header.length)
             });
-            position += align(length.map_err(|flaw| match flaw {
-                Flaw::Bytes(description) | Flaw::Content(description) => {
+            position += align_to_sector(length.map_err(|flaw| match flaw {
+                Flaw::Corrupt(description) | Flaw::InvalidContent(description) => {
                     failure(format!("{description}, at byte {offset}"))
                 }
                 Flaw::Version(version) => failure(format!("version {version} at byte {offset}")),
@@ -155,13 +157,19 @@ impl Reader {
             if let Frame::Records {
                 group: owner,
                 first,
-                at,
+                payload_offset,
                 ends,
             } = frame
                 && owner == group
                 && first.0 + ends.len() as u64 > from.0
             {
-                copy(group, first, &bytes[at as usize..], &ends, &mut records);
+                copy_records(
+                    group,
+                    first,
+                    &bytes[payload_offset as usize..],
+                    &ends,
+                    &mut records,
+                );
             }
         }
         records.retain(|record| record.lsn >= from);
@@ -182,8 +190,8 @@ impl RecordReader for Reader {
             };
             match self.read_extent(group, from, &extent.location) {
                 // The extent was released during the read, and its segment may have been deleted.
-                Err(_) if self.first(group) > extent.last => {}
-                read => return read,
+                Err(_) if self.first(group) > extent.last_lsn => {}
+                result => return result,
             }
         }
     }

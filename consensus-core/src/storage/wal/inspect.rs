@@ -3,8 +3,8 @@
 use super::{
     Identity,
     error::OpenError,
-    layout::{FILE_MAX, Flaw, Frame, SegmentHeader, Stored, segment_name},
-    recover::{ScannedSegment, TornTail, identity, names, numbers, recover},
+    layout::{FILE_BYTES_MAX, Flaw, Frame, SegmentHeader, StoredIdentity, segment_name},
+    recover::{ScannedSegment, TornTail, list_files, read_identity, recover, segment_numbers},
     scan::scan,
 };
 use crate::file_system::{FileSystem, RealFileSystem};
@@ -97,13 +97,13 @@ pub struct FlawReport {
 /// read.
 pub fn whose(dir: &Path) -> Result<(Identity, DiskId), OpenError> {
     let files = Files(&RealFileSystem);
-    let stored = identity(files, dir, &names(files, dir)?, None)?;
-    let Stored {
+    let stored_identity = read_identity(files, dir, &list_files(files, dir)?, None)?;
+    let StoredIdentity {
         cluster,
         node,
         disk,
         ..
-    } = stored;
+    } = stored_identity;
     Ok((Identity { cluster, node }, disk))
 }
 
@@ -123,22 +123,22 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
 /// The same as [`inspect`].
 pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, OpenError> {
     let files = Files(files);
-    let names = names(files, dir)?;
-    let stored = identity(files, dir, &names, None)?;
+    let names = list_files(files, dir)?;
+    let stored_identity = read_identity(files, dir, &names, None)?;
     let mut segments = BTreeMap::new();
-    let verdict = recover(files, dir, &names, stored, &mut |scanned| {
-        segments.insert(scanned.header.number, report(dir, scanned));
+    let recovery_result = recover(files, dir, &names, stored_identity, &mut |scanned| {
+        segments.insert(scanned.header.number, segment_report(dir, scanned));
     });
-    let (torn, problem) = match verdict {
-        Ok(log) => (log.torn, None),
+    let (torn, problem) = match recovery_result {
+        Ok(log) => (log.torn_tail, None),
         Err(problem) => (None, Some(problem)),
     };
-    let numbers = numbers(&names);
+    let numbers = segment_numbers(&names);
     for number in &numbers {
         if !segments.contains_key(number)
             && let Some(scanned) = scan_separately(files, dir, *number)
         {
-            segments.insert(*number, report(dir, &scanned));
+            segments.insert(*number, segment_report(dir, &scanned));
         }
     }
     // A segment that has a successor is sealed.
@@ -152,10 +152,10 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
     }
     Ok(Inspection {
         dir: dir.to_owned(),
-        cluster: stored.cluster,
-        node: stored.node,
-        disk: stored.disk,
-        boot: stored.boot,
+        cluster: stored_identity.cluster,
+        node: stored_identity.node,
+        disk: stored_identity.disk,
+        boot: stored_identity.boot,
         segments: segments.into_values().collect(),
         torn,
         problem,
@@ -166,7 +166,7 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
 /// or its header cannot be read.
 fn scan_separately(files: Files<'_>, dir: &Path, number: u64) -> Option<ScannedSegment> {
     let file = dir.join(segment_name(number));
-    let bytes = files.read(&file, FILE_MAX).ok()?;
+    let bytes = files.read(&file, FILE_BYTES_MAX).ok()?;
     let (header, seed) = SegmentHeader::decode(&bytes).ok()?;
     Some(ScannedSegment {
         scan: scan(&bytes, bytes.len(), &header, seed),
@@ -175,7 +175,7 @@ fn scan_separately(files: Files<'_>, dir: &Path, number: u64) -> Option<ScannedS
     })
 }
 
-fn report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
+fn segment_report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
     let mut report = SegmentReport {
         file: dir.join(segment_name(scanned.header.number)),
         boot: scanned.header.boot,
@@ -189,10 +189,12 @@ fn report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
         flaw: scanned.scan.stop.as_ref().map(|stop| FlawReport {
             offset: stop.offset,
             what: match stop.flaw {
-                Flaw::Bytes(description) | Flaw::Content(description) => description.to_string(),
+                Flaw::Corrupt(description) | Flaw::InvalidContent(description) => {
+                    description.to_string()
+                }
                 Flaw::Version(version) => std::format!("format version {version}"),
             },
-            sealed: stop.sealed || !matches!(stop.flaw, Flaw::Bytes(_)),
+            sealed: stop.is_sealed || !matches!(stop.flaw, Flaw::Corrupt(_)),
         }),
     };
     for group in &scanned.scan.groups {
@@ -205,12 +207,12 @@ fn report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
         group
             .frames
             .iter()
-            .for_each(|frame| add(&mut report, frame));
+            .for_each(|frame| add_frame(&mut report, frame));
     }
     report
 }
 
-fn add(report: &mut SegmentReport, frame: &Frame) {
+fn add_frame(report: &mut SegmentReport, frame: &Frame) {
     match frame {
         Frame::Records {
             group, first, ends, ..

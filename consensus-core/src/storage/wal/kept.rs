@@ -22,15 +22,15 @@ pub(super) struct RecordCollector {
     selection: Selection,
     pub(super) by_group: BTreeMap<GroupId, Vec<Recovered>>,
     /// The accounting for each group of which only the newest records are wanted.
-    shares: BTreeMap<GroupId, Share>,
+    usage_by_group: BTreeMap<GroupId, GroupUsage>,
 }
 
 #[derive(Debug, Default)]
-struct Share {
+struct GroupUsage {
     /// The total size of the group's retained records.
     bytes: usize,
     /// The newest record that was dropped to stay within the size limit.
-    dropped: Lsn,
+    last_dropped: Lsn,
 }
 
 impl RecordCollector {
@@ -38,19 +38,25 @@ impl RecordCollector {
         Self {
             selection,
             by_group: BTreeMap::new(),
-            shares: BTreeMap::new(),
+            usage_by_group: BTreeMap::new(),
         }
     }
 
     /// The newest record of `group` that was dropped to stay within the size limit.
-    pub(super) fn dropped(&self, group: GroupId) -> Lsn {
-        self.shares
+    pub(super) fn last_dropped(&self, group: GroupId) -> Lsn {
+        self.usage_by_group
             .get(&group)
-            .map_or(Lsn::ZERO, |share| share.dropped)
+            .map_or(Lsn::ZERO, |usage| usage.last_dropped)
     }
 
     /// Adds the records of a frame, if they are wanted.
-    pub(super) fn take(&mut self, group: GroupId, first: Lsn, bytes: &[u8], end_offsets: &[u32]) {
+    pub(super) fn add_frame(
+        &mut self,
+        group: GroupId,
+        first: Lsn,
+        bytes: &[u8],
+        end_offsets: &[u32],
+    ) {
         let bytes_max = match &self.selection {
             Selection::All => None,
             Selection::Newest(groups, bytes_max) if groups.contains(&group) => Some(*bytes_max),
@@ -58,22 +64,22 @@ impl RecordCollector {
             Selection::NewestOfAll(bytes_max) => Some(*bytes_max),
         };
         let records = self.by_group.entry(group).or_default();
-        copy(group, first, bytes, end_offsets, records);
+        copy_records(group, first, bytes, end_offsets, records);
         let Some(bytes_max) = bytes_max else { return };
-        let share = self.shares.entry(group).or_default();
-        share.bytes += end_offsets.last().map_or(0, |end| *end as usize);
+        let usage = self.usage_by_group.entry(group).or_default();
+        usage.bytes += end_offsets.last().map_or(0, |end| *end as usize);
         // Drop in bulk, at twice the limit. Dropping one at a time would shift all other records
         // each time.
-        if share.bytes / 2 > bytes_max {
+        if usage.bytes / 2 > bytes_max {
             let too_old = records.iter().take_while(|record| {
-                let is_over = share.bytes > bytes_max;
-                if is_over {
-                    share.bytes -= record.bytes.len();
+                let is_over_limit = usage.bytes > bytes_max;
+                if is_over_limit {
+                    usage.bytes -= record.bytes.len();
                 }
-                is_over
+                is_over_limit
             });
             let count = too_old.count();
-            share.dropped = records[count - 1].lsn;
+            usage.last_dropped = records[count - 1].lsn;
             records.drain(..count);
         }
     }
@@ -81,7 +87,7 @@ impl RecordCollector {
 
 /// Copies a frame's records out of the segment buffer, so that one record does not keep the whole
 /// segment in memory.
-pub(super) fn copy(
+pub(super) fn copy_records(
     group: GroupId,
     first: Lsn,
     bytes: &[u8],

@@ -134,7 +134,7 @@ use executor::Executor;
 use inbox::{Command, Inbox};
 use index::Reader;
 use kept::Selection;
-use layout::FILE_MAX;
+use layout::FILE_BYTES_MAX;
 use std::{
     boxed::Box, collections::BTreeMap, fmt, path::Path, sync::Arc, time::Duration, vec::Vec,
 };
@@ -188,8 +188,8 @@ impl Default for Options {
 pub struct Wal {
     inbox: Arc<Inbox>,
     writer: Option<Executor>,
-    last: BTreeMap<GroupId, Lsn>,
-    released: BTreeMap<GroupId, Lsn>,
+    last_lsns: BTreeMap<GroupId, Lsn>,
+    released_before: BTreeMap<GroupId, Lsn>,
     reader: Arc<Reader>,
     /// Unlocked after the writer thread has exited.
     _lock: Box<dyn Send>,
@@ -229,7 +229,7 @@ impl Wal {
         completion: impl Completion,
     ) -> Result<Opened, OpenError> {
         let completion = Box::new(completion);
-        Self::open_for(files, dir, expected, options, completion, Selection::All)
+        Self::open_with_selection(files, dir, expected, options, completion, Selection::All)
     }
 
     /// Like [`Wal::open_on`], for a log that may not fit into memory. The records are returned by
@@ -251,22 +251,23 @@ impl Wal {
     ) -> Result<(Opened, BTreeMap<GroupId, GroupRecords>), OpenError> {
         // The scan keeps up to twice this many bytes of a group.
         let (completion, selection) = (Box::new(completion), Selection::NewestOfAll(bytes_max / 2));
-        let mut opened = Self::open_for(files, dir, expected, options, completion, selection)?;
-        let mut newest = BTreeMap::<_, Vec<_>>::new();
+        let mut opened =
+            Self::open_with_selection(files, dir, expected, options, completion, selection)?;
+        let mut newest_records = BTreeMap::<_, Vec<_>>::new();
         for record in core::mem::take(&mut opened.records) {
-            newest.entry(record.group).or_default().push(record);
+            newest_records.entry(record.group).or_default().push(record);
         }
-        let records_of = |(group, last)| {
-            let in_memory = GroupRecords::from(newest.remove(&group).unwrap_or_default());
-            let on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last);
-            let is_whole = in_memory.first() == on_disk.first();
-            (group, if is_whole { in_memory } else { on_disk })
+        let records_of = |(group, last_lsns)| {
+            let in_memory = GroupRecords::from(newest_records.remove(&group).unwrap_or_default());
+            let on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last_lsns);
+            let is_complete = in_memory.first() == on_disk.first();
+            (group, if is_complete { in_memory } else { on_disk })
         };
         let records = opened.groups().map(records_of).collect();
         Ok((opened, records))
     }
 
-    fn open_for(
+    fn open_with_selection(
         files: Arc<dyn FileSystem>,
         dir: &Path,
         expected: Identity,
@@ -275,7 +276,7 @@ impl Wal {
         selection: Selection,
     ) -> Result<Opened, OpenError> {
         assert!(
-            (1024..=FILE_MAX / 2).contains(&options.segment_bytes),
+            (1024..=FILE_BYTES_MAX / 2).contains(&options.segment_bytes),
             "a segment has 2^10 to 2^29 bytes"
         );
         open::open(files, dir, expected, options, completion, selection)
@@ -285,14 +286,14 @@ impl Wal {
         inbox: Arc<Inbox>,
         writer: Executor,
         lock: Box<dyn Send>,
-        last: BTreeMap<GroupId, Lsn>,
+        last_lsns: BTreeMap<GroupId, Lsn>,
         reader: Arc<Reader>,
     ) -> Self {
         Self {
             inbox,
             writer: Some(writer),
-            last,
-            released: BTreeMap::new(),
+            last_lsns,
+            released_before: BTreeMap::new(),
             reader,
             _lock: lock,
         }
@@ -302,18 +303,18 @@ impl Wal {
         let Some(append) = command.records().filter(|append| append.count() > 0) else {
             return;
         };
-        let last = self.last.entry(append.group).or_default();
+        let last_lsns = self.last_lsns.entry(append.group).or_default();
         assert_eq!(
             append.first,
-            last.next(),
+            last_lsns.next(),
             "records of group {} are numbered without a gap",
             append.group
         );
         assert!(
-            command.cost() <= FILE_MAX / 2,
+            command.encoded_len() <= FILE_BYTES_MAX / 2,
             "a batch is bounded by the driver"
         );
-        *last = append.last();
+        *last_lsns = append.last();
         let (forced, bytes) = (append.forced, command.bytes());
         self.inbox.push(command, forced, bytes);
     }
@@ -336,17 +337,17 @@ impl Disk for Wal {
         if append.count() == 0 {
             return false;
         }
-        let released = self.released.entry(append.group).or_default();
-        *released = append.first.max(*released);
+        let released_before = self.released_before.entry(append.group).or_default();
+        *released_before = append.first.max(*released_before);
         self.reader.index.release(append.group, append.first);
         self.submit(Command::Rewrite(append));
         true
     }
 
     fn release(&mut self, group: GroupId, before: Lsn) {
-        let released = self.released.entry(group).or_default();
-        if before > *released {
-            *released = before;
+        let released_before = self.released_before.entry(group).or_default();
+        if before > *released_before {
+            *released_before = before;
             // Before the writer deletes any segment: a reader that starts now must not need one.
             self.reader.index.release(group, before);
             self.inbox.push(Command::Release(group, before), false, 0);
@@ -362,19 +363,19 @@ impl Disk for Wal {
     }
 
     fn free(&self) -> Option<u64> {
-        Files(&*self.reader.files).free(&self.reader.dir)
+        Files(&*self.reader.files).free_bytes(&self.reader.dir)
     }
 
     fn buffer(&mut self) -> Vec<u8> {
-        self.inbox.spare()
+        self.inbox.take_spare_buffer()
     }
 
     fn reclaim(&self, group: GroupId) -> Option<Lsn> {
-        self.inbox.reclaim(group)
+        self.inbox.reclaim_request(group)
     }
 
     fn syncs(&self) -> Option<u64> {
-        Some(self.inbox.syncs())
+        Some(self.inbox.sync_count())
     }
 
     fn length(&self) -> Option<u64> {
@@ -402,7 +403,7 @@ impl Drop for Wal {
 impl fmt::Debug for Wal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Wal")
-            .field("last", &self.last)
+            .field("last", &self.last_lsns)
             .field("backlog", &self.backlog())
             .finish_non_exhaustive()
     }

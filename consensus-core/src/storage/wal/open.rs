@@ -8,14 +8,14 @@ use super::{
     index::Reader,
     kept::Selection,
     layout::{
-        FILE_MAX, IDENTITY, IDENTITY_NEW, LOCK, RESERVE, SEGMENT_NEW, SegmentHeader, Stored,
-        VERSION, segment_name,
+        FILE_BYTES_MAX, IDENTITY_FILE, IDENTITY_TEMP_FILE, LOCK_FILE, RESERVE_FILE,
+        SEGMENT_TEMP_FILE, SegmentHeader, StoredIdentity, VERSION, segment_name,
     },
-    recover::{Log, NewestSegment, TornTail, identity, names, recover_wanted},
-    segment::{LogDir, SLACK, WriteFailure, classify_error},
+    recover::{NewestSegment, RecoveredLog, TornTail, list_files, read_identity, recover_selected},
+    segment::{LogDir, RESERVE_SLACK_BYTES, WriteFailure, classify_error},
     writer::{State, Writer},
 };
-use crate::file_system::{FileSystem, LogFile, used, write_all};
+use crate::file_system::{FileSystem, LogFile, len_without_trailing_zeros, write_all};
 use crate::storage::replace::Step;
 use crate::{
     Boot, DiskId, GroupId, Lsn, platform,
@@ -48,21 +48,23 @@ pub struct Opened {
     pub records: Vec<Recovered>,
     /// A summary of the recovery.
     pub report: Report,
-    durable: BTreeMap<GroupId, Lsn>,
+    durable_lsns: BTreeMap<GroupId, Lsn>,
 }
 
 impl Opened {
     /// Every group that has ever written here, with its last LSN, even if all its records are
     /// released.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, Lsn)> + '_ {
-        self.durable.iter().map(|(group, last)| (*group, *last))
+        self.durable_lsns
+            .iter()
+            .map(|(group, last)| (*group, *last))
     }
 
     /// The last durable LSN of `group`, even if that record is released. The next record follows
     /// it.
     #[must_use]
     pub fn durable(&self, group: GroupId) -> Lsn {
-        self.durable.get(&group).copied().unwrap_or_default()
+        self.durable_lsns.get(&group).copied().unwrap_or_default()
     }
 }
 
@@ -85,7 +87,7 @@ pub struct Report {
 /// # Errors
 /// If the directory is not empty, ignoring `lost+found`, or on an I/O error.
 pub fn format(dir: &Path, identity: Identity) -> Result<DiskId, FormatError> {
-    let disk = draw_disk_id().map_err(|source| FormatError::Io {
+    let disk = random_disk_id().map_err(|source| FormatError::Io {
         operation: "draw an identity",
         file: dir.to_owned(),
         source,
@@ -95,7 +97,7 @@ pub fn format(dir: &Path, identity: Identity) -> Result<DiskId, FormatError> {
     Ok(disk)
 }
 
-fn draw_disk_id() -> io::Result<DiskId> {
+fn random_disk_id() -> io::Result<DiskId> {
     let mut bytes = [0; 16];
     match platform::simulated() {
         Some(process) => process.fill_random(&mut bytes),
@@ -135,7 +137,7 @@ pub fn format_on(
     identity: Identity,
     disk: DiskId,
 ) -> Result<(), FormatError> {
-    let failed = |operation, file: &Path| {
+    let format_error = |operation, file: &Path| {
         let file = file.to_owned();
         move |source| FormatError::Io {
             operation,
@@ -145,11 +147,12 @@ pub fn format_on(
     };
     let files = Files(files);
     let existed = files.list(dir).is_ok();
-    files.create_dir(dir).map_err(failed("create", dir))?;
-    let names = files.list(dir).map_err(failed("list", dir))?;
+    files.create_dir(dir).map_err(format_error("create", dir))?;
+    let names = files.list(dir).map_err(format_error("list", dir))?;
     // Ignore the leftovers of an interrupted format, and the `lost+found` of a new ext4 disk.
-    let counts = |name: &String| ![LOCK, IDENTITY_NEW, LOST_AND_FOUND].contains(&name.as_str());
-    let existing = names.into_iter().find(counts);
+    let prevents_format =
+        |name: &String| ![LOCK_FILE, IDENTITY_TEMP_FILE, LOST_AND_FOUND].contains(&name.as_str());
+    let existing = names.into_iter().find(prevents_format);
     if let Some(existing) = existing {
         return Err(FormatError::NotEmpty {
             dir: dir.to_owned(),
@@ -157,8 +160,8 @@ pub fn format_on(
         });
     }
     // Test the directory sync before creating files, so that a failure leaves it empty.
-    files.sync_dir(dir).map_err(failed("sync", dir))?;
-    let stored = Stored {
+    files.sync_dir(dir).map_err(format_error("sync", dir))?;
+    let stored = StoredIdentity {
         version: VERSION,
         cluster: identity.cluster,
         node: identity.node,
@@ -167,19 +170,19 @@ pub fn format_on(
         segment: 0,
         sequence: 0,
     };
-    let (new, path) = (dir.join(IDENTITY_NEW), dir.join(IDENTITY));
-    let synced = match files.replace(&new, &path, &stored.encode()) {
+    let (temp_path, path) = (dir.join(IDENTITY_TEMP_FILE), dir.join(IDENTITY_FILE));
+    let sync_result = match files.replace(&temp_path, &path, &stored.encode()) {
         Ok(()) => files.sync_parent(dir, existed),
-        Err((Step::Create, error)) => return Err(failed("create", &new)(error)),
-        Err((Step::Write, error)) => return Err(failed("write", &new)(error)),
-        Err((Step::Sync, error)) => return Err(failed("sync", &new)(error)),
-        Err((Step::Rename, error)) => return Err(failed("rename", &new)(error)),
+        Err((Step::Create, error)) => return Err(format_error("create", &temp_path)(error)),
+        Err((Step::Write, error)) => return Err(format_error("write", &temp_path)(error)),
+        Err((Step::Sync, error)) => return Err(format_error("sync", &temp_path)(error)),
+        Err((Step::Rename, error)) => return Err(format_error("rename", &temp_path)(error)),
         Err((Step::SyncDir, error)) => Err((dir.to_owned(), error)),
     };
-    synced.map_err(|(dir, error)| {
+    sync_result.map_err(|(dir, error)| {
         // Undo the rename, so that the directory can be formatted again.
         let _ = files.remove(&path);
-        failed("sync", &dir)(error)
+        format_error("sync", &dir)(error)
     })
 }
 
@@ -191,14 +194,21 @@ pub(super) fn open(
     completion: Box<dyn Completion>,
     selection: Selection,
 ) -> Result<Opened, OpenError> {
-    let system = Files(&*files);
-    let file_names = names(system, dir)?;
+    let file_system = Files(&*files);
+    let file_names = list_files(file_system, dir)?;
     // Check before locking, which creates a file: a directory without a log must stay unchanged.
-    identity(system, dir, &file_names, Some(expected))?;
-    let lock = lock(system, dir)?;
-    let file_names = names(system, dir)?;
-    let stored = identity(system, dir, &file_names, Some(expected))?;
-    let mut log = recover_wanted(system, dir, &file_names, stored, selection, &mut |_| {})?;
+    read_identity(file_system, dir, &file_names, Some(expected))?;
+    let lock = lock(file_system, dir)?;
+    let file_names = list_files(file_system, dir)?;
+    let stored = read_identity(file_system, dir, &file_names, Some(expected))?;
+    let mut log = recover_selected(
+        file_system,
+        dir,
+        &file_names,
+        stored,
+        selection,
+        &mut |_| {},
+    )?;
     let reader = Arc::new(Reader {
         files: Arc::clone(&files),
         dir: dir.to_owned(),
@@ -206,37 +216,42 @@ pub(super) fn open(
     });
     let segment_bytes = options
         .segment_bytes
-        .min(segment_bytes_for(system.capacity(dir)));
+        .min(segment_bytes_for(file_system.capacity(dir)));
     let mut log_dir = LogDir {
-        reserve: has_reserve(system, dir, &file_names, segment_bytes + SLACK)?,
+        has_reserve: recover_reserve(
+            file_system,
+            dir,
+            &file_names,
+            segment_bytes + RESERVE_SLACK_BYTES,
+        )?,
         files,
         dir: dir.to_owned(),
-        stored,
+        identity: stored,
         segment_bytes,
-        undeleted: Vec::new(),
-        unlinked: None,
+        undeleted_segments: Vec::new(),
+        unlinked_segment: None,
     };
     let report = Report {
-        segments: log.ledger.count(),
-        torn: log.torn.clone(),
-        leftovers: log.leftovers.len(),
+        segments: log.ledger.segment_count(),
+        torn: log.torn_tail.clone(),
+        leftovers: log.leftover_segments.len(),
     };
-    let boot = prepare(&mut log_dir, &log)?;
-    let writer = begin(&mut log_dir, &mut log, boot)?;
-    let durable = log.ledger.last_lsns().clone();
+    let boot = prepare_boot(&mut log_dir, &log)?;
+    let writer = create_first_segment(&mut log_dir, &mut log, boot)?;
+    let durable_lsns = log.ledger.last_lsns().clone();
     let inbox = Arc::new(Inbox::new());
     let disk = stored.disk;
     let (segment, newest) = writer;
     let mut ledger = log.ledger;
     if let Some(newest) = newest {
-        ledger.cut(newest.end);
+        ledger.truncate_newest(newest.end);
     }
-    ledger.open(segment.number, segment.length);
+    ledger.add_segment(segment.number, segment.length);
     inbox.set_usage(
         ledger.usage(segment_bytes),
-        ledger.reclaim(
+        ledger.start_reclaim(
             options.reclaim_segments,
-            log_dir.segment_capacity(ledger.count()),
+            log_dir.segment_capacity(ledger.segment_count()),
         ),
     );
     let writer = Writer {
@@ -247,73 +262,75 @@ pub(super) fn open(
         segment,
         ledger,
         sequence: newest.map_or(0, |newest| newest.sequence),
-        chain: newest.map_or(0, |newest| newest.chain),
+        chain_crc: newest.map_or(0, |newest| newest.chain_crc),
         state: State::default(),
     };
     let writer = Executor::start(writer).map_err(io_error("start the writer of", dir))?;
     Ok(Opened {
-        wal: Wal::new(inbox, writer, lock, durable.clone(), reader),
+        wal: Wal::new(inbox, writer, lock, durable_lsns.clone(), reader),
         boot,
         disk,
         records: log.records.by_group.into_values().flatten().collect(),
         report,
-        durable,
+        durable_lsns,
     })
 }
 
 /// Locks the log. Earlier releases lock only the lock file. An operator may delete that as a
 /// leftover, so the directory is locked too where supported.
 fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
-    let locked = || OpenError::Locked {
+    let locked_error = || OpenError::Locked {
         dir: dir.to_owned(),
     };
     let dir_lock = match files.lock_dir(dir) {
         _ if platform::NodeBug::UnlockedDirectory.is_planted() => None,
-        Ok(None) => return Err(locked()),
+        Ok(None) => return Err(locked_error()),
         Ok(guard) => guard,
         Err(_) => None,
     };
-    let file = dir.join(LOCK);
+    let file = dir.join(LOCK_FILE);
     let file = files.lock(&file).map_err(io_error("lock", &file))?;
-    Ok(Box::new((file.ok_or_else(locked)?, dir_lock)))
+    Ok(Box::new((file.ok_or_else(locked_error)?, dir_lock)))
 }
 
 /// The maximum segment size for a file system of this capacity. Two segments are always
 /// preallocated, more wait to be released, snapshots need space too, and a small cluster may keep
 /// all its nodes on one file system.
 fn segment_bytes_for(capacity: Option<u64>) -> u64 {
-    let share = capacity.map_or(FILE_MAX, |capacity| capacity / 64);
+    let share = capacity.map_or(FILE_BYTES_MAX, |capacity| capacity / 64);
     share.next_power_of_two().max(64 << 10)
 }
 
 /// Whether an intact reserve exists; deletes one that a crash left half created or half used.
 /// Allocates its `length` bytes again, because copying the directory may have made the file sparse.
-fn has_reserve(
+fn recover_reserve(
     files: Files<'_>,
     dir: &Path,
     names: &[String],
     length: u64,
 ) -> Result<bool, OpenError> {
-    let path = dir.join(RESERVE);
-    if !names.iter().any(|name| name == RESERVE) {
+    let path = dir.join(RESERVE_FILE);
+    if !names.iter().any(|name| name == RESERVE_FILE) {
         return Ok(false);
     }
-    let clean = match files.read_written(&path, FILE_MAX) {
-        Ok((bytes, written)) => !bytes.is_empty() && used(&bytes[..written]) == 0,
+    let is_intact = match files.read_written(&path, FILE_BYTES_MAX) {
+        Ok((bytes, written_len)) => {
+            !bytes.is_empty() && len_without_trailing_zeros(&bytes[..written_len]) == 0
+        }
         Err(_) => false,
     };
-    if clean {
+    if is_intact {
         // A full XFS rejects this even if the space is already allocated.
         let _ = files.open(&path).and_then(|file| file.allocate(length));
     } else {
         files.remove(&path).map_err(io_error("delete", &path))?;
     }
-    Ok(clean)
+    Ok(is_intact)
 }
 
 /// Cleans up the directory before anything new is written, and chooses the boot number.
-fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
-    for name in [SEGMENT_NEW, IDENTITY_NEW] {
+fn prepare_boot(log_dir: &mut LogDir, log: &RecoveredLog) -> Result<Boot, OpenError> {
+    for name in [SEGMENT_TEMP_FILE, IDENTITY_TEMP_FILE] {
         let path = log_dir.dir.join(name);
         match log_dir.files().remove(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -322,7 +339,7 @@ fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
             _ => {}
         }
     }
-    if let Some(newest) = log.newest {
+    if let Some(newest) = log.newest_segment {
         // Truncate a torn tail, and free the preallocated space.
         let path = log_dir.dir.join(segment_name(newest.number));
         let file = log_dir
@@ -334,20 +351,21 @@ fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
         }
         // Sync even without a truncation. A process killed between a write and its sync leaves a
         // valid write group in the page cache only, and it is about to be reported as durable.
-        if newest.sequence > log_dir.stored.sequence {
-            write_again(&*file, newest.last..newest.end)
-                .map_err(|error| refuse(&log_dir.dir, classify_error("write", &path)(error)))?;
+        if newest.sequence > log_dir.identity.sequence {
+            rewrite_in_place(&*file, newest.last_group_offset..newest.end).map_err(|error| {
+                to_open_error(&log_dir.dir, classify_error("write", &path)(error))
+            })?;
         }
         file.sync().map_err(io_error("sync", &path))?;
     }
     // The writer retries failed deletions.
-    log_dir.delete_now(&log.leftovers);
+    log_dir.delete_now(&log.leftover_segments);
     // The directory entries found must also be durable before new files depend on them.
-    let synced = log_dir.sync_names();
-    synced.map_err(|failure| refuse(&log_dir.dir, failure))?;
+    let sync_result = log_dir.sync_dir();
+    sync_result.map_err(|failure| to_open_error(&log_dir.dir, failure))?;
     // An interrupted start may have used a boot number that the identity file does not record.
-    let newest = log.newest.map_or(Boot(0), |newest| newest.boot);
-    let boot = log_dir.stored.boot.max(newest);
+    let newest = log.newest_segment.map_or(Boot(0), |newest| newest.boot);
+    let boot = log_dir.identity.boot.max(newest);
     Ok(Boot(
         boot.0
             .checked_add(1)
@@ -358,7 +376,7 @@ fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
 /// Rewrites `range` in place. After a failed sync, the kernel marks pages clean that never reached
 /// the disk, so another sync would skip them and succeed. Only the last write group can be
 /// affected, because each is written after its predecessor was synced.
-fn write_again(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
+fn rewrite_in_place(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     let mut bytes = std::vec![0; 1 << 20];
     let mut offset = range.start;
     while offset < range.end {
@@ -375,22 +393,22 @@ fn write_again(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
 }
 
 /// Creates this boot's first segment, then records boot and segment in the identity file.
-fn begin(
+fn create_first_segment(
     log_dir: &mut LogDir,
-    log: &mut Log,
+    log: &mut RecoveredLog,
     boot: Boot,
 ) -> Result<(super::segment::Segment, Option<NewestSegment>), OpenError> {
-    let stored = log_dir.stored;
-    let newest = log.newest;
+    let stored = log_dir.identity;
+    let newest = log.newest_segment;
     let dir: PathBuf = log_dir.dir.clone();
     // Create the reserve first, so that a segment can still be created if the disk fills up now.
-    let mut reserved = log_dir.replenish();
-    if matches!(reserved, Err(WriteFailure::Full)) {
-        reserved = delete_released(log_dir, log).and_then(|()| log_dir.replenish());
+    let mut reserve_result = log_dir.ensure_reserve();
+    if matches!(reserve_result, Err(WriteFailure::Full)) {
+        reserve_result = delete_released(log_dir, log).and_then(|()| log_dir.ensure_reserve());
     }
-    match reserved {
+    match reserve_result {
         Ok(()) | Err(WriteFailure::Full) => {}
-        Err(failure) => return Err(refuse(&dir, failure)),
+        Err(failure) => return Err(to_open_error(&dir, failure)),
     }
     let header = SegmentHeader {
         cluster: stored.cluster,
@@ -400,13 +418,13 @@ fn begin(
         number: newest.map_or(1, |newest| newest.number + 1),
         previous_end: newest.map_or(0, |newest| newest.end),
         sequence: newest.map_or(0, |newest| newest.sequence),
-        chain: newest.map_or(0, |newest| newest.chain),
+        chain_crc: newest.map_or(0, |newest| newest.chain_crc),
         positions: log.ledger.positions(),
     };
     let mut segment = log_dir
-        .make_to_fit(&header)
-        .map_err(|failure| refuse(&dir, failure))?;
-    let identity = Stored {
+        .create_segment_to_fit(&header)
+        .map_err(|failure| to_open_error(&dir, failure))?;
+    let identity = StoredIdentity {
         boot,
         segment: header.number,
         sequence: header.sequence,
@@ -414,23 +432,23 @@ fn begin(
     };
     log_dir
         .activate(&mut segment, identity)
-        .map_err(|failure| refuse(&dir, failure))?;
+        .map_err(|failure| to_open_error(&dir, failure))?;
     Ok((segment, newest))
 }
 
 /// Deletes all released segments. The writer would delete them one by one, but on a full disk it
 /// may need their space to start at all.
-fn delete_released(log_dir: &mut LogDir, log: &mut Log) -> Result<(), WriteFailure> {
-    let mut numbers = Vec::new();
-    while let Some(number) = log.ledger.deletable() {
-        numbers.push(number);
-        log.ledger.deleted();
+fn delete_released(log_dir: &mut LogDir, log: &mut RecoveredLog) -> Result<(), WriteFailure> {
+    let mut segment_numbers = Vec::new();
+    while let Some(number) = log.ledger.deletable_segment() {
+        segment_numbers.push(number);
+        log.ledger.remove_oldest();
     }
-    log_dir.delete_now(&numbers);
-    log_dir.sync_names()
+    log_dir.delete_now(&segment_numbers);
+    log_dir.sync_dir()
 }
 
-fn refuse(dir: &Path, failure: WriteFailure) -> OpenError {
+fn to_open_error(dir: &Path, failure: WriteFailure) -> OpenError {
     match failure {
         WriteFailure::Full => OpenError::Full { dir: dir.into() },
         WriteFailure::Broken(DiskFailure::Broken {

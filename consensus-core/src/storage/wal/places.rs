@@ -3,7 +3,7 @@
 use super::{
     error::OpenError,
     layout::{Frame, segment_name},
-    recover::{identity, names, recover},
+    recover::{list_files, read_identity, recover},
 };
 use crate::file_system::{FileSystem, RealFileSystem};
 use crate::{GroupId, Lsn, storage::files::Files};
@@ -46,46 +46,46 @@ pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
 /// The same as [`places`].
 pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     let files = Files(files);
-    let names = names(files, dir)?;
-    let stored = identity(files, dir, &names, None)?;
+    let names = list_files(files, dir)?;
+    let stored_identity = read_identity(files, dir, &names, None)?;
     let mut locations = Vec::new();
     // The number of records before the newest write group. These are sealed.
-    let mut sealed = 0;
-    recover(files, dir, &names, stored, &mut |segment| {
+    let mut sealed_count = 0;
+    recover(files, dir, &names, stored_identity, &mut |segment| {
         let file = dir.join(segment_name(segment.header.number));
         // A segment is created only after everything before it has been synced.
-        sealed = locations.len();
+        sealed_count = locations.len();
         for group in &segment.scan.groups {
-            sealed = locations.len();
+            sealed_count = locations.len();
             let frames = group.frames.iter();
-            locations.extend(frames.flat_map(|frame| records(&file, frame)));
+            locations.extend(frames.flat_map(|frame| frame_locations(&file, frame)));
         }
     })?;
-    for location in locations.iter_mut().take(sealed) {
+    for location in locations.iter_mut().take(sealed_count) {
         location.sealed = true;
     }
     Ok(locations)
 }
 
-fn records(file: &Path, frame: &Frame) -> Vec<RecordPlace> {
+fn frame_locations(file: &Path, frame: &Frame) -> Vec<RecordPlace> {
     let Frame::Records {
         group,
         first,
-        at,
+        payload_offset,
         ends,
     } = frame
     else {
         return Vec::new();
     };
     let mut start = 0;
-    let numbered = (first.0..).zip(ends);
-    numbered
+    let lsns_and_ends = (first.0..).zip(ends);
+    lsns_and_ends
         .map(|(lsn, end)| {
             let location = RecordPlace {
                 group: *group,
                 lsn: Lsn(lsn),
                 file: file.into(),
-                offset: at + u64::from(start),
+                offset: payload_offset + u64::from(start),
                 bytes: u64::from(end - start),
                 sealed: false,
             };

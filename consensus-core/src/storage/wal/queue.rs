@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, VecDeque};
 /// The approximate size of a sync while groups take turns. Larger syncs gain almost nothing.
 pub(super) const SYNC_BYTES: usize = 4 << 20;
 /// Each group may put this many bytes into every sync.
-const SHARE: usize = 64 << 10;
+const GROUP_SHARE_BYTES: usize = 64 << 10;
 
 /// The commands that wait for the writer. Each group's commands stay in order.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The commands for the next sync, as far as the segment has space. Invariant: they precede all
     /// commands of the same group in `deferred`.
-    next: VecDeque<Command>,
+    next_batch: VecDeque<Command>,
     /// The commands that wait for their group's turn. No queue in the map is empty.
     deferred: BTreeMap<GroupId, VecDeque<Command>>,
     /// The groups in `deferred`, in round-robin order.
@@ -27,7 +27,7 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn is_empty(&self) -> bool {
-        self.next.is_empty() && self.round_robin.is_empty()
+        self.next_batch.is_empty() && self.round_robin.is_empty()
     }
 
     pub(super) fn clear(&mut self) {
@@ -36,13 +36,13 @@ impl Queue {
 
     pub(super) fn extend(&mut self, commands: impl Iterator<Item = Command>) {
         if self.round_robin.is_empty() {
-            self.next.extend(commands);
+            self.next_batch.extend(commands);
         } else {
-            commands.for_each(|command| self.postpone(command));
+            commands.for_each(|command| self.defer(command));
         }
     }
 
-    fn postpone(&mut self, command: Command) {
+    fn defer(&mut self, command: Command) {
         let group = command.group();
         let queue = self.deferred.entry(group).or_default();
         if queue.is_empty() {
@@ -51,23 +51,23 @@ impl Queue {
         queue.push_back(command);
     }
 
-    /// Selects the commands for the next sync. `is_crowded`: several groups are writing and the
+    /// Selects the commands for the next sync. `is_congested`: several groups are writing and the
     /// backlog is large.
-    pub(super) fn choose(&mut self, is_crowded: bool) {
-        if is_crowded && self.round_robin.is_empty() {
-            for command in core::mem::take(&mut self.next) {
-                self.postpone(command);
+    pub(super) fn select_batch(&mut self, is_congested: bool) {
+        if is_congested && self.round_robin.is_empty() {
+            for command in core::mem::take(&mut self.next_batch) {
+                self.defer(command);
             }
         }
         // Commands that were selected earlier but did not fit into their segment go first.
-        if self.next.is_empty() && !self.round_robin.is_empty() {
-            self.take_turns();
+        if self.next_batch.is_empty() && !self.round_robin.is_empty() {
+            self.fill_round_robin();
         }
     }
 
-    fn take_turns(&mut self) {
+    fn fill_round_robin(&mut self) {
         let Self {
-            next,
+            next_batch,
             deferred,
             round_robin,
         } = self;
@@ -76,24 +76,24 @@ impl Queue {
             let Some(queue) = deferred.get_mut(group) else {
                 return false;
             };
-            let mut budget = SHARE;
+            let mut budget = GROUP_SHARE_BYTES;
             while let Some(command) = queue.pop_front_if(|command| command.bytes() <= budget) {
                 budget -= command.bytes();
-                next.push_back(command);
+                next_batch.push_back(command);
             }
-            bytes += SHARE - budget;
-            let is_left = !queue.is_empty();
-            if !is_left {
+            bytes += GROUP_SHARE_BYTES - budget;
+            let has_more = !queue.is_empty();
+            if !has_more {
                 deferred.remove(group);
             }
-            is_left
+            has_more
         });
         // Add at least one more command even if the sync is full, or a large command could starve.
         while let Some(group) = round_robin.pop_front() {
             if let Some(queue) = deferred.get_mut(&group) {
                 if let Some(command) = queue.pop_front() {
                     bytes += command.bytes();
-                    next.push_back(command);
+                    next_batch.push_back(command);
                 }
                 match queue.is_empty() {
                     true => drop(deferred.remove(&group)),
@@ -108,11 +108,11 @@ impl Queue {
 
     /// The next command for the sync that is being assembled.
     pub(super) fn front(&self) -> Option<&Command> {
-        self.next.front()
+        self.next_batch.front()
     }
 
     pub(super) fn pop(&mut self) -> Option<Command> {
-        self.next.pop_front()
+        self.next_batch.pop_front()
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
 
     /// Runs one sync. Returns the group and LSN of each record in it, and its size.
     fn sync(queue: &mut Queue) -> (Vec<(u32, u64)>, usize) {
-        queue.choose(true);
+        queue.select_batch(true);
         let (mut records, mut bytes) = (Vec::new(), 0);
         while let Some(command) = queue.pop() {
             bytes += command.bytes();
@@ -166,18 +166,29 @@ mod tests {
                 written.entry(group).or_default().push(lsn);
             }
         }
-        let all = |last: u64| (1..=last).collect::<Vec<_>>();
-        let expected = [(1, all(5)), (2, all(5)), (3, all(5)), (4, all(4))];
+        let lsns_up_to = |last: u64| (1..=last).collect::<Vec<_>>();
+        let expected = [
+            (1, lsns_up_to(5)),
+            (2, lsns_up_to(5)),
+            (3, lsns_up_to(5)),
+            (4, lsns_up_to(4)),
+        ];
         assert_eq!(written, expected.into());
     }
 
     #[test]
     fn short_records_do_not_starve_a_long_one() {
         let mut queue = Queue::default();
-        queue.extend([record(1, 1, SHARE + 1), record(2, 1, SHARE + 1)].into_iter());
+        queue.extend(
+            [
+                record(1, 1, GROUP_SHARE_BYTES + 1),
+                record(2, 1, GROUP_SHARE_BYTES + 1),
+            ]
+            .into_iter(),
+        );
         let mut large_groups = Vec::new();
         for lsn in 1..=2 {
-            queue.extend((3..=70).map(|group| record(group, lsn, SHARE)));
+            queue.extend((3..=70).map(|group| record(group, lsn, GROUP_SHARE_BYTES)));
             let (records, bytes) = sync(&mut queue);
             assert!(bytes > SYNC_BYTES);
             large_groups.extend(records.into_iter().filter(|(group, _)| *group < 3));
@@ -189,7 +200,7 @@ mod tests {
     fn records_that_hit_a_full_disk_precede_later_ones() {
         let mut queue = Queue::default();
         queue.extend((1..=3).map(|lsn| record(1, lsn, SYNC_BYTES)));
-        queue.choose(true);
+        queue.select_batch(true);
         queue.extend([record(1, 4, 1)].into_iter());
         let mut written = Vec::new();
         while !queue.is_empty() {

@@ -3,7 +3,7 @@
 use super::{
     Damage, FileSystem, OpenError,
     kept::Selection,
-    recover::{identity, names, recover_damaged, recover_wanted},
+    recover::{list_files, read_identity, recover_damaged, recover_selected},
 };
 use crate::{
     GroupId, Lsn,
@@ -18,18 +18,18 @@ use std::{
 };
 
 /// The writer may create or delete a segment while the files are being read, so reads are retried.
-const ATTEMPTS: u32 = 20;
+const ATTEMPTS_MAX: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The records of one group.
-struct Read {
+struct GroupRead {
     records: Vec<Recovered>,
     /// `false` if the records exceeded the size limit and the oldest were dropped.
-    is_whole: bool,
+    is_complete: bool,
 }
 
 /// The records of each group, or else a group whose expected last record is missing, with that LSN.
-type ReadResult = Result<BTreeMap<GroupId, Read>, (GroupId, Lsn)>;
+type ReadResult = Result<BTreeMap<GroupId, GroupRead>, (GroupId, Lsn)>;
 
 /// Reads the unreleased records of `group`, up to `last`, from a log that this process has open.
 /// This lets a replica restart while other groups keep writing. All records up to `last` must be
@@ -44,8 +44,8 @@ pub fn read_group(
     last: Lsn,
 ) -> Result<Vec<Recovered>, OpenError> {
     let last_lsns = BTreeMap::from([(group, last)]);
-    let read = read_written(files, dir, &last_lsns, usize::MAX)?;
-    Ok(records(read))
+    let by_group = read_durable(files, dir, &last_lsns, usize::MAX)?;
+    Ok(flatten_records(by_group))
 }
 
 /// Like [`read_group`], but for several groups in one pass. `last_lsns` has the last LSN of each. A
@@ -59,13 +59,15 @@ pub fn read_short_groups(
     last_lsns: &BTreeMap<GroupId, Lsn>,
     bytes_max: usize,
 ) -> Result<BTreeMap<GroupId, Option<Vec<Recovered>>>, OpenError> {
-    let read = read_written(files, dir, last_lsns, bytes_max)?;
-    let short = |read: Read| {
+    let read = read_durable(files, dir, last_lsns, bytes_max)?;
+    let records_within_limit = |read: GroupRead| {
         let bytes: usize = read.records.iter().map(|record| record.bytes.len()).sum();
-        (read.is_whole && bytes <= bytes_max).then_some(read.records)
+        (read.is_complete && bytes <= bytes_max).then_some(read.records)
     };
     let read = read.into_iter();
-    Ok(read.map(|(group, read)| (group, short(read))).collect())
+    Ok(read
+        .map(|(group, read)| (group, records_within_limit(read)))
+        .collect())
 }
 
 /// Like [`read_group`], but the last records may still be waiting for space on a full disk.
@@ -79,8 +81,8 @@ pub fn read_unwritten_group(
     last: Lsn,
 ) -> Result<Vec<Recovered>, OpenError> {
     let last_lsns = BTreeMap::from([(group, last)]);
-    match read(files, dir, &last_lsns, usize::MAX, false)? {
-        Ok(read) => Ok(records(read)),
+    match read_with_retries(files, dir, &last_lsns, usize::MAX, false)? {
+        Ok(by_group) => Ok(flatten_records(by_group)),
         Err(_) => Err(OpenError::Full { dir: dir.into() }),
     }
 }
@@ -109,68 +111,76 @@ pub fn read_damaged_groups(
     dir: &Path,
     groups: BTreeSet<GroupId>,
 ) -> Result<BTreeMap<GroupId, Vec<Recovered>>, OpenError> {
-    let system = Files(files);
-    let file_names = names(system, dir)?;
-    let stored = identity(system, dir, &file_names, None)?;
+    let file_system = Files(files);
+    let file_names = list_files(file_system, dir)?;
+    let stored_identity = read_identity(file_system, dir, &file_names, None)?;
     let selection = Selection::Newest(groups, usize::MAX);
-    let log = recover_damaged(system, dir, &file_names, stored, selection)?;
+    let log = recover_damaged(file_system, dir, &file_names, stored_identity, selection)?;
     Ok(log.records.by_group)
 }
 
-fn records(read: BTreeMap<GroupId, Read>) -> Vec<Recovered> {
+fn flatten_records(read: BTreeMap<GroupId, GroupRead>) -> Vec<Recovered> {
     let read = read.into_values();
     read.flat_map(|read| read.records).collect()
 }
 
-fn read_written(
+fn read_durable(
     files: &dyn FileSystem,
     dir: &Path,
     last_lsns: &BTreeMap<GroupId, Lsn>,
     bytes_max: usize,
-) -> Result<BTreeMap<GroupId, Read>, OpenError> {
-    let missing = |lost| Damage {
+) -> Result<BTreeMap<GroupId, GroupRead>, OpenError> {
+    let missing_record_error = |lost| Damage {
         file: dir.into(),
         offset: 0,
         what: "records that were acknowledged are not there".into(),
         lost: Some(lost),
     };
-    read(files, dir, last_lsns, bytes_max, true)?.map_err(|lost| missing(lost).into())
+    read_with_retries(files, dir, last_lsns, bytes_max, true)?
+        .map_err(|lost| missing_record_error(lost).into())
 }
 
 /// Reads the log, retrying on errors. With `must_be_complete`, also retries when a last record is
 /// missing.
-fn read(
+fn read_with_retries(
     files: &dyn FileSystem,
     dir: &Path,
     last_lsns: &BTreeMap<GroupId, Lsn>,
     bytes_max: usize,
     must_be_complete: bool,
 ) -> Result<ReadResult, OpenError> {
-    let system = Files(files);
+    let file_system = Files(files);
     let attempt = || -> Result<ReadResult, OpenError> {
-        let file_names = names(system, dir)?;
+        let file_names = list_files(file_system, dir)?;
         // Read the identity file before listing the directory again, so that the listing includes
         // the segment that it names.
-        let stored = identity(system, dir, &file_names, None)?;
-        let file_names = names(system, dir)?;
+        let stored_identity = read_identity(file_system, dir, &file_names, None)?;
+        let file_names = list_files(file_system, dir)?;
         let selection = Selection::Newest(last_lsns.keys().copied().collect(), bytes_max);
-        let mut log = recover_wanted(system, dir, &file_names, stored, selection, &mut |_| {})?;
+        let mut log = recover_selected(
+            file_system,
+            dir,
+            &file_names,
+            stored_identity,
+            selection,
+            &mut |_| {},
+        )?;
         let mut read = BTreeMap::new();
         for (group, last) in last_lsns {
-            if log.ledger.last(*group) < *last {
+            if log.ledger.last_lsn(*group) < *last {
                 return Ok(Err((*group, *last)));
             }
-            let released = log.ledger.released(*group).max(Lsn(1));
-            let group_records = Read {
+            let first_unreleased = log.ledger.released_before(*group).max(Lsn(1));
+            let group_records = GroupRead {
                 records: log.records.by_group.remove(group).unwrap_or_default(),
-                is_whole: log.records.dropped(*group) < released,
+                is_complete: log.records.last_dropped(*group) < first_unreleased,
             };
             read.insert(*group, group_records);
         }
         Ok(Ok(read))
     };
     let mut read = attempt();
-    for _ in 1..ATTEMPTS {
+    for _ in 1..ATTEMPTS_MAX {
         if matches!(&read, Ok(found) if found.is_ok() || !must_be_complete) {
             break;
         }

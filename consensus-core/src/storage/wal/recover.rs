@@ -6,8 +6,8 @@ use super::{
     error::{Damage, OpenError, io_error},
     kept::{RecordCollector, Selection},
     layout::{
-        FILE_MAX, Flaw, Frame, IDENTITY, NO_DOWNGRADE, SegmentHeader, Stored, VERSION,
-        segment_name, segment_number,
+        FILE_BYTES_MAX, Flaw, Frame, IDENTITY_FILE, NO_DOWNGRADE_VERSION, SegmentHeader,
+        StoredIdentity, VERSION, segment_name, segment_number,
     },
     ledger::Ledger,
     scan::{Scan, scan},
@@ -43,14 +43,14 @@ pub(super) struct ScannedSegment {
 
 /// A log that has passed validation and can be opened.
 #[derive(Debug)]
-pub(super) struct Log {
-    pub(super) stored: Stored,
-    pub(super) newest: Option<NewestSegment>,
+pub(super) struct RecoveredLog {
+    pub(super) identity: StoredIdentity,
+    pub(super) newest_segment: Option<NewestSegment>,
     pub(super) records: RecordCollector,
     pub(super) ledger: Ledger,
-    pub(super) torn: Option<TornTail>,
+    pub(super) torn_tail: Option<TornTail>,
     /// Released segments whose deletion was interrupted by a crash.
-    pub(super) leftovers: Vec<u64>,
+    pub(super) leftover_segments: Vec<u64>,
 }
 
 /// The newest segment, in which the log ends.
@@ -59,23 +59,23 @@ pub(super) struct NewestSegment {
     pub(super) number: u64,
     pub(super) end: u64,
     /// The offset of its last write group, or `end` if it has none.
-    pub(super) last: u64,
+    pub(super) last_group_offset: u64,
     pub(super) length: u64,
     pub(super) sequence: u64,
-    pub(super) chain: u32,
+    pub(super) chain_crc: u32,
     pub(super) boot: crate::Boot,
 }
 
 /// Reads the identity file and checks it against `expected`. Without `expected`, any cluster and
 /// node are accepted.
-pub(super) fn identity(
+pub(super) fn read_identity(
     files: Files<'_>,
     dir: &Path,
     names: &[String],
     expected: Option<Identity>,
-) -> Result<Stored, OpenError> {
-    let file = dir.join(IDENTITY);
-    if !names.iter().any(|name| name == IDENTITY) {
+) -> Result<StoredIdentity, OpenError> {
+    let file = dir.join(IDENTITY_FILE);
+    if !names.iter().any(|name| name == IDENTITY_FILE) {
         if names.iter().any(|name| segment_number(name).is_some()) {
             let description = "the log has segments but no identity file";
             return Err(Damage::new(file, 0, description).into());
@@ -85,15 +85,15 @@ pub(super) fn identity(
         });
     }
     let bytes = files
-        .read(&file, FILE_MAX)
+        .read(&file, FILE_BYTES_MAX)
         .map_err(io_error("read", &file))?;
-    let stored = Stored::decode(&bytes).map_err(|flaw| match flaw {
+    let stored = StoredIdentity::decode(&bytes).map_err(|flaw| match flaw {
         Flaw::Version(version) => OpenError::Version {
             file: file.clone(),
             found: version,
-            known: NO_DOWNGRADE,
+            known: NO_DOWNGRADE_VERSION,
         },
-        Flaw::Bytes(_) | Flaw::Content(_) => flaw_to_error(&file, 0, flaw),
+        Flaw::Corrupt(_) | Flaw::InvalidContent(_) => flaw_to_error(&file, 0, flaw),
     })?;
     if let Some(expected) = expected {
         check_equal(&file, "cluster", &expected.cluster, &stored.cluster)?;
@@ -103,7 +103,7 @@ pub(super) fn identity(
 }
 
 /// The segment numbers among the file `names`, in ascending order.
-pub(super) fn numbers(names: &[String]) -> Vec<u64> {
+pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
     let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment_number(n)).collect();
     numbers.sort_unstable();
     numbers
@@ -114,23 +114,23 @@ pub(super) fn recover(
     files: Files<'_>,
     dir: &Path,
     names: &[String],
-    stored: Stored,
+    stored: StoredIdentity,
     visit: &mut dyn FnMut(&ScannedSegment),
-) -> Result<Log, OpenError> {
-    recover_wanted(files, dir, names, stored, Selection::All, visit)
+) -> Result<RecoveredLog, OpenError> {
+    recover_selected(files, dir, names, stored, Selection::All, visit)
 }
 
 /// Like [`recover`], but keeps only the records in `selection` in memory.
-pub(super) fn recover_wanted(
+pub(super) fn recover_selected(
     files: Files<'_>,
     dir: &Path,
     names: &[String],
-    stored: Stored,
+    stored: StoredIdentity,
     selection: Selection,
     visit: &mut dyn FnMut(&ScannedSegment),
-) -> Result<Log, OpenError> {
+) -> Result<RecoveredLog, OpenError> {
     let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
-    validator.segments(&numbers, visit)?;
+    validator.validate_segments(&numbers, visit)?;
     validator.finish()
 }
 
@@ -143,11 +143,11 @@ pub(super) fn recover_damaged(
     files: Files<'_>,
     dir: &Path,
     names: &[String],
-    stored: Stored,
+    stored: StoredIdentity,
     selection: Selection,
-) -> Result<Log, OpenError> {
+) -> Result<RecoveredLog, OpenError> {
     let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
-    match validator.segments(&numbers, &mut |_| {}) {
+    match validator.validate_segments(&numbers, &mut |_| {}) {
         Ok(()) | Err(OpenError::Damaged(_) | OpenError::Io { .. }) => validator.without_released(),
         Err(error) => Err(error),
     }
@@ -158,15 +158,15 @@ struct LoadedSegment {
     seed: u32,
     bytes: Vec<u8>,
     /// All bytes after this offset are zero.
-    written: usize,
+    written_len: usize,
 }
 
 struct Validator<'a> {
     files: Files<'a>,
     dir: &'a Path,
-    log: Log,
+    log: RecoveredLog,
     /// The last LSN of each protocol group before the oldest segment, from that segment's header.
-    oldest: Vec<(GroupId, Lsn)>,
+    base_lsns: Vec<(GroupId, Lsn)>,
 }
 
 impl<'a> Validator<'a> {
@@ -175,39 +175,40 @@ impl<'a> Validator<'a> {
         files: Files<'a>,
         dir: &'a Path,
         names: &[String],
-        stored: Stored,
+        stored: StoredIdentity,
         selection: Selection,
     ) -> (Self, Vec<u64>) {
-        let mut leftovers = numbers(names);
+        let mut leftover_segments = segment_numbers(names);
         // A crash while released segments are being deleted may leave any subset of them. The log
         // is the consecutive range of segments that ends with the newest.
-        let consecutive = leftovers
+        let consecutive_count = leftover_segments
             .iter()
             .rev()
-            .zip(leftovers.iter().rev().skip(1))
+            .zip(leftover_segments.iter().rev().skip(1))
             .take_while(|(newer, older)| **newer == **older + 1)
             .count()
             + 1;
-        let numbers = leftovers.split_off(leftovers.len().saturating_sub(consecutive));
-        let log = Log {
-            stored,
-            newest: None,
+        let numbers =
+            leftover_segments.split_off(leftover_segments.len().saturating_sub(consecutive_count));
+        let log = RecoveredLog {
+            identity: stored,
+            newest_segment: None,
             records: RecordCollector::new(selection),
             ledger: Ledger::default(),
-            torn: None,
-            leftovers,
+            torn_tail: None,
+            leftover_segments,
         };
         let validator = Self {
             files,
             dir,
             log,
-            oldest: Vec::new(),
+            base_lsns: Vec::new(),
         };
         (validator, numbers)
     }
 
     /// Validates the segments in order. After an error, `self.log` holds the prefix before it.
-    fn segments(
+    fn validate_segments(
         &mut self,
         numbers: &[u64],
         visit: &mut dyn FnMut(&ScannedSegment),
@@ -221,18 +222,18 @@ impl<'a> Validator<'a> {
                     if let Some(loaded) = pending {
                         // Collect the previous segment's records but ignore its result, which would
                         // only say that its successor is missing.
-                        let _ = self.segment(loaded, None, visit);
+                        let _ = self.validate_segment(loaded, None, visit);
                     }
                     return Err(error);
                 }
             };
             if let Some(loaded) = pending.replace(next) {
-                let link = pending.as_ref().map(|next| &next.header);
-                self.segment(loaded, link, visit)?;
+                let successor = pending.as_ref().map(|next| &next.header);
+                self.validate_segment(loaded, successor, visit)?;
             }
         }
         match pending {
-            Some(loaded) => self.segment(loaded, None, visit),
+            Some(loaded) => self.validate_segment(loaded, None, visit),
             None => Ok(()),
         }
     }
@@ -243,13 +244,13 @@ impl<'a> Validator<'a> {
 
     fn load(&self, number: u64) -> Result<LoadedSegment, OpenError> {
         let file = self.path(number);
-        let (bytes, written) = self
+        let (bytes, written_len) = self
             .files
-            .read_written(&file, FILE_MAX)
+            .read_written(&file, FILE_BYTES_MAX)
             .map_err(io_error("read", &file))?;
         let (header, seed) =
             SegmentHeader::decode(&bytes).map_err(|flaw| flaw_to_error(&file, 0, flaw))?;
-        let stored = &self.log.stored;
+        let stored = &self.log.identity;
         check_equal(&file, "cluster", &stored.cluster, &header.cluster)?;
         check_equal(&file, "node", &stored.node, &header.node)?;
         check_equal::<DiskId>(&file, "disk", &stored.disk, &header.disk)?;
@@ -261,76 +262,85 @@ impl<'a> Validator<'a> {
             header,
             seed,
             bytes,
-            written,
+            written_len,
         })
     }
 
-    /// Validates one segment. `link` is the header of its successor, if it has one.
-    fn segment(
+    /// Validates one segment. `successor` is the header of its successor, if it has one.
+    fn validate_segment(
         &mut self,
         mut loaded: LoadedSegment,
-        link: Option<&SegmentHeader>,
+        successor: Option<&SegmentHeader>,
         visit: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
         let file = self.path(loaded.header.number);
         let length = loaded.bytes.len() as u64;
-        if let Some(link) = link {
+        if let Some(successor) = successor {
             // Ignore any bytes that a truncated tail or a full disk left after the recorded end.
-            let end = usize::try_from(link.previous_end).unwrap_or(usize::MAX);
+            let end = usize::try_from(successor.previous_end).unwrap_or(usize::MAX);
             loaded.bytes.truncate(end);
         }
         let segment = ScannedSegment {
-            scan: scan(&loaded.bytes, loaded.written, &loaded.header, loaded.seed),
+            scan: scan(
+                &loaded.bytes,
+                loaded.written_len,
+                &loaded.header,
+                loaded.seed,
+            ),
             header: loaded.header,
             length,
         };
         visit(&segment);
-        if self.log.newest.is_none() {
-            self.begin(&segment.header);
+        if self.log.newest_segment.is_none() {
+            self.set_base_lsns(&segment.header);
         }
-        self.log.ledger.open(segment.header.number, length);
+        self.log.ledger.add_segment(segment.header.number, length);
         for position in &segment.header.positions {
-            self.log.ledger.release(position.group, position.released);
+            self.log
+                .ledger
+                .release(position.group, position.released_before);
         }
-        self.collect(&file, &segment.scan, (&loaded.bytes, loaded.seed))?;
-        match link {
-            Some(link) => self.link(&file, &segment, link)?,
-            None => self.tail(&file, &segment)?,
+        self.collect_records(&file, &segment.scan, (&loaded.bytes, loaded.seed))?;
+        match successor {
+            Some(successor) => self.check_successor(&file, &segment, successor)?,
+            None => self.check_tail(&file, &segment)?,
         }
-        self.log.newest = Some(NewestSegment {
+        self.log.newest_segment = Some(NewestSegment {
             number: segment.header.number,
             end: segment.scan.end,
-            last: segment
+            last_group_offset: segment
                 .scan
                 .groups
                 .last()
                 .map_or(segment.scan.end, |g| g.offset),
             length,
             sequence: segment.scan.sequence,
-            chain: segment.scan.chain,
+            chain_crc: segment.scan.chain_crc,
             boot: segment.header.boot,
         });
         Ok(())
     }
 
-    fn begin(&mut self, header: &SegmentHeader) {
+    fn set_base_lsns(&mut self, header: &SegmentHeader) {
         for position in &header.positions {
-            self.oldest.push((position.group, position.last));
-            self.log.ledger.start(position.group, position.last);
+            self.base_lsns.push((position.group, position.last_lsn));
+            self.log
+                .ledger
+                .set_base_lsn(position.group, position.last_lsn);
         }
     }
 
     /// Collects the records of the intact write groups.
-    fn collect(
+    fn collect_records(
         &mut self,
         file: &Path,
         scan: &Scan,
         (bytes, seed): (&[u8], u32),
     ) -> Result<(), OpenError> {
-        for written in &scan.groups {
-            let end = written.offset + written.length;
-            self.log.ledger.record_write(seed, written.offset..end);
-            for frame in &written.frames {
+        for write_group in &scan.groups {
+            let end = write_group.offset + write_group.length;
+            self.log.ledger.record_write(seed, write_group.offset..end);
+            for frame in &write_group.frames {
                 match frame {
                     Frame::Release { group, before } => {
                         self.log.ledger.release(*group, *before);
@@ -338,25 +348,25 @@ impl<'a> Validator<'a> {
                     Frame::Records {
                         group,
                         first,
-                        at,
+                        payload_offset,
                         ends,
                     } => {
                         let Some(count) = ends.last().map(|_| ends.len() as u64) else {
                             continue;
                         };
-                        let expected = self.log.ledger.last(*group).next();
+                        let expected = self.log.ledger.last_lsn(*group).next();
                         if *first != expected {
                             let description =
                                 format!("record {first} of group {group} follows a gap");
                             let mut damage =
-                                Damage::new(file.to_owned(), written.offset, &description);
+                                Damage::new(file.to_owned(), write_group.offset, &description);
                             damage.lost = Some((*group, expected));
                             return Err(damage.into());
                         }
                         let last = Lsn(first.0 + count - 1);
                         self.log.ledger.append(*group, *first, last);
-                        let bytes = &bytes[*at as usize..];
-                        self.log.records.take(*group, *first, bytes, ends);
+                        let bytes = &bytes[*payload_offset as usize..];
+                        self.log.records.add_frame(*group, *first, bytes, ends);
                     }
                 }
             }
@@ -365,34 +375,37 @@ impl<'a> Validator<'a> {
     }
 
     /// Checks that a segment ends exactly where its successor's header says.
-    fn link(
+    fn check_successor(
         &self,
         file: &Path,
         segment: &ScannedSegment,
-        link: &SegmentHeader,
+        successor: &SegmentHeader,
     ) -> Result<(), OpenError> {
         let scan = &segment.scan;
-        if segment.header.boot > link.boot {
-            let reason = format!("boot {} follows boot {}", link.boot, segment.header.boot);
-            let file = self.path(link.number);
+        if segment.header.boot > successor.boot {
+            let reason = format!(
+                "boot {} follows boot {}",
+                successor.boot, segment.header.boot
+            );
+            let file = self.path(successor.number);
             return Err(OpenError::OlderCopy { file, why: reason });
         }
-        let proven_lsns = link.positions.iter().map(|s| (s.group, s.last));
+        let proven_lsns = successor.positions.iter().map(|s| (s.group, s.last_lsn));
         // A segment is synced before its successor is created, so a defect here is never a torn
         // write.
         if let Some(stop) = &scan.stop {
             let proven_lsns = stop.proven_lsns.iter().copied().chain(proven_lsns);
-            return Err(self.damage(file, stop.offset, stop.flaw, proven_lsns));
+            return Err(self.damage_error(file, stop.offset, stop.flaw, proven_lsns));
         }
-        if scan.end != link.previous_end || scan.sequence != link.sequence {
-            let flaw = Flaw::Bytes(
+        if scan.end != successor.previous_end || scan.sequence != successor.sequence {
+            let flaw = Flaw::Corrupt(
                 "groups are missing that the next segment builds on (cut short, or an older copy)",
             );
-            return Err(self.damage(file, scan.end, flaw, proven_lsns));
+            return Err(self.damage_error(file, scan.end, flaw, proven_lsns));
         }
         // The same length with a different checksum: the two segments come from copies of the log
         // that have diverged.
-        if scan.chain != link.chain {
+        if scan.chain_crc != successor.chain_crc {
             let reason = "the next segment continues another one".to_string();
             let file = file.to_owned();
             return Err(OpenError::OlderCopy { file, why: reason });
@@ -401,41 +414,41 @@ impl<'a> Validator<'a> {
     }
 
     /// Checks the end of the newest segment, the only place where a torn write group is legal.
-    fn tail(&mut self, file: &Path, segment: &ScannedSegment) -> Result<(), OpenError> {
-        let recorded_segment = self.log.stored.segment;
+    fn check_tail(&mut self, file: &Path, segment: &ScannedSegment) -> Result<(), OpenError> {
+        let recorded_segment = self.log.identity.segment;
         if segment.header.number < recorded_segment {
-            return Err(self.missing(recorded_segment));
+            return Err(self.missing_segment_error(recorded_segment));
         }
         let scan = &segment.scan;
         if let Some(stop) = &scan.stop {
             // A later write group, or the identity file, may prove that this one was synced. A
             // valid checksum over invalid content cannot come from a torn write either.
-            let sealed = stop.sealed || scan.sequence < self.log.stored.sequence;
-            if sealed || !matches!(stop.flaw, Flaw::Bytes(_)) {
+            let is_sealed = stop.is_sealed || scan.sequence < self.log.identity.sequence;
+            if is_sealed || !matches!(stop.flaw, Flaw::Corrupt(_)) {
                 let proven_lsns = stop.proven_lsns.iter().copied();
-                return Err(self.damage(file, stop.offset, stop.flaw, proven_lsns));
+                return Err(self.damage_error(file, stop.offset, stop.flaw, proven_lsns));
             }
-            self.log.torn = Some(TornTail {
+            self.log.torn_tail = Some(TornTail {
                 file: file.to_owned(),
                 offset: scan.end,
-                bytes: scan.garbage,
+                bytes: scan.garbage_bytes,
             });
         }
-        if scan.sequence < self.log.stored.sequence {
-            let flaw = Flaw::Bytes(
+        if scan.sequence < self.log.identity.sequence {
+            let flaw = Flaw::Corrupt(
                 "groups are missing that the identity file records (cut short, or an older copy)",
             );
-            return Err(self.damage(file, scan.end, flaw, core::iter::empty()));
+            return Err(self.damage_error(file, scan.end, flaw, core::iter::empty()));
         }
         self.check_staleness(file, segment)
     }
 
     /// Checks that neither the newest segment nor the identity file is a stale copy.
     fn check_staleness(&self, file: &Path, segment: &ScannedSegment) -> Result<(), OpenError> {
-        let (stored, header) = (&self.log.stored, &segment.header);
+        let (stored, header) = (&self.log.identity, &segment.header);
         if header.number == stored.segment && header.boot != stored.boot {
             let (file, file_boot, log_boot) = if header.boot > stored.boot {
-                (self.dir.join(IDENTITY), stored.boot, header.boot)
+                (self.dir.join(IDENTITY_FILE), stored.boot, header.boot)
             } else {
                 (file.to_owned(), header.boot, stored.boot)
             };
@@ -444,10 +457,11 @@ impl<'a> Validator<'a> {
         }
         // An interrupted start or segment switch can leave a segment that the identity file does
         // not name yet, but only an empty one.
-        let written = self.log.ledger.newest_with_groups(stored.segment);
-        if header.number > stored.segment && (written || !segment.scan.groups.is_empty()) {
+        let has_later_records = self.log.ledger.has_records_after(stored.segment);
+        if header.number > stored.segment && (has_later_records || !segment.scan.groups.is_empty())
+        {
             return Err(OpenError::OlderCopy {
-                file: self.dir.join(IDENTITY),
+                file: self.dir.join(IDENTITY_FILE),
                 why: format!(
                     "it names segment {}, the log goes on to segment {}",
                     stored.segment, header.number
@@ -457,14 +471,14 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    fn missing(&self, recorded_segment: u64) -> OpenError {
+    fn missing_segment_error(&self, recorded_segment: u64) -> OpenError {
         OpenError::MissingSegment {
             file: self.path(recorded_segment),
             why: "the identity file names it",
         }
     }
 
-    fn damage(
+    fn damage_error(
         &self,
         file: &Path,
         offset: u64,
@@ -476,34 +490,34 @@ impl<'a> Validator<'a> {
             return error;
         };
         damage.lost = proven_lsns
-            .filter(|(group, lsn)| *lsn > self.log.ledger.last(*group))
-            .map(|(group, _)| (group, self.log.ledger.last(group).next()))
+            .filter(|(group, lsn)| *lsn > self.log.ledger.last_lsn(*group))
+            .map(|(group, _)| (group, self.log.ledger.last_lsn(group).next()))
             .min();
         damage.into()
     }
 
-    fn finish(self) -> Result<Log, OpenError> {
-        let stored = &self.log.stored;
-        if self.log.newest.is_none() && stored.segment > 0 {
-            return Err(self.missing(stored.segment));
+    fn finish(self) -> Result<RecoveredLog, OpenError> {
+        let stored = &self.log.identity;
+        if self.log.newest_segment.is_none() && stored.segment > 0 {
+            return Err(self.missing_segment_error(stored.segment));
         }
         self.without_released()
     }
 
-    fn without_released(mut self) -> Result<Log, OpenError> {
-        let oldest = self.log.ledger.oldest();
+    fn without_released(mut self) -> Result<RecoveredLog, OpenError> {
+        let base_lsns = self.log.ledger.oldest_segment();
         // Every record before the oldest segment must have been released. Otherwise its segment was
         // lost rather than deleted by the writer.
-        for (group, last) in &self.oldest {
-            if self.log.ledger.released(*group) <= *last {
+        for (group, last) in &self.base_lsns {
+            if self.log.ledger.released_before(*group) <= *last {
                 return Err(OpenError::MissingSegment {
-                    file: self.path(oldest.saturating_sub(1)),
+                    file: self.path(base_lsns.saturating_sub(1)),
                     why: "it held records that were not released",
                 });
             }
         }
         for (group, records) in &mut self.log.records.by_group {
-            let released = self.log.ledger.released(*group);
+            let released = self.log.ledger.released_before(*group);
             records.retain(|record| record.lsn >= released);
         }
         Ok(self.log)
@@ -529,7 +543,7 @@ fn check_equal<T: PartialEq + ToString>(
 
 fn flaw_to_error(file: &Path, offset: u64, flaw: Flaw) -> OpenError {
     match flaw {
-        Flaw::Bytes(description) | Flaw::Content(description) => {
+        Flaw::Corrupt(description) | Flaw::InvalidContent(description) => {
             Damage::new(file.to_owned(), offset, description).into()
         }
         Flaw::Version(version) => OpenError::Version {
@@ -541,7 +555,7 @@ fn flaw_to_error(file: &Path, offset: u64, flaw: Flaw) -> OpenError {
 }
 
 /// The file names in `dir`.
-pub(super) fn names(files: Files<'_>, dir: &Path) -> Result<Vec<String>, OpenError> {
+pub(super) fn list_files(files: Files<'_>, dir: &Path) -> Result<Vec<String>, OpenError> {
     files.list(dir).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => OpenError::NotFormatted {
             dir: dir.to_owned(),

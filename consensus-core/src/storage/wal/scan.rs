@@ -1,8 +1,8 @@
 //! Parses one segment without classifying its defects: finds the intact write groups, where they
 //! end, and whether any intact group follows a bad one.
 
-use super::layout::{Flaw, Frame, GroupHeader, SECTOR, SegmentHeader, align};
-use crate::file_system::used;
+use super::layout::{Flaw, Frame, GroupHeader, SECTOR_BYTES, SegmentHeader, align_to_sector};
+use crate::file_system::len_without_trailing_zeros;
 use crate::{GroupId, Lsn};
 use std::vec::Vec;
 
@@ -22,7 +22,7 @@ pub(super) struct ScanStop {
     pub(super) flaw: Flaw,
     /// Whether a later write group's header is intact, which proves that this one had been synced
     /// and acknowledged.
-    pub(super) sealed: bool,
+    pub(super) is_sealed: bool,
     /// The last LSNs, by protocol group, that intact headers and frames from here on prove to have
     /// been written.
     pub(super) proven_lsns: Vec<(GroupId, Lsn)>,
@@ -35,39 +35,39 @@ pub(super) struct Scan {
     pub(super) groups: Vec<WriteGroup>,
     /// The offset at which they end.
     pub(super) end: u64,
-    /// The sequence number of the last intact write group; `chain` is its checksum. Both come from
+    /// The sequence number of the last intact write group; `chain_crc` is its checksum. Both come from
     /// the segment header if there is none.
     pub(super) sequence: u64,
-    pub(super) chain: u32,
+    pub(super) chain_crc: u32,
     /// `None` if only zeros follow `end`.
     pub(super) stop: Option<ScanStop>,
     /// The number of bytes from `end` through the last non-zero byte.
-    pub(super) garbage: u64,
+    pub(super) garbage_bytes: u64,
 }
 
-/// Scans the segment `bytes`, in which nothing was written after the offset `written`.
-pub(super) fn scan(bytes: &[u8], written: usize, header: &SegmentHeader, seed: u32) -> Scan {
+/// Scans the segment `bytes`, in which nothing was written after the offset `written_len`.
+pub(super) fn scan(bytes: &[u8], written_len: usize, header: &SegmentHeader, seed: u32) -> Scan {
     let mut scan = Scan {
         groups: Vec::new(),
-        end: header.end(),
+        end: header.first_group_offset(),
         sequence: header.sequence,
-        chain: header.chain,
+        chain_crc: header.chain_crc,
         stop: None,
-        garbage: 0,
+        garbage_bytes: 0,
     };
     // Segments are preallocated, so the file's length does not show where the log ends.
-    let used = used(&bytes[..written.min(bytes.len())]) as u64;
-    while scan.end < used {
-        match next(bytes, &scan, seed) {
-            Ok((group, chain)) => {
-                scan.end = align(group.offset + group.length);
+    let used_len = len_without_trailing_zeros(&bytes[..written_len.min(bytes.len())]) as u64;
+    while scan.end < used_len {
+        match decode_next_group(bytes, &scan, seed) {
+            Ok((group, chain_crc)) => {
+                scan.end = align_to_sector(group.offset + group.length);
                 scan.sequence = group.sequence;
-                scan.chain = chain;
+                scan.chain_crc = chain_crc;
                 scan.groups.push(group);
             }
             Err(flaw) => {
-                scan.garbage = used - scan.end;
-                scan.stop = Some(search_after_flaw(bytes, &scan, seed, flaw, used));
+                scan.garbage_bytes = used_len - scan.end;
+                scan.stop = Some(search_after_flaw(bytes, &scan, seed, flaw, used_len));
                 break;
             }
         }
@@ -76,49 +76,51 @@ pub(super) fn scan(bytes: &[u8], written: usize, header: &SegmentHeader, seed: u
 }
 
 /// Decodes the write group at `scan.end`, and returns it with its checksum.
-fn next(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup, u32), Flaw> {
+fn decode_next_group(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup, u32), Flaw> {
     let header = GroupHeader::decode(bytes, scan.end, seed)?;
     if header.sequence != scan.sequence + 1 {
-        return Err(Flaw::Content("a write group is out of sequence"));
+        return Err(Flaw::InvalidContent("a write group is out of sequence"));
     }
-    if header.previous != scan.chain {
-        return Err(Flaw::Content("a write group has a different predecessor"));
+    if header.previous_crc != scan.chain_crc {
+        return Err(Flaw::InvalidContent(
+            "a write group has a different predecessor",
+        ));
     }
     let mut frames = Vec::new();
-    header.frames(bytes, scan.end, &mut frames)?;
+    header.decode_frames(bytes, scan.end, &mut frames)?;
     let group = WriteGroup {
         offset: scan.end,
         length: header.length,
         sequence: header.sequence,
         frames,
     };
-    Ok((group, header.chain))
+    Ok((group, header.chain_crc))
 }
 
 /// Searches for later write groups after an invalid one. Tries every sector, because a length in
 /// corrupt data cannot be trusted.
-fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used: u64) -> ScanStop {
+fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used_len: u64) -> ScanStop {
     let mut stop = ScanStop {
         offset: scan.end,
         flaw,
-        sealed: false,
+        is_sealed: false,
         proven_lsns: Vec::new(),
     };
     // The invalid group's own header may still be intact and tell which records it held.
     if let Ok(header) = GroupHeader::decode(bytes, scan.end, seed) {
         add_proven_lsns(bytes, scan.end, &header, &mut stop.proven_lsns);
     }
-    let mut offset = scan.end + SECTOR;
-    while offset < used {
+    let mut offset = scan.end + SECTOR_BYTES;
+    while offset < used_len {
         let Ok(header) = GroupHeader::decode(bytes, offset, seed) else {
-            offset += SECTOR;
+            offset += SECTOR_BYTES;
             continue;
         };
         // The invalid group has the number `scan.sequence + 1`. The writer starts a later group
         // only after it has synced that one.
-        stop.sealed |= header.sequence > scan.sequence + 1;
+        stop.is_sealed |= header.sequence > scan.sequence + 1;
         add_proven_lsns(bytes, offset, &header, &mut stop.proven_lsns);
-        offset = align(offset + header.length);
+        offset = align_to_sector(offset + header.length);
     }
     stop
 }
@@ -131,10 +133,10 @@ fn add_proven_lsns(
     header: &GroupHeader,
     proven_lsns: &mut Vec<(GroupId, Lsn)>,
 ) {
-    proven_lsns.extend_from_slice(&header.sealed);
+    proven_lsns.extend_from_slice(&header.sealed_lsns);
     let mut frames = Vec::new();
     // The frames before an invalid one are still valid evidence.
-    let _ = header.frames(bytes, offset, &mut frames);
+    let _ = header.decode_frames(bytes, offset, &mut frames);
     for frame in frames {
         if let Frame::Records {
             group, first, ends, ..
@@ -155,7 +157,7 @@ mod tests {
     use crate::{Boot, ClusterId, DiskId, NodeId, storage::wal::layout::GroupBuffer};
     use proptest::{collection::vec, prelude::*};
 
-    fn segment() -> (SegmentHeader, Vec<u8>, u32) {
+    fn empty_segment() -> (SegmentHeader, Vec<u8>, u32) {
         let header = SegmentHeader {
             cluster: ClusterId(1),
             node: NodeId(1),
@@ -164,7 +166,7 @@ mod tests {
             number: 1,
             previous_end: 0,
             sequence: 0,
-            chain: 0,
+            chain_crc: 0,
             positions: Vec::new(),
         };
         let (bytes, seed) = header.encode();
@@ -173,8 +175,8 @@ mod tests {
 
     /// Scans a segment with one write group of one record, which `change` may modify before the
     /// checksums are computed.
-    fn forged(change: impl FnOnce(&mut [u8])) -> Scan {
-        let (header, mut bytes, seed) = segment();
+    fn scan_forged(change: impl FnOnce(&mut [u8])) -> Scan {
+        let (header, mut bytes, seed) = empty_segment();
         let mut append = crate::storage::Append::new(GroupId(0), Lsn(1));
         append.push(|out| out.extend_from_slice(b"payload"));
         let mut group = GroupBuffer::default();
@@ -191,8 +193,8 @@ mod tests {
     }
 
     #[test]
-    fn an_unforged_group_is_whole() {
-        let scan = forged(|_| {});
+    fn an_unforged_group_is_intact() {
+        let scan = scan_forged(|_| {});
         assert_eq!((scan.groups.len(), scan.stop), (1, None));
     }
 
@@ -202,11 +204,11 @@ mod tests {
         // kind.
         for offset in [16, 28, 32, 40 + 4, 40 + 12, 40 + 24] {
             for value in [0, 1 << 31, u32::MAX] {
-                let scan = forged(put(offset, value));
-                let harmless = offset == 32 && value == 0;
+                let scan = scan_forged(put(offset, value));
+                let is_harmless = offset == 32 && value == 0;
                 assert_eq!(
                     scan.stop.is_some(),
-                    !harmless,
+                    !is_harmless,
                     "byte {offset} set to {value}"
                 );
             }
@@ -215,22 +217,22 @@ mod tests {
 
     #[test]
     fn number_at_the_integer_limit_is_rejected() {
-        let scan = forged(|bytes| bytes[40 + 16..40 + 24].fill(0xff));
+        let scan = scan_forged(|bytes| bytes[40 + 16..40 + 24].fill(0xff));
         let stop = scan.stop.expect("taken");
         assert_eq!(
             stop.flaw,
-            Flaw::Content("a record's number is out of range")
+            Flaw::InvalidContent("a record's number is out of range")
         );
     }
 
     proptest! {
         #[test]
         fn st_16_no_bytes_make_it_panic(garbage in vec(any::<u8>(), 0..2048), keep in 0..600_usize) {
-            let (header, mut bytes, seed) = segment();
+            let (header, mut bytes, seed) = empty_segment();
             bytes.truncate(keep);
             bytes.extend_from_slice(&garbage);
             let _ = SegmentHeader::decode(&bytes);
-            let _ = super::super::layout::Stored::decode(&bytes);
+            let _ = super::super::layout::StoredIdentity::decode(&bytes);
             let _ = scan(&bytes, bytes.len(), &header, seed);
         }
     }

@@ -2,12 +2,13 @@
 //! newest segment in the identity file.
 
 use super::layout::{
-    EncodedGroup, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
+    EncodedGroup, IDENTITY_FILE, IDENTITY_TEMP_FILE, RESERVE_FILE, SEGMENT_TEMP_FILE,
+    SegmentHeader, StoredIdentity, segment_name,
 };
-use crate::file_system::{BLOCK, FileSystem, LogFile, is_full, write_all};
+use crate::file_system::{BLOCK, FileSystem, LogFile, is_disk_full, write_all};
 use crate::platform::NodeBug;
 use crate::storage::{
-    DiskFailure, direct::Appender, files::Files, replace::Step, unlinked::Unlinked,
+    DiskFailure, direct::Appender, files::Files, replace::Step, unlinked::UnlinkedFile,
 };
 use std::{
     boxed::Box,
@@ -21,11 +22,11 @@ use std::{
 
 /// The reserve is this much longer than a segment. Truncating it when it is used frees enough space
 /// for the identity file on a full disk.
-pub(super) const SLACK: u64 = 64 << 10;
+pub(super) const RESERVE_SLACK_BYTES: u64 = 64 << 10;
 
 /// The minimum length of the first segment when starting on a full disk. It is enough for the
 /// records that reclaim space.
-const SHORTEST: u64 = 64 << 10;
+const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
 /// The most bytes that stay unused at the end of a segment while there is no reserve. The next start
 /// frees them, and so has room for its first segment even if the log has filled this one.
@@ -46,17 +47,17 @@ pub(super) fn classify_error(
     file: &Path,
 ) -> impl FnOnce(io::Error) -> WriteFailure {
     move |error| {
-        if is_full(&error) {
+        if is_disk_full(&error) {
             WriteFailure::Full
         } else {
-            broken(operation, file)(error)
+            fatal_error(operation, file)(error)
         }
     }
 }
 
 /// Like [`classify_error`], for operations in which a full disk is fatal too. After a failed sync,
 /// for example, it is unknown which writes reached the disk.
-pub(super) fn broken(
+pub(super) fn fatal_error(
     operation: &'static str,
     file: &Path,
 ) -> impl FnOnce(io::Error) -> WriteFailure {
@@ -80,7 +81,7 @@ pub(super) struct Segment {
     /// The usable length of the file, unless a large record has extended it.
     pub(super) length: u64,
     /// The file has been zero-filled from `end` up to this offset.
-    pub(super) zeroed: u64,
+    pub(super) zeroed_end: u64,
     direct: Appender,
 }
 
@@ -107,18 +108,18 @@ impl Segment {
 pub(super) struct LogDir {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) dir: PathBuf,
-    pub(super) stored: Stored,
+    pub(super) identity: StoredIdentity,
     pub(super) segment_bytes: u64,
     /// Whether the reserve file exists.
-    pub(super) reserve: bool,
+    pub(super) has_reserve: bool,
     /// Obsolete segments whose deletion failed.
-    pub(super) undeleted: Vec<u64>,
+    pub(super) undeleted_segments: Vec<u64>,
     /// The segment that was deleted last, while its space is being freed.
-    pub(super) unlinked: Option<Unlinked>,
+    pub(super) unlinked_segment: Option<UnlinkedFile>,
 }
 
 /// A file that could not be deleted, and the reason.
-pub(super) struct Undeleted {
+pub(super) struct DeleteFailure {
     pub(super) file: String,
     pub(super) reason: String,
 }
@@ -132,7 +133,7 @@ impl LogDir {
     pub(super) fn segment_capacity(&self, count: usize) -> usize {
         let free = self
             .files()
-            .free(&self.dir)
+            .free_bytes(&self.dir)
             .map(|free| free / self.segment_bytes);
         let free = free.map_or(usize::MAX, |free| {
             usize::try_from(free).unwrap_or(usize::MAX)
@@ -147,7 +148,7 @@ impl LogDir {
     /// Creates the segment that `header` describes, at least `length` bytes long, and syncs the
     /// directory. On a full disk it uses the reserve, or fails with [`WriteFailure::Full`] if there is
     /// none.
-    pub(super) fn make(
+    pub(super) fn create_segment(
         &mut self,
         header: &SegmentHeader,
         length: u64,
@@ -155,15 +156,15 @@ impl LogDir {
         let (bytes, seed) = header.encode();
         let end = bytes.len() as u64;
         let length = length.max(self.segment_bytes);
-        let new = self.path(SEGMENT_NEW);
-        let (from, file) = match self.fill(&new, &bytes, length) {
-            Ok(file) => (new, file),
+        let temp_path = self.path(SEGMENT_TEMP_FILE);
+        let (from, file) = match self.create_synced_file(&temp_path, &bytes, length) {
+            Ok(file) => (temp_path, file),
             Err(WriteFailure::Full) => {
                 // A partial file would occupy space that other writes could use.
-                let _ = self.files().remove(&new);
+                let _ = self.files().remove(&temp_path);
                 self.take_reserve(&bytes)?
             }
-            Err(broken) => return Err(broken),
+            Err(fatal_failure) => return Err(fatal_failure),
         };
         let path = self.path(&segment_name(header.number));
         // The rename can fail on a full disk: the directory may need space for the longer name.
@@ -171,7 +172,7 @@ impl LogDir {
             let _ = self.files().remove(&from);
             return Err(failure);
         }
-        self.sync_names()?;
+        self.sync_dir()?;
         let direct = self.files().open_direct(&path);
         Ok(Segment {
             file,
@@ -181,30 +182,33 @@ impl LogDir {
             seed,
             end,
             length,
-            zeroed: end,
+            zeroed_end: end,
         })
     }
 
-    /// Like [`make`](Self::make), but on a full disk shrinks the segment as needed, down to
-    /// [`SHORTEST`]. Each start frees the unused part of the previous segment, which is slightly
+    /// Like [`create_segment`](Self::create_segment), but on a full disk shrinks the segment as needed, down to
+    /// [`SEGMENT_BYTES_MIN`]. Each start frees the unused part of the previous segment, which is slightly
     /// less than a full one.
-    pub(super) fn make_to_fit(&mut self, header: &SegmentHeader) -> Result<Segment, WriteFailure> {
+    pub(super) fn create_segment_to_fit(
+        &mut self,
+        header: &SegmentHeader,
+    ) -> Result<Segment, WriteFailure> {
         let configured_bytes = self.segment_bytes;
-        let mut result = self.make(header, header.end());
+        let mut result = self.create_segment(header, header.first_group_offset());
         // Shrink in small steps: other programs may take the remaining space, and the next start
         // then has only what this segment holds.
-        while matches!(result, Err(WriteFailure::Full)) && self.segment_bytes > SHORTEST {
-            self.segment_bytes = (self.segment_bytes / 8 * 7).max(SHORTEST);
+        while matches!(result, Err(WriteFailure::Full)) && self.segment_bytes > SEGMENT_BYTES_MIN {
+            self.segment_bytes = (self.segment_bytes / 8 * 7).max(SEGMENT_BYTES_MIN);
             // Go through the reserve, whose slack leaves space for the identity file.
             result = self
-                .replenish()
-                .and_then(|()| self.make(header, header.end()));
+                .ensure_reserve()
+                .and_then(|()| self.create_segment(header, header.first_group_offset()));
         }
         self.segment_bytes = configured_bytes;
         result
     }
 
-    fn fill(
+    fn create_synced_file(
         &self,
         path: &Path,
         bytes: &[u8],
@@ -219,36 +223,41 @@ impl LogDir {
                 .map_err(classify_error("allocate", path))?;
         }
         write_all(&*file, bytes, 0).map_err(classify_error("write", path))?;
-        file.sync().map_err(broken("fdatasync", path))?;
+        file.sync().map_err(fatal_error("fdatasync", path))?;
         Ok(file)
     }
 
     fn take_reserve(&mut self, bytes: &[u8]) -> Result<(PathBuf, Box<dyn LogFile>), WriteFailure> {
-        if !self.reserve {
+        if !self.has_reserve {
             return Err(WriteFailure::Full);
         }
-        let path = self.path(RESERVE);
-        let file = self.files().open(&path).map_err(broken("open", &path))?;
+        let path = self.path(RESERVE_FILE);
+        let file = self
+            .files()
+            .open(&path)
+            .map_err(fatal_error("open", &path))?;
         file.set_len(self.segment_bytes)
-            .map_err(broken("truncate", &path))?;
+            .map_err(fatal_error("truncate", &path))?;
         write_all(&*file, bytes, 0).map_err(classify_error("write", &path))?;
-        file.sync().map_err(broken("fdatasync", &path))?;
-        self.reserve = false;
+        file.sync().map_err(fatal_error("fdatasync", &path))?;
+        self.has_reserve = false;
         Ok((path, file))
     }
 
     /// Creates the reserve unless it exists.
-    pub(super) fn replenish(&mut self) -> Result<(), WriteFailure> {
-        if self.reserve {
+    pub(super) fn ensure_reserve(&mut self) -> Result<(), WriteFailure> {
+        if self.has_reserve {
             return Ok(());
         }
-        let path = self.path(RESERVE);
-        if let Err(failure) = self.fill(&path, &[], self.segment_bytes + SLACK) {
+        let path = self.path(RESERVE_FILE);
+        if let Err(failure) =
+            self.create_synced_file(&path, &[], self.segment_bytes + RESERVE_SLACK_BYTES)
+        {
             let _ = self.files().remove(&path);
             return Err(failure);
         }
-        self.sync_names()?;
-        self.reserve = true;
+        self.sync_dir()?;
+        self.has_reserve = true;
         Ok(())
     }
 
@@ -257,42 +266,42 @@ impl LogDir {
     pub(super) fn activate(
         &mut self,
         segment: &mut Segment,
-        stored: Stored,
+        identity: StoredIdentity,
     ) -> Result<(), WriteFailure> {
-        let mut identified = self.identify(stored);
+        let mut result = self.write_identity(identity);
         if NodeBug::GreedySegment.is_planted() {
-            return identified;
+            return result;
         }
-        let shortest = SHORTEST + segment.end;
-        while matches!(identified, Err(WriteFailure::Full)) && segment.length > shortest {
+        let length_min = SEGMENT_BYTES_MIN + segment.end;
+        while matches!(result, Err(WriteFailure::Full)) && segment.length > length_min {
             // A segment that came from the reserve may be shorter than its first record.
-            let length = (segment.length.min(self.segment_bytes) / 8 * 7).max(shortest);
-            let shortened = segment.file.set_len(length);
-            shortened.map_err(classify_error("truncate", &segment.path))?;
+            let length = (segment.length.min(self.segment_bytes) / 8 * 7).max(length_min);
+            let truncate_result = segment.file.set_len(length);
+            truncate_result.map_err(classify_error("truncate", &segment.path))?;
             segment.length = length;
-            identified = self.identify(stored);
+            result = self.write_identity(identity);
         }
-        identified?;
-        let for_restart = RESTART_BYTES_MAX.min(self.segment_bytes / 2);
-        if !self.reserve && for_restart > SHORTEST + SLACK {
-            segment.length -= for_restart.min(segment.length.saturating_sub(shortest));
+        result?;
+        let restart_bytes = RESTART_BYTES_MAX.min(self.segment_bytes / 2);
+        if !self.has_reserve && restart_bytes > SEGMENT_BYTES_MIN + RESERVE_SLACK_BYTES {
+            segment.length -= restart_bytes.min(segment.length.saturating_sub(length_min));
         }
         Ok(())
     }
 
     /// Atomically replaces the identity file.
-    pub(super) fn identify(&mut self, stored: Stored) -> Result<(), WriteFailure> {
-        let (new, path) = (self.path(IDENTITY_NEW), self.path(IDENTITY));
-        let result = self.files().replace(&new, &path, &stored.encode());
+    pub(super) fn write_identity(&mut self, identity: StoredIdentity) -> Result<(), WriteFailure> {
+        let (temp_path, path) = (self.path(IDENTITY_TEMP_FILE), self.path(IDENTITY_FILE));
+        let result = self.files().replace(&temp_path, &path, &identity.encode());
         result.map_err(|(step, error)| match step {
-            Step::Create => classify_error("create", &new)(error),
-            Step::Write => classify_error("write", &new)(error),
-            Step::Rename => classify_error("rename", &new)(error),
+            Step::Create => classify_error("create", &temp_path)(error),
+            Step::Write => classify_error("write", &temp_path)(error),
+            Step::Rename => classify_error("rename", &temp_path)(error),
             // A failed sync cannot be retried, even if its cause is a full disk.
-            Step::Sync => broken("fdatasync", &new)(error),
-            Step::SyncDir => broken("fsync", &self.dir)(error),
+            Step::Sync => fatal_error("fdatasync", &temp_path)(error),
+            Step::SyncDir => fatal_error("fsync", &self.dir)(error),
         })?;
-        self.stored = stored;
+        self.identity = identity;
         Ok(())
     }
 
@@ -301,36 +310,42 @@ impl LogDir {
     ///
     /// A failure only wastes space, so it is not fatal: a full ZFS needs space to delete a file,
     /// and a file on a network share may be in use. Returns the first failure.
-    pub(super) fn delete(&mut self, numbers: &[u64]) -> Option<Undeleted> {
-        let mut first = None;
-        let mut all = core::mem::take(&mut self.undeleted);
-        all.extend(numbers);
-        all.retain(|number| {
+    pub(super) fn delete(&mut self, numbers: &[u64]) -> Option<DeleteFailure> {
+        let mut first_failure = None;
+        let mut pending_segments = core::mem::take(&mut self.undeleted_segments);
+        pending_segments.extend(numbers);
+        pending_segments.retain(|number| {
             let path = self.path(&segment_name(*number));
-            let removed = self.files().unlink(&path).map(|file| self.unlinked = file);
-            let Err(error) = removed.or_else(is_gone) else {
+            let result = self
+                .files()
+                .unlink(&path)
+                .map(|file| self.unlinked_segment = file);
+            let Err(error) = result.or_else(ignore_not_found) else {
                 return false;
             };
-            first.get_or_insert_with(|| Undeleted {
+            first_failure.get_or_insert_with(|| DeleteFailure {
                 file: path.display().to_string(),
                 reason: error.to_string(),
             });
             true
         });
-        self.undeleted = all;
-        first
+        self.undeleted_segments = pending_segments;
+        first_failure
     }
 
     /// Frees up to `bytes` of the segment that was deleted last. Returns whether none of it is left.
-    pub(super) fn free(&mut self, bytes: u64) -> bool {
-        self.unlinked = self.unlinked.take().and_then(|file| file.shrink(bytes));
-        self.unlinked.is_none()
+    pub(super) fn shrink_unlinked(&mut self, bytes: u64) -> bool {
+        self.unlinked_segment = self
+            .unlinked_segment
+            .take()
+            .and_then(|file| file.shrink(bytes));
+        self.unlinked_segment.is_none()
     }
 
     /// Like [`delete`](Self::delete), but frees all their space immediately.
     pub(super) fn delete_now(&mut self, numbers: &[u64]) {
         self.delete(numbers);
-        self.unlinked = None;
+        self.unlinked_segment = None;
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), WriteFailure> {
@@ -340,16 +355,16 @@ impl LogDir {
     }
 
     /// Syncs the directory.
-    pub(super) fn sync_names(&self) -> Result<(), WriteFailure> {
+    pub(super) fn sync_dir(&self) -> Result<(), WriteFailure> {
         self.files()
             .sync_dir(&self.dir)
-            .map_err(broken("fsync", &self.dir))
+            .map_err(fatal_error("fsync", &self.dir))
     }
 }
 
 /// Treats a missing file as deleted: an earlier call may have succeeded although it reported an
 /// error.
-fn is_gone(error: io::Error) -> io::Result<()> {
+fn ignore_not_found(error: io::Error) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::NotFound => Ok(()),
         _ => Err(error),
@@ -360,14 +375,14 @@ fn is_gone(error: io::Error) -> io::Result<()> {
 /// in the largest folios possible, and every later sync walks all blocks of each dirty folio. With
 /// 1 MiB chunks, a sync of a few hundred bytes took 25% longer than with 16 KiB chunks. Smaller
 /// chunks gained nothing more.
-const ZERO_CHUNK: u64 = 16 << 10;
+const ZERO_CHUNK_BYTES: u64 = 16 << 10;
 
 /// Zero-fills the file ahead of the end of the log.
 fn write_zeros(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
-    let zeros = [0; ZERO_CHUNK as usize];
+    let zeros = [0; ZERO_CHUNK_BYTES as usize];
     let mut offset = range.start;
     while offset < range.end {
-        let next = (offset / ZERO_CHUNK + 1) * ZERO_CHUNK;
+        let next = (offset / ZERO_CHUNK_BYTES + 1) * ZERO_CHUNK_BYTES;
         let end = next.min(range.end);
         write_all(file, &zeros[..(end - offset) as usize], offset)?;
         offset = end;

@@ -2,11 +2,11 @@
 
 use super::{
     Options,
-    inbox::{Command, Inbox, Wake},
-    layout::{GroupBuffer, NO_DOWNGRADE, SegmentHeader, Stored},
+    inbox::{Command, Inbox, WakeReason},
+    layout::{GroupBuffer, NO_DOWNGRADE_VERSION, SegmentHeader, StoredIdentity},
     ledger::Ledger,
     queue::{Queue, SYNC_BYTES},
-    segment::{LogDir, Segment, WriteFailure, broken, classify_error},
+    segment::{LogDir, Segment, WriteFailure, classify_error, fatal_error},
 };
 use crate::{
     GroupId, Lsn,
@@ -22,9 +22,9 @@ use std::{
     vec::Vec,
 };
 
-/// The first retry delay on a full disk. It doubles up to [`RETRY_LAST`].
-const RETRY_FIRST: Duration = Duration::from_millis(10);
-const RETRY_LAST: Duration = Duration::from_secs(1);
+/// The first retry delay on a full disk. It doubles up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The pause between two steps of deleting segments while space is short.
 const URGENT_DELETE_PAUSE: Duration = Duration::from_millis(1);
@@ -35,9 +35,9 @@ const URGENT_DELETE_PAUSE: Duration = Duration::from_millis(1);
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum time to wait for other protocol groups' records: about one sync on a fast disk.
-const GATHER_MAX: Duration = Duration::from_micros(300);
+const GROUP_COMMIT_DELAY_MAX: Duration = Duration::from_micros(300);
 /// The wait ends earlier after this many consecutive yields without new records.
-const GATHER_YIELDS: u32 = 3;
+const GROUP_COMMIT_IDLE_YIELDS: u32 = 3;
 
 pub(super) struct Writer {
     pub(super) inbox: Arc<Inbox>,
@@ -48,7 +48,7 @@ pub(super) struct Writer {
     pub(super) ledger: Ledger,
     /// The sequence number and the checksum of the last durable write group.
     pub(super) sequence: u64,
-    pub(super) chain: u32,
+    pub(super) chain_crc: u32,
     pub(super) state: State,
 }
 
@@ -57,7 +57,7 @@ struct UnsyncedGroup {
     /// The offset after it in the segment.
     end: u64,
     /// Its checksum, which the next group continues.
-    chain: u32,
+    chain_crc: u32,
 }
 
 /// The writer's state that starts out empty.
@@ -65,41 +65,41 @@ struct UnsyncedGroup {
 pub(super) struct State {
     batch: Vec<Command>,
     /// Commands taken from the inbox that are not in a write group yet.
-    waiting: Queue,
+    queue: Queue,
     group: GroupBuffer,
     /// Moving average of the write group size, in bytes.
     average_bytes: u64,
     /// The LSN ranges in the current write group.
-    written: Vec<(GroupId, Lsn, Lsn)>,
-    released: Vec<(GroupId, Lsn)>,
-    bytes: usize,
+    lsn_ranges: Vec<(GroupId, Lsn, Lsn)>,
+    releases: Vec<(GroupId, Lsn)>,
+    record_bytes: usize,
     /// The last LSNs of the previous write group, which the next one seals.
-    acknowledged: Vec<(GroupId, Lsn)>,
+    acknowledged_lsns: Vec<(GroupId, Lsn)>,
     /// When the last write group was written, while it is unsealed.
-    unsealed: Option<Instant>,
+    unsealed_since: Option<Instant>,
     /// A segment that is created but not yet recorded in the identity file.
-    prepared: Option<Segment>,
-    full: bool,
+    next_segment: Option<Segment>,
+    is_disk_full: bool,
     /// The log takes much of the available space, so writes may be waiting for its deletions.
     lacks_space: bool,
     retry_at: Option<Instant>,
-    retry_after: Duration,
+    retry_delay: Duration,
     /// When to retry failed deletions.
-    delete_at: Option<Instant>,
+    delete_retry_at: Option<Instant>,
     /// When the data directory is checked next. None before the first check.
     check_directory_at: Option<Instant>,
 }
 
 impl State {
     fn append(&mut self, append: Append, splices: Splices) {
-        self.bytes += append.bytes.len() + splices.bytes();
-        extend_ranges(&mut self.written, &append);
+        self.record_bytes += append.bytes.len() + splices.bytes();
+        extend_ranges(&mut self.lsn_ranges, &append);
         self.group.append_spliced(append, splices);
     }
 
     fn release(&mut self, group: GroupId, before: Lsn) {
         self.group.release(group, before);
-        self.released.push((group, before));
+        self.releases.push((group, before));
     }
 }
 
@@ -112,33 +112,33 @@ impl Writer {
     }
 
     async fn serve(&mut self) -> Result<(), DiskFailure> {
-        if !self.log_dir.reserve {
-            self.note_full();
+        if !self.log_dir.has_reserve {
+            self.on_disk_full();
         }
-        if !self.log_dir.undeleted.is_empty() {
-            self.remove(&[]);
+        if !self.log_dir.undeleted_segments.is_empty() {
+            self.delete_segments(&[]);
         }
         loop {
             self.check_directory_if_due()?;
             // Mark the log even if no record is pending: a database may have prepared a transaction
             // before the first record arrives. On a full disk, the next iteration retries.
-            succeeded(self.identify())?;
-            let seal = self
+            tolerate_full_disk(self.update_identity_version())?;
+            let seal_at = self
                 .state
-                .unsealed
+                .unsealed_since
                 .map(|written_at| written_at + self.options.seal_after);
             // Segments are left to delete after a crash, or after a release of several at a time.
-            let deletable = self.ledger.deletable();
+            let deletable = self.ledger.deletable_segment();
             let pause = match self.state.lacks_space {
                 true => URGENT_DELETE_PAUSE,
                 false => self.options.seal_after,
             };
-            let delete = deletable.map(|_| self.inbox.now() + pause);
+            let next_delete_at = deletable.map(|_| self.inbox.now() + pause);
             let timers = [
-                seal,
+                seal_at,
                 self.state.retry_at,
-                delete,
-                self.state.delete_at,
+                next_delete_at,
+                self.state.delete_retry_at,
                 self.state.check_directory_at,
             ];
             let timer = timers.into_iter().flatten().min();
@@ -147,28 +147,28 @@ impl Writer {
                 .inbox
                 .wait(&mut self.state.batch, lazy_timeout, timer)
                 .await;
-            self.state.waiting.extend(self.state.batch.drain(..));
+            self.state.queue.extend(self.state.batch.drain(..));
             match wake {
-                Wake::Work => self.work().await?,
-                Wake::Timer => self.timer(seal)?,
-                Wake::Called => {}
-                Wake::Stop => return self.close(),
+                WakeReason::Work => self.write_pending().await?,
+                WakeReason::Timer => self.on_timer(seal_at)?,
+                WakeReason::IdentityUpdate => {}
+                WakeReason::Stop => return self.close(),
             }
         }
     }
 
     /// Writes all pending commands, one write group at a time.
-    async fn work(&mut self) -> Result<(), DiskFailure> {
-        while !self.state.waiting.is_empty() {
-            self.gather();
-            let length = self.collect();
-            if !self.store(length).await? {
+    async fn write_pending(&mut self) -> Result<(), DiskFailure> {
+        while !self.state.queue.is_empty() {
+            self.wait_for_group_commit();
+            let length = self.build_write_group();
+            if !self.write_and_sync(length).await? {
                 return Ok(());
             }
             // Under constant load this loop never returns to the timers, so retry here.
-            self.retry()?;
-            self.inbox.take(&mut self.state.batch);
-            self.state.waiting.extend(self.state.batch.drain(..));
+            self.retry_reserve_if_due()?;
+            self.inbox.drain_into(&mut self.state.batch);
+            self.state.queue.extend(self.state.batch.drain(..));
         }
         Ok(())
     }
@@ -176,47 +176,49 @@ impl Writer {
     /// Group commit: briefly waits for other active protocol groups to submit their records, since
     /// one sync per group would waste CPU time and disk bandwidth. A single group has already
     /// submitted everything.
-    fn gather(&mut self) {
-        if self.state.acknowledged.len() < 2 {
+    fn wait_for_group_commit(&mut self) {
+        if self.state.acknowledged_lsns.len() < 2 {
             return;
         }
-        let since = self.inbox.now();
-        let mut idle = 0;
-        while idle < GATHER_YIELDS && self.inbox.now() - since < GATHER_MAX {
+        let started_at = self.inbox.now();
+        let mut idle_yields = 0;
+        while idle_yields < GROUP_COMMIT_IDLE_YIELDS
+            && self.inbox.now() - started_at < GROUP_COMMIT_DELAY_MAX
+        {
             thread::yield_now();
-            self.inbox.take(&mut self.state.batch);
-            idle = if self.state.batch.is_empty() {
-                idle + 1
+            self.inbox.drain_into(&mut self.state.batch);
+            idle_yields = if self.state.batch.is_empty() {
+                idle_yields + 1
             } else {
                 0
             };
-            self.state.waiting.extend(self.state.batch.drain(..));
+            self.state.queue.extend(self.state.batch.drain(..));
         }
     }
 
     /// Builds a write group from as many pending commands as fit the segment, and at least one.
     /// Returns its length.
-    fn collect(&mut self) -> u64 {
+    fn build_write_group(&mut self) -> u64 {
         let state = &mut self.state;
         let is_shared = self.ledger.last_lsns().len() > 1;
-        let is_crowded = is_shared && self.inbox.backlog() > SYNC_BYTES;
-        state.waiting.choose(is_crowded);
+        let is_congested = is_shared && self.inbox.backlog() > SYNC_BYTES;
+        state.queue.select_batch(is_congested);
         // The header seals the previous write group: it is written only after that group's sync,
         // which lets recovery distinguish corruption there from a torn write.
-        state.group.start(&state.acknowledged);
-        state.written.clear();
-        state.released.clear();
-        state.bytes = 0;
+        state.group.start(&state.acknowledged_lsns);
+        state.lsn_ranges.clear();
+        state.releases.clear();
+        state.record_bytes = 0;
         let free_bytes = self.segment.length.saturating_sub(self.segment.end);
-        let mut first = true;
-        while let Some(command) = state.waiting.front() {
-            let cost = command.cost();
+        let mut is_first = true;
+        while let Some(command) = state.queue.front() {
+            let cost = command.encoded_len();
             // The first command may exceed a segment, and then gets a segment of its own size.
-            if !first && state.group.length() + cost > free_bytes {
+            if !is_first && state.group.length() + cost > free_bytes {
                 break;
             }
-            first = false;
-            match state.waiting.pop() {
+            is_first = false;
+            match state.queue.pop() {
                 Some(Command::Append(append, splices)) => state.append(append, splices),
                 Some(Command::Rewrite(append)) => {
                     // Append and release share one write group, so a crash leaves either the old
@@ -234,29 +236,29 @@ impl Writer {
 
     /// Writes and syncs the buffered write group, retrying while the disk is full. Returns false if
     /// the log is closed first.
-    async fn store(&mut self, length: u64) -> Result<bool, DiskFailure> {
-        let mut pause = RETRY_FIRST;
+    async fn write_and_sync(&mut self, length: u64) -> Result<bool, DiskFailure> {
+        let mut pause = RETRY_DELAY_MIN;
         loop {
             // Under load, or on a full disk, the writer does not return to its timers.
             self.check_directory_if_due()?;
             let result = self
-                .identify()
+                .update_identity_version()
                 .and_then(|()| self.ensure_space(length))
                 .and_then(|()| self.write());
             match result {
                 Ok(group) => {
                     // Unlike a write, a failed sync is never retried. The kernel may have dropped
                     // the dirty pages, and a second sync would then succeed without them.
-                    self.inbox.sync_latency().await;
+                    self.inbox.simulate_sync_latency().await;
                     self.sync(group)?;
                     break;
                 }
                 Err(WriteFailure::Broken(failure)) => return Err(failure),
-                Err(WriteFailure::Full) => self.note_full(),
+                Err(WriteFailure::Full) => self.on_disk_full(),
             }
-            if self.log_dir.reserve {
+            if self.log_dir.has_reserve {
                 // The current segment has no space after all, so continue in the reserve.
-                match self.roll(length) {
+                match self.roll_segment(length) {
                     Ok(()) => continue,
                     Err(WriteFailure::Full) => {}
                     Err(WriteFailure::Broken(failure)) => return Err(failure),
@@ -266,13 +268,13 @@ impl Writer {
                 // Drop later records too. They might fit the remaining space, but would follow a
                 // gap.
                 self.inbox.close();
-                self.state.waiting.clear();
+                self.state.queue.clear();
                 return Ok(false);
             }
             self.inbox.pause(pause).await;
-            pause = (2 * pause).min(RETRY_LAST);
-            if !self.log_dir.undeleted.is_empty() {
-                self.remove(&[]);
+            pause = (2 * pause).min(RETRY_DELAY_MAX);
+            if !self.log_dir.undeleted_segments.is_empty() {
+                self.delete_segments(&[]);
             }
         }
         self.acknowledge()?;
@@ -305,47 +307,47 @@ impl Writer {
     }
 
     /// The identity file's version, which determines the releases that may open this log.
-    fn version(&self) -> u16 {
+    fn identity_version(&self) -> u16 {
         match self.inbox.forbids_downgrade() {
-            true => NO_DOWNGRADE,
-            false => self.log_dir.stored.version,
+            true => NO_DOWNGRADE_VERSION,
+            false => self.log_dir.identity.version,
         }
     }
 
     /// Marks the directory as unreadable for release 0.1.0, if requested. Must precede the first
     /// record that this release would misinterpret.
-    fn identify(&mut self) -> Result<(), WriteFailure> {
-        let version = self.version();
-        if version == self.log_dir.stored.version {
+    fn update_identity_version(&mut self) -> Result<(), WriteFailure> {
+        let version = self.identity_version();
+        if version == self.log_dir.identity.version {
             return Ok(());
         }
-        let stored = Stored {
+        let identity = StoredIdentity {
             version,
-            ..self.log_dir.stored
+            ..self.log_dir.identity
         };
-        self.log_dir.identify(stored)
+        self.log_dir.write_identity(identity)
     }
 
     /// Switches to the next segment if `length` bytes do not fit this one.
     fn ensure_space(&mut self, length: u64) -> Result<(), WriteFailure> {
         let has_room = self.segment.end + length <= self.segment.length;
-        if has_room && self.state.prepared.is_none() {
+        if has_room && self.state.next_segment.is_none() {
             return Ok(());
         }
-        self.roll(length)
+        self.roll_segment(length)
     }
 
     /// Writes the group in the buffer. It counts only after [`sync`](Self::sync).
     fn write(&mut self) -> Result<UnsyncedGroup, WriteFailure> {
         assert!(
-            self.state.prepared.is_none(),
+            self.state.next_segment.is_none(),
             "a segment must not grow once its successor's header records its end"
         );
         let segment = &mut self.segment;
         let group =
             self.state
                 .group
-                .finish(segment.seed, segment.end, self.sequence + 1, self.chain);
+                .finish(segment.seed, segment.end, self.sequence + 1, self.chain_crc);
         let length = group.length();
         let end = segment.end + length;
         // Overwriting zeros makes a sync cheaper than writing into preallocated space, whose extent
@@ -353,212 +355,213 @@ impl Writer {
         // group on saves less than a fifth of the sync's time, and from 32 KiB on nothing. The
         // average spans about as many write groups as the zeros would serve. With a shorter one,
         // every few small write groups would trigger it, and the whole log would be written twice.
-        let ahead = self.options.zero_ahead;
+        let zero_ahead_bytes = self.options.zero_ahead;
         // Cap the sample, so that a single checkpoint does not disable zeroing for long.
-        self.state.average_bytes = (63 * self.state.average_bytes + length.min(ahead / 16)) / 64;
-        let is_worthwhile = length.max(self.state.average_bytes) < ahead / 128;
+        self.state.average_bytes =
+            (63 * self.state.average_bytes + length.min(zero_ahead_bytes / 16)) / 64;
+        let is_worthwhile = length.max(self.state.average_bytes) < zero_ahead_bytes / 128;
         let mut zeros_end = end;
-        if end > segment.zeroed && end < segment.length && is_worthwhile {
-            zeros_end = (end + ahead).min(segment.length);
-            segment.zeroed = zeros_end;
+        if end > segment.zeroed_end && end < segment.length && is_worthwhile {
+            zeros_end = (end + zero_ahead_bytes).min(segment.length);
+            segment.zeroed_end = zeros_end;
         }
-        let written = segment.write(&group, zeros_end);
+        let result = segment.write(&group, zeros_end);
         let path = &segment.path;
-        if let Err(error) = written {
+        if let Err(error) = result {
             let failure = classify_error("write", path)(error);
             if matches!(failure, WriteFailure::Full) {
                 // Roll back the partial write group. The next write extends the file again.
                 segment
                     .file
                     .set_len(segment.end)
-                    .map_err(broken("truncate", path))?;
-                segment.zeroed = segment.end;
+                    .map_err(fatal_error("truncate", path))?;
+                segment.zeroed_end = segment.end;
             }
             return Err(failure);
         }
         Ok(UnsyncedGroup {
             end,
-            chain: group.chain,
+            chain_crc: group.chain_crc,
         })
     }
 
     fn sync(&mut self, group: UnsyncedGroup) -> Result<(), DiskFailure> {
         let segment = &mut self.segment;
-        succeeded(
+        tolerate_full_disk(
             segment
                 .file
                 .sync()
-                .map_err(broken("fdatasync", &segment.path)),
+                .map_err(fatal_error("fdatasync", &segment.path)),
         )?;
-        self.inbox.synced();
+        self.inbox.count_sync();
         assert!(group.end > segment.end, "a write group extends its segment");
         self.ledger
             .record_write(segment.seed, segment.end..group.end);
         segment.end = group.end;
         self.sequence += 1;
-        self.chain = group.chain;
+        self.chain_crc = group.chain_crc;
         Ok(())
     }
 
     /// Reports the write group as durable, and applies its releases.
     fn acknowledge(&mut self) -> Result<(), DiskFailure> {
         let state = &mut self.state;
-        state.acknowledged.clear();
-        for (group, first, last) in &state.written {
+        state.acknowledged_lsns.clear();
+        for (group, first, last) in &state.lsn_ranges {
             self.ledger.append(*group, *first, *last);
-            state.acknowledged.push((*group, *last));
+            state.acknowledged_lsns.push((*group, *last));
         }
-        state.unsealed = Some(self.inbox.now());
-        self.inbox.written(state.bytes);
+        state.unsealed_since = Some(self.inbox.now());
+        self.inbox.reduce_backlog(state.record_bytes);
         for buffer in state.group.recycle() {
-            self.inbox.give_back(buffer);
+            self.inbox.recycle_buffer(buffer);
         }
-        for (group, last) in &state.acknowledged {
+        for (group, last) in &state.acknowledged_lsns {
             self.completion.durable(*group, *last);
         }
         // Apply releases only after the sync. Recovery rejects a log that lacks a segment, unless
         // it finds the release of that segment's records.
-        for (group, before) in &state.released {
+        for (group, before) in &state.releases {
             if self.ledger.release(*group, *before) {
-                self.inbox.has_reclaimed(*group);
+                self.inbox.clear_reclaim_request(*group);
             }
         }
-        if !state.released.is_empty() {
-            self.report_length();
+        if !state.releases.is_empty() {
+            self.publish_usage();
         }
-        self.delete()
+        self.delete_released()
     }
 
     /// Deletes the oldest segment if it is fully released. Freeing its space takes as long as dozens
     /// of syncs, and a snapshot may release a GiB, so each call does one step. On a full disk,
     /// deletes all released segments.
-    fn delete(&mut self) -> Result<(), DiskFailure> {
-        let step = match self.state.unsealed {
+    fn delete_released(&mut self) -> Result<(), DiskFailure> {
+        let step = match self.state.unsealed_since {
             // Space must be freed faster than it is used.
-            Some(_) => step_bytes().max(2 * self.state.bytes as u64),
+            Some(_) => step_bytes().max(2 * self.state.record_bytes as u64),
             None => u64::MAX,
         };
-        if !self.log_dir.free(step) {
+        if !self.log_dir.shrink_unlinked(step) {
             return Ok(());
         }
         let mut numbers = Vec::new();
-        while let Some(number) = self.ledger.deletable() {
+        while let Some(number) = self.ledger.deletable_segment() {
             numbers.push(number);
-            self.ledger.deleted();
-            if !self.state.full {
+            self.ledger.remove_oldest();
+            if !self.state.is_disk_full {
                 break;
             }
         }
         let is_retry_due = self
             .state
-            .delete_at
+            .delete_retry_at
             .is_some_and(|deadline| deadline <= self.inbox.now());
         if numbers.is_empty() && !is_retry_due {
             return Ok(());
         }
-        self.report_length();
-        self.remove(&numbers);
-        if self.state.full {
+        self.publish_usage();
+        self.delete_segments(&numbers);
+        if self.state.is_disk_full {
             // Only a full disk needs the space immediately. Otherwise this sync would just delay
             // the next write group.
-            succeeded(self.log_dir.sync_names())?;
+            tolerate_full_disk(self.log_dir.sync_dir())?;
             self.state.retry_at = Some(self.inbox.now());
         }
         Ok(())
     }
 
-    fn remove(&mut self, numbers: &[u64]) {
-        let undeleted = self.log_dir.delete(numbers);
+    fn delete_segments(&mut self, numbers: &[u64]) {
+        let first_failure = self.log_dir.delete(numbers);
         // Steps help only a busy log, and a full disk needs the space now.
-        if self.state.full || self.state.unsealed.is_none() {
-            self.log_dir.unlinked = None;
+        if self.state.is_disk_full || self.state.unsealed_since.is_none() {
+            self.log_dir.unlinked_segment = None;
         }
-        if let Some(first) = &undeleted
-            && self.state.delete_at.is_none()
+        if let Some(failure) = &first_failure
+            && self.state.delete_retry_at.is_none()
         {
-            self.completion.undeleted(&first.file, &first.reason);
+            self.completion.undeleted(&failure.file, &failure.reason);
         }
-        self.state.delete_at = undeleted.map(|_| self.inbox.now() + RETRY_LAST);
+        self.state.delete_retry_at = first_failure.map(|_| self.inbox.now() + RETRY_DELAY_MAX);
     }
 
-    fn report_length(&mut self) {
-        let segment_capacity = match self.state.full {
+    fn publish_usage(&mut self) {
+        let segment_capacity = match self.state.is_disk_full {
             true => 0,
-            false => self.log_dir.segment_capacity(self.ledger.count()),
+            false => self.log_dir.segment_capacity(self.ledger.segment_count()),
         };
         let limit = self.options.reclaim_segments;
-        self.state.lacks_space = segment_capacity < 4 * self.ledger.count();
+        self.state.lacks_space = segment_capacity < 4 * self.ledger.segment_count();
         let usage = self.ledger.usage(self.log_dir.segment_bytes);
         self.inbox
-            .set_usage(usage, self.ledger.reclaim(limit, segment_capacity));
+            .set_usage(usage, self.ledger.start_reclaim(limit, segment_capacity));
     }
 
     /// Switches to a new segment. May be retried after [`WriteFailure::Full`].
-    fn roll(&mut self, length: u64) -> Result<(), WriteFailure> {
+    fn roll_segment(&mut self, length: u64) -> Result<(), WriteFailure> {
         // A segment created in a directory that replaced ours would pass every later check.
         self.check_directory().map_err(WriteFailure::Broken)?;
-        let mut segment = match self.state.prepared.take() {
+        let mut segment = match self.state.next_segment.take() {
             Some(segment) => segment,
             None => {
                 let header = self.next_header();
-                let length = header.end() + length;
-                self.log_dir.make(&header, length)?
+                let length = header.first_group_offset() + length;
+                self.log_dir.create_segment(&header, length)?
             }
         };
-        let stored = Stored {
-            version: self.version(),
+        let identity = StoredIdentity {
+            version: self.identity_version(),
             segment: segment.number,
             sequence: self.sequence,
-            ..self.log_dir.stored
+            ..self.log_dir.identity
         };
         // The identity file must name the segment before any record is written to it. Otherwise the
         // loss of the newest segment would leave a shorter log that looks complete.
-        if let Err(failure) = self.log_dir.activate(&mut segment, stored) {
-            self.state.prepared = Some(segment);
+        if let Err(failure) = self.log_dir.activate(&mut segment, identity) {
+            self.state.next_segment = Some(segment);
             return Err(failure);
         }
-        self.ledger.open(segment.number, segment.length);
+        self.ledger.add_segment(segment.number, segment.length);
         self.segment = segment;
-        self.report_length();
-        if !self.log_dir.reserve {
-            self.note_full();
+        self.publish_usage();
+        if !self.log_dir.has_reserve {
+            self.on_disk_full();
         }
         Ok(())
     }
 
     fn next_header(&self) -> SegmentHeader {
-        let stored = &self.log_dir.stored;
+        let identity = &self.log_dir.identity;
         SegmentHeader {
-            cluster: stored.cluster,
-            node: stored.node,
-            disk: stored.disk,
-            boot: stored.boot,
+            cluster: identity.cluster,
+            node: identity.node,
+            disk: identity.disk,
+            boot: identity.boot,
             number: self.segment.number + 1,
             previous_end: self.segment.end,
             sequence: self.sequence,
-            chain: self.chain,
+            chain_crc: self.chain_crc,
             positions: self.ledger.positions(),
         }
     }
 
-    fn timer(&mut self, seal: Option<Instant>) -> Result<(), DiskFailure> {
-        self.retry()?;
-        if seal.is_some_and(|deadline| deadline <= self.inbox.now()) {
+    fn on_timer(&mut self, seal_at: Option<Instant>) -> Result<(), DiskFailure> {
+        self.retry_reserve_if_due()?;
+        if seal_at.is_some_and(|deadline| deadline <= self.inbox.now()) {
             self.seal()?;
         }
-        self.delete()
+        self.delete_released()
     }
 
     /// Writes an empty write group, which proves that the previous one was synced.
     fn seal(&mut self) -> Result<(), DiskFailure> {
-        self.state.unsealed = None;
-        self.state.group.start(&self.state.acknowledged);
+        self.state.unsealed_since = None;
+        self.state.group.start(&self.state.acknowledged_lsns);
         let length = self.state.group.length();
         // Skip the seal on a full disk: the next write group serves as one.
         match self.ensure_space(length).and_then(|()| self.write()) {
             Ok(group) => {
                 self.sync(group)?;
-                self.state.acknowledged.clear();
+                self.state.acknowledged_lsns.clear();
             }
             Err(WriteFailure::Full) => {}
             Err(WriteFailure::Broken(failure)) => return Err(failure),
@@ -566,62 +569,62 @@ impl Writer {
         Ok(())
     }
 
-    fn note_full(&mut self) {
-        self.log_dir.unlinked = None;
-        if !self.state.full {
-            self.state.full = true;
-            self.state.retry_after = RETRY_FIRST;
-            self.state.retry_at = Some(self.inbox.now() + RETRY_FIRST);
-            self.report_length();
+    fn on_disk_full(&mut self) {
+        self.log_dir.unlinked_segment = None;
+        if !self.state.is_disk_full {
+            self.state.is_disk_full = true;
+            self.state.retry_delay = RETRY_DELAY_MIN;
+            self.state.retry_at = Some(self.inbox.now() + RETRY_DELAY_MIN);
+            self.publish_usage();
             self.completion.full(true);
         }
     }
 
     /// If a retry is due, checks whether the full disk has space again.
-    fn retry(&mut self) -> Result<(), DiskFailure> {
+    fn retry_reserve_if_due(&mut self) -> Result<(), DiskFailure> {
         match self.state.retry_at {
-            Some(deadline) if deadline <= self.inbox.now() => self.replenish(),
+            Some(deadline) if deadline <= self.inbox.now() => self.try_restore_reserve(),
             _ => Ok(()),
         }
     }
 
     /// The disk stops counting as full once the reserve can be created again.
-    fn replenish(&mut self) -> Result<(), DiskFailure> {
-        if succeeded(self.log_dir.replenish())? {
-            self.state.full = false;
+    fn try_restore_reserve(&mut self) -> Result<(), DiskFailure> {
+        if tolerate_full_disk(self.log_dir.ensure_reserve())? {
+            self.state.is_disk_full = false;
             self.state.retry_at = None;
             self.completion.full(false);
             return Ok(());
         }
-        self.state.retry_after = (2 * self.state.retry_after).min(RETRY_LAST);
-        self.state.retry_at = Some(self.inbox.now() + self.state.retry_after);
+        self.state.retry_delay = (2 * self.state.retry_delay).min(RETRY_DELAY_MAX);
+        self.state.retry_at = Some(self.inbox.now() + self.state.retry_delay);
         Ok(())
     }
 
     fn close(&mut self) -> Result<(), DiskFailure> {
-        if self.state.unsealed.is_some() {
+        if self.state.unsealed_since.is_some() {
             self.seal()?;
         }
-        while self.ledger.deletable().is_some() {
-            self.delete()?;
+        while self.ledger.deletable_segment().is_some() {
+            self.delete_released()?;
         }
-        if !self.log_dir.undeleted.is_empty() {
-            self.remove(&[]);
+        if !self.log_dir.undeleted_segments.is_empty() {
+            self.delete_segments(&[]);
         }
-        let stored = Stored {
-            version: self.version(),
+        let identity = StoredIdentity {
+            version: self.identity_version(),
             sequence: self.sequence,
-            ..self.log_dir.stored
+            ..self.log_dir.identity
         };
-        if stored != self.log_dir.stored {
-            succeeded(self.log_dir.identify(stored))?;
+        if identity != self.log_dir.identity {
+            tolerate_full_disk(self.log_dir.write_identity(identity))?;
         }
         Ok(())
     }
 }
 
 /// Whether the operation succeeded. A full disk yields false rather than an error.
-fn succeeded(result: Result<(), WriteFailure>) -> Result<bool, DiskFailure> {
+fn tolerate_full_disk(result: Result<(), WriteFailure>) -> Result<bool, DiskFailure> {
     match result {
         Ok(()) => Ok(true),
         Err(WriteFailure::Full) => Ok(false),
@@ -630,15 +633,15 @@ fn succeeded(result: Result<(), WriteFailure>) -> Result<bool, DiskFailure> {
 }
 
 /// Adds `append` to the per-group LSN ranges of a write group.
-fn extend_ranges(written: &mut Vec<(GroupId, Lsn, Lsn)>, append: &Append) {
+fn extend_ranges(lsn_ranges: &mut Vec<(GroupId, Lsn, Lsn)>, append: &Append) {
     if append.count() == 0 {
         return;
     }
-    match written
+    match lsn_ranges
         .iter_mut()
         .find(|(group, ..)| *group == append.group)
     {
         Some((_, _, last)) => *last = append.last(),
-        None => written.push((append.group, append.first, append.last())),
+        None => lsn_ranges.push((append.group, append.first, append.last())),
     }
 }

@@ -9,7 +9,7 @@ const INLINE_BYTES: usize = 24;
 type InlineKey = [u8; INLINE_BYTES];
 
 #[inline]
-fn inline(key: &[u8]) -> Option<InlineKey> {
+fn to_inline_key(key: &[u8]) -> Option<InlineKey> {
     let mut padded = [0; INLINE_BYTES];
     let [content @ .., length] = &mut padded;
     content.get_mut(..key.len())?.copy_from_slice(key);
@@ -21,8 +21,8 @@ fn inline(key: &[u8]) -> Option<InlineKey> {
 /// the heap costs a second cache miss in every lookup.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct KeyIndex {
-    short: HashedMap<InlineKey, usize>,
-    long: HashedMap<Bytes, usize>,
+    short_keys: HashedMap<InlineKey, usize>,
+    long_keys: HashedMap<Bytes, usize>,
 }
 
 impl KeyIndex {
@@ -30,31 +30,31 @@ impl KeyIndex {
     #[inline]
     #[must_use]
     pub fn count(&self) -> usize {
-        self.short.len() + self.long.len()
+        self.short_keys.len() + self.long_keys.len()
     }
 
     /// The position of `key`.
     #[inline]
     #[must_use]
     pub fn get(&self, key: &Bytes) -> Option<usize> {
-        match inline(key) {
-            Some(key) => self.short.get(&key).copied(),
-            None => self.long.get(key).copied(),
+        match to_inline_key(key) {
+            Some(key) => self.short_keys.get(&key).copied(),
+            None => self.long_keys.get(key).copied(),
         }
     }
 
     /// Sets the position of `key`.
     pub fn insert(&mut self, key: &Bytes, position: usize) {
-        match inline(key) {
-            Some(key) => self.short.insert(key, position),
-            None => self.long.insert(key.clone(), position),
+        match to_inline_key(key) {
+            Some(key) => self.short_keys.insert(key, position),
+            None => self.long_keys.insert(key.clone(), position),
         };
     }
 
     pub(crate) fn remove(&mut self, key: &Bytes) {
-        match inline(key) {
-            Some(key) => self.short.remove(&key),
-            None => self.long.remove(key),
+        match to_inline_key(key) {
+            Some(key) => self.short_keys.remove(&key),
+            None => self.long_keys.remove(key),
         };
     }
 }

@@ -69,25 +69,25 @@ impl<K, V> HashedMap<K, V> {
     }
 
     /// The caller must not let the order of the entries have any effect.
-    pub(crate) fn unordered(&self) -> impl Iterator<Item = &(K, V)> {
-        self.table.unordered()
+    pub(crate) fn iter_unordered(&self) -> impl Iterator<Item = &(K, V)> {
+        self.table.iter_unordered()
     }
 
     /// The number of entries that satisfy `predicate`.
     pub fn count_where(&self, predicate: impl Fn(&K, &V) -> bool) -> usize {
-        let entries = self.table.unordered();
+        let entries = self.table.iter_unordered();
         entries.filter(|(key, value)| predicate(key, value)).count()
     }
 
     /// The smallest result of `measure`.
     pub fn min_of<T: Ord>(&self, measure: impl Fn(&K, &V) -> Option<T>) -> Option<T> {
-        let entries = self.table.unordered();
+        let entries = self.table.iter_unordered();
         entries.filter_map(|(key, value)| measure(key, value)).min()
     }
 
     /// The largest result of `measure`.
     pub fn max_of<T: Ord>(&self, measure: impl Fn(&K, &V) -> Option<T>) -> Option<T> {
-        let entries = self.table.unordered();
+        let entries = self.table.iter_unordered();
         entries.filter_map(|(key, value)| measure(key, value)).max()
     }
 }
@@ -153,7 +153,7 @@ impl<K: Hash + Ord + Clone, V> HashedMap<K, V> {
 
     /// The keys of the entries that satisfy `predicate`, in order.
     pub fn keys_where(&self, predicate: impl Fn(&K, &V) -> bool) -> Vec<K> {
-        let entries = self.table.unordered();
+        let entries = self.table.iter_unordered();
         let matching = entries.filter(|(key, value)| predicate(key, value));
         let mut keys: Vec<K> = matching.map(|(key, _)| key.clone()).collect();
         keys.sort_unstable();
@@ -162,14 +162,14 @@ impl<K: Hash + Ord + Clone, V> HashedMap<K, V> {
 
     /// All entries, sorted by key.
     pub fn iter(&self) -> vec::IntoIter<(&K, &V)> {
-        let sorted = self.table.sorted().into_iter();
+        let sorted = self.table.sorted_entries().into_iter();
         let entries: Vec<_> = sorted.map(|(key, value)| (key, value)).collect();
         entries.into_iter()
     }
 
     /// All entries, sorted by key, with mutable values.
     pub fn iter_mut(&mut self) -> vec::IntoIter<(&K, &mut V)> {
-        let entries = self.table.unordered_mut();
+        let entries = self.table.iter_unordered_mut();
         sort_by_key(entries.map(|(key, value)| (&*key, value)).collect())
     }
 
@@ -197,7 +197,7 @@ impl<K, V> Default for HashedMap<K, V> {
 
 impl<K: Hash + Ord + Clone, V: PartialEq> PartialEq for HashedMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
-        let mut entries = self.table.unordered();
+        let mut entries = self.table.iter_unordered();
         self.len() == other.len() && entries.all(|(key, value)| other.get(key) == Some(value))
     }
 }
@@ -206,7 +206,7 @@ impl<K: Hash + Ord + Clone, V: Eq> Eq for HashedMap<K, V> {}
 
 impl<K: Hash + Ord + Clone, V: Hash> Hash for HashedMap<K, V> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.table.sorted().hash(state);
+        self.table.sorted_entries().hash(state);
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) trait Keyed {
 /// A set of entries `T`. `K` is the owned form of their keys.
 #[derive(Clone)]
 pub(crate) struct Table<K, T> {
-    first: HashTable<T>,
+    first_segment: HashTable<T>,
     /// `None` for most tables, which then cost no more than a plain `HashTable`.
     extension: Option<Box<Extension<K, T>>>,
 }
@@ -69,7 +69,7 @@ impl<K, T> Default for Table<K, T> {
 impl<K, T> Table<K, T> {
     pub(crate) const fn new() -> Self {
         Self {
-            first: HashTable::new(),
+            first_segment: HashTable::new(),
             extension: None,
         }
     }
@@ -77,37 +77,37 @@ impl<K, T> Table<K, T> {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         match &self.extension {
-            None => self.first.len(),
+            None => self.first_segment.len(),
             Some(extension) => extension.len,
         }
     }
 
     /// The caller must not let the order of the entries have any effect.
-    pub(crate) fn unordered(&self) -> impl Iterator<Item = &T> {
-        let others = self.extension.iter().flat_map(|extension| {
-            let hashed = extension.segments.iter().flatten();
-            hashed.chain(extension.overflow.values())
+    pub(crate) fn iter_unordered(&self) -> impl Iterator<Item = &T> {
+        let extension_entries = self.extension.iter().flat_map(|extension| {
+            let in_segments = extension.segments.iter().flatten();
+            in_segments.chain(extension.overflow.values())
         });
-        self.first.iter().chain(others)
+        self.first_segment.iter().chain(extension_entries)
     }
 
-    /// See [`unordered`](Self::unordered).
-    pub(crate) fn unordered_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        let others = self.extension.iter_mut().flat_map(|extension| {
-            let hashed = extension.segments.iter_mut().flatten();
-            hashed.chain(extension.overflow.values_mut())
+    /// See [`iter_unordered`](Self::iter_unordered).
+    pub(crate) fn iter_unordered_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        let extension_entries = self.extension.iter_mut().flat_map(|extension| {
+            let in_segments = extension.segments.iter_mut().flatten();
+            in_segments.chain(extension.overflow.values_mut())
         });
-        self.first.iter_mut().chain(others)
+        self.first_segment.iter_mut().chain(extension_entries)
     }
 
-    /// See [`unordered`](Self::unordered).
+    /// See [`iter_unordered`](Self::iter_unordered).
     pub(crate) fn into_unordered(self) -> impl Iterator<Item = T> {
         let (segments, overflow) = self
             .extension
             .map(|extension| (extension.segments, extension.overflow))
             .unwrap_or_default();
-        let hashed = iter::once(self.first).chain(segments).flatten();
-        hashed.chain(overflow.into_values())
+        let in_segments = iter::once(self.first_segment).chain(segments).flatten();
+        in_segments.chain(overflow.into_values())
     }
 
     #[inline]
@@ -117,7 +117,7 @@ impl<K, T> Table<K, T> {
         {
             return &segments[index];
         }
-        &self.first
+        &self.first_segment
     }
 
     #[inline]
@@ -127,15 +127,15 @@ impl<K, T> Table<K, T> {
         {
             return &mut segments[index];
         }
-        &mut self.first
+        &mut self.first_segment
     }
 
-    fn extension(&mut self) -> &mut Extension<K, T> {
+    fn ensure_extension(&mut self) -> &mut Extension<K, T> {
         self.extension.get_or_insert_with(|| {
             Box::new(Extension {
                 segments: Vec::new(),
                 overflow: BTreeMap::new(),
-                len: self.first.len(),
+                len: self.first_segment.len(),
             })
         })
     }
@@ -143,33 +143,33 @@ impl<K, T> Table<K, T> {
 
 impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
     /// All entries in key order.
-    pub(crate) fn sorted(&self) -> Vec<&T> {
+    pub(crate) fn sorted_entries(&self) -> Vec<&T> {
         let mut entries = Vec::with_capacity(self.len());
-        entries.extend(self.unordered());
+        entries.extend(self.iter_unordered());
         entries.sort_unstable_by(|one, other| one.key().cmp(other.key()));
         entries
     }
 
     #[inline]
-    fn bucket(&self, hash: u64, key: &T::Key) -> Option<usize> {
+    fn find_bucket(&self, hash: u64, key: &T::Key) -> Option<usize> {
         let segment = self.segment(hash);
         segment.find_bucket_index(hash, |entry| entry.key() == key)
     }
 
     #[inline]
-    fn overflowed(&self, key: &T::Key) -> Option<&T> {
+    fn find_in_overflow(&self, key: &T::Key) -> Option<&T> {
         self.extension.as_ref()?.overflow.get(key)
     }
 
     #[inline]
     pub(crate) fn find(&self, hash: u64, key: &T::Key) -> Option<&T> {
-        let hashed = self.segment(hash).find(hash, |entry| entry.key() == key);
-        hashed.or_else(|| self.overflowed(key))
+        let in_segments = self.segment(hash).find(hash, |entry| entry.key() == key);
+        in_segments.or_else(|| self.find_in_overflow(key))
     }
 
     #[inline]
     pub(crate) fn find_mut(&mut self, hash: u64, key: &T::Key) -> Option<&mut T> {
-        match self.bucket(hash, key) {
+        match self.find_bucket(hash, key) {
             Some(bucket) => self.segment_mut(hash).get_bucket_mut(bucket),
             None => self.extension.as_mut()?.overflow.get_mut(key),
         }
@@ -182,9 +182,11 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
         key: &T::Key,
         create: impl FnOnce() -> T,
     ) -> &mut T {
-        let found = match self.bucket(hash, key) {
+        let found = match self.find_bucket(hash, key) {
             Some(bucket) => self.segment_mut(hash).get_bucket_mut(bucket),
-            None if self.overflowed(key).is_some() => self.extension().overflow.get_mut(key),
+            None if self.find_in_overflow(key).is_some() => {
+                self.ensure_extension().overflow.get_mut(key)
+            }
             None => return self.insert_unique(hash, create()),
         };
         found.expect("the entry has just been found")
@@ -193,14 +195,14 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
     /// Inserts an entry whose key is not in the table.
     pub(crate) fn insert_unique(&mut self, hash: u64, entry: T) -> &mut T {
         debug_assert_eq!(hash, entry.key_hash(), "the entry has another key");
-        let added = self.extension.as_ref().map_or(0, |e| e.segments.len());
-        if self.len() >= (added + 1) * SEGMENT_LEN_AVERAGE {
+        let extra_segments = self.extension.as_ref().map_or(0, |e| e.segments.len());
+        if self.len() >= (extra_segments + 1) * SEGMENT_LEN_AVERAGE {
             self.split();
         }
         let segment = self.segment(hash);
         if segment.len() >= SEGMENT_LEN_MAX || segment.iter_hash(hash).nth(COLLISIONS_MAX).is_some()
         {
-            let extension = self.extension();
+            let extension = self.ensure_extension();
             extension.len += 1;
             let key = entry.key().to_owned();
             return extension.overflow.entry(key).or_insert(entry);
@@ -232,12 +234,12 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
     /// Adds a segment, which takes about half of the entries of one other segment.
     #[cold]
     fn split(&mut self) {
-        let segments = &mut self.extension().segments;
+        let segments = &mut self.ensure_extension().segments;
         segments.push(HashTable::new());
-        let added = segments.len();
-        let source = match (added - (1 << added.ilog2())).checked_sub(1) {
+        let extra_segments = segments.len();
+        let source = match (extra_segments - (1 << extra_segments.ilog2())).checked_sub(1) {
             Some(index) => &mut segments[index],
-            None => &mut self.first,
+            None => &mut self.first_segment,
         };
         for entry in mem::take(source) {
             let hash = entry.key_hash();

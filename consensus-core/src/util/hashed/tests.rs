@@ -36,7 +36,7 @@ impl<const HASHES: u64> PartialEq for Key<HASHES> {
     }
 }
 
-fn key_operations<T>(action: impl FnOnce() -> T) -> usize {
+fn count_key_operations<T>(action: impl FnOnce() -> T) -> usize {
     KEY_OPERATIONS.set(0);
     action();
     KEY_OPERATIONS.get()
@@ -91,10 +91,13 @@ fn behaves_like_a_b_tree_whatever_the_hashes_and_the_order_of_insertion() {
 fn grows_to_a_million_keys_in_small_steps() {
     let mut map = HashedMap::<Key<{ u64::MAX }>, ()>::new();
     for key in (0..1_000_000).map(Key) {
-        assert!(key_operations(|| map.insert(key, ())) < 12_000, "{key:?}");
+        assert!(
+            count_key_operations(|| map.insert(key, ())) < 12_000,
+            "{key:?}"
+        );
     }
     let sample = (0..1_000_000).step_by(100).map(Key);
-    let total: usize = sample.map(|key| key_operations(|| map[&key])).sum();
+    let total: usize = sample.map(|key| count_key_operations(|| map[&key])).sum();
     assert!(
         total < 25_000,
         "a hash and about one comparison each: {total}"
@@ -105,8 +108,8 @@ fn grows_to_a_million_keys_in_small_steps() {
 fn colliding_keys_take_logarithmic_time() {
     let mut map = HashedMap::<Key<1>, ()>::new();
     let keys = || (0..20_000).map(Key);
-    assert!(keys().all(|key| key_operations(|| map.insert(key, ())) < 200));
-    assert!(keys().all(|key| key_operations(|| map[&key]) < 100));
-    assert!(keys().all(|key| key_operations(|| map.remove(&key)) < 100));
+    assert!(keys().all(|key| count_key_operations(|| map.insert(key, ())) < 200));
+    assert!(keys().all(|key| count_key_operations(|| map[&key]) < 100));
+    assert!(keys().all(|key| count_key_operations(|| map.remove(&key)) < 100));
     assert!(map.is_empty());
 }

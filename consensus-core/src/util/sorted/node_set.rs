@@ -8,8 +8,8 @@ use core::{fmt, iter};
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub struct NodeSet {
     /// One bit for each ID below 64.
-    low: u64,
-    high: SortedSet<NodeId>,
+    low_bits: u64,
+    high_ids: SortedSet<NodeId>,
 }
 
 #[inline]
@@ -21,29 +21,32 @@ impl NodeSet {
     /// The number of nodes.
     #[inline]
     pub const fn len(&self) -> usize {
-        self.low.count_ones() as usize + self.high.len()
+        self.low_bits.count_ones() as usize + self.high_ids.len()
     }
 
     /// Whether the set is empty.
     #[inline]
     pub const fn is_empty(&self) -> bool {
-        self.low == 0 && self.high.is_empty()
+        self.low_bits == 0 && self.high_ids.is_empty()
     }
 
     /// Whether the set contains `node`.
     #[inline]
     pub fn contains(&self, node: &NodeId) -> bool {
-        bit(*node).map_or_else(|| self.high.contains(node), |bit| self.low & bit != 0)
+        bit(*node).map_or_else(
+            || self.high_ids.contains(node),
+            |bit| self.low_bits & bit != 0,
+        )
     }
 
     /// Adds a node and returns whether it was new.
     #[inline]
     pub fn insert(&mut self, node: NodeId) -> bool {
         let Some(bit) = bit(node) else {
-            return self.high.insert(node);
+            return self.high_ids.insert(node);
         };
-        let is_new = self.low & bit == 0;
-        self.low |= bit;
+        let is_new = self.low_bits & bit == 0;
+        self.low_bits |= bit;
         is_new
     }
 
@@ -51,22 +54,22 @@ impl NodeSet {
     #[inline]
     pub fn remove(&mut self, node: &NodeId) {
         if let Some(bit) = bit(*node) {
-            self.low &= !bit;
+            self.low_bits &= !bit;
         } else {
-            self.high.remove(node);
+            self.high_ids.remove(node);
         }
     }
 
     /// All nodes, in order.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = NodeId> {
-        let mut remaining = self.low;
-        let low = iter::from_fn(move || {
+        let mut remaining = self.low_bits;
+        let low_bits = iter::from_fn(move || {
             let node = NodeId(remaining.trailing_zeros() as u16);
             remaining &= remaining.checked_sub(1)?;
             Some(node)
         });
-        low.chain(self.high.iter().copied())
+        low_bits.chain(self.high_ids.iter().copied())
     }
 }
 

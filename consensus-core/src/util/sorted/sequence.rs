@@ -32,7 +32,7 @@ fn locate(key: impl Sequential) -> (u128, u64) {
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Page<K, V> {
-    occupied: u64,
+    occupied_bits: u64,
     /// In key order. Never empty.
     entries: VecDeque<(K, V)>,
 }
@@ -41,8 +41,8 @@ impl<K, V> Page<K, V> {
     /// The index of the entry for `bit`, or else the index at which to insert it.
     #[inline]
     const fn find(&self, bit: u64) -> Result<usize, usize> {
-        let index = (self.occupied & (bit - 1)).count_ones() as usize;
-        match self.occupied & bit {
+        let index = (self.occupied_bits & (bit - 1)).count_ones() as usize;
+        match self.occupied_bits & bit {
             0 => Err(index),
             _ => Ok(index),
         }
@@ -55,7 +55,7 @@ pub struct SequenceMap<K, V> {
     pages: BTreeMap<u128, Page<K, V>>,
     len: usize,
     /// The empty buffer of the last page that was removed, which the next page reuses.
-    spare: VecDeque<(K, V)>,
+    spare_buffer: VecDeque<(K, V)>,
 }
 
 impl<K, V> SequenceMap<K, V> {
@@ -64,7 +64,7 @@ impl<K, V> SequenceMap<K, V> {
         Self {
             pages: BTreeMap::new(),
             len: 0,
-            spare: VecDeque::new(),
+            spare_buffer: VecDeque::new(),
         }
     }
 
@@ -115,15 +115,15 @@ impl<K: Sequential, V> SequenceMap<K, V> {
 
     /// The value for `key`.
     pub fn get(&self, key: &K) -> Option<&V> {
-        let (number, bit) = locate(*key);
-        let page = self.pages.get(&number)?;
+        let (page_number, bit) = locate(*key);
+        let page = self.pages.get(&page_number)?;
         Some(&page.entries[page.find(bit).ok()?].1)
     }
 
     /// A mutable reference to the value for `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let (number, bit) = locate(*key);
-        let page = self.pages.get_mut(&number)?;
+        let (page_number, bit) = locate(*key);
+        let page = self.pages.get_mut(&page_number)?;
         let index = page.find(bit).ok()?;
         Some(&mut page.entries[index].1)
     }
@@ -135,17 +135,17 @@ impl<K: Sequential, V> SequenceMap<K, V> {
 
     /// Returns the value for `key`, first inserting the result of `create` if there is none.
     pub fn get_or_insert_with(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
-        let (number, bit) = locate(key);
-        let page = self.pages.entry(number).or_insert_with(|| Page {
-            occupied: 0,
-            entries: mem::take(&mut self.spare),
+        let (page_number, bit) = locate(key);
+        let page = self.pages.entry(page_number).or_insert_with(|| Page {
+            occupied_bits: 0,
+            entries: mem::take(&mut self.spare_buffer),
         });
         let index = page.find(bit).unwrap_or_else(|index| {
             match index == page.entries.len() {
                 true => page.entries.push_back((key, create())),
                 false => page.entries.insert(index, (key, create())),
             }
-            page.occupied |= bit;
+            page.occupied_bits |= bit;
             self.len += 1;
             index
         });
@@ -161,8 +161,8 @@ impl<K: Sequential, V> SequenceMap<K, V> {
 
     /// Removes `key` and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let (number, bit) = locate(*key);
-        let Entry::Occupied(mut entry) = self.pages.entry(number) else {
+        let (page_number, bit) = locate(*key);
+        let Entry::Occupied(mut entry) = self.pages.entry(page_number) else {
             return None;
         };
         let page = entry.get_mut();
@@ -170,10 +170,10 @@ impl<K: Sequential, V> SequenceMap<K, V> {
             0 => page.entries.pop_front(),
             index => page.entries.remove(index),
         }?;
-        page.occupied &= !bit;
+        page.occupied_bits &= !bit;
         self.len -= 1;
-        if page.occupied == 0 {
-            self.spare = entry.remove().entries;
+        if page.occupied_bits == 0 {
+            self.spare_buffer = entry.remove().entries;
         }
         Some(value)
     }
@@ -190,25 +190,25 @@ impl<K: Sequential, V> SequenceMap<K, V> {
             page.entries.retain_mut(|(key, value)| {
                 let is_kept = keep(key, value);
                 if !is_kept {
-                    page.occupied &= !locate(*key).1;
+                    page.occupied_bits &= !locate(*key).1;
                     self.len -= 1;
                 }
                 is_kept
             });
-            page.occupied != 0
+            page.occupied_bits != 0
         });
     }
 
     /// The entries whose keys are in `range`, in order.
     pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> {
         let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
-        let first = match start {
+        let first_page = match start {
             Bound::Included(key) | Bound::Excluded(key) => locate(key).0,
             Bound::Unbounded => 0,
         };
         let entries = self
             .pages
-            .range(first..)
+            .range(first_page..)
             .flat_map(|(_, page)| &page.entries);
         entries
             .skip_while(move |(key, _)| !(start, Bound::Unbounded).contains(key))

@@ -111,9 +111,13 @@ impl Cluster {
         &self[node].protocol
     }
 
-    /// Limits the payload bandwidth from `a` to `b`. Messages without payload are not delayed.
-    pub(crate) fn slow_down(&mut self, a: u16, b: u16, nanos_per_byte: u64) {
-        self.limit_bandwidth((a, b), Duration::from_nanos(nanos_per_byte), payload_bytes);
+    /// Limits the payload bandwidth from `from` to `to`. Messages without payload are not delayed.
+    pub(crate) fn slow_down(&mut self, from: u16, to: u16, nanos_per_byte: u64) {
+        self.limit_bandwidth(
+            (from, to),
+            Duration::from_nanos(nanos_per_byte),
+            payload_bytes,
+        );
     }
 
     /// A command without a token.
@@ -133,7 +137,7 @@ impl Cluster {
     }
 
     /// A leader's view of another node.
-    pub(crate) fn view(&self, leader: u16, node: u16) -> Option<PeerView> {
+    pub(crate) fn peer_view(&self, leader: u16, node: u16) -> Option<PeerView> {
         let view = self.protocol(leader).view()?;
         view.peers
             .into_iter()

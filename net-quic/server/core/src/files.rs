@@ -13,11 +13,11 @@ use std::{
 /// # Errors
 /// If it cannot be written.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    writable(path).and_then(|()| replace(path, bytes))
+    check_writable(path).and_then(|()| replace(path, bytes))
 }
 
 /// Fails for a write-protected file, which a rename could replace against its owner's wish.
-fn writable(path: &Path) -> io::Result<()> {
+fn check_writable(path: &Path) -> io::Result<()> {
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => File::options().write(true).open(path).map(drop),
         _ => Ok(()),
@@ -32,31 +32,38 @@ fn writable(path: &Path) -> io::Result<()> {
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     // A link to a file elsewhere stays a link.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let before = fs::metadata(&target);
-    if before.as_ref().is_ok_and(|before| !before.is_file()) {
+    let old_metadata = fs::metadata(&target);
+    if old_metadata
+        .as_ref()
+        .is_ok_and(|old_metadata| !old_metadata.is_file())
+    {
         // Such as `/dev/stdout`.
         return fs::write(&target, bytes);
     }
     let mut temp_path = target.clone().into_os_string();
     temp_path.push(".new");
     let temp_path = Path::new(&temp_path);
-    let new = match File::create(temp_path) {
-        Err(error) if before.is_ok() && cannot_be_replaced(&error) => {
+    let temp_file = match File::create(temp_path) {
+        Err(error) if old_metadata.is_ok() && cannot_be_replaced(&error) => {
             return write_in_place(&target, bytes);
         }
-        new => new?,
+        temp_file => temp_file?,
     };
-    let written = (|| {
-        if let Ok(before) = &before {
-            new.set_permissions(before.permissions())?;
+    let write_result = (|| {
+        if let Ok(old_metadata) = &old_metadata {
+            temp_file.set_permissions(old_metadata.permissions())?;
             // Nodes that run as another user must be able to read a `revoked.pem` that root writes.
             // Only root can change the owner, so ignore failures.
-            let _ = fchown(&new, Some(before.uid()), Some(before.gid()));
+            let _ = fchown(
+                &temp_file,
+                Some(old_metadata.uid()),
+                Some(old_metadata.gid()),
+            );
         }
-        install_file(new, temp_path, &target, bytes)
+        install_file(temp_file, temp_path, &target, bytes)
     })();
-    match written {
-        Err(error) if before.is_ok() && cannot_be_replaced(&error) => {
+    match write_result {
+        Err(error) if old_metadata.is_ok() && cannot_be_replaced(&error) => {
             // After a disk error, the temporary file may be the only complete copy.
             write_in_place(&target, bytes).map_err(|error| {
                 if !fs::read(temp_path).is_ok_and(|copy| copy == bytes) {
@@ -70,7 +77,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
             })?;
             fs::remove_file(temp_path)
         }
-        written => written.inspect_err(|_| drop(fs::remove_file(temp_path))),
+        write_result => write_result.inspect_err(|_| drop(fs::remove_file(temp_path))),
     }
 }
 
@@ -90,17 +97,17 @@ fn cannot_be_replaced(error: &io::Error) -> bool {
 /// When there is no such file, or it cannot be written.
 pub fn write_in_place(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).open(file)?;
-    let before = file.metadata()?.len();
-    let overlap = usize::try_from(before).map_or(bytes.len(), |before| before.min(bytes.len()));
-    let (start, rest) = bytes.split_at(overlap);
-    if !rest.is_empty() {
+    let old_len = file.metadata()?.len();
+    let overlap = usize::try_from(old_len).map_or(bytes.len(), |old_len| old_len.min(bytes.len()));
+    let (head, tail) = bytes.split_at(overlap);
+    if !tail.is_empty() {
         // Append first: only this needs more space, and the old content stays intact until it
         // succeeds.
-        let added = file.write_all_at(rest, before);
-        let added = added.and_then(|()| file.sync_all());
-        added.inspect_err(|_| drop(file.set_len(before)))?;
+        let append_result = file.write_all_at(tail, old_len);
+        let append_result = append_result.and_then(|()| file.sync_all());
+        append_result.inspect_err(|_| drop(file.set_len(old_len)))?;
     }
-    file.write_all_at(start, 0)?;
+    file.write_all_at(head, 0)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
 }

@@ -76,8 +76,8 @@ pub fn placed_with<R: Registry>(
     choices: LogChoices,
     visitor: &mut impl PlacedVisitor,
 ) -> bool {
-    struct Plain<'a, V>(&'a mut V);
-    impl<V: PlacedVisitor> Visitor for Plain<'_, V> {
+    struct DefaultOptionsVisitor<'a, V>(&'a mut V);
+    impl<V: PlacedVisitor> Visitor for DefaultOptionsVisitor<'_, V> {
         fn visit<A: Runnable>(&mut self) {
             self.0.visit::<A>(A::Options::default());
         }
@@ -87,7 +87,7 @@ pub fn placed_with<R: Registry>(
         election_timeout,
         shards,
     } = choices;
-    let after = Some(NodeId(participants + 1));
+    let dedicated_node = Some(NodeId(participants + 1));
     match (name, coordinator) {
         (<raft::Raft as Algorithm>::NAME, Coordinator::Together) => {
             let options = raft::Options {
@@ -95,7 +95,7 @@ pub fn placed_with<R: Registry>(
                 ..Default::default()
             };
             visitor.visit::<raft::Raft>(match election_timeout {
-                Some(shortest) => options.with_election_timeout(shortest),
+                Some(min_timeout) => options.with_election_timeout(min_timeout),
                 None => options,
             })
         }
@@ -105,27 +105,27 @@ pub fn placed_with<R: Registry>(
                 ..Default::default()
             };
             visitor.visit::<multipaxos::MultiPaxos>(match election_timeout {
-                Some(shortest) => options.with_election_timeout(shortest),
+                Some(min_timeout) => options.with_election_timeout(min_timeout),
                 None => options,
             })
         }
         ("twophase", Coordinator::Together) if shards.is_some() => {
-            let group = raft::Options::default();
+            let raft_options = raft::Options::default();
             visitor.visit::<OverShards>(sharded::Options {
                 shards: shards.unwrap_or_default(),
                 group: match election_timeout {
-                    Some(shortest) => group.with_election_timeout(shortest),
-                    None => group,
+                    Some(min_timeout) => raft_options.with_election_timeout(min_timeout),
+                    None => raft_options,
                 },
                 ..Default::default()
             })
         }
-        (_, Coordinator::Together) => return R::named(name, &mut Plain(visitor)),
+        (_, Coordinator::Together) => return R::named(name, &mut DefaultOptionsVisitor(visitor)),
         // Each transaction is coordinated by a shard.
         _ if shards.is_some() => return false,
         ("twophase", Coordinator::Apart) => {
             visitor.visit::<twophase::TwoPhase>(twophase::Options {
-                coordinator: after,
+                coordinator: dedicated_node,
                 ..Default::default()
             })
         }

@@ -14,7 +14,7 @@
 //! leaked too deletes that file first. After the second step, the first changes nothing and asks
 //! which of these two cases is meant.
 
-use super::{Listing, READ_BY, lock, replace::certificates_in};
+use super::{Listing, RELOAD_HINT, lock_directory, replace::certificates_in};
 use crate::{
     exit_status::{DONE, refusal, refused},
     quoted::quoted,
@@ -29,51 +29,51 @@ use std::path::Path;
 /// unreadable, or a file cannot be written.
 pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
     let file = directory.join("ca.pem");
-    let count_authorities = || certificates_in(&file).map_or(0, |all| all.len());
-    let before = count_authorities();
-    let key = directory.join("ca.key").display().to_string();
+    let count_authorities = || certificates_in(&file).map_or(0, |certificates| certificates.len());
+    let ca_count_before = count_authorities();
+    let key_path = directory.join("ca.key").display().to_string();
     let authority = ClusterCa::replace(directory).map_err(|error| {
         let error = refused(error);
-        match before > 1 && error.to_string().contains(&key) {
+        match ca_count_before > 1 && error.to_string().contains(&key_path) {
             true => refusal(format!(
-                "{error}. If the key of the new CA is lost or has leaked, delete {key} and repeat \
+                "{error}. If the key of the new CA is lost or has leaked, delete {key_path} and repeat \
                  this command"
             )),
             false => error,
         }
     })?;
-    let after = count_authorities();
-    let is_resumed = after == before;
-    let if_leaked = format!("If its key has leaked too, delete {key} and repeat this command");
-    if is_resumed && has_renewed(&authority, directory) {
+    let ca_count_after = count_authorities();
+    let is_resumed = ca_count_after == ca_count_before;
+    let leak_hint = format!("If its key has leaked too, delete {key_path} and repeat this command");
+    if is_resumed && has_issued_any(&authority, directory) {
         return Err(refusal(format!(
             "nothing was changed: the new CA from an earlier `--replace ca` has already issued \
              certificates. If a later step was interrupted, continue with {} once all nodes and \
-             clients have loaded ca.pem. {if_leaked}",
-            command(directory, "--renew")
+             clients have loaded ca.pem. {leak_hint}",
+            command_line(directory, "--renew")
         )));
     }
     crate::output::showln!("authorities  {}", file.display());
     if is_resumed {
         crate::output::eshowln!(
-            "resuming with the new CA from an earlier `--replace ca`. {if_leaked}"
+            "resuming with the new CA from an earlier `--replace ca`. {leak_hint}"
         );
     }
-    let (others, renewal_note) = match after {
+    let (old_cas, renewal_note) = match ca_count_after {
         0..=2 => ("the old CA", ""),
         _ => ("the earlier CAs", ", even if you have copied it before"),
     };
     crate::output::eshowln!(
-        "{} contains {others} and the new one. Copy it to all nodes and clients{renewal_note}. {READ_BY}. \
+        "{} contains {old_cas} and the new one. Copy it to all nodes and clients{renewal_note}. {RELOAD_HINT}. \
          Once all have loaded it, run {}",
         file.display(),
-        command(directory, "--renew")
+        command_line(directory, "--renew")
     );
     Ok(DONE)
 }
 
 /// Whether this CA has issued any certificate in the directory.
-fn has_renewed(authority: &ClusterCa, directory: &Path) -> bool {
+fn has_issued_any(authority: &ClusterCa, directory: &Path) -> bool {
     // Listing fails if there are no certificates.
     let listing = Listing::of(directory).ok();
     let files = listing.map(|all| [all.with_keys, all.without_keys].concat());
@@ -89,13 +89,13 @@ fn has_renewed(authority: &ClusterCa, directory: &Path) -> bool {
 ///
 /// # Errors
 /// A refusal if `ca.pem` cannot be read.
-pub(super) fn after_renewal(directory: &Path) -> anyhow::Result<()> {
+pub(super) fn print_next_rotation_step(directory: &Path) -> anyhow::Result<()> {
     let trusted = certificates_in(&directory.join("ca.pem")).map_err(refused)?;
     if trusted.len() > 1 {
         crate::output::eshowln!(
             "ca.pem still contains another CA. Once all nodes and clients use these certificates, \
              run {}",
-            command(directory, "--drop-old-ca")
+            command_line(directory, "--drop-old-ca")
         );
     }
     Ok(())
@@ -106,23 +106,24 @@ pub(super) fn after_renewal(directory: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// A refusal if a certificate is still from another CA, or a file cannot be written.
 pub(super) fn drop_old(directory: &Path) -> anyhow::Result<u8> {
-    let _locked = lock(directory);
+    let _lock = lock_directory(directory);
     let authority = ClusterCa::load(directory).map_err(refused)?;
     let listing = Listing::of(directory)?;
     let with_keys = listing.with_keys.iter().map(|file| (file, ""));
     let without_keys = listing.without_keys.iter().map(|file| {
-        let before = "copy its key here, or remove the certificate if it is no longer used; then ";
-        (file, before)
+        let first_step =
+            "copy its key here, or remove the certificate if it is no longer used; then ";
+        (file, first_step)
     });
-    for (file, before) in with_keys.chain(without_keys) {
+    for (file, first_step) in with_keys.chain(without_keys) {
         let chain = certificates_in(file).map_err(refused)?;
         let leaf = chain.first().map(|der| der[..].into());
         if !leaf.is_some_and(|leaf| authority.has_issued(&leaf)) {
             return Err(refusal(format!(
                 "the certificate in {} was issued by the old CA and would be rejected: first \
-                 {before}{}, and copy the new certificates to their machines",
+                 {first_step}{}, and copy the new certificates to their machines",
                 file.display(),
-                command(directory, "--renew")
+                command_line(directory, "--renew")
             )));
         }
     }
@@ -131,13 +132,13 @@ pub(super) fn drop_old(directory: &Path) -> anyhow::Result<u8> {
     crate::output::showln!("authority  {}", file.display());
     crate::output::eshowln!(
         "{} now contains only the new CA. Copy it to all nodes and clients, which trust the old \
-         one until then. {READ_BY}",
+         one until then. {RELOAD_HINT}",
         file.display()
     );
     Ok(DONE)
 }
 
-fn command(directory: &Path, flag: &str) -> String {
+fn command_line(directory: &Path, flag: &str) -> String {
     let directory = directory.to_string_lossy();
     format!(
         "`{} certs {} {flag}`",

@@ -32,7 +32,10 @@ impl Listing {
             if name.ends_with(".old.pem") || name == "revoked.pem" {
                 continue;
             }
-            match (file.with_extension("key").exists(), is_in_use(&file)) {
+            match (
+                file.with_extension("key").exists(),
+                is_leaf_certificate(&file),
+            ) {
                 // A saved CA certificate, or another program's file.
                 (_, Some(false)) | (false, None) => {}
                 (true, _) => with_keys.push(file),
@@ -56,7 +59,7 @@ impl Listing {
 
 /// Whether a file starts with a node, client or operator certificate. An unreadable file is assumed
 /// to. `None` if it holds no certificate.
-fn is_in_use(file: &Path) -> Option<bool> {
+fn is_leaf_certificate(file: &Path) -> Option<bool> {
     let Ok(chain) = certificates_in(file) else {
         return Some(true);
     };

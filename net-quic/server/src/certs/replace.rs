@@ -5,7 +5,7 @@
 //! clients read only the CRLs. A program may have added its own CRLs to the file. Those of the same
 //! CA are merged into the new CRL, and those of a replaced CA are kept.
 
-use super::{CLOCK_ALLOWANCE, Files, READ_BY, lock};
+use super::{CLOCK_SKEW_ALLOWANCE, Files, RELOAD_HINT, lock_directory};
 use crate::exit_status::{DONE, refusal, refused};
 use anyhow::Context as _;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -18,8 +18,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-const CERTIFICATE: &str = "CERTIFICATE";
-const LIST: &str = "X509 CRL";
+const CERTIFICATE_LABEL: &str = "CERTIFICATE";
+const CRL_LABEL: &str = "X509 CRL";
 
 /// Runs `certs --replace NAME`.
 ///
@@ -27,7 +27,7 @@ const LIST: &str = "X509 CRL";
 /// A refusal if there is no such identity, or a file cannot be written.
 pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::Result<u8> {
     // Without the lock, a concurrent command could write a CRL that lacks this one's certificates.
-    let _locked = lock(directory);
+    let _lock = lock_directory(directory);
     let files = Files {
         certificate: directory.join(format!("{name}.pem")),
         key: directory.join(format!("{name}.key")),
@@ -45,44 +45,47 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
     }
     let authority = ClusterCa::load(directory).map_err(refused)?;
     // Do not read the key: after an interruption it may not match the new certificate.
-    let mut old = certificates_in(&files.certificate).map_err(refused)?;
-    let old_name = old.first().and_then(|der| Name::of(&der[..].into()).ok());
+    let mut old_certificates = certificates_in(&files.certificate).map_err(refused)?;
+    let old_name = old_certificates
+        .first()
+        .and_then(|der| Name::of(&der[..].into()).ok());
     let role = old_name.map(|name| name.role);
     let role = role.filter(|role| *role != Role::Authority);
     let role = role.ok_or_else(not_found)?;
     // Also revoke earlier certificates for the same key, which stay valid until they expire.
-    let earlier = directory.join(format!("{name}.old.pem"));
-    if earlier.exists() || earlier.is_symlink() {
-        old.extend(certificates_in(&earlier).map_err(refused)?);
+    let archive_path = directory.join(format!("{name}.old.pem"));
+    if archive_path.exists() || archive_path.is_symlink() {
+        old_certificates.extend(certificates_in(&archive_path).map_err(refused)?);
     }
     // The file may hold the whole chain. Revoking the CA certificate would lock out every node that
     // presents its chain.
-    old.retain(|der| Name::of(&der[..].into()).is_ok_and(|name| name.role == role));
-    let list = directory.join("revoked.pem");
-    let before = text_of(&list).map_err(refused)?;
+    old_certificates.retain(|der| Name::of(&der[..].into()).is_ok_and(|name| name.role == role));
+    let crl_path = directory.join("revoked.pem");
+    let old_crl_text = read_crl_text(&crl_path).map_err(refused)?;
     let owner = match role {
         Role::Node(node) => format!("node {node}"),
         other => format!("the {other}"),
     };
     // Revoke first, so that an interrupted command can be repeated.
-    let revoked = revoke(&authority, &before, &old).map_err(refused)?;
-    crate::output::write_file(&list, &revoked)?;
+    let new_crl_text = revoke(&authority, &old_crl_text, &old_certificates).map_err(refused)?;
+    crate::output::write_file(&crl_path, &new_crl_text)?;
     let now = SystemTime::now();
-    let new = authority.issue_between(role, now - CLOCK_ALLOWANCE, now + validity);
-    let saved = new.and_then(|new| new.save(&files.certificate, &files.key));
-    saved.map_err(refused)?;
+    let new_identity = authority.issue_between(role, now - CLOCK_SKEW_ALLOWANCE, now + validity);
+    let save_result =
+        new_identity.and_then(|new_identity| new_identity.save(&files.certificate, &files.key));
+    save_result.map_err(refused)?;
     crate::output::showln!("{role}  {}", files.certificate.display());
-    crate::output::showln!("revoked  {}", list.display());
+    crate::output::showln!("revoked  {}", crl_path.display());
     crate::output::eshowln!(
-        "copy {name}.pem and {name}.key to {owner} first, and revoked.pem next to every ca.pem once they are in use. {READ_BY}"
+        "copy {name}.pem and {name}.key to {owner} first, and revoked.pem next to every ca.pem once they are in use. {RELOAD_HINT}"
     );
     Ok(DONE)
 }
 
 /// The PEM text of the CRL file, or an empty string if it does not exist yet.
-fn text_of(list: &Path) -> anyhow::Result<String> {
-    let read = || match fs::read(list) {
-        Err(error) if error.kind() == ErrorKind::NotFound => match fs::read_link(list) {
+fn read_crl_text(crl_path: &Path) -> anyhow::Result<String> {
+    let read = || match fs::read(crl_path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => match fs::read_link(crl_path) {
             Ok(target) => anyhow::bail!(
                 "it links to {}, which does not exist: mount its disk",
                 target.display()
@@ -90,14 +93,14 @@ fn text_of(list: &Path) -> anyhow::Result<String> {
             Err(_) => Ok(String::new()),
         },
         // A DER file, as a program writes it. Nodes accept that too.
-        Ok(der) if matches!(der[..], [0x30, 0x80..=0xff, ..]) => Ok(pem(LIST, &der)),
-        bytes => text_in(&bytes?),
+        Ok(der) if matches!(der[..], [0x30, 0x80..=0xff, ..]) => Ok(encode_pem(CRL_LABEL, &der)),
+        bytes => decode_pem_text(&bytes?),
     };
-    read().with_context(|| format!("cannot read {}", list.display()))
+    read().with_context(|| format!("cannot read {}", crl_path.display()))
 }
 
 /// Decodes a PEM file. Comments between its blocks may be in any encoding.
-fn text_in(bytes: &[u8]) -> anyhow::Result<String> {
+fn decode_pem_text(bytes: &[u8]) -> anyhow::Result<String> {
     let begin = b"-----BEGIN ";
     match text::decode(bytes) {
         Err(_) if bytes.windows(begin.len()).any(|part| part == begin) => {
@@ -115,8 +118,8 @@ pub(super) fn certificates_in(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
             return Ok(vec![bytes]);
         }
         // `X509 CERTIFICATE` is an alternative label for the same block.
-        let text = text_in(&bytes)?.replace(" X509 CERTIFICATE-----", " CERTIFICATE-----");
-        let chain = blocks(&text, CERTIFICATE)?;
+        let text = decode_pem_text(&bytes)?.replace(" X509 CERTIFICATE-----", " CERTIFICATE-----");
+        let chain = decode_pem_blocks(&text, CERTIFICATE_LABEL)?;
         // A truncated block may still be valid base64.
         let mut names = chain.iter().map(|der| Name::of(&der[..].into()));
         let is_damaged = names.any(|name| matches!(name, Err(NameError::Unparsable)));
@@ -127,39 +130,45 @@ pub(super) fn certificates_in(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
 }
 
 /// The new text of `revoked.pem`.
-fn revoke(authority: &ClusterCa, before: &str, old: &[Vec<u8>]) -> anyhow::Result<String> {
+fn revoke(
+    authority: &ClusterCa,
+    old_crl_text: &str,
+    old_certificates: &[Vec<u8>],
+) -> anyhow::Result<String> {
     // Text appended after the last certificate is preserved.
-    let end = end(CERTIFICATE);
-    let (ours, others) = match before.rfind(&end) {
-        Some(offset) => before.split_at(offset + end.len()),
-        None => ("", before),
+    let end = end_marker(CERTIFICATE_LABEL);
+    let (managed_text, trailing_text) = match old_crl_text.rfind(&end) {
+        Some(offset) => old_crl_text.split_at(offset + end.len()),
+        None => ("", old_crl_text),
     };
-    let mut certificates = blocks(ours, CERTIFICATE)?;
+    let mut certificates = decode_pem_blocks(managed_text, CERTIFICATE_LABEL)?;
     // An earlier version of this command may have listed a CA certificate.
     let is_authority =
         |der: &Vec<u8>| Name::of(&der[..].into()).is_ok_and(|name| name.role == Role::Authority);
     certificates.retain(|der| !is_authority(der));
-    for certificate in old {
+    for certificate in old_certificates {
         if !certificates.contains(certificate) {
             certificates.push(certificate.clone());
         }
     }
     let ders: Vec<_> = certificates.iter().map(|der| der[..].into()).collect();
     // CRLs from elsewhere list certificates that are not in this file.
-    let lists = blocks(before, LIST)?;
-    let lists: Vec<_> = lists.iter().map(|der| der[..].into()).collect();
-    let list = authority.revoke_more(&ders.iter().collect::<Vec<_>>(), &lists)?;
-    let mut earlier = blocks(ours, LIST)?;
-    earlier.retain(|list| !authority.has_signed(&list[..].into()));
-    let certificates = certificates.iter().map(|der| pem(CERTIFICATE, der));
-    let earlier = earlier.iter().map(|list| pem(LIST, list));
-    let text = std::iter::once(pem(LIST, &list)).chain(certificates);
-    Ok(text.chain(earlier).collect::<String>() + others.trim_start())
+    let crls = decode_pem_blocks(old_crl_text, CRL_LABEL)?;
+    let crls: Vec<_> = crls.iter().map(|der| der[..].into()).collect();
+    let crl = authority.revoke_more(&ders.iter().collect::<Vec<_>>(), &crls)?;
+    let mut other_ca_crls = decode_pem_blocks(managed_text, CRL_LABEL)?;
+    other_ca_crls.retain(|crl| !authority.has_signed(&crl[..].into()));
+    let certificates = certificates
+        .iter()
+        .map(|der| encode_pem(CERTIFICATE_LABEL, der));
+    let other_ca_crls = other_ca_crls.iter().map(|crl| encode_pem(CRL_LABEL, crl));
+    let text = std::iter::once(encode_pem(CRL_LABEL, &crl)).chain(certificates);
+    Ok(text.chain(other_ca_crls).collect::<String>() + trailing_text.trim_start())
 }
 
 /// Decodes all PEM blocks with this label.
-fn blocks(text: &str, label: &str) -> anyhow::Result<Vec<Vec<u8>>> {
-    let begin = begin(label);
+fn decode_pem_blocks(text: &str, label: &str) -> anyhow::Result<Vec<Vec<u8>>> {
+    let begin = begin_marker(label);
     let blocks = text.split(&begin).skip(1);
     let decoded = blocks.map(|block| {
         let body = block.split("-----").next().unwrap_or_default();
@@ -170,24 +179,24 @@ fn blocks(text: &str, label: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     decoded.with_context(|| format!("a `{label}` block is damaged"))
 }
 
-fn begin(label: &str) -> String {
+fn begin_marker(label: &str) -> String {
     format!("-----BEGIN {label}-----")
 }
 
-fn end(label: &str) -> String {
+fn end_marker(label: &str) -> String {
     format!("-----END {label}-----")
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     let body = BASE64_STANDARD.encode(der);
-    let mut text = begin(label) + "\n";
+    let mut text = begin_marker(label) + "\n";
     for (index, character) in body.chars().enumerate() {
         if index > 0 && index % 64 == 0 {
             text.push('\n');
         }
         text.push(character);
     }
-    text + "\n" + &end(label) + "\n"
+    text + "\n" + &end_marker(label) + "\n"
 }
 
 #[cfg(test)]
@@ -197,14 +206,19 @@ mod tests {
     use net_quic::Identity;
 
     #[test]
-    fn every_list_names_all_revoked_certificates_and_keeps_lists_from_elsewhere() {
+    fn every_crl_lists_all_revoked_certificates_and_foreign_crls_are_kept() {
         let authority = ClusterCa::generate(ClusterId(7)).expect("there is randomness");
         let issue = |node| authority.issue(Role::Node(NodeId(node)));
         let [node_1, node_2, other] =
             [1, 2, 3].map(|node| issue(node).expect("there is randomness"));
-        let foreign_list = authority.revoke(&[&other.chain()[0]]).expect("a list");
+        let foreign_crl = authority.revoke(&[&other.chain()[0]]).expect("a list");
         let ders = |identity: &Identity| vec![identity.chain()[0].to_vec()];
-        let first = revoke(&authority, &pem(LIST, &foreign_list), &ders(&node_1)).expect("a text");
+        let first = revoke(
+            &authority,
+            &encode_pem(CRL_LABEL, &foreign_crl),
+            &ders(&node_1),
+        )
+        .expect("a text");
         let second = revoke(&authority, &first, &ders(&node_2)).expect("a text");
         let dir = tempfile::tempdir().expect("a temporary directory");
         let list = dir.path().join("revoked.pem");
@@ -212,37 +226,37 @@ mod tests {
         let read = other.clone().with_crl_file(&list);
         let read = read.expect("nodes read it");
         assert_eq!(read.revoked().len(), 2);
-        assert_eq!(read.revoked()[1], foreign_list);
-        let certificates = blocks(&second, CERTIFICATE).expect("they are whole");
+        assert_eq!(read.revoked()[1], foreign_crl);
+        let certificates = decode_pem_blocks(&second, CERTIFICATE_LABEL).expect("they are whole");
         assert_eq!(
             certificates,
             [node_1.chain()[0].to_vec(), node_2.chain()[0].to_vec()]
         );
 
-        let wrong_block = pem(CERTIFICATE, authority.certificate());
+        let wrong_block = encode_pem(CERTIFICATE_LABEL, authority.certificate());
         let text = revoke(&authority, &wrong_block, &ders(&node_1)).expect("a text");
         assert_eq!(
-            blocks(&text, CERTIFICATE).expect("they are whole"),
+            decode_pem_blocks(&text, CERTIFICATE_LABEL).expect("they are whole"),
             ders(&node_1)
         );
 
         // Simulate `cat elsewhere.pem revoked.pem`.
-        let text =
-            pem(LIST, &foreign_list) + &revoke(&authority, "", &ders(&node_1)).expect("a text");
+        let text = encode_pem(CRL_LABEL, &foreign_crl)
+            + &revoke(&authority, "", &ders(&node_1)).expect("a text");
         let text = revoke(&authority, &text, &ders(&node_2)).expect("a text");
-        let list = &blocks(&text, LIST).expect("they are whole")[0];
+        let list = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
         for revoked in [&node_1, &node_2, &other] {
-            let number = number(&revoked.chain()[0]);
-            assert!(list.windows(number.len()).any(|bytes| bytes == number));
+            let serial = serial_number(&revoked.chain()[0]);
+            assert!(list.windows(serial.len()).any(|bytes| bytes == serial));
         }
     }
 
     /// A certificate's serial number, which follows its version field (v3).
-    fn number(certificate: &[u8]) -> &[u8] {
+    fn serial_number(certificate: &[u8]) -> &[u8] {
         let version = [0xa0, 3, 2, 1, 2, 2];
         let offset = certificate.windows(6).position(|bytes| bytes == version);
-        let number = &certificate[offset.expect("it has a version") + 6..];
-        &number[1..][..usize::from(number[0])]
+        let serial = &certificate[offset.expect("it has a version") + 6..];
+        &serial[1..][..usize::from(serial[0])]
     }
 
     /// Nodes accept such files.
@@ -253,7 +267,8 @@ mod tests {
         crate::certs::write(&directory, ClusterId(7), 1, Duration::from_secs(3600)).expect("files");
         let read = |name: &str| certificates_in(&directory.join(name)).expect("it is good");
         let (leaf, authority) = (read("node-1.pem").remove(0), read("ca.pem").remove(0));
-        let chain = pem(CERTIFICATE, &leaf) + &pem(CERTIFICATE, &authority);
+        let chain =
+            encode_pem(CERTIFICATE_LABEL, &leaf) + &encode_pem(CERTIFICATE_LABEL, &authority);
         // Some tools write this label, and comments in a legacy encoding.
         let chain = chain.replace("CERTIFICATE", "X509 CERTIFICATE");
         let chain = [b"Schl\xfcssel\n", chain.as_bytes()].concat();
@@ -265,28 +280,29 @@ mod tests {
         fs::write(directory.join("revoked.pem"), &list).expect("it is ours");
 
         run(&directory, "node-1", Duration::from_secs(3600)).expect("it is revoked");
-        let text = text_of(&directory.join("revoked.pem")).expect("it is good");
+        let text = read_crl_text(&directory.join("revoked.pem")).expect("it is good");
         assert_eq!(
-            blocks(&text, CERTIFICATE).expect("they are whole"),
+            decode_pem_blocks(&text, CERTIFICATE_LABEL).expect("they are whole"),
             std::slice::from_ref(&leaf)
         );
-        let list = &blocks(&text, LIST).expect("they are whole")[0];
+        let list = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
         let is_revoked = |certificate: &[u8]| {
-            let number = number(certificate);
-            list.windows(number.len()).any(|bytes| bytes == number)
+            let serial = serial_number(certificate);
+            list.windows(serial.len()).any(|bytes| bytes == serial)
         };
         assert!(is_revoked(&leaf) && is_revoked(&client) && !is_revoked(&authority));
     }
 
     #[test]
-    fn a_list_that_cannot_be_read_is_no_empty_one() {
+    fn an_unreadable_crl_is_not_treated_as_empty() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().to_owned();
         let (missing, link) = (directory.join("missing"), directory.join("revoked.pem"));
-        let missing_text = text_of(&missing);
+        let missing_text = read_crl_text(&missing);
         std::os::unix::fs::symlink(&missing, &link).expect("a link");
         // Neither a directory nor a dangling symlink can be read.
-        let errors = [&directory, &link].map(|list| (list, text_of(list).expect_err("no list")));
+        let errors =
+            [&directory, &link].map(|list| (list, read_crl_text(list).expect_err("no list")));
         assert_eq!(missing_text.expect("it is really absent"), "");
         for (list, error) in errors {
             assert!(
@@ -298,7 +314,7 @@ mod tests {
 
     /// The old CA's key is gone, and its CRL may list certificates that are not here.
     #[test]
-    fn the_list_of_an_authority_that_is_replaced_stays() {
+    fn the_crl_of_a_replaced_ca_is_kept() {
         let [old, new] = [7; 2].map(|id| ClusterCa::generate(ClusterId(id)).expect("randomness"));
         let issued = |authority: &ClusterCa, role| {
             let identity = authority.issue(role).expect("there is randomness");
@@ -306,15 +322,17 @@ mod tests {
         };
         let node = |id| Role::Node(NodeId(id));
         let (leaked, client) = (issued(&old, node(2)), issued(&old, Role::Client));
-        let before = revoke(&old, "", &leaked).expect("a text");
-        let list = blocks(&before, LIST).expect("it is whole").remove(0);
-        let mut text = before;
+        let old_crl_text = revoke(&old, "", &leaked).expect("a text");
+        let list = decode_pem_blocks(&old_crl_text, CRL_LABEL)
+            .expect("it is whole")
+            .remove(0);
+        let mut text = old_crl_text;
         for next in [&client, &issued(&new, node(1))] {
             text = revoke(&new, &text, next).expect("a text");
-            let lists = blocks(&text, LIST).expect("they are whole");
-            assert_eq!(lists.len(), 2, "one of each authority");
-            assert!(new.has_signed(&lists[0][..].into()));
-            assert_eq!(lists[1], list);
+            let crls = decode_pem_blocks(&text, CRL_LABEL).expect("they are whole");
+            assert_eq!(crls.len(), 2, "one of each authority");
+            assert!(new.has_signed(&crls[0][..].into()));
+            assert_eq!(crls[1], list);
         }
     }
 }

@@ -161,8 +161,8 @@ pub enum Durability {
 
 /// Parses the command line. On failure prints the error or help text, and returns the exit status.
 pub fn parse<P: Parser>() -> Result<P, ExitCode> {
-    parse_from(std::env::args_os()).map_err(|(text, error)| {
-        if error {
+    parse_from(std::env::args_os()).map_err(|(text, is_error)| {
+        if is_error {
             crate::output::eshowln!("{text}");
             ExitCode::from(REFUSED)
         } else {

@@ -461,22 +461,22 @@ impl FromStr for Settlement {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        const WRONG: &str =
+        const SYNTAX_HINT: &str =
             "write the transaction as it is listed, and its outcome: 1:1:7=commit or 1:1:7=abort";
-        let (transaction, outcome) = text.split_once('=').ok_or(WRONG)?;
+        let (transaction, outcome) = text.split_once('=').ok_or(SYNTAX_HINT)?;
         let outcome = match outcome {
             "commit" => Outcome::Commit,
             "abort" => Outcome::Abort,
-            _ => return Err(WRONG),
+            _ => return Err(SYNTAX_HINT),
         };
         let parts: Vec<_> = transaction.split(':').collect();
         let [coordinator, boot, sequence] = parts[..] else {
-            return Err(WRONG);
+            return Err(SYNTAX_HINT);
         };
         let transaction = Transaction {
-            coordinator: NodeId(coordinator.parse().map_err(|_| WRONG)?),
-            boot: Boot(boot.parse().map_err(|_| WRONG)?),
-            sequence: sequence.parse().map_err(|_| WRONG)?,
+            coordinator: NodeId(coordinator.parse().map_err(|_| SYNTAX_HINT)?),
+            boot: Boot(boot.parse().map_err(|_| SYNTAX_HINT)?),
+            sequence: sequence.parse().map_err(|_| SYNTAX_HINT)?,
         };
         Ok(Self {
             transaction,

@@ -4,7 +4,7 @@
 use consensus_core::quantity::{self, QuantityError};
 use std::{ops::RangeInclusive, str::FromStr, time::Duration};
 
-fn message(error: QuantityError) -> String {
+fn error_message(error: QuantityError) -> String {
     error.to_string()
 }
 
@@ -15,12 +15,12 @@ pub fn count<T>(
 where
     T: TryFrom<u64>,
 {
-    move |text| check_range(quantity::count(text).map_err(message)?, &range, "")
+    move |text| check_range(quantity::count(text).map_err(error_message)?, &range, "")
 }
 
 /// One value, or several separated by commas: `1,8,64`.
 pub fn list<T: PartialEq>(
-    item: impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static,
+    parse_item: impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static,
 ) -> impl Fn(&str) -> Result<Box<[T]>, String> + Clone + Send + Sync + 'static {
     move |text| {
         let words: Vec<_> = text.split(',').map(str::trim).collect();
@@ -33,7 +33,7 @@ pub fn list<T: PartialEq>(
         }
         let mut values = Vec::new();
         for word in words {
-            let value = item(word)?;
+            let value = parse_item(word)?;
             if values.contains(&value) {
                 return Err(format!("{word} is listed twice"));
             }
@@ -45,7 +45,7 @@ pub fn list<T: PartialEq>(
 
 /// A [`list`] of numbers that may have fractions. Rejects what looks like a decimal comma.
 pub fn fractions(
-    item: fn(&str) -> Result<f64, String>,
+    parse_item: fn(&str) -> Result<f64, String>,
 ) -> impl Fn(&str) -> Result<Box<[f64]>, String> + Clone + Send + Sync + 'static {
     move |text| {
         let is_integer = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_digit());
@@ -58,7 +58,7 @@ pub fn fractions(
                     "the comma is ambiguous; write {a}.{b} for one number, or {a}.0,{b} for two"
                 ))
             }
-            _ => list(item)(text),
+            _ => list(parse_item)(text),
         }
     }
 }
@@ -70,7 +70,13 @@ pub fn size<T>(
 where
     T: TryFrom<u64>,
 {
-    move |text| check_range(quantity::size(text).map_err(message)?, &range, " bytes")
+    move |text| {
+        check_range(
+            quantity::size(text).map_err(error_message)?,
+            &range,
+            " bytes",
+        )
+    }
 }
 
 fn check_range<T: TryFrom<u64>>(
@@ -89,10 +95,12 @@ fn check_range<T: TryFrom<u64>>(
 }
 
 /// Seconds as a plain number, fractions allowed, or a time with its unit.
-fn seconds(text: &str) -> Result<f64, String> {
+fn parse_seconds(text: &str) -> Result<f64, String> {
     let seconds = match f64::from_str(text) {
         Ok(seconds) => seconds,
-        Err(_) => quantity::duration(text).map_err(message)?.as_secs_f64(),
+        Err(_) => quantity::duration(text)
+            .map_err(error_message)?
+            .as_secs_f64(),
     };
     if !seconds.is_finite() || !(0.0..=86_400.0).contains(&seconds) {
         return Err("must be between 0 and 86400 seconds".to_owned());
@@ -102,12 +110,12 @@ fn seconds(text: &str) -> Result<f64, String> {
 
 /// Seconds, zero included.
 pub fn seconds_or_none(text: &str) -> Result<f64, String> {
-    seconds(text)
+    parse_seconds(text)
 }
 
 /// Seconds, more than zero.
 pub fn some_seconds(text: &str) -> Result<f64, String> {
-    match seconds(text)? {
+    match parse_seconds(text)? {
         0.0 => Err("must be more than 0 seconds".to_owned()),
         nonzero => Ok(nonzero),
     }
@@ -118,7 +126,7 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
     let ms = match u64::from_str(text) {
         Ok(ms) => ms,
         Err(_) => {
-            let time = quantity::duration(text).map_err(message)?;
+            let time = quantity::duration(text).map_err(error_message)?;
             match time.subsec_nanos() % 1_000_000 {
                 0 => u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
                 _ => return Err("must be a whole number of milliseconds".to_owned()),
@@ -132,7 +140,7 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
 pub fn days(text: &str) -> Result<u32, String> {
     let number = text.trim().trim_end_matches("days").trim_end_matches('d');
     check_range(
-        quantity::count(number).map_err(message)?,
+        quantity::count(number).map_err(error_message)?,
         &(1..=3650),
         " days",
     )
@@ -140,7 +148,7 @@ pub fn days(text: &str) -> Result<u32, String> {
 
 /// A positive duration with its unit.
 pub fn span(text: &str) -> Result<Duration, String> {
-    match quantity::duration(text).map_err(message)? {
+    match quantity::duration(text).map_err(error_message)? {
         Duration::ZERO => {
             Err("the duration must be more than zero, such as 500ms or 2s".to_owned())
         }
@@ -153,7 +161,7 @@ pub fn rate(text: &str) -> Result<f64, String> {
     let rate = match f64::from_str(text) {
         Ok(rate) => rate,
         Err(_) => quantity::count(text.trim_end_matches("/s").trim_end_matches("ops"))
-            .map_err(message)? as f64,
+            .map_err(error_message)? as f64,
     };
     match rate.is_finite() && rate > 0.0 {
         true => Ok(rate),
@@ -161,15 +169,15 @@ pub fn rate(text: &str) -> Result<f64, String> {
     }
 }
 
-/// A plain number or a percentage. `hundred` is the value that `100%` stands for.
-fn number(text: &str, hundred: f64) -> Result<f64, String> {
+/// A plain number or a percentage. `full_scale` is the value that `100%` stands for.
+fn parse_number_or_percent(text: &str, full_scale: f64) -> Result<f64, String> {
     // Divide instead of multiplying: in floating point, 95 times 0.01 is not 0.95.
-    let (digits, parts) = match text.trim().strip_suffix('%') {
-        Some(digits) => (digits.trim_end(), 100.0 / hundred),
+    let (digits, divisor) = match text.trim().strip_suffix('%') {
+        Some(digits) => (digits.trim_end(), 100.0 / full_scale),
         None => (text.trim(), 1.0),
     };
     match f64::from_str(digits) {
-        Ok(number) => Ok(number / parts),
+        Ok(number) => Ok(number / divisor),
         Err(_) if digits.contains(',') => {
             Err(format!("not a number; write {}", text.replace(',', ".")))
         }
@@ -179,7 +187,7 @@ fn number(text: &str, hundred: f64) -> Result<f64, String> {
 
 /// A fraction, such as `0.95` or `95%`.
 pub fn share(text: &str) -> Result<f64, String> {
-    match number(text, 1.0)? {
+    match parse_number_or_percent(text, 1.0)? {
         share if (0.0..=1.0).contains(&share) => Ok(share),
         _ if text.contains('%') => Err("must be between 0% and 100%".to_owned()),
         _ => Err(format!(
@@ -190,7 +198,7 @@ pub fn share(text: &str) -> Result<f64, String> {
 
 /// A percentage, possibly above 100; the `%` sign is optional.
 pub fn percent(text: &str) -> Result<f64, String> {
-    match number(text, 100.0)? {
+    match parse_number_or_percent(text, 100.0)? {
         percent if percent.is_finite() && percent >= 0.0 => Ok(percent),
         _ => Err("must be a percentage of 0 or more".to_owned()),
     }

@@ -3,11 +3,11 @@
 
 use super::{
     config::{Config, Joins},
-    data_directory::{advice, lost_disk, other_disk},
+    data_directory::{disk_mismatch_problem, filter_rejoin_advice, lost_disk_message},
     format::is_persistent,
-    references::{not_a_member, unlisted_leaders, unresolved_hosts},
-    serve::link,
-    stored::{check_number, explain},
+    references::{not_a_member_message, unlisted_leaders, unresolved_hosts},
+    serve::link_control,
+    stored::{check_group_count, explain_start_error},
 };
 use crate::{
     exit_status::{DONE, REFUSED, one_line},
@@ -35,22 +35,23 @@ use std::{
 /// A refusal if the file cannot be parsed.
 pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     let (mut config, mut problems) = Config::parse(file)?;
-    super::name_algorithm::<R>(&mut config);
-    super::data_directory::recall_joins(&mut config);
-    protocol::<R>(&config, &mut problems);
+    super::canonicalize_algorithm::<R>(&mut config);
+    super::data_directory::load_stored_joins(&mut config);
+    check_protocol::<R>(&config, &mut problems);
     let can_rejoin = super::can_rejoin::<R>(&config);
-    problems.extend(config.shared_address(super::holds_groups::<R>(&config.algorithm)));
-    let log = identity(file, &config, can_rejoin, &mut problems);
+    problems.extend(config.shared_address(super::supports_multiple_groups::<R>(&config.algorithm)));
+    let log = check_identity_and_data_dir(file, &config, can_rejoin, &mut problems);
     if let Some(log) = &log {
-        let stored_problem = stored::<R>(&config, log).map(|problem| advice(problem, can_rejoin));
+        let stored_problem = stored_state_problem::<R>(&config, log)
+            .map(|problem| filter_rejoin_advice(problem, can_rejoin));
         // Both checks can report that the file is older than the disk.
         let stored_problem = stored_problem.filter(|problem| !problems.contains(problem));
         problems.extend(stored_problem);
     }
-    problems.extend(link(&config).err().map(|error| error.to_string()));
+    problems.extend(link_control(&config).err().map(|error| error.to_string()));
     problems.extend(unavailable_addresses(&config));
     let mut warnings = unresolved_hosts(&config);
-    preferred_leaders::<R>(&config, log.as_ref(), &mut problems, &mut warnings);
+    check_preferred_leaders::<R>(&config, log.as_ref(), &mut problems, &mut warnings);
     for warning in &warnings {
         crate::output::eshowln!("warning: {}: {warning}", file.display());
     }
@@ -70,8 +71,8 @@ pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
 /// # Errors
 /// All problems found, in one line.
 pub(super) fn before_start(config: &Config, identity: &Identity) -> Result<(), String> {
-    let problems = certificate(config, identity).into_iter();
-    let problems = problems.chain(link(config).err().map(|error| error.to_string()));
+    let problems = certificate_problem(config, identity).into_iter();
+    let problems = problems.chain(link_control(config).err().map(|error| error.to_string()));
     let problems: Vec<_> = problems.chain(unavailable_addresses(config)).collect();
     match problems.is_empty() {
         true => Ok(()),
@@ -82,14 +83,14 @@ pub(super) fn before_start(config: &Config, identity: &Identity) -> Result<(), S
 /// Reports the addresses that cannot be bound, unless this node is running and has bound them
 /// itself.
 fn unavailable_addresses(config: &Config) -> Vec<String> {
-    let nodes = UdpSocket::bind(config.listen).map(drop);
+    let listen_result = UdpSocket::bind(config.listen).map(drop);
     let monitor = config.monitor.map(|monitor_address| {
         (
             monitor_address,
             TcpListener::bind(monitor_address).map(drop),
         )
     });
-    let bind_results = [(config.listen, nodes)].into_iter().chain(monitor);
+    let bind_results = [(config.listen, listen_result)].into_iter().chain(monitor);
     let unavailable =
         bind_results.filter_map(|(address, bind_result)| Some((address, bind_result.err()?)));
     let unavailable = unavailable.map(|(address, error)| {
@@ -98,14 +99,14 @@ fn unavailable_addresses(config: &Config) -> Vec<String> {
         )
     });
     let unavailable: Vec<_> = unavailable.collect();
-    match unavailable.is_empty() || runs(config) {
+    match unavailable.is_empty() || is_running(config) {
         true => Vec::new(),
         false => unavailable,
     }
 }
 
 /// Reports a certificate that belongs to another node, or that the node's own CRLs revoke.
-fn certificate(config: &Config, identity: &Identity) -> Option<String> {
+fn certificate_problem(config: &Config, identity: &Identity) -> Option<String> {
     let (file, role) = (config.identity.certificate.display(), identity.name().role);
     if role != Role::Node(NodeId(config.node)) {
         let node = config.node;
@@ -136,7 +137,7 @@ impl PlacedVisitor for StoredMembers<'_> {
 
 /// Checks that every preferred leader is a member. Members that were added later are not in the
 /// file, but in the log.
-fn preferred_leaders<R: Registry>(
+fn check_preferred_leaders<R: Registry>(
     config: &Config,
     log: Option<&Inspection>,
     problems: &mut Vec<String>,
@@ -147,24 +148,24 @@ fn preferred_leaders<R: Registry>(
         return;
     }
     let members = match log {
-        _ if !super::holds_groups::<R>(&config.algorithm) => Some(Vec::new()),
+        _ if !super::supports_multiple_groups::<R>(&config.algorithm) => Some(Vec::new()),
         Some(log) => {
-            let mut stored = StoredMembers {
+            let mut visitor = StoredMembers {
                 config,
                 log,
                 members: None,
             };
-            super::visit::<R>(config, &mut stored);
+            super::visit::<R>(config, &mut visitor);
             // A node that has joined may not have received any membership yet.
             let is_complete = |members: &Vec<_>| members.contains(&NodeId(config.node));
-            stored.members.filter(is_complete)
+            visitor.members.filter(is_complete)
         }
         None => None,
     };
     for node in unlisted {
         match &members {
             Some(members) if members.contains(&node) => {}
-            Some(_) => problems.push(not_a_member(node)),
+            Some(_) => problems.push(not_a_member_message(node)),
             None => warnings.push(format!(
                 "preferred_leaders names node {node}, which is not a [[peer]], and this node has \
                  no log that lists the members: check the number"
@@ -174,9 +175,9 @@ fn preferred_leaders<R: Registry>(
 }
 
 /// Whether the node is already running, according to the locks on its data directory.
-fn runs(config: &Config) -> bool {
-    let lock = config.data.join("lock");
-    let is_locked = lock.exists() && matches!(RealFileSystem.lock(&lock), Ok(None));
+fn is_running(config: &Config) -> bool {
+    let lock_path = config.data.join("lock");
+    let is_locked = lock_path.exists() && matches!(RealFileSystem.lock(&lock_path), Ok(None));
     is_locked || matches!(RealFileSystem.lock_dir(&config.data), Ok(None))
 }
 
@@ -198,7 +199,7 @@ impl PlacedVisitor for CheckProtocol<'_> {
     }
 }
 
-fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
+fn check_protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     let name = &config.algorithm[..];
     if program::is_baseline(name) {
         return;
@@ -207,10 +208,10 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
         let known_names = R::names().join(", ");
         return problems.push(format!("algorithm `{name}` is not one of {known_names}"));
     }
-    problems.extend(super::misplaced::<R>(config));
+    problems.extend(super::inapplicable_settings::<R>(config));
     let may_join = match config.joins {
         Joins::Founds => true,
-        Joins::New => super::holds_groups::<R>(name),
+        Joins::New => super::supports_multiple_groups::<R>(name),
         Joins::Again(_) => super::can_rejoin::<R>(config),
     };
     if !may_join {
@@ -222,21 +223,21 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     if let Err(error @ QuorumError::TooMany(_)) = &initial_members {
         problems.push(error.to_string());
     }
-    let mut tries = CheckProtocol {
+    let mut visitor = CheckProtocol {
         config,
         initial_members: initial_members.ok(),
         problems: &mut *problems,
     };
-    if !super::visit::<R>(config, &mut tries) {
-        problems.push(super::no_coordinator(config));
+    if !super::visit::<R>(config, &mut visitor) {
+        problems.push(super::unsupported_coordinator_message(config));
     }
 }
 
 /// The initial members, as a start of the node would pass them.
 fn initial_members(config: &Config) -> Result<Members, QuorumError> {
     let listed_nodes = config.peers.iter().map(|peer| NodeId(peer.node));
-    let joined = config.joins != Joins::Founds;
-    Members::new(listed_nodes.filter(|node| !joined || node.0 != config.node))
+    let has_joined = config.joins != Joins::Founds;
+    Members::new(listed_nodes.filter(|node| !has_joined || node.0 != config.node))
 }
 
 /// Checks that the replicas can start from their stored state.
@@ -251,7 +252,7 @@ impl PlacedVisitor for CheckStored<'_> {
         // Other errors in the list have been reported with the file itself.
         if let Ok(initial_members) = initial_members(self.config) {
             let groups = self.config.group_ids();
-            let application = super::cluster_settings::application::<A>(self.config, &options);
+            let application = super::cluster_settings::application_name::<A>(self.config, &options);
             self.result = node::check_stored::<A>(self.log, groups, &initial_members, &options)
                 .and_then(|()| {
                     application.map_or(Ok(()), |name| node::check_application(self.log, name))
@@ -261,7 +262,7 @@ impl PlacedVisitor for CheckStored<'_> {
 }
 
 /// Reports a mismatch between the configuration and an intact log.
-fn stored<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
+fn stored_state_problem<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
     if config.groups > super::GROUPS_MAX {
         // Already reported. Checking that many groups would take too long.
         return None;
@@ -270,7 +271,7 @@ fn stored<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
         Ok(groups) => groups,
         Err(error) => return Some(one_line(&error.into())),
     };
-    if let Err(error) = check_number(config, groups) {
+    if let Err(error) = check_group_count(config, groups) {
         return Some(one_line(&error));
     }
     let mut visitor = CheckStored {
@@ -281,14 +282,14 @@ fn stored<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
     super::visit::<R>(config, &mut visitor);
     let start_error = visitor.result.err();
     // A running node may have replaced its snapshot since the log was read.
-    let start_error =
-        start_error.filter(|error| !matches!(error, StartError::Snapshots(_)) || !runs(config));
-    start_error.map(|error| explain(config, error))
+    let start_error = start_error
+        .filter(|error| !matches!(error, StartError::Snapshots(_)) || !is_running(config));
+    start_error.map(|error| explain_start_error(config, error))
 }
 
 /// Checks the identity files and the data directory. Returns the log if it is intact and belongs to
 /// this node.
-fn identity(
+fn check_identity_and_data_dir(
     file: &Path,
     config: &Config,
     can_rejoin: bool,
@@ -311,7 +312,7 @@ fn identity(
             return None;
         }
     };
-    problems.extend(certificate(config, &identity));
+    problems.extend(certificate_problem(config, &identity));
     if !is_persistent(config) {
         return None;
     }
@@ -320,7 +321,7 @@ fn identity(
         node: NodeId(config.node),
     };
     let mut identity_problems = Vec::new();
-    let log = data(
+    let log = check_data_dir(
         file,
         config,
         log_identity,
@@ -328,20 +329,23 @@ fn identity(
         &mut identity_problems,
     );
     let identity_problems = identity_problems.into_iter();
-    problems.extend(identity_problems.map(|problem| advice(problem, can_rejoin)));
+    problems.extend(identity_problems.map(|problem| filter_rejoin_advice(problem, can_rejoin)));
     log
 }
 
 /// Reports a data directory that the node cannot write to, for example because an earlier run as
 /// root left files owned by root.
-fn unwritable(dir: &Path) -> Option<String> {
+fn write_access_problem(dir: &Path) -> Option<String> {
     let advice = "it must belong to the user that runs the node, on a writable file system that supports \
          locks";
-    let lock = dir.join("lock");
-    if lock.exists()
-        && let Err(error) = RealFileSystem.lock(&lock)
+    let lock_path = dir.join("lock");
+    if lock_path.exists()
+        && let Err(error) = RealFileSystem.lock(&lock_path)
     {
-        return Some(format!("cannot lock {}: {error}; {advice}", lock.display()));
+        return Some(format!(
+            "cannot lock {}: {error}; {advice}",
+            lock_path.display()
+        ));
     }
     let mut directories = [dir.to_owned(), dir.join("snapshots"), dir.join("groups")].into_iter();
     directories.find_map(|directory| {
@@ -352,7 +356,7 @@ fn unwritable(dir: &Path) -> Option<String> {
     })
 }
 
-fn data(
+fn check_data_dir(
     file: &Path,
     config: &Config,
     log_identity: wal::Identity,
@@ -362,8 +366,8 @@ fn data(
     let dir = &config.data;
     let problem = match wal::whose(dir) {
         Err(OpenError::NotFormatted { .. }) if config.disk.is_some() => {
-            let lost = config.disk.map(|disk| disk.0).unwrap_or_default();
-            Some(lost_disk(file, config, lost, can_rejoin))
+            let lost_disk_id = config.disk.map(|disk| disk.0).unwrap_or_default();
+            Some(lost_disk_message(file, config, lost_disk_id, can_rejoin))
         }
         Err(error) => Some(one_line(&error.into())),
         Ok((stored_identity, _)) if stored_identity != log_identity => {
@@ -375,8 +379,8 @@ fn data(
             ))
         }
         Ok((_, disk)) => {
-            problems.extend(other_disk(config, disk, can_rejoin));
-            problems.extend(unwritable(dir));
+            problems.extend(disk_mismatch_problem(config, disk, can_rejoin));
+            problems.extend(write_access_problem(dir));
             None
         }
     };

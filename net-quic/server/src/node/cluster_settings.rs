@@ -11,15 +11,15 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use tokio::task::JoinSet;
 
 /// The name under which nodes compare their number of groups, which decides where each key is.
-pub(super) const GROUPS: &str = "groups";
+pub(super) const GROUPS_SETTING: &str = "groups";
 
 /// Only a cluster without a majority, or with a difference, makes a command wait this long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings that no configuration file can change.
-const APPLICATION: [&str; 2] = ["application", "application_name"];
+const APPLICATION_SETTINGS: [&str; 2] = ["application", "application_name"];
 
-type Values = BTreeMap<String, String>;
+type SettingValues = BTreeMap<String, String>;
 
 /// Checks that the nodes have as many groups as `config`, by which a client routes its keys.
 ///
@@ -30,7 +30,7 @@ pub(crate) async fn check_routing(
     config: &Config,
     client: &Client,
 ) -> anyhow::Result<()> {
-    let expected = [(GROUPS.to_owned(), config.groups.to_string())];
+    let expected = [(GROUPS_SETTING.to_owned(), config.groups.to_string())];
     check(file, client, &expected.into()).await
 }
 
@@ -44,14 +44,14 @@ pub(crate) async fn check_store<R: Registry>(
     config: &Config,
     client: &Client,
 ) -> anyhow::Result<()> {
-    let mut expected = Expected::of::<R>(config).application;
-    expected.insert(GROUPS.to_owned(), config.groups.to_string());
+    let mut expected = ExpectedSettings::of::<R>(config).application;
+    expected.insert(GROUPS_SETTING.to_owned(), config.groups.to_string());
     check(file, client, &expected).await
 }
 
 /// The application that a node with `config` runs. `None` if the file's members or options are
 /// invalid, which other checks report.
-pub(super) fn application<A: Runnable>(
+pub(super) fn application_name<A: Runnable>(
     config: &Config,
     options: &A::Options,
 ) -> Option<&'static str> {
@@ -64,28 +64,28 @@ pub(super) fn application<A: Runnable>(
 }
 
 /// The settings of a node with `config`.
-struct Expected<'a> {
+struct ExpectedSettings<'a> {
     config: &'a Config,
-    protocol: Values,
-    application: Values,
+    protocol: SettingValues,
+    application: SettingValues,
 }
 
-impl<'a> Expected<'a> {
+impl<'a> ExpectedSettings<'a> {
     fn of<R: Registry>(config: &'a Config) -> Self {
         let mut expected = Self {
             config,
-            protocol: Values::new(),
-            application: Values::new(),
+            protocol: SettingValues::new(),
+            application: SettingValues::new(),
         };
         super::visit::<R>(config, &mut expected);
         expected
     }
 }
 
-impl PlacedVisitor for Expected<'_> {
+impl PlacedVisitor for ExpectedSettings<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         self.protocol = node::cluster_settings::<A>(&options);
-        let name = application::<A>(self.config, &options);
+        let name = application_name::<A>(self.config, &options);
         self.application = name.map(node::application_settings).unwrap_or_default();
     }
 }
@@ -101,13 +101,13 @@ pub(super) async fn check_all<R: Registry>(
 ) -> anyhow::Result<()> {
     // With another number of groups, the nodes may not have the group that is asked next.
     check_routing(file, config, client).await?;
-    let mut expected = Expected::of::<R>(config);
+    let mut expected = ExpectedSettings::of::<R>(config);
     expected.protocol.append(&mut expected.application);
     let group = config.group_ids().next().unwrap_or_default();
     check(file, &client.group(group), &expected.protocol).await
 }
 
-async fn check(file: &Path, client: &Client, expected: &Values) -> anyhow::Result<()> {
+async fn check(file: &Path, client: &Client, expected: &SettingValues) -> anyhow::Result<()> {
     let mut requests = JoinSet::new();
     for node in client.nodes() {
         let client = client.clone();
@@ -141,30 +141,30 @@ async fn check(file: &Path, client: &Client, expected: &Values) -> anyhow::Resul
 /// The replies so far. The file may be that of a misconfigured node, so one node that agrees with it
 /// is not always enough.
 struct Tally {
-    nodes: usize,
+    node_count: usize,
     /// Nodes that report no other value. Releases before 0.1.2 report none at all.
-    compatible: usize,
+    compatible_count: usize,
     differences: Vec<String>,
     /// The application of a node that differs in it.
     other_application: Option<String>,
 }
 
 impl Tally {
-    const fn new(nodes: usize) -> Self {
+    const fn new(node_count: usize) -> Self {
         Self {
-            nodes,
-            compatible: 0,
+            node_count,
+            compatible_count: 0,
             differences: Vec::new(),
             other_application: None,
         }
     }
 
     /// Adds a node's status. Returns whether the other nodes need not be waited for.
-    fn add(&mut self, node: NodeId, status: &Value, expected: &Values) -> bool {
+    fn add(&mut self, node: NodeId, status: &Value, expected: &SettingValues) -> bool {
         let difference = expected.iter().find_map(|(name, local_value)| {
             let remote_value = status["settings"][name].as_str();
             let remote_value = remote_value.filter(|remote_value| remote_value != local_value)?;
-            if APPLICATION.contains(&name.as_str()) {
+            if APPLICATION_SETTINGS.contains(&name.as_str()) {
                 self.other_application = Some(remote_value.to_owned());
             }
             let remote_value = remote_value.escape_debug();
@@ -174,17 +174,17 @@ impl Tally {
         });
         if let Some(difference) = difference {
             self.differences.push(difference);
-            return 2 * self.differences.len() > self.nodes;
+            return 2 * self.differences.len() > self.node_count;
         }
-        self.compatible += 1;
+        self.compatible_count += 1;
         // A file may list nodes that were removed long ago, so that no majority of them replies.
         let count = |field: &str| status[field].as_array().map(Vec::len);
-        let speaks_for_peers = count("settings_differ") == Some(0) && count("connected") > Some(0);
-        speaks_for_peers || 2 * self.compatible > self.nodes
+        let agrees_with_peers = count("settings_differ") == Some(0) && count("connected") > Some(0);
+        agrees_with_peers || 2 * self.compatible_count > self.node_count
     }
 
     fn difference(mut self) -> Option<String> {
-        let is_outvoted = self.differences.len() >= self.compatible;
+        let is_outvoted = self.differences.len() >= self.compatible_count;
         self.differences.pop().filter(|_| is_outvoted)
     }
 }
@@ -196,7 +196,7 @@ mod tests {
 
     /// How many of three nodes' replies are needed, and the result for a file with `groups = 4`.
     fn outcome(replies: &[&Value]) -> (usize, Option<String>) {
-        let expected = [(GROUPS.to_owned(), "4".to_owned())].into();
+        let expected = [(GROUPS_SETTING.to_owned(), "4".to_owned())].into();
         let mut tally = Tally::new(3);
         let mut replies = (1..).map(NodeId).zip(replies);
         let last = replies.position(|(node, status)| tally.add(node, status, &expected));
@@ -206,10 +206,10 @@ mod tests {
     #[test]
     fn a_file_is_compared_with_the_majority_of_the_nodes() {
         let status = |groups: &str, differences: &[&str]| json!({"settings": {"groups": groups}, "settings_differ": differences, "connected": [9]});
-        let (healthy, older) = (status("4", &[]), json!({"connected": [9]}));
+        let (healthy, older_release) = (status("4", &[]), json!({"connected": [9]}));
         let (equal, other) = (status("4", &["…"]), status("3", &["…"]));
         assert_eq!(outcome(&[&healthy]), (1, None));
-        assert_eq!(outcome(&[&older, &older]), (2, None));
+        assert_eq!(outcome(&[&older_release, &older_release]), (2, None));
         assert_eq!(outcome(&[&other, &equal, &equal]), (3, None));
         assert_eq!(outcome(&[]), (3, None));
         let expected = "the setting `groups` is 4 in this file and 3 on node 3";
@@ -217,6 +217,6 @@ mod tests {
             outcome(&[&equal, &other, &other]),
             (3, Some(expected.into()))
         );
-        assert!(outcome(&[&older, &other]).1.is_some());
+        assert!(outcome(&[&older_release, &other]).1.is_some());
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     config::{Config, Disk, Joins},
     format::is_persistent,
-    rejoin::joins,
+    rejoin::joins_to_toml,
 };
 use crate::exit_status::{one_line, refusal, refused};
 use consensus_core::{
@@ -25,7 +25,7 @@ const REJOIN_ADVICE: [&str; 3] = [
 
 /// Takes `joins` and `disk` from the data directory if the file predates the node's last
 /// `--rejoin`, for example because a deployment tool has written it again.
-pub(super) fn recall_joins(config: &mut Config) {
+pub(super) fn load_stored_joins(config: &mut Config) {
     let group = config.group_ids().next().unwrap_or_default();
     // The start reports a directory that cannot be read.
     if config.joins == Joins::Founds
@@ -45,7 +45,7 @@ pub(super) fn recall_joins(config: &mut Config) {
 ///
 /// # Errors
 /// A refusal if the disk is missing, cannot be written, or is not the node's disk at bootstrap.
-pub(super) fn name_disks(
+pub(super) fn record_disk_ids(
     file: &Path,
     config: &Config,
     log_identity: wal::Identity,
@@ -58,24 +58,34 @@ pub(super) fn name_disks(
     let disk = match (wal::whose(&config.data), config.disk) {
         (Ok((stored_identity, disk)), _) if stored_identity == log_identity => disk,
         // The start itself would advise formatting, which is right only for a new node.
-        (Err(wal::OpenError::NotFormatted { .. }), Some(lost)) => {
-            return Err(refusal(lost_disk(file, config, lost.0, can_rejoin)));
+        (Err(wal::OpenError::NotFormatted { .. }), Some(lost_disk_id)) => {
+            return Err(refusal(lost_disk_message(
+                file,
+                config,
+                lost_disk_id.0,
+                can_rejoin,
+            )));
         }
         _ => return Ok(()),
     };
-    if let Some(problem) = other_disk(config, disk, can_rejoin) {
+    if let Some(problem) = disk_mismatch_problem(config, disk, can_rejoin) {
         return Err(refusal(problem));
     }
     let directory = OfflineDirectory::resolve(&config.data).map_err(refused)?;
     if let Some(_lock) = directory.lock().map_err(refused)? {
         let result = node::name_disks(&config.data, &disks);
-        result.map_err(|error| refusal(advice(one_line(&error.into()), can_rejoin)))?;
+        result
+            .map_err(|error| refusal(filter_rejoin_advice(one_line(&error.into()), can_rejoin)))?;
     }
     Ok(())
 }
 
 /// Reports an initial member whose disk ID differs from the one in its configuration.
-pub(super) fn other_disk(config: &Config, stored_disk: DiskId, can_rejoin: bool) -> Option<String> {
+pub(super) fn disk_mismatch_problem(
+    config: &Config,
+    stored_disk: DiskId,
+    can_rejoin: bool,
+) -> Option<String> {
     let initial_disk = *config.disks().get(&NodeId(config.node))?;
     (config.joins == Joins::Founds && initial_disk != stored_disk).then(|| {
         let describe_mismatch = || {
@@ -83,10 +93,10 @@ pub(super) fn other_disk(config: &Config, stored_disk: DiskId, can_rejoin: bool)
                 "node {} founded its group with disk {initial_disk}, and {} is disk {stored_disk}: {}",
                 config.node,
                 config.data.display(),
-                remedy(config, initial_disk, can_rejoin)
+                lost_disk_remedy(config, initial_disk, can_rejoin)
             )
         };
-        older_file(config).unwrap_or_else(describe_mismatch)
+        stale_config_problem(config).unwrap_or_else(describe_mismatch)
     })
 }
 
@@ -94,7 +104,7 @@ pub(super) fn other_disk(config: &Config, stored_disk: DiskId, can_rejoin: bool)
 /// describes it as an initial member. `None` unless the data directory itself shows that this disk
 /// went through `--rejoin`: any other disk has lost the node's promises, and must not start as if
 /// it had been readmitted.
-pub(super) fn older_file(config: &Config) -> Option<String> {
+pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
     let local_node = NodeId(config.node);
     let initial_members = |group: GroupId| {
         let directory = match group {
@@ -115,7 +125,7 @@ pub(super) fn older_file(config: &Config) -> Option<String> {
     let initial_members = config.group_ids().find_map(initial_members)?;
     let (_, disk) = wal::whose(&config.data).ok()?;
     // Any index will do: the node finds the entry that readmitted it in its log.
-    let joins = joins(config.readmitted(Index(1)));
+    let joins = joins_to_toml(config.readmitted(Index(1)));
     // `--rejoin` adds these peers for a node that was its group's only initial member.
     let configured_members = config.founders();
     let unlisted = initial_members
@@ -139,22 +149,28 @@ pub(super) fn older_file(config: &Config) -> Option<String> {
 }
 
 /// Instructions for an operator whose data directory is gone.
-pub(super) fn lost_disk(file: &Path, config: &Config, lost: DiskId, can_rejoin: bool) -> String {
+pub(super) fn lost_disk_message(
+    file: &Path,
+    config: &Config,
+    lost_disk_id: DiskId,
+    can_rejoin: bool,
+) -> String {
     format!(
-        "node {} had disk {lost}, and {} is empty: a blank disk has forgotten the node's promises, \
+        "node {} had disk {lost_disk_id}, and {} is empty: a blank disk has forgotten the node's promises, \
          so it must not vote. To recover, {}. If you are recreating the whole group, remove the \
          line `disk` from {}",
         config.node,
         config.data.display(),
-        remedy(config, lost, can_rejoin),
+        lost_disk_remedy(config, lost_disk_id, can_rejoin),
         file.display()
     )
 }
 
-/// The remedies for the missing disk `lost`.
-fn remedy(config: &Config, lost: DiskId, can_rejoin: bool) -> String {
-    let is_lost = |directory: &PathBuf| wal::whose(directory).is_ok_and(|(_, disk)| disk == lost);
-    let directory = moved_aside(&config.data).find(is_lost);
+/// The remedies for the missing disk `lost_disk_id`.
+fn lost_disk_remedy(config: &Config, lost_disk_id: DiskId, can_rejoin: bool) -> String {
+    let is_lost =
+        |directory: &PathBuf| wal::whose(directory).is_ok_and(|(_, disk)| disk == lost_disk_id);
+    let directory = archived_directories(&config.data).find(is_lost);
     let directory = directory.map_or_else(
         || "the old data directory".to_owned(),
         |directory| directory.display().to_string(),
@@ -163,26 +179,29 @@ fn remedy(config: &Config, lost: DiskId, can_rejoin: bool) -> String {
         true => {
             format!("restore {directory}, or have the group readmit the node with `--rejoin`")
         }
-        false => format!("restore {directory}, or {}", newest_copy(&config.algorithm)),
+        false => format!(
+            "restore {directory}, or {}",
+            fixed_membership_remedy(&config.algorithm)
+        ),
     }
 }
 
 /// The alternative remedy if the membership is fixed.
-pub(super) fn newest_copy(algorithm: &str) -> String {
+pub(super) fn fixed_membership_remedy(algorithm: &str) -> String {
     format!(
         "a copy of its files as they were when the node last ran: a group of {algorithm} has fixed \
          members and cannot readmit a node"
     )
 }
 
-/// The directories to which `--rejoin` has renamed `data`, oldest first.
-pub(super) fn moved_aside(data: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let directory = OfflineDirectory::resolve(data).into_iter();
+/// The directories to which `--rejoin` has renamed `data_dir`, oldest first.
+pub(super) fn archived_directories(data_dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let directory = OfflineDirectory::resolve(data_dir).into_iter();
     directory.flat_map(|directory| directory.archives())
 }
 
 /// Removes the advice to rejoin from an error if the group cannot readmit nodes.
-pub(crate) fn advice(error: String, can_rejoin: bool) -> String {
+pub(crate) fn filter_rejoin_advice(error: String, can_rejoin: bool) -> String {
     if can_rejoin {
         return error;
     }

@@ -6,7 +6,7 @@
 
 use super::{
     config::{self, Config, Disk},
-    data_directory::{advice, lost_disk},
+    data_directory::{filter_rejoin_advice, lost_disk_message},
 };
 use crate::{
     exit_status::{DONE, one_line, refusal, refused},
@@ -31,9 +31,9 @@ pub(super) fn run(
     cluster: ClusterId,
     can_rejoin: bool,
 ) -> anyhow::Result<u8> {
-    let (data, node) = (config.data.display(), config.node);
+    let (data_dir, node) = (config.data.display(), config.node);
     if !is_persistent(config) {
-        crate::output::eshowln!("{data} is ready for node {node}: it keeps nothing there");
+        crate::output::eshowln!("{data_dir} is ready for node {node}: it keeps nothing there");
         return Ok(DONE);
     }
     let log_identity = wal::Identity {
@@ -42,28 +42,40 @@ pub(super) fn run(
     };
     let disk = match wal::whose(&config.data) {
         Ok((stored_identity, disk)) if stored_identity == log_identity => {
-            crate::output::eshowln!("{data} is already formatted for node {node}, as disk {disk}");
+            crate::output::eshowln!(
+                "{data_dir} is already formatted for node {node}, as disk {disk}"
+            );
             disk
         }
         Ok((stored_identity, _)) => {
             return Err(refusal(format!(
-                "{data} belongs to node {} of cluster {}, not to node {node} of cluster {cluster}: \
+                "{data_dir} belongs to node {} of cluster {}, not to node {node} of cluster {cluster}: \
                  configure another data directory, or the certificate that matches this one",
                 stored_identity.node, stored_identity.cluster
             )));
         }
         Err(OpenError::NotFormatted { .. }) => {
-            if let Some(Disk(lost)) = config.disk {
-                return Err(refusal(lost_disk(file, config, lost, can_rejoin)));
+            if let Some(Disk(lost_disk_id)) = config.disk {
+                return Err(refusal(lost_disk_message(
+                    file,
+                    config,
+                    lost_disk_id,
+                    can_rejoin,
+                )));
             }
             let disk = format(config, cluster)?;
-            crate::output::eshowln!("{data} is ready for node {node}, as disk {disk}");
+            crate::output::eshowln!("{data_dir} is ready for node {node}, as disk {disk}");
             disk
         }
-        Err(error) => return Err(refusal(advice(one_line(&error.into()), can_rejoin))),
+        Err(error) => {
+            return Err(refusal(filter_rejoin_advice(
+                one_line(&error.into()),
+                can_rejoin,
+            )));
+        }
     };
     if config.disk.is_none()
-        && let Err(error) = config::set(file, &[("disk", format!("\"{disk}\""))])
+        && let Err(error) = config::set_values(file, &[("disk", format!("\"{disk}\""))])
     {
         crate::output::eshowln!(
             "warning: {} cannot be written ({error}): add the line `disk = \"{disk}\"` at the top \

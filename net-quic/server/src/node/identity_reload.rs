@@ -22,7 +22,7 @@ pub(super) struct IdentityReloader {
 impl IdentityReloader {
     /// Call this before the files are first read, so that a change during the start is noticed.
     pub(super) fn new(files: IdentityFiles) -> Self {
-        let mut watcher = watcher(files.clone());
+        let mut watcher = new_watcher(files.clone());
         watcher.mark_read();
         Self { files, watcher }
     }
@@ -32,7 +32,7 @@ impl IdentityReloader {
         if self.watcher.is_relinked().await {
             self.reload(node, None).await;
         } else if self.watcher.retry_in() == Some(Duration::ZERO) {
-            self.attempt(node).await;
+            self.try_reload(node).await;
         }
     }
 
@@ -45,16 +45,16 @@ impl IdentityReloader {
         if let Some(files) = files {
             self.files.clone_from(files);
         }
-        self.watcher = watcher(self.files.clone());
-        self.attempt(node).await;
+        self.watcher = new_watcher(self.files.clone());
+        self.try_reload(node).await;
     }
 
-    async fn attempt<A: Runnable>(&mut self, node: &RunningNode<A>) {
+    async fn try_reload<A: Runnable>(&mut self, node: &RunningNode<A>) {
         let files = self.files.clone();
         let result = match self.watcher.read(move || files.load()).await {
             Ok(identity) => {
-                let reloaded = node.reload_if_accepted(&identity).await;
-                reloaded.map(|()| log_success(&identity))
+                let reload_result = node.reload_if_accepted(&identity).await;
+                reload_result.map(|()| log_success(&identity))
             }
             Err(error) => Err(error),
         };
@@ -65,12 +65,12 @@ impl IdentityReloader {
     }
 }
 
-fn watcher(files: IdentityFiles) -> IdentityWatcher {
+fn new_watcher(files: IdentityFiles) -> IdentityWatcher {
     IdentityWatcher::new(move || {
         let paths = [&files.certificate, &files.key, &files.authority];
-        let linked = revocation::linked_file(&files.authority);
+        let linked_crl = revocation::symlinked_crl_file(&files.authority);
         let paths = paths.into_iter().chain(&files.revoked).cloned();
-        paths.chain(linked).collect()
+        paths.chain(linked_crl).collect()
     })
 }
 
@@ -80,13 +80,13 @@ fn log_success(identity: &Identity) {
         .not_after
         .duration_since(platform::wall_clock());
     let days = remaining.unwrap_or_default().as_secs() / (24 * 3600);
-    let revoked = match identity.revoked().is_empty() {
+    let revocation_note = match identity.revoked().is_empty() {
         true => ", and there is no revocation list",
         false => ", and revoked certificates are rejected",
     };
     // The operator may have renewed another copy, or have put the list in another directory.
     tracing::warn!(
-        "the files of the identity were read again: the certificate is valid for {days} days{revoked}"
+        "the files of the identity were read again: the certificate is valid for {days} days{revocation_note}"
     );
     // A new list applies even if it revokes the certificate that is in use.
     if let Err(error) = identity.verify() {

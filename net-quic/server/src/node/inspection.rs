@@ -53,7 +53,7 @@ impl Inspection {
 
     /// The counters from which costs are computed, under their own names.
     pub fn counters(&self) -> BTreeMap<String, u64> {
-        let sent = |suffix: &str| {
+        let total_sent = |suffix: &str| {
             let lanes = ["sent_control", "sent_log", "sent_bulk"];
             let counts = lanes
                 .iter()
@@ -61,8 +61,8 @@ impl Inspection {
             counts.sum()
         };
         let mut counters = self.counts.clone();
-        counters.insert("messages".to_owned(), sent(""));
-        counters.insert("bytes".to_owned(), sent("_bytes"));
+        counters.insert("messages".to_owned(), total_sent(""));
+        counters.insert("bytes".to_owned(), total_sent("_bytes"));
         if let Some(lost) = self.lost_ballots() {
             counters.insert(Self::LOST_BALLOTS.to_owned(), lost);
         }

@@ -7,9 +7,9 @@ use tracing_subscriber::{
     filter::{Directive, LevelFilter},
 };
 
-const VARIABLE: &str = "RUST_LOG";
+const FILTER_ENV_VAR: &str = "RUST_LOG";
 /// Crates that log, and the target of request traces. Any other word without a level may be a typo.
-const MODULES: [&str; 12] = [
+const KNOWN_TARGETS: [&str; 12] = [
     "bench",
     "consensus_core",
     "consensus_node",
@@ -27,27 +27,27 @@ const MODULES: [&str; 12] = [
 /// Initializes logging. A mistake in `RUST_LOG` neither stops the node from starting nor hides
 /// errors.
 pub(super) fn start() {
-    let text = env::var_os(VARIABLE).unwrap_or_default();
-    let (filter, mistakes) = filter(&text.to_string_lossy());
+    let text = env::var_os(FILTER_ENV_VAR).unwrap_or_default();
+    let (filter, mistakes) = build_filter(&text.to_string_lossy());
     let queue = stderr_queue::start();
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(Terminal::of_errors().has_colours)
+        .with_ansi(Terminal::of_stderr().has_colours)
         .with_writer(move || queue)
         // These reports would bypass the queue.
         .log_internal_errors(false)
         .init();
     for mistake in mistakes {
-        tracing::warn!("{VARIABLE}: {mistake}");
+        tracing::warn!("{FILTER_ENV_VAR}: {mistake}");
     }
 }
 
 /// Builds the filter, and lists likely mistakes in `text`. Taken literally, a mistyped directive
 /// would disable all other output, including errors.
-fn filter(text: &str) -> (EnvFilter, Vec<String>) {
+fn build_filter(text: &str) -> (EnvFilter, Vec<String>) {
     let parts = text.split(',').map(str::trim);
     let parts = parts.filter(|part| !part.is_empty());
-    let (mut parts, invalid): (Vec<_>, Vec<_>) = parts.partition(|part| is_understood(part));
+    let (mut parts, invalid): (Vec<_>, Vec<_>) = parts.partition(|part| is_valid_directive(part));
     let mut mistakes: Vec<_> = invalid
         .iter()
         .map(|part| {
@@ -58,7 +58,7 @@ fn filter(text: &str) -> (EnvFilter, Vec<String>) {
         })
         .collect();
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
-        let suspicious = parts.iter().filter(|part| is_doubtful(part));
+        let suspicious = parts.iter().filter(|part| is_unknown_target(part));
         mistakes.extend(suspicious.map(|part| {
             format!(
                 "`{part}` is not a log level, so it is treated as a module; warnings from other \
@@ -83,14 +83,14 @@ fn with_current_name(directive: &str) -> impl Iterator<Item = String> {
     current.into_iter().chain([directive.to_owned()])
 }
 
-fn is_understood(part: &str) -> bool {
+fn is_valid_directive(part: &str) -> bool {
     // A span may have fields with any value.
     part.parse::<Directive>().is_ok() && (part.contains('[') || !part.contains([' ', '\t', ';']))
 }
 
-fn is_doubtful(part: &str) -> bool {
+fn is_unknown_target(part: &str) -> bool {
     let module = part.split("::").next().unwrap_or_default();
-    !part.contains(['[', '=']) && !MODULES.contains(&module)
+    !part.contains(['[', '=']) && !KNOWN_TARGETS.contains(&module)
 }
 
 #[cfg(test)]
@@ -108,7 +108,7 @@ mod tests {
             ("quinn::connection", "quinn::connection=trace"),
             ("own_algorithm=debug", "own_algorithm=debug"),
         ] {
-            let (filter, mistakes) = filter(text);
+            let (filter, mistakes) = build_filter(text);
             assert_eq!((filter.to_string().as_str(), mistakes.len()), (expected, 0));
         }
         for (text, module, mistakes) in [
@@ -123,7 +123,7 @@ mod tests {
             ("warning", "warning=trace", 1),
             ("raft=verbose,net_quic=info", "net_quic=info", 1),
         ] {
-            let (filter, problems) = filter(text);
+            let (filter, problems) = build_filter(text);
             let filter = filter.to_string();
             let parts: Vec<_> = filter.split(',').collect();
             assert!(
@@ -133,7 +133,7 @@ mod tests {
             assert_eq!(problems.len(), mistakes, "{problems:?}");
         }
         for text in ["raft=verbose", "raft = debug", "info warn", "info;warn"] {
-            let (filter, mistakes) = filter(text);
+            let (filter, mistakes) = build_filter(text);
             assert_eq!(filter.to_string(), "warn", "{text}");
             assert!(mistakes[0].contains(text), "{mistakes:?}");
         }

@@ -19,24 +19,24 @@ mod serve;
 mod stored;
 
 pub(crate) use cluster_settings::{check_routing, check_store};
-pub(crate) use data_directory::advice;
+pub(crate) use data_directory::filter_rejoin_advice;
 pub use format::format;
 pub use inspection::{GroupInspection, Inspection};
-pub(crate) use protocol_options::initial_options;
+pub(crate) use protocol_options::initial_options_line;
 pub use protocol_options::{apply_options, uses_lease};
 pub use rejoin::Rejoin;
 pub use reload::Reloader;
 pub use renewal::renew;
 pub use replicas::Replicas;
 pub use serve::{meet, start};
-pub(crate) use stored::{read_number, write_number};
+pub(crate) use stored::{read_group_count, write_group_count};
 
 use crate::{
     exit_status::{DONE, refusal, refused},
     flags::NodeFlags,
     interrupt::ReloadRequests,
     names, program,
-    progress::count_groups,
+    progress::group_progress_reporter,
 };
 use config::Config;
 use consensus_core::{Contract, platform, runtime::Runnable};
@@ -47,7 +47,7 @@ use consensus_node_core::{
 
 use net_quic::Identity;
 use protocol_options::{CheckOptions, WithOptions};
-use serve::Reloads;
+use serve::ReloadTriggers;
 use std::{any::Any, marker::PhantomData, path::Path, time::Duration};
 
 /// Keys cannot be spread over more groups than this.
@@ -59,13 +59,13 @@ pub const SHARDED: &str = "twophase";
 /// Runs `node`.
 pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     // Install this first: SIGHUP must not kill a node that is still starting or waiting to rejoin.
-    let requests = ReloadRequests::install()?;
+    let reload_requests = ReloadRequests::install()?;
     if flags.check {
         return check::run::<R>(&flags.config);
     }
     let mut config = Config::read(&flags.config)?;
-    name_algorithm::<R>(&mut config);
-    data_directory::recall_joins(&mut config);
+    canonicalize_algorithm::<R>(&mut config);
+    data_directory::load_stored_joins(&mut config);
     if let Some(supervisor) = config.supervisor.filter(|parent| !parent.is_remote()) {
         crate::supervised::die_with(supervisor.process)?;
         crate::supervised::take_name();
@@ -82,13 +82,13 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     log::start();
     if config.snapshot_bytes != config::snapshot_bytes()
         && config.supervisor.is_none()
-        && !holds_groups::<R>(&config.algorithm)
+        && !supports_multiple_groups::<R>(&config.algorithm)
     {
         tracing::warn!("{UNUSED_SNAPSHOT_BYTES}");
     }
-    accept_addresses::<R>(&flags.config, &config)?;
-    let mut reloads = Reloads {
-        requests,
+    check_duplicate_addresses::<R>(&flags.config, &config)?;
+    let mut reloads = ReloadTriggers {
+        requests: reload_requests,
         reloader: Reloader::new(&flags.config, config.clone()),
     };
     let identity = config.identity.load().map_err(refused)?;
@@ -101,19 +101,19 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
         return Err(config_error(format!(
             "--rejoin cannot replace the disk of node {}: put its old data directory back, or {}",
             config.node,
-            data_directory::newest_copy(&config.algorithm)
+            data_directory::fixed_membership_remedy(&config.algorithm)
         )));
     }
     if is_baseline {
         let harness = program::harness("a baseline").map_err(config_error)?;
         return harness.run_baseline(&config, identity);
     }
-    let problems = misplaced::<R>(&config);
+    let problems = inapplicable_settings::<R>(&config);
     if !problems.is_empty() {
         return Err(config_error(problems.join("; ")));
     }
     if !visit::<R>(&config, &mut NoopVisitor) {
-        return Err(config_error(no_coordinator(&config)));
+        return Err(config_error(unsupported_coordinator_message(&config)));
     }
     check::before_start(&config, &identity).map_err(config_error)?;
     protocol_options::warn_of_classic_mode(&config);
@@ -125,8 +125,8 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     if let Some(problem) = config.cannot_join() {
         return Err(config_error(problem));
     }
-    let mut run = Run::<R> {
-        parts: Some((config.clone(), identity, flags.clone(), reloads)),
+    let mut run = RunVisitor::<R> {
+        arguments: Some((config.clone(), identity, flags.clone(), reloads)),
         result: Ok(DONE),
         registry: PhantomData,
     };
@@ -141,12 +141,12 @@ async fn readmit<R: Registry>(mut rejoin: Rejoin) -> anyhow::Result<Config> {
         cluster_settings::check_all::<R>(&rejoin.file, &rejoin.config, &client).await?;
     }
     visit::<R>(&rejoin.config.clone(), &mut rejoin);
-    let progress = count_groups("members", rejoin.groups.len());
+    let progress = group_progress_reporter("members", rejoin.groups.len());
     rejoin.readmit(&progress).await
 }
 
 /// Runs `work` on a blocking thread, which the whole-node simulator can replace.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match platform::spawn_blocking(work).await {
         Ok(value) => value,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -156,7 +156,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 /// Whether a node can have several groups of this algorithm.
-fn holds_groups<R: Registry>(name: &str) -> bool {
+fn supports_multiple_groups<R: Registry>(name: &str) -> bool {
     struct IsLog(bool);
     impl Visitor for IsLog {
         fn visit<A: Runnable>(&mut self) {
@@ -170,7 +170,7 @@ fn holds_groups<R: Registry>(name: &str) -> bool {
 
 /// Whether the cluster can readmit a node: true for replicated logs, which include shards.
 fn can_rejoin<R: Registry>(config: &Config) -> bool {
-    holds_groups::<R>(&config.algorithm) || config.shards.is_some()
+    supports_multiple_groups::<R>(&config.algorithm) || config.shards.is_some()
 }
 
 /// Checks for two nodes with the same address. Only warns if one of them may have been removed from
@@ -178,10 +178,10 @@ fn can_rejoin<R: Registry>(config: &Config) -> bool {
 ///
 /// # Errors
 /// A refusal if the membership is fixed.
-fn accept_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result<()> {
-    let can_change = holds_groups::<R>(&config.algorithm);
-    match config.shared_address(can_change) {
-        Some(problem) if can_change => tracing::warn!("{}: {problem}", file.display()),
+fn check_duplicate_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result<()> {
+    let members_can_change = supports_multiple_groups::<R>(&config.algorithm);
+    match config.shared_address(members_can_change) {
+        Some(problem) if members_can_change => tracing::warn!("{}: {problem}", file.display()),
         Some(problem) => return Err(refusal(format!("{}: {problem}", file.display()))),
         None => {}
     }
@@ -189,7 +189,7 @@ fn accept_addresses<R: Registry>(file: &Path, config: &Config) -> anyhow::Result
 }
 
 /// Reports settings that do not apply to the algorithm.
-fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
+fn inapplicable_settings<R: Registry>(config: &Config) -> Vec<String> {
     let (name, mut problems) = (&config.algorithm, Vec::new());
     if config.shards.is_some() && name != SHARDED {
         problems.push(format!("shards is for {SHARDED}; {name} has none"));
@@ -199,7 +199,7 @@ fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
             "election_timeout is for raft and multipaxos; {name} does not use it"
         ));
     }
-    if config.groups > 1 && !holds_groups::<R>(name) {
+    if config.groups > 1 && !supports_multiple_groups::<R>(name) {
         problems.push(format!(
             "groups = {} is for replicated logs, such as raft and multipaxos; {name} keeps none",
             config.groups
@@ -214,7 +214,7 @@ fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
 }
 
 /// The message for when [`visit`] returns false.
-fn no_coordinator(config: &Config) -> String {
+fn unsupported_coordinator_message(config: &Config) -> String {
     let coordinator = Coordinator::from(config.coordinator);
     let coordinator_name = coordinator.word();
     if config.shards.is_some() && coordinator != Coordinator::Together {
@@ -278,22 +278,22 @@ fn options<R: Registry, A: Runnable>(config: &Config) -> Option<A::Options> {
 }
 
 /// Replaces an alias of the algorithm, such as `2PC`, with its canonical name.
-fn name_algorithm<R: Registry>(config: &mut Config) {
+fn canonicalize_algorithm<R: Registry>(config: &mut Config) {
     if let Some(name) = names::known(&config.algorithm, &R::names()) {
         config.algorithm = name.to_owned();
     }
 }
 
 /// Runs the algorithm of the configuration.
-struct Run<R> {
-    parts: Option<(Config, Identity, NodeFlags, Reloads)>,
+struct RunVisitor<R> {
+    arguments: Option<(Config, Identity, NodeFlags, ReloadTriggers)>,
     result: anyhow::Result<u8>,
     registry: PhantomData<R>,
 }
 
-impl<R: Registry> PlacedVisitor for Run<R> {
+impl<R: Registry> PlacedVisitor for RunVisitor<R> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
-        if let Some((config, identity, flags, reloads)) = self.parts.take() {
+        if let Some((config, identity, flags, reloads)) = self.arguments.take() {
             self.result = serve::run::<R, A>(config, identity, options, &flags, reloads);
         }
     }

@@ -20,9 +20,9 @@ const THREE_PHASE: &str = "threephase";
 /// A message that names an option or a value that `A` does not have.
 pub fn apply_options<A: Runnable>(
     named_options: &NamedOptions,
-    to: &mut A::Options,
+    target: &mut A::Options,
 ) -> Result<(), String> {
-    options::apply::<A>(to, named_options).map_err(|error| match &error {
+    options::apply::<A>(target, named_options).map_err(|error| match &error {
         OptionError::Unknown { name, .. } => {
             let known_names = A::named_options().into_iter().map(|option| option.name());
             format!("{error}{}", names::meant(name, known_names))
@@ -42,7 +42,7 @@ pub fn uses_lease(named_options: &NamedOptions) -> bool {
 
 /// The line that `init` adds to the files of a new cluster. A default cannot change instead,
 /// because an upgraded node would then differ from its peers.
-pub(crate) fn initial_options(algorithm: &str) -> &'static str {
+pub(crate) fn initial_options_line(algorithm: &str) -> &'static str {
     match algorithm {
         THREE_PHASE => "options = { mode = \"quorum\" }\n",
         _ => "",
@@ -60,7 +60,7 @@ pub(super) fn warn_of_classic_mode(config: &Config) {
             "three-phase commit runs in classic mode, in which a partition or a slow node can \
              commit a transaction on one node and abort it on another: wait until no transaction \
              is in doubt, stop all nodes, and write `{}` at the top of their files",
-            initial_options(THREE_PHASE).trim_end()
+            initial_options_line(THREE_PHASE).trim_end()
         );
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn unlisted_leaders(config: &Config) -> Vec<NodeId> {
 }
 
 /// The message for an entry of `preferred_leaders` that is not a member.
-pub(super) fn not_a_member(node: NodeId) -> String {
+pub(super) fn not_a_member_message(node: NodeId) -> String {
     format!(
         "preferred_leaders names node {node}, which is not a member: remove it, or add the node \
          first"
@@ -34,10 +34,10 @@ pub(super) fn not_a_member(node: NodeId) -> String {
 /// A warning for each `[[peer]]` whose host name does not resolve. This is not a problem: in
 /// Kubernetes, for example, the name of a pod that is down has no address.
 pub(super) fn unresolved_hosts(config: &Config) -> Vec<String> {
-    unresolved_by(config, |host| host.to_socket_addrs().map(drop))
+    unresolved_hosts_with(config, |host| host.to_socket_addrs().map(drop))
 }
 
-fn unresolved_by(config: &Config, resolve: fn(&str) -> io::Result<()>) -> Vec<String> {
+fn unresolved_hosts_with(config: &Config, resolve: fn(&str) -> io::Result<()>) -> Vec<String> {
     let mut hosts = config.listed();
     hosts.retain(|_, host| host.name().is_some());
     let (sender, results) = mpsc::channel();
@@ -75,7 +75,7 @@ mod tests {
         let (_directory, _, mut config) = TestDir::new("unresolved", &free_addresses(3));
         config.peers[1].address = "good.invalid:4700".to_owned();
         config.peers[2].address = "typo.invalid:4700".to_owned();
-        let warnings = unresolved_by(&config, |host| match host {
+        let warnings = unresolved_hosts_with(&config, |host| match host {
             "good.invalid:4700" => Ok(()),
             _ => Err(io::Error::other("no such host")),
         });

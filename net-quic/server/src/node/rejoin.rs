@@ -2,14 +2,14 @@
 //! that file.
 
 use super::{
-    blocking,
     config::{self, Config, Disk, Joins, Peer},
-    data_directory::moved_aside,
+    data_directory::archived_directories,
     format::is_persistent,
+    run_blocking,
 };
 use crate::{
     exit_status::{one_line, refusal, refused},
-    operate::every_group::{Change, Progress, describe, in_each},
+    operate::every_group::{Change, Progress, describe_change_error, in_each},
 };
 use anyhow::Context as _;
 use consensus_core::{DiskId, GroupId, NodeId, runtime::Runnable};
@@ -30,7 +30,7 @@ use tokio::time::sleep;
 /// Timeout for one promotion attempt. Attempts are repeated until one succeeds.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between attempts, some of which fail immediately.
-const PAUSE: Duration = Duration::from_secs(1);
+const PROMOTE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The rejoin of one node: [`readmit`](Self::readmit), start the node, [`promote`](Self::promote).
 ///
@@ -46,7 +46,7 @@ pub struct Rejoin {
     /// The groups of which the node is a member.
     pub groups: Vec<GroupId>,
     /// The result of [`verify`](Self::verify).
-    intact: Option<IntactDisk>,
+    intact_disk: Option<IntactDisk>,
 }
 
 impl Rejoin {
@@ -58,7 +58,7 @@ impl Rejoin {
             groups: config.group_ids().collect(),
             config,
             operator: operator.to_owned(),
-            intact: None,
+            intact_disk: None,
         }
     }
 
@@ -68,9 +68,9 @@ impl Rejoin {
         // `readmit` reports a directory that is not mounted or is in use.
         if let Ok(directory) = OfflineDirectory::resolve(&self.config.data)
             && let Ok(_lock) = directory.lock()
-            && super::read_number(directory.path()).is_ok()
+            && super::read_group_count(directory.path()).is_ok()
         {
-            self.intact = directory.verify::<A>(&self.groups, options).ok().flatten();
+            self.intact_disk = directory.verify::<A>(&self.groups, options).ok().flatten();
         }
     }
 
@@ -88,21 +88,21 @@ impl Rejoin {
         let listed_address = self.config.is_listed().then(|| self.config.announced());
         let listed_address = listed_address.transpose().map_err(config_error)?;
         let client = self.client().await.map_err(refused)?;
-        let data = self.on_disk(Self::check_files).await.map_err(refused)?;
+        let data_dir = self.spawn_io(Self::check_files).await.map_err(refused)?;
         let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
         options.progress = progress;
         let replacement = DiskReplacement::prepare(&client, node, &options)
             .await
             .map_err(refused)?;
         if self
-            .intact
+            .intact_disk
             .as_ref()
-            .is_some_and(|intact| replacement.is_admitted(intact))
+            .is_some_and(|intact_disk| replacement.is_admitted(intact_disk))
         {
             tracing::warn!(
                 "{} is intact and admitted, so `--rejoin` keeps it; to replace it anyway, stop the \
                  node and move the directory away",
-                data.path().display()
+                data_dir.path().display()
             );
             return Ok(self.config.clone());
         }
@@ -111,18 +111,20 @@ impl Rejoin {
             None => {
                 let known_address = replacement.address();
                 let known_address = self
-                    .on_disk(|this| remembered(&this.file, known_address))
+                    .spawn_io(|this| save_or_load_address(&this.file, known_address))
                     .await;
-                address_of_added(&self.config, known_address).map_err(config_error)?
+                added_node_address(&self.config, known_address).map_err(config_error)?
             }
         };
         // The only initial member of a group lists no peers, and needs some to join.
-        let mut unlisted = match self.config.lists_others() {
+        let mut unlisted_peers = match self.config.lists_others() {
             true => Vec::new(),
-            false => peers(Vec::from_iter(replacement.other_voters())).map_err(config_error)?,
+            false => {
+                peer_entries(Vec::from_iter(replacement.other_voters())).map_err(config_error)?
+            }
         };
         let readmitted = if is_persistent(&self.config) {
-            let readmitted = replacement.readmit(&data, &address).await;
+            let readmitted = replacement.readmit(&data_dir, &address).await;
             readmitted.map(|readmitted| (readmitted.disk, readmitted.index))
         } else {
             // A node in memory draws its disk ID when it starts.
@@ -137,30 +139,38 @@ impl Rejoin {
             Ok(readmitted) => readmitted,
             Err(error) => {
                 let error = match error {
-                    ReplaceError::Change(error) => describe(&client, groups, error)
+                    ReplaceError::Change(error) => describe_change_error(&client, groups, error)
                         .await
                         .context("the group did not readmit this node"),
                     error => error.into(),
                 };
-                let message = self.on_disk(move |_| unfinished(&error, data.path()));
+                let message =
+                    self.spawn_io(move |_| failed_readmission_message(&error, data_dir.path()));
                 return Err(refusal(message.await));
             }
         };
         let mut config = self.config.clone();
-        config.peers.extend_from_slice(&unlisted);
+        config.peers.extend_from_slice(&unlisted_peers);
         (config.disk, config.joins) = (Some(Disk(disk)), config.readmitted(index));
         // Warn only now: readmission has set this address, overriding any concurrent move.
         warn_of_move(&config, &address);
         let values = [
-            ("joins", joins(config.joins)),
+            ("joins", joins_to_toml(config.joins)),
             ("disk", format!("\"{disk}\"")),
         ];
-        let written = self.on_disk(move |this| {
+        let write_result = self.spawn_io(move |this| {
             let _ = fs::remove_file(address_file(&this.file));
-            let written = write(&this.file, &values, &mut unlisted);
-            written.map_err(|error| refusal(unwritten(node.0, &error, &values, &unlisted)))
+            let write_result = update_config_file(&this.file, &values, &mut unlisted_peers);
+            write_result.map_err(|error| {
+                refusal(failed_config_update_message(
+                    node.0,
+                    &error,
+                    &values,
+                    &unlisted_peers,
+                ))
+            })
         });
-        written.await.map(|()| config)
+        write_result.await.map(|()| config)
     }
 
     /// Promotes the running node as soon as it has caught up. Returns once it is a voter, even if
@@ -174,25 +184,25 @@ impl Rejoin {
         loop {
             match in_each(&client, &self.groups, &change, PROMOTE_TIMEOUT).await {
                 Ok(index) => {
-                    let unneeded = self.on_disk(|this| unneeded(&this.config.data)).await;
-                    tracing::warn!(%index, "this node votes again{unneeded}");
+                    let cleanup_hint = self.spawn_io(|this| old_data_hint(&this.config.data)).await;
+                    tracing::warn!(%index, "this node votes again{cleanup_hint}");
                     return Ok(());
                 }
                 Err(error) => tracing::warn!("this node does not vote yet: {error:#}"),
             }
-            sleep(PAUSE).await;
+            sleep(PROMOTE_RETRY_DELAY).await;
         }
     }
 
     /// An operator's client for the other nodes.
     pub(super) async fn client(&self) -> anyhow::Result<Client> {
-        let read = self.on_disk(|this| {
+        let read_files = self.spawn_io(|this| {
             let identity = this.config.identity.operator(&this.operator)?;
-            anyhow::Ok((identity, listed_in(&this.operator)))
+            anyhow::Ok((identity, hosts_listed_in(&this.operator)))
         });
-        let ((identity, listed), config) = (read.await?, &self.config);
+        let ((identity, listed_hosts), config) = (read_files.await?, &self.config);
         // Either source may be stale, so try the addresses from both.
-        let hosts = listed.into_iter().chain(config.others());
+        let hosts = listed_hosts.into_iter().chain(config.others());
         let hosts: BTreeSet<_> = hosts
             .filter(|(node, _)| *node != NodeId(config.node))
             .collect();
@@ -203,8 +213,8 @@ impl Rejoin {
             config.node,
             self.operator.display()
         );
-        let first = hosts.iter().cloned().collect();
-        let client = Client::connect_to(first, &identity, Limits::default(), None)?;
+        let initial_hosts = hosts.iter().cloned().collect();
+        let client = Client::connect_to(initial_hosts, &identity, Limits::default(), None)?;
         for (node, host) in hosts {
             client.add_host(node, host);
         }
@@ -214,28 +224,28 @@ impl Rejoin {
     /// Checks that the file can be edited and that the node is stopped. Later the old directory is
     /// gone, and the group expects the new disk. Returns the data directory without symlinks.
     fn check_files(&self) -> anyhow::Result<OfflineDirectory> {
-        let other = Peer {
+        let placeholder_peer = Peer {
             node: 0,
             address: String::new(),
             disk: None,
         };
-        let others = match self.config.lists_others() {
+        let placeholder_peers = match self.config.lists_others() {
             true => &[][..],
-            false => &[other],
+            false => &[placeholder_peer],
         };
-        config::rewrite(&self.file, &["joins", "disk"], others)
+        config::check_editable(&self.file, &["joins", "disk"], placeholder_peers)
             .with_context(|| format!("cannot write {}", self.file.display()))?;
-        let data = OfflineDirectory::resolve(&self.config.data)?;
-        drop(data.lock()?);
-        Ok(data)
+        let data_dir = OfflineDirectory::resolve(&self.config.data)?;
+        drop(data_dir.lock()?);
+        Ok(data_dir)
     }
 
-    async fn on_disk<T: Send + 'static>(
+    async fn spawn_io<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         let this = self.clone();
-        blocking(move || work(&this)).await
+        run_blocking(move || work(&this)).await
     }
 }
 
@@ -249,7 +259,7 @@ impl PlacedVisitor for Rejoin {
 ///
 /// # Errors
 /// An error message when there are none.
-fn peers(members: Vec<(NodeId, HostAddress)>) -> Result<Vec<Peer>, String> {
+fn peer_entries(members: Vec<(NodeId, HostAddress)>) -> Result<Vec<Peer>, String> {
     if members.is_empty() {
         let reason = "the file lists no other node, and the group reports no address for one: add a \
              [[peer]] for a voter";
@@ -273,7 +283,7 @@ fn address_file(file: &Path) -> PathBuf {
 
 /// Saves and returns the address that the groups report. If they report none, returns the one that
 /// an interrupted command saved.
-fn remembered(file: &Path, known_address: Option<HostAddress>) -> Option<HostAddress> {
+fn save_or_load_address(file: &Path, known_address: Option<HostAddress>) -> Option<HostAddress> {
     let Some(known_address) = known_address else {
         return fs::read_to_string(address_file(file)).ok()?.parse().ok();
     };
@@ -288,7 +298,7 @@ fn remembered(file: &Path, known_address: Option<HostAddress>) -> Option<HostAdd
 /// # Errors
 /// A message if the groups have no address, and the listen address is not one that nodes can
 /// connect to.
-fn address_of_added(
+fn added_node_address(
     config: &Config,
     known_address: Option<HostAddress>,
 ) -> Result<HostAddress, String> {
@@ -311,9 +321,9 @@ fn warn_of_move(config: &Config, known_address: &HostAddress) {
 }
 
 /// The error for a failed readmission. Gives the data directory's new name if it has been renamed.
-fn unfinished(error: &anyhow::Error, data: &Path) -> String {
+fn failed_readmission_message(error: &anyhow::Error, data_dir: &Path) -> String {
     let error = one_line(error);
-    match moved_aside(data).last() {
+    match archived_directories(data_dir).last() {
         Some(directory) => format!(
             "{error}. Repeat the command to resume; the node's old data is in {}",
             directory.display()
@@ -323,16 +333,16 @@ fn unfinished(error: &anyhow::Error, data: &Path) -> String {
 }
 
 /// Instructions for when the group has readmitted the node but its file could not be updated.
-fn unwritten(
+fn failed_config_update_message(
     node: u16,
     error: &anyhow::Error,
     values: &[(&str, String)],
-    unlisted: &[Peer],
+    unlisted_peers: &[Peer],
 ) -> String {
     let lines = values
         .iter()
         .map(|(key, value)| format!("`{key} = {value}`"));
-    let others = unlisted.iter().map(|peer| {
+    let others = unlisted_peers.iter().map(|peer| {
         format!(
             "add a [[peer]] for node {} at {}, ",
             peer.node, peer.address
@@ -346,17 +356,21 @@ fn unwritten(
     )
 }
 
-/// Sets values in the node's file, appends `unlisted` to its peers, and clears `unlisted`.
-fn write(file: &Path, values: &[(&str, String)], unlisted: &mut Vec<Peer>) -> anyhow::Result<()> {
-    config::set_and_list(file, values, unlisted)
+/// Sets values in the node's file, appends `unlisted_peers` to its peers, and clears `unlisted_peers`.
+fn update_config_file(
+    file: &Path,
+    values: &[(&str, String)],
+    unlisted_peers: &mut Vec<Peer>,
+) -> anyhow::Result<()> {
+    config::set_values_and_add_peers(file, values, unlisted_peers)
         .with_context(|| format!("cannot write {}", file.display()))
         .map_err(refused)?;
-    unlisted.clear();
+    unlisted_peers.clear();
     Ok(())
 }
 
 /// The value of `joins` in TOML syntax.
-pub(super) fn joins(joins: Joins) -> String {
+pub(super) fn joins_to_toml(joins: Joins) -> String {
     match joins {
         Joins::Founds => "\"founds\"".to_owned(),
         Joins::New => "\"new\"".to_owned(),
@@ -365,8 +379,9 @@ pub(super) fn joins(joins: Joins) -> String {
 }
 
 /// Lists the old data directories, which the operator can delete once the node votes again.
-fn unneeded(data: &Path) -> String {
-    let directories = moved_aside(data).map(|directory| directory.display().to_string());
+fn old_data_hint(data_dir: &Path) -> String {
+    let directories =
+        archived_directories(data_dir).map(|directory| directory.display().to_string());
     let directories: Vec<_> = directories.collect();
     match directories.is_empty() {
         true => String::new(),
@@ -379,7 +394,7 @@ fn unneeded(data: &Path) -> String {
 
 /// The nodes listed in all configuration files in a directory. The node's own file lists only the
 /// initial members, which may all have been replaced.
-fn listed_in(directory: &Path) -> BTreeSet<(NodeId, HostAddress)> {
+fn hosts_listed_in(directory: &Path) -> BTreeSet<(NodeId, HostAddress)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
     let files = files.filter(|file| file.extension().is_some_and(|kind| kind == "toml"));
@@ -401,10 +416,10 @@ mod tests {
     #[test]
     fn the_error_lists_the_values_that_could_not_be_written() {
         let error = anyhow::anyhow!("cannot write 1.toml");
-        let values = [("joins", joins(Joins::Again(7)))];
-        let two = (NodeId(2), "db2:4700".parse().expect("it is a name"));
-        let unlisted = peers(vec![two]).expect("there is one");
-        let message = unwritten(1, &error, &values, &unlisted);
+        let values = [("joins", joins_to_toml(Joins::Again(7)))];
+        let node_2 = (NodeId(2), "db2:4700".parse().expect("it is a name"));
+        let unlisted_peers = peer_entries(vec![node_2]).expect("there is one");
+        let message = failed_config_update_message(1, &error, &values, &unlisted_peers);
         assert!(message.contains("`joins = { again = 7 }`"), "{message}");
         assert!(message.contains("for node 2 at db2:4700"), "{message}");
         assert!(message.contains("--promote 1"), "{message}");
@@ -418,11 +433,12 @@ mod tests {
         // `members --add` writes this configuration for a node with a host name.
         config.peers.clear();
         config.listen = ([0, 0, 0, 0], 4700).into();
-        let error = address_of_added(&config, remembered(&file, None)).expect_err("none knows it");
+        let error = added_node_address(&config, save_or_load_address(&file, None))
+            .expect_err("none knows it");
         assert!(error.contains("listen"), "{error}");
         let host_name: HostAddress = "node-1.example.org:4700".parse().expect("it is a name");
         for known_address in [Some(host_name.clone()), None] {
-            let address = address_of_added(&config, remembered(&file, known_address));
+            let address = added_node_address(&config, save_or_load_address(&file, known_address));
             assert_eq!(address.as_ref(), Ok(&host_name));
         }
     }
@@ -480,26 +496,29 @@ mod tests {
             () = contacted.notified() => {}
             result = rejoin.readmit(&progress) => panic!("{result:?}"),
         }
-        crate::node::data_directory::recall_joins(&mut config);
+        crate::node::data_directory::load_stored_joins(&mut config);
         let (_, disk) = wal::whose(&config.data).expect("it is formatted");
         assert_eq!((config.joins, config.disk), (Joins::New, Some(Disk(disk))));
-        let checked = crate::node::check::run::<Shipped>(&file);
-        assert_eq!(checked.expect("it can be read"), DONE);
+        let check_result = crate::node::check::run::<Shipped>(&file);
+        assert_eq!(check_result.expect("it can be read"), DONE);
     }
 
     #[test]
     fn a_failed_readmission_names_the_renamed_directory() {
         let (directory, _, config) = TestDir::new("unfinished", &free_addresses(1));
         let error = anyhow::anyhow!("no answer");
-        assert_eq!(unfinished(&error, &config.data), "no answer");
-        let data = config.data.clone();
+        assert_eq!(
+            failed_readmission_message(&error, &config.data),
+            "no answer"
+        );
+        let data_dir = config.data.clone();
         // The second attempt moves nothing.
         for _ in 0..2 {
             renew(&config).expect("nothing is in its way");
-            let message = unfinished(&error, &data);
-            let moved_aside = directory.0.join("data-1.damaged-1");
+            let message = failed_readmission_message(&error, &data_dir);
+            let archive_dir = directory.0.join("data-1.damaged-1");
             assert!(
-                message.ends_with(&moved_aside.display().to_string()),
+                message.ends_with(&archive_dir.display().to_string()),
                 "{message}"
             );
         }
@@ -508,12 +527,12 @@ mod tests {
     #[test]
     fn an_operator_learns_which_directories_are_not_needed_any_more() {
         let (directory, _, config) = TestDir::new("unneeded", &free_addresses(1));
-        assert_eq!(unneeded(&config.data), "");
+        assert_eq!(old_data_hint(&config.data), "");
         renew(&config).expect("nothing is in its way");
-        let message = unneeded(&config.data);
-        let moved_aside = directory.0.join("data-1.damaged-1");
+        let message = old_data_hint(&config.data);
+        let archive_dir = directory.0.join("data-1.damaged-1");
         assert!(
-            message.ends_with(&moved_aside.display().to_string()),
+            message.ends_with(&archive_dir.display().to_string()),
             "{message}"
         );
     }
@@ -524,7 +543,7 @@ mod tests {
         let addresses = free_addresses(3);
         let (directory, cluster, new) = TestDir::new("stale", &addresses[..2]);
         let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
-        let _two = start.await.expect("it starts");
+        let _node_2 = start.await.expect("it starts");
         let mut old = new.clone();
         old.peers[1].address = addresses[2].to_string();
         let operator = directory.0.join("operator");
@@ -532,10 +551,14 @@ mod tests {
         for name in ["ca.pem", "operator.pem", "operator.key"] {
             fs::copy(directory.0.join(name), operator.join(name)).expect("it is there");
         }
-        for (own_ca, other) in [(&old, &new), (&new, &old)] {
+        for (own_config, other) in [(&old, &new), (&new, &old)] {
             let text = toml::to_string(other).expect("it can be written");
             fs::write(operator.join("node-1.toml"), text).expect("the test directory is writable");
-            let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), own_ca.clone(), &operator);
+            let rejoin = Rejoin::new(
+                &directory.0.join("node-1.toml"),
+                own_config.clone(),
+                &operator,
+            );
             let client = rejoin.client().await.expect("its certificate is there");
             let status = client.inspect(NodeId(2), Duration::from_secs(20)).await;
             assert!(status.is_ok(), "{status:?}");
@@ -548,7 +571,7 @@ mod tests {
         let (directory, cluster, config) = TestDir::new("no-leader", &free_addresses(3));
         // One node of three cannot elect a leader.
         let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
-        let _two = start.await.expect("it starts");
+        let _node_2 = start.await.expect("it starts");
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
         let client = rejoin.client().await.expect("its certificate is there");
         let options = ChangeOptions::default().with_timeout(Duration::ZERO);
@@ -570,7 +593,7 @@ mod tests {
         );
         assert!(ready.0.is_some() && ready.1.is_some());
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
-        let promoted = tokio::time::timeout(Duration::from_secs(60), rejoin.promote()).await;
-        assert!(matches!(promoted, Ok(Ok(()))), "{promoted:?}");
+        let promote_result = tokio::time::timeout(Duration::from_secs(60), rejoin.promote()).await;
+        assert!(matches!(promote_result, Ok(Ok(()))), "{promote_result:?}");
     }
 }

@@ -9,11 +9,12 @@
 //! | everything else | at the next start; the node's log names the changed settings |
 
 use super::{
-    Config, blocking,
+    Config,
     config::{Joins, Peer},
     identity_reload::IdentityReloader,
     options,
-    references::{not_a_member, unlisted_leaders},
+    references::{not_a_member_message, unlisted_leaders},
+    run_blocking,
 };
 use consensus_core::{
     GroupId, NodeId,
@@ -58,93 +59,99 @@ impl Reloader {
     /// # Panics
     /// If there is no replica.
     pub async fn reload<R: Registry, A: Runnable>(&mut self, replicas: &Replicas<'_, A>) {
-        let new = match self.config.supervisor {
+        let new_config = match self.config.supervisor {
             // Its settings come from the process that started it.
             Some(_) => None,
             None => {
                 let file = self.file.clone();
-                let read = blocking(move || {
+                let read_result = run_blocking(move || {
                     let mut config = Config::read(&file)?;
-                    super::data_directory::recall_joins(&mut config);
+                    super::data_directory::load_stored_joins(&mut config);
                     anyhow::Ok(config)
                 })
                 .await;
-                let read = read.and_then(|mut new| {
-                    super::name_algorithm::<R>(&mut new);
-                    super::accept_addresses::<R>(&self.file, &new)?;
-                    Ok(new)
+                let read_result = read_result.and_then(|mut new_config| {
+                    super::canonicalize_algorithm::<R>(&mut new_config);
+                    super::check_duplicate_addresses::<R>(&self.file, &new_config)?;
+                    Ok(new_config)
                 });
-                let read = read.inspect_err(|error| {
+                let read_result = read_result.inspect_err(|error| {
                     tracing::error!("the old configuration stays in use: {error}");
                 });
-                read.ok()
+                read_result.ok()
             }
         };
-        let files = new.as_ref().map(|new| &new.identity);
+        let files = new_config.as_ref().map(|new_config| &new_config.identity);
         self.identity.reload(replicas[0].1, files).await;
-        if let Some(new) = new {
-            apply::<R, A>(replicas, &self.file, &mut self.config, &new);
+        if let Some(new_config) = new_config {
+            apply::<R, A>(replicas, &self.file, &mut self.config, &new_config);
         }
     }
 }
 
-/// Applies the settings in `new`, and updates `config`, which holds the settings in effect.
+/// Applies the settings in `new_config`, and updates `config`, which holds the settings in effect.
 fn apply<R: Registry, A: Runnable>(
     replicas: &Replicas<'_, A>,
     file: &Path,
     config: &mut Config,
-    new: &Config,
+    new_config: &Config,
 ) {
-    let first = replicas[0].1;
-    config.identity.clone_from(&new.identity);
-    log_unknown_leaders(first, file, new);
-    log_unapplied(file, config, new);
-    first.set_hosts(new.hosts());
+    let first_replica = replicas[0].1;
+    config.identity.clone_from(&new_config.identity);
+    log_unknown_leaders(first_replica, file, new_config);
+    log_unapplied(file, config, new_config);
+    first_replica.set_hosts(new_config.hosts());
     // Track the current addresses, for the error if a later file omits a peer.
     for peer in &mut config.peers {
-        if let Some(moved) = new.peers.iter().find(|other| other.node == peer.node) {
-            peer.address.clone_from(&moved.address);
+        if let Some(new_peer) = new_config
+            .peers
+            .iter()
+            .find(|other| other.node == peer.node)
+        {
+            peer.address.clone_from(&new_peer.address);
         }
     }
-    prefer_leaders(replicas, new);
-    config.preferred_leaders.clone_from(&new.preferred_leaders);
-    if new.election_timeout != config.election_timeout {
-        set_election_timeout::<R, A>(replicas, config, new);
+    prefer_leaders(replicas, new_config);
+    config
+        .preferred_leaders
+        .clone_from(&new_config.preferred_leaders);
+    if new_config.election_timeout != config.election_timeout {
+        set_election_timeout::<R, A>(replicas, config, new_config);
     }
-    if new.snapshot_bytes != config.snapshot_bytes {
-        let bytes = usize::try_from(new.snapshot_bytes).unwrap_or(usize::MAX);
+    if new_config.snapshot_bytes != config.snapshot_bytes {
+        let bytes = usize::try_from(new_config.snapshot_bytes).unwrap_or(usize::MAX);
         let durability = config.durability();
         for (_, replica) in replicas {
             replica.set_snapshot_bytes(durability.snapshot_bytes(bytes));
         }
-        config.snapshot_bytes = new.snapshot_bytes;
-        if super::holds_groups::<R>(&config.algorithm) {
+        config.snapshot_bytes = new_config.snapshot_bytes;
+        if super::supports_multiple_groups::<R>(&config.algorithm) {
             tracing::warn!("snapshot_bytes = {bytes} is in force");
-        } else if new.snapshot_bytes != super::config::snapshot_bytes() {
+        } else if new_config.snapshot_bytes != super::config::snapshot_bytes() {
             tracing::warn!("{}", super::UNUSED_SNAPSHOT_BYTES);
         }
     }
-    if new.log_memory != config.log_memory {
-        config.log_memory = new.log_memory;
+    if new_config.log_memory != config.log_memory {
+        config.log_memory = new_config.log_memory;
         limit_log_memory(replicas, config);
         tracing::warn!("the new log_memory is in force");
     }
-    if new.calls_open != config.calls_open {
-        let calls = new.calls_open;
+    if new_config.calls_open != config.calls_open {
+        let calls = new_config.calls_open;
         let calls = calls.unwrap_or_else(|| runtime::Options::default().calls_open);
         for (_, replica) in replicas {
             replica.set_calls_open(calls);
         }
-        config.calls_open = new.calls_open;
+        config.calls_open = new_config.calls_open;
         tracing::warn!("calls_open = {calls} is in force");
     }
-    if new.commit_delay != config.commit_delay {
-        config.commit_delay = new.commit_delay;
-        delay_commits(replicas, config);
+    if new_config.commit_delay != config.commit_delay {
+        config.commit_delay = new_config.commit_delay;
+        apply_commit_delay(replicas, config);
         tracing::warn!("the new commit_delay is in force");
     }
-    if new.checksum_interval != config.checksum_interval {
-        config.checksum_interval = new.checksum_interval;
+    if new_config.checksum_interval != config.checksum_interval {
+        config.checksum_interval = new_config.checksum_interval;
         schedule_checksums(replicas, config);
         tracing::warn!("the new checksum_interval is in force");
     }
@@ -182,7 +189,7 @@ pub(super) fn limit_log_memory<A: Runnable>(replicas: &Replicas<'_, A>, config: 
 }
 
 /// Applies `commit_delay` to every replica.
-pub(super) fn delay_commits<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
+pub(super) fn apply_commit_delay<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
     let delay = config.commit_delay.map_or(Duration::ZERO, Into::into);
     for (_, replica) in replicas {
         replica.set_commit_delay(delay);
@@ -192,7 +199,7 @@ pub(super) fn delay_commits<A: Runnable>(replicas: &Replicas<'_, A>, config: &Co
 fn set_election_timeout<R: Registry, A: Runnable>(
     replicas: &Replicas<'_, A>,
     config: &mut Config,
-    new: &Config,
+    new_config: &Config,
 ) {
     if !config.has_election_timeout() {
         return tracing::error!("election_timeout is for raft and multipaxos");
@@ -204,7 +211,7 @@ fn set_election_timeout<R: Registry, A: Runnable>(
         );
     }
     let requested = Config {
-        election_timeout: new.election_timeout,
+        election_timeout: new_config.election_timeout,
         ..config.clone()
     };
     let Some(options) = options::<R, A>(&requested) else {
@@ -216,11 +223,12 @@ fn set_election_timeout<R: Registry, A: Runnable>(
         .try_for_each(|(_, replica)| replica.set_timeouts(&options, Leases::Off))
     {
         Ok(()) => {
-            config.election_timeout = new.election_timeout;
-            let set = config.election_timeout.map(Duration::from);
-            let set = set.map_or("the default".to_owned(), |set| format!("{set:?}"));
+            config.election_timeout = new_config.election_timeout;
+            let timeout = config.election_timeout.map(Duration::from);
+            let timeout =
+                timeout.map_or("the default".to_owned(), |timeout| format!("{timeout:?}"));
             tracing::warn!(
-                "election_timeout is {set} now; a decrease takes effect after ten seconds"
+                "election_timeout is {timeout} now; a decrease takes effect after ten seconds"
             );
         }
         Err(error) => tracing::error!("the old election_timeout stays in use: {error}"),
@@ -236,18 +244,18 @@ fn log_unknown_leaders<A: Runnable>(replica: &RunningNode<A>, file: &Path, confi
             members.voters.iter().chain(&members.learners)
         });
         if group.is_some() && !members.any(|member| member.node == leader) {
-            tracing::warn!("{}: {}", file.display(), not_a_member(leader));
+            tracing::warn!("{}: {}", file.display(), not_a_member_message(leader));
         }
     }
 }
 
 /// Logs the changes that cannot be applied.
-fn log_unapplied(file: &Path, now: &Config, new: &Config) {
+fn log_unapplied(file: &Path, current: &Config, new_config: &Config) {
     let file = file.display();
-    for key in restart_changes(now, new) {
+    for key in restart_changes(current, new_config) {
         tracing::error!("{file}: `{key}` cannot change while the node runs: restart it");
     }
-    for key in immutable_changes(now, new) {
+    for key in immutable_changes(current, new_config) {
         let fixed_scope = match key {
             // `--rejoin` writes both.
             "disk" | "joins" => "disk",
@@ -255,15 +263,15 @@ fn log_unapplied(file: &Path, now: &Config, new: &Config) {
         };
         tracing::error!(
             "{file}: `{key}` never changes in the life of a {fixed_scope}: {} before the next start",
-            undo_advice(now, key)
+            undo_advice(current, key)
         );
     }
-    let others = changed_initial_members(now, new);
-    if !others.is_empty() {
+    let changed_members = changed_initial_members(current, new_config);
+    if !changed_members.is_empty() {
         tracing::error!(
             "{file}: [[peer]] must always list the initial members of the cluster, or the next start may fail: undo the \
              change of node {}. `{} members` adds and removes nodes",
-            others.join(", "),
+            changed_members.join(", "),
             crate::program::name()
         );
     }
@@ -271,8 +279,8 @@ fn log_unapplied(file: &Path, now: &Config, new: &Config) {
 
 /// Tells the operator how to undo the change of a key, since the old value may be recorded nowhere
 /// else.
-fn undo_advice(now: &Config, key: &str) -> String {
-    match toml::Table::try_from(now).map(|mut lines| lines.remove(key)) {
+fn undo_advice(current: &Config, key: &str) -> String {
+    match toml::Table::try_from(current).map(|mut lines| lines.remove(key)) {
         Ok(Some(value)) => format!("write `{key} = {value}` again"),
         Ok(None) => format!("remove the line `{key}`"),
         Err(_) => "write the old value again".to_owned(),
@@ -280,22 +288,22 @@ fn undo_advice(now: &Config, key: &str) -> String {
 }
 
 /// The changed keys that even a restart cannot apply.
-fn immutable_changes(now: &Config, new: &Config) -> Vec<&'static str> {
-    differing([
-        ("algorithm", now.algorithm == new.algorithm),
-        ("groups", now.groups == new.groups),
-        ("shards", now.shards == new.shards),
-        ("node", now.node == new.node),
-        ("disk", has_same_disk(now, new)),
-        ("joins", now.joins == new.joins),
+fn immutable_changes(current: &Config, new_config: &Config) -> Vec<&'static str> {
+    changed_keys([
+        ("algorithm", current.algorithm == new_config.algorithm),
+        ("groups", current.groups == new_config.groups),
+        ("shards", current.shards == new_config.shards),
+        ("node", current.node == new_config.node),
+        ("disk", has_same_disk(current, new_config)),
+        ("joins", current.joins == new_config.joins),
     ])
 }
 
 /// Whether the new file has the node's current disk ID, or none. A file from before a `--rejoin`
 /// has the old one.
-fn has_same_disk(now: &Config, new: &Config) -> bool {
-    let own_disk = |config: &Config| config.disks().remove(&NodeId(now.node));
-    match (own_disk(now), own_disk(new)) {
+fn has_same_disk(current: &Config, new_config: &Config) -> bool {
+    let own_disk = |config: &Config| config.disks().remove(&NodeId(current.node));
+    match (own_disk(current), own_disk(new_config)) {
         (Some(before), Some(after)) => before == after,
         _ => true,
     }
@@ -303,39 +311,40 @@ fn has_same_disk(now: &Config, new: &Config) -> bool {
 
 /// The initial members that only one of the two files lists, with their current addresses. A node
 /// that joined later does not count, although its own file may list it.
-fn changed_initial_members(now: &Config, new: &Config) -> Vec<String> {
-    let founders = |config: &Config| -> BTreeSet<_> {
-        let is_initial_member = |peer: &&Peer| now.joins == Joins::Founds || peer.node != now.node;
-        let founders = config.peers.iter().filter(is_initial_member);
-        founders.map(|peer| peer.node).collect()
+fn changed_initial_members(current: &Config, new_config: &Config) -> Vec<String> {
+    let initial_members = |config: &Config| -> BTreeSet<_> {
+        let is_initial_member =
+            |peer: &&Peer| current.joins == Joins::Founds || peer.node != current.node;
+        let initial_members = config.peers.iter().filter(is_initial_member);
+        initial_members.map(|peer| peer.node).collect()
     };
     // Include the address, which may be recorded nowhere else.
-    let described = |node: &u16| match now.peers.iter().find(|peer| peer.node == *node) {
+    let describe = |node: &u16| match current.peers.iter().find(|peer| peer.node == *node) {
         Some(peer) => format!("{node} ({})", peer.address),
         None => node.to_string(),
     };
-    let others = &founders(now) ^ &founders(new);
-    others.iter().map(described).collect()
+    let changed_members = &initial_members(current) ^ &initial_members(new_config);
+    changed_members.iter().map(describe).collect()
 }
 
 /// The changed keys that need a restart.
-fn restart_changes(now: &Config, new: &Config) -> Vec<&'static str> {
-    differing([
-        ("coordinator", now.coordinator == new.coordinator),
-        ("listen", now.listen == new.listen),
-        ("data", now.data == new.data),
-        ("durability", now.durability == new.durability),
-        ("monitor", now.monitor == new.monitor),
-        ("clients", now.clients == new.clients),
-        ("workers", now.workers == new.workers),
-        ("idle_poll", now.idle_poll == new.idle_poll),
-        ("apply_apart", now.apply_apart == new.apply_apart),
-        ("options", now.options == new.options),
-        ("link", now.link == new.link),
+fn restart_changes(current: &Config, new_config: &Config) -> Vec<&'static str> {
+    changed_keys([
+        ("coordinator", current.coordinator == new_config.coordinator),
+        ("listen", current.listen == new_config.listen),
+        ("data", current.data == new_config.data),
+        ("durability", current.durability == new_config.durability),
+        ("monitor", current.monitor == new_config.monitor),
+        ("clients", current.clients == new_config.clients),
+        ("workers", current.workers == new_config.workers),
+        ("idle_poll", current.idle_poll == new_config.idle_poll),
+        ("apply_apart", current.apply_apart == new_config.apply_apart),
+        ("options", current.options == new_config.options),
+        ("link", current.link == new_config.link),
     ])
 }
 
-fn differing<const N: usize>(keys: [(&'static str, bool); N]) -> Vec<&'static str> {
+fn changed_keys<const N: usize>(keys: [(&'static str, bool); N]) -> Vec<&'static str> {
     let changed = keys.into_iter().filter(|(_, is_same)| !is_same);
     changed.map(|(key, _)| key).collect()
 }

@@ -60,20 +60,20 @@ pub(super) mod tests {
         let (directory, _, config) = TestDir::new("slash", &free_addresses(1));
         let old = fs::read(directory.0.join("data-1/identity")).expect("it was formatted");
         renew(&config).expect("it is moved aside");
-        let moved_aside = fs::read(directory.0.join("data-1.damaged-1/identity"));
-        assert_eq!(moved_aside.expect("nothing is thrown away"), old);
+        let archived_identity = fs::read(directory.0.join("data-1.damaged-1/identity"));
+        assert_eq!(archived_identity.expect("nothing is thrown away"), old);
         let new = fs::read(directory.0.join("data-1/identity"));
         assert_ne!(new.expect("there is a new disk"), old);
     }
 
     /// The link leads to the disk that is meant for the data.
     #[test]
-    fn a_linked_directory_is_renewed_where_it_is() {
+    fn a_symlinked_directory_is_replaced_at_its_target() {
         let (directory, _, config) = TestDir::new("linked", &free_addresses(1));
-        let (data, disk) = (directory.0.join("data-1"), directory.0.join("disk"));
+        let (data_dir, disk) = (directory.0.join("data-1"), directory.0.join("disk"));
         fs::create_dir(&disk).expect("the test directory is writable");
-        fs::rename(&data, disk.join("one")).expect("the test directory is writable");
-        std::os::unix::fs::symlink("disk/one", &data).expect("nothing is there");
+        fs::rename(&data_dir, disk.join("one")).expect("the test directory is writable");
+        std::os::unix::fs::symlink("disk/one", &data_dir).expect("nothing is there");
         renew(&config).expect("it is moved aside");
         assert!(disk.join("one.damaged-1/identity").exists());
         // The newly mounted disk is still empty.
@@ -83,7 +83,7 @@ pub(super) mod tests {
         // A retry after the group did not respond.
         renew(&config).expect("there is nothing to keep");
         assert!(disk.join("one/identity").exists() && !disk.join("one.damaged-2").exists());
-        assert!(fs::read_link(&data).is_ok(), "the link is kept");
+        assert!(fs::read_link(&data_dir).is_ok(), "the link is kept");
 
         // Simulate an unmounted disk: the mount point exists and is empty.
         fs::remove_dir_all(disk.join("one")).expect("the test directory is writable");
@@ -96,19 +96,19 @@ pub(super) mod tests {
     #[test]
     fn a_new_ext4_disk_in_place_of_the_directory_is_used_as_it_is() {
         let (directory, _, config) = TestDir::new("ext4", &free_addresses(1));
-        let data = directory.0.join("data-1");
-        fs::remove_dir_all(&data).expect("the test directory is writable");
-        fs::create_dir_all(data.join("lost+found")).expect("the test directory is writable");
+        let data_dir = directory.0.join("data-1");
+        fs::remove_dir_all(&data_dir).expect("the test directory is writable");
+        fs::create_dir_all(data_dir.join("lost+found")).expect("the test directory is writable");
         // The second iteration is a retry after the group did not respond.
         for _ in 0..2 {
             renew(&config).expect("there is nothing to move");
         }
-        assert!(data.join("identity").exists() && data.join("lost+found").exists());
+        assert!(data_dir.join("identity").exists() && data_dir.join("lost+found").exists());
         assert!(!directory.0.join("data-1.damaged-1").exists());
     }
 
     #[test]
-    fn a_directory_that_cannot_be_renamed_is_named_with_the_way_out() {
+    fn the_error_for_a_directory_that_cannot_be_renamed_gives_a_remedy() {
         let (directory, _, mut config) = TestDir::new("unmovable", &free_addresses(1));
         // The suffix would make the name too long.
         config.data = directory.0.join("d".repeat(250));
@@ -122,14 +122,16 @@ pub(super) mod tests {
     #[test]
     fn a_node_that_runs_keeps_its_directory_though_its_lock_file_is_deleted() {
         let (directory, _, config) = TestDir::new("unlocked", &free_addresses(1));
-        let data = directory.0.join("data-1");
-        let runs = RealFileSystem.lock_dir(&data).expect("it can be locked");
-        assert!(runs.is_some() && !data.join("lock").exists());
+        let data_dir = directory.0.join("data-1");
+        let dir_lock = RealFileSystem
+            .lock_dir(&data_dir)
+            .expect("it can be locked");
+        assert!(dir_lock.is_some() && !data_dir.join("lock").exists());
         let error = renew(&config).expect_err("a node runs");
         assert!(matches!(
             error.downcast_ref(),
             Some(ReplaceError::Log(OpenError::Locked { .. }))
         ));
-        assert!(data.join("identity").exists());
+        assert!(data_dir.join("identity").exists());
     }
 }

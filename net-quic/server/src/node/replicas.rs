@@ -1,10 +1,10 @@
 //! The replicas of a node process: one, or one of each group on a host.
 
 use super::{
-    cluster_settings::GROUPS,
+    cluster_settings::GROUPS_SETTING,
     config::{Config, Joins},
     format::is_persistent,
-    stored::{check_number, explain, store_number},
+    stored::{check_group_count, explain_start_error, store_group_count},
 };
 use crate::exit_status::{refusal, refused};
 use consensus_core::{
@@ -22,7 +22,7 @@ const CONCURRENT_STARTS: usize = 16;
 
 /// All replicas of a node; at least one.
 pub struct Replicas<A: Runnable> {
-    all: Vec<(GroupId, RunningNode<A>)>,
+    replicas: Vec<(GroupId, RunningNode<A>)>,
     /// None for a node with one group.
     host: Option<Host>,
 }
@@ -36,31 +36,33 @@ impl<A: Runnable> Replicas<A> {
         // Validation has rejected `groups > 1` for other algorithms. The future is boxed so that
         // the host's code is not compiled into this function.
         if const { compiled::is_hosted::<A>() } && config.groups > 1 {
-            let started: Pin<Box<dyn Future<Output = _>>> =
-                Box::pin(Self::on_host(config, settings));
-            return started.await;
+            let startup: Pin<Box<dyn Future<Output = _>>> =
+                Box::pin(Self::start_on_host(config, settings));
+            return startup.await;
         }
-        check_number(config, []).map_err(refused)?;
+        check_group_count(config, []).map_err(refused)?;
         let node = compiled::start(settings).await;
-        let node = node.map_err(|error| refusal(explain(config, error)))?;
+        let node = node.map_err(|error| refusal(explain_start_error(config, error)))?;
         // Setting this after the start is safe: nodes with several groups share no group with this
         // one.
-        node.require_equal(GROUPS, "1");
+        node.require_equal(GROUPS_SETTING, "1");
         await_later_members(config, &node);
         Ok(Self {
-            all: vec![(GroupId::default(), node)],
+            replicas: vec![(GroupId::default(), node)],
             host: None,
         })
     }
 
-    async fn on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
-        let refuse = |error| refusal(explain(config, error));
+    async fn start_on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
+        let to_refusal = |error| refusal(explain_start_error(config, error));
         let (protocol, options) = (settings.protocol.clone(), settings.runtime.clone());
-        let host = Host::start(host_settings(settings)).await.map_err(refuse)?;
+        let host = Host::start(host_settings(settings))
+            .await
+            .map_err(to_refusal)?;
         let stored_groups = host.groups().into_iter().map(|hosted| hosted.group);
-        check_number(config, stored_groups).map_err(refused)?;
-        store_number(config);
-        host.require_equal(GROUPS, &config.groups.to_string());
+        check_group_count(config, stored_groups).map_err(refused)?;
+        store_group_count(config);
+        host.require_equal(GROUPS_SETTING, &config.groups.to_string());
         let start = async |group| {
             let mut settings = ReplicaSettings::new(group, config.founders());
             settings.joins = config.joins != Joins::Founds;
@@ -71,29 +73,29 @@ impl<A: Runnable> Replicas<A> {
                 status_every: settings.runtime.status_every,
                 ..options.clone()
             };
-            let started = compiled::start_replica(&host, settings);
-            let started = started
+            let startup = compiled::start_replica(&host, settings);
+            let startup = startup
                 .await
                 .inspect(|replica| await_later_members(config, replica));
-            started.map(|replica| (group, replica))
+            startup.map(|replica| (group, replica))
         };
         let starts = stream::iter(config.group_ids()).map(start);
-        let all = starts.buffered(CONCURRENT_STARTS).try_collect().await;
-        let all = all.map_err(refuse)?;
+        let replicas = starts.buffered(CONCURRENT_STARTS).try_collect().await;
+        let replicas = replicas.map_err(to_refusal)?;
         Ok(Self {
-            all,
+            replicas,
             host: Some(host),
         })
     }
 
     /// The first replica. Node-wide state, such as connections, can be changed through any replica.
     pub fn first(&self) -> &RunningNode<A> {
-        &self.all[0].1
+        &self.replicas[0].1
     }
 
     /// All replicas.
     pub(super) fn all(&self) -> Vec<(GroupId, &RunningNode<A>)> {
-        self.all
+        self.replicas
             .iter()
             .map(|(group, replica)| (*group, replica))
             .collect()
@@ -115,15 +117,15 @@ impl<A: Runnable> Replicas<A> {
     /// # Errors
     /// The failure that stopped it.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
-        let exits = self.all.iter_mut().map(|(_, replica)| replica.wait());
+        let exits = self.replicas.iter_mut().map(|(_, replica)| replica.wait());
         let mut exits: Vec<_> = exits.map(Box::pin).collect();
-        let stopped = poll_fn(|context| {
+        let first_exit = poll_fn(|context| {
             let mut polled = exits.iter_mut().map(|wait| wait.as_mut().poll(context));
             polled
                 .find(|polled| polled.is_ready())
                 .unwrap_or(Poll::Pending)
         });
-        stopped.await
+        first_exit.await
     }
 
     /// Transfers leadership and shuts down gracefully.
@@ -133,12 +135,12 @@ impl<A: Runnable> Replicas<A> {
     pub async fn shutdown(self) -> Result<(), NodeError> {
         if let Some(host) = self.host {
             host.shutdown().await;
-            for (_, mut replica) in self.all {
+            for (_, mut replica) in self.replicas {
                 replica.wait().await?;
             }
             return Ok(());
         }
-        for (_, replica) in self.all {
+        for (_, replica) in self.replicas {
             replica.shutdown().await?;
         }
         Ok(())

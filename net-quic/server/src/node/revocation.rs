@@ -8,47 +8,51 @@ use std::{
 };
 
 /// The file that `certs --replace` writes.
-const FILE_NAME: &str = "revoked.pem";
+const CRL_FILE_NAME: &str = "revoked.pem";
 
-/// Adds the lists in the `configured` file, and in every `revoked.pem` beside one of the CA files.
+/// Adds the lists in the `configured_crl` file, and in every `revoked.pem` beside one of the CA files.
 ///
 /// # Errors
 /// If one of these files is unreadable or invalid.
 pub(super) fn load(
     identity: Identity,
-    configured: Option<&Path>,
+    configured_crl: Option<&Path>,
     authorities: &[&Path],
 ) -> Result<Identity, NetError> {
     let crl_files = authorities
         .iter()
-        .flat_map(|authority| files_beside(authority));
-    let mut lists = Vec::new();
-    for file in configured.map(Path::to_owned).into_iter().chain(crl_files) {
-        for list in identity.clone().with_crl_file(&file)?.revoked() {
-            if !lists.contains(list) {
-                lists.push(list.clone());
+        .flat_map(|authority| crl_files_beside(authority));
+    let mut crls = Vec::new();
+    for file in configured_crl
+        .map(Path::to_owned)
+        .into_iter()
+        .chain(crl_files)
+    {
+        for crl in identity.clone().with_crl_file(&file)?.revoked() {
+            if !crls.contains(crl) {
+                crls.push(crl.clone());
             }
         }
     }
-    Ok(identity.revoking(lists))
+    Ok(identity.revoking(crls))
 }
 
 /// The default file, if it is a symbolic link. Only then does a change of it cause a reload: a
 /// regular file appears before the new key that belongs with it.
-pub(super) fn linked_file(authority: &Path) -> Option<PathBuf> {
-    Some(authority.with_file_name(FILE_NAME)).filter(|file| file.is_symlink())
+pub(super) fn symlinked_crl_file(authority: &Path) -> Option<PathBuf> {
+    Some(authority.with_file_name(CRL_FILE_NAME)).filter(|file| file.is_symlink())
 }
 
 /// The CRL files beside `authority` and beside the file that it links to. In a pod, the latter is
 /// in the Secret, which may get its first list at any time.
-fn files_beside(authority: &Path) -> Vec<PathBuf> {
+fn crl_files_beside(authority: &Path) -> Vec<PathBuf> {
     let target = fs::canonicalize(authority).ok();
     let paths = target.as_deref().into_iter().chain([authority]);
-    paths.filter_map(file_beside).collect()
+    paths.filter_map(crl_file_beside).collect()
 }
 
-fn file_beside(authority: &Path) -> Option<PathBuf> {
-    let file = authority.with_file_name(FILE_NAME);
+fn crl_file_beside(authority: &Path) -> Option<PathBuf> {
+    let file = authority.with_file_name(CRL_FILE_NAME);
     let is_absent = match (fs::metadata(&file), fs::read_link(&file)) {
         (Ok(_), _) => false,
         (Err(error), _) if error.kind() != ErrorKind::NotFound => false,
@@ -69,20 +73,20 @@ mod tests {
     fn a_list_is_skipped_only_if_it_is_known_to_be_absent() -> std::io::Result<()> {
         let directory = tempfile::tempdir()?;
         let root = directory.path().canonicalize()?;
-        let (authority, list) = (root.join("ca.pem"), root.join(FILE_NAME));
+        let (authority, list) = (root.join("ca.pem"), root.join(CRL_FILE_NAME));
         fs::create_dir(root.join("secret"))?;
         fs::write(root.join("secret/ca.pem"), "")?;
         symlink("secret/ca.pem", &authority)?;
-        assert!(files_beside(&authority).is_empty());
+        assert!(crl_files_beside(&authority).is_empty());
         for (target, count) in [("secret/revoked.pem", 0), ("unmounted/revoked.pem", 1)] {
             symlink(target, &list)?;
-            assert_eq!(files_beside(&authority).len(), count, "{target}");
+            assert_eq!(crl_files_beside(&authority).len(), count, "{target}");
             fs::remove_file(&list)?;
         }
         // An older list on the volume does not hide the Secret's.
-        let both = [root.join("secret/revoked.pem"), list];
-        both.iter().try_for_each(|file| fs::write(file, ""))?;
-        assert_eq!(files_beside(&authority), both);
+        let crl_files = [root.join("secret/revoked.pem"), list];
+        crl_files.iter().try_for_each(|file| fs::write(file, ""))?;
+        assert_eq!(crl_files_beside(&authority), crl_files);
         Ok(())
     }
 }

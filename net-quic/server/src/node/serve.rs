@@ -2,10 +2,10 @@
 
 use super::{
     config::Config,
-    data_directory::{advice, name_disks},
+    data_directory::{filter_rejoin_advice, record_disk_ids},
     identity_reload::POLL_INTERVAL,
     rejoin::Rejoin,
-    reload::{Reloader, delay_commits, limit_log_memory, prefer_leaders, schedule_checksums},
+    reload::{Reloader, apply_commit_delay, limit_log_memory, prefer_leaders, schedule_checksums},
     replicas::Replicas,
 };
 use crate::{
@@ -43,7 +43,7 @@ const LEADER_PREFERENCE_INTERVAL: Duration = Duration::from_secs(5);
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The triggers of a reload, which have been recording since the command began.
-pub(super) struct Reloads {
+pub(super) struct ReloadTriggers {
     pub(super) requests: ReloadRequests,
     pub(super) reloader: Reloader,
 }
@@ -57,7 +57,7 @@ pub(super) fn run<R: Registry, A: Runnable>(
     identity: Identity,
     options: A::Options,
     flags: &NodeFlags,
-    mut reloads: Reloads,
+    mut reloads: ReloadTriggers,
 ) -> anyhow::Result<u8> {
     let runtime = config.runtime()?;
     let server = serve::<R, A>(config, identity, options, flags, &mut reloads);
@@ -71,10 +71,10 @@ async fn serve<R: Registry, A: Runnable>(
     identity: Identity,
     options: A::Options,
     flags: &NodeFlags,
-    Reloads { requests, reloader }: &mut Reloads,
+    ReloadTriggers { requests, reloader }: &mut ReloadTriggers,
 ) -> anyhow::Result<u8> {
     let terminated = terminated()?;
-    let mut settings = settings::<A>(&config, identity)?;
+    let mut settings = build_settings::<A>(&config, identity)?;
     settings.protocol = options;
     let breaks_disk = config.supervisor.is_some_and(|parent| parent.breaks_disk);
     let harness = breaks_disk.then(|| program::harness("breaks_disk"));
@@ -105,18 +105,18 @@ async fn serve<R: Registry, A: Runnable>(
         })?;
     }
     tokio::pin!(terminated);
-    let mut ticker = interval(LEADER_PREFERENCE_INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut polls = interval(POLL_INTERVAL);
-    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut preference_ticker = interval(LEADER_PREFERENCE_INTERVAL);
+    preference_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut identity_ticker = interval(POLL_INTERVAL);
+    identity_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = &mut terminated => break,
-            _ = ticker.tick(), if reloader.config.spreads_leaders() => {
+            _ = preference_ticker.tick(), if reloader.config.spreads_leaders() => {
                 prefer_leaders(&node.all(), &reloader.config);
             }
             // A supervisor never changes the files, and may be measuring an idle node.
-            _ = polls.tick(), if config.supervisor.is_none() => {
+            _ = identity_ticker.tick(), if config.supervisor.is_none() => {
                 reloader.identity.poll(node.first()).await;
             }
             () = requests.next() => reloader.reload::<R, A>(&node.all()).await,
@@ -141,8 +141,8 @@ pub async fn start<A: Runnable>(
     link: Option<LinkControl>,
 ) -> anyhow::Result<Replicas<A>> {
     let mut config = Config::read(file)?;
-    super::data_directory::recall_joins(&mut config);
-    let mut settings = settings::<A>(&config, config.identity.load()?)?;
+    super::data_directory::load_stored_joins(&mut config);
+    let mut settings = build_settings::<A>(&config, config.identity.load()?)?;
     (settings.protocol, settings.link) = (options, link);
     start_replicas(file, &config, settings).await
 }
@@ -157,9 +157,10 @@ async fn start_replicas<A: Runnable>(
         cluster: settings.cluster,
         node: settings.node,
     };
-    name_disks(file, config, log_identity, A::READMITS)?;
-    let started = Replicas::start(config, settings).await;
-    let node = started.map_err(|error| refusal(advice(one_line(&error), A::READMITS)))?;
+    record_disk_ids(file, config, log_identity, A::READMITS)?;
+    let start_result = Replicas::start(config, settings).await;
+    let node = start_result
+        .map_err(|error| refusal(filter_rejoin_advice(one_line(&error), A::READMITS)))?;
     if let Some(cut) = &node.first().report().torn {
         tracing::warn!(
             ?cut,
@@ -175,7 +176,7 @@ async fn start_replicas<A: Runnable>(
     limit_log_memory(&node.all(), config);
     schedule_checksums(&node.all(), config);
     if config.commit_delay.is_some() {
-        delay_commits(&node.all(), config);
+        apply_commit_delay(&node.all(), config);
     }
     if !config.preferred_leaders.is_empty() {
         prefer_leaders(&node.all(), config);
@@ -204,7 +205,7 @@ pub async fn meet(
 ///
 /// # Errors
 /// If one of their commands is invalid.
-pub(super) fn link(config: &Config) -> Result<Option<LinkControl>, LinkError> {
+pub(super) fn link_control(config: &Config) -> Result<Option<LinkControl>, LinkError> {
     let Some(link) = &config.link else {
         return Ok(None);
     };
@@ -214,7 +215,7 @@ pub(super) fn link(config: &Config) -> Result<Option<LinkControl>, LinkError> {
     Ok(Some(control))
 }
 
-fn settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::Result<Settings<A>> {
+fn build_settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::Result<Settings<A>> {
     let members = config
         .founders()
         .into_iter()
@@ -232,7 +233,7 @@ fn settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::Result<
         joins: config.joins.into(),
         durability: config.durability(),
         runtime,
-        link: link(config).map_err(refused)?,
+        link: link_control(config).map_err(refused)?,
         ..Settings::new(cluster, node, identity, members.collect())
     };
     if let Some(clients) = config.clients {

@@ -4,7 +4,7 @@
 //! stores it in `groups/number`. With a higher number the node would bootstrap empty groups and
 //! look for existing keys in them.
 
-use super::{config::Config, data_directory::older_file, format::is_persistent};
+use super::{config::Config, data_directory::stale_config_problem, format::is_persistent};
 use crate::exit_status::one_line;
 use anyhow::Context as _;
 use consensus_core::{
@@ -21,20 +21,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const FIXED: &str = "the number decides where each key is, so it cannot change";
+const FIXED_COUNT_REASON: &str = "the number decides where each key is, so it cannot change";
 
 /// Enough for two numbers.
-const FILE_MAX: u64 = 64;
+const FILE_BYTES_MAX: u64 = 64;
 
-fn file(data: &Path) -> PathBuf {
-    data.join("groups").join("number")
+fn group_count_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("groups").join("number")
 }
 
 /// Reads the number of groups; `None` if it was never written. The file holds it twice, so that
 /// corruption is detected.
-pub(crate) fn read_number(data: &Path) -> anyhow::Result<Option<u32>> {
-    let file = file(data);
-    let bytes = match RealFileSystem.read(&file, FILE_MAX) {
+pub(crate) fn read_group_count(data_dir: &Path) -> anyhow::Result<Option<u32>> {
+    let file = group_count_path(data_dir);
+    let bytes = match RealFileSystem.read(&file, FILE_BYTES_MAX) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Vec::new(),
         read => read.with_context(|| format!("cannot read {}", file.display()))?,
@@ -54,8 +54,8 @@ pub(crate) fn read_number(data: &Path) -> anyhow::Result<Option<u32>> {
 }
 
 /// Durably stores the number of groups.
-pub(crate) fn write_number(data: &Path, groups: u32) -> io::Result<()> {
-    let (file, text) = (file(data), format!("{groups} {groups}\n"));
+pub(crate) fn write_group_count(data_dir: &Path, groups: u32) -> io::Result<()> {
+    let (file, text) = (group_count_path(data_dir), format!("{groups} {groups}\n"));
     let temporary = file.with_extension("new");
     replace_file(&RealFileSystem, &temporary, &file, text.as_bytes())
 }
@@ -65,39 +65,43 @@ pub(crate) fn write_number(data: &Path, groups: u32) -> io::Result<()> {
 ///
 /// # Errors
 /// A description of the mismatch.
-pub(super) fn check_number(
+pub(super) fn check_group_count(
     config: &Config,
     stored_groups: impl IntoIterator<Item = GroupId>,
 ) -> anyhow::Result<()> {
     if !is_persistent(config) {
         return Ok(());
     }
-    let (groups, data) = (config.groups, config.data.display());
-    if let Some(first) = read_number(&config.data)?.filter(|first| *first != groups) {
-        anyhow::bail!("groups = {groups}: {data} was created with groups = {first}; {FIXED}");
+    let (groups, data_dir) = (config.groups, config.data.display());
+    if let Some(stored_count) =
+        read_group_count(&config.data)?.filter(|stored_count| *stored_count != groups)
+    {
+        anyhow::bail!(
+            "groups = {groups}: {data_dir} was created with groups = {stored_count}; {FIXED_COUNT_REASON}"
+        );
     }
     // A directory from an earlier release has no `groups/number`.
     let is_unexpected = |group: &GroupId| config.group_ids().all(|configured| configured != *group);
     match stored_groups.into_iter().find(is_unexpected) {
-        Some(group) => anyhow::bail!(unexpected(config, group)),
+        Some(group) => anyhow::bail!(unexpected_group_message(config, group)),
         None => Ok(()),
     }
 }
 
-fn unexpected(config: &Config, GroupId(unexpected): GroupId) -> String {
-    let (groups, data) = (config.groups, config.data.display());
-    format!("groups = {groups}: {data} has group {unexpected} too; {FIXED}")
+fn unexpected_group_message(config: &Config, GroupId(unexpected): GroupId) -> String {
+    let (groups, data_dir) = (config.groups, config.data.display());
+    format!("groups = {groups}: {data_dir} has group {unexpected} too; {FIXED_COUNT_REASON}")
 }
 
 /// Stores the number of groups before the first one is bootstrapped. Failure is only logged: a full
 /// disk must not prevent a start.
-pub(super) fn store_number(config: &Config) {
-    let data = &config.data;
-    if !is_persistent(config) || !matches!(read_number(data), Ok(None)) {
+pub(super) fn store_group_count(config: &Config) {
+    let data_dir = &config.data;
+    if !is_persistent(config) || !matches!(read_group_count(data_dir), Ok(None)) {
         return;
     }
-    if let Err(error) = write_number(data, config.groups) {
-        let file = file(data);
+    if let Err(error) = write_group_count(data_dir, config.groups) {
+        let file = group_count_path(data_dir);
         tracing::warn!(
             "{} cannot be written, so a change of `groups` would not be detected: {error}",
             file.display()
@@ -107,12 +111,12 @@ pub(super) fn store_number(config: &Config) {
 
 /// Words a start error in terms of the configuration file, where sharding is a setting and not an
 /// algorithm.
-pub(super) fn explain(config: &Config, error: StartError) -> String {
+pub(super) fn explain_start_error(config: &Config, error: StartError) -> String {
     const SHARDED: &str = "sharded";
-    let line = config.shards.map(|shards| format!("shards = {shards}: "));
-    let line = line.unwrap_or_default();
+    let shards_prefix = config.shards.map(|shards| format!("shards = {shards}: "));
+    let shards_prefix = shards_prefix.unwrap_or_default();
     if matches!(error, StartError::OtherFounders { .. })
-        && let Some(message) = older_file(config)
+        && let Some(message) = stale_config_problem(config)
     {
         return message;
     }
@@ -126,7 +130,7 @@ pub(super) fn explain(config: &Config, error: StartError) -> String {
             found,
             started,
         } if started == SHARDED => format!(
-            "{line}{} belongs to a node of {found} without shards: remove the line `shards`, or choose another data directory",
+            "{shards_prefix}{} belongs to a node of {found} without shards: remove the line `shards`, or choose another data directory",
             dir.display()
         ),
         StartError::NoFounding { file, .. } => format!(
@@ -134,9 +138,11 @@ pub(super) fn explain(config: &Config, error: StartError) -> String {
             file.display()
         ),
         StartError::MoreGroups { groups, .. } => {
-            unexpected(config, groups.first().copied().unwrap_or_default())
+            unexpected_group_message(config, groups.first().copied().unwrap_or_default())
         }
-        StartError::Node(NodeError::Recover(_)) => format!("{line}{}", one_line(&error.into())),
+        StartError::Node(NodeError::Recover(_)) => {
+            format!("{shards_prefix}{}", one_line(&error.into()))
+        }
         _ => one_line(&error.into()),
     }
 }
@@ -148,19 +154,20 @@ mod tests {
     use net_quic::processes::free_addresses;
 
     #[test]
-    fn the_number_of_groups_is_kept_once_and_damage_is_named() {
+    fn the_group_count_is_stored_once_and_corruption_is_reported() {
         let (_directory, _, mut config) = TestDir::new("number", &free_addresses(1));
         std::fs::create_dir(config.data.join("groups")).expect("it is a node without a host");
         for groups in [2, 3] {
             config.groups = groups;
-            store_number(&config);
+            store_group_count(&config);
         }
-        let error = check_number(&config, []).expect_err("it had two");
+        let error = check_group_count(&config, []).expect_err("it had two");
         assert!(error.to_string().contains("groups = 2"), "{error}");
         config.groups = 2;
-        check_number(&config, []).expect("as at first");
-        std::fs::write(file(&config.data), "2 3\n").expect("the test directory is writable");
-        let error = check_number(&config, []).expect_err("a digit has changed");
+        check_group_count(&config, []).expect("as at first");
+        std::fs::write(group_count_path(&config.data), "2 3\n")
+            .expect("the test directory is writable");
+        let error = check_group_count(&config, []).expect_err("a digit has changed");
         assert!(
             error.to_string().contains("groups/number is damaged"),
             "{error}"
@@ -168,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_are_a_line_and_no_algorithm() {
+    fn errors_describe_shards_as_a_setting_not_an_algorithm() {
         let (_directory, _, mut config) = TestDir::new("shards", &free_addresses(1));
         let mut message_for = |shards, stored: &str, started: &str| {
             config.shards = shards;
@@ -179,7 +186,7 @@ mod tests {
                 found: stored,
                 started,
             };
-            explain(&config, error)
+            explain_start_error(&config, error)
         };
         assert!(
             message_for(None, "sharded", "twophase").contains("write the line `shards` as it was")
@@ -193,7 +200,7 @@ mod tests {
     fn a_missing_group_file_is_reported_with_the_flag_that_fixes_it() {
         let (_directory, _, config) = TestDir::new("missing", &free_addresses(1));
         let (group, file) = (GroupId(7), "data-1/groups/7/founding".into());
-        let message = explain(&config, StartError::NoFounding { group, file });
+        let message = explain_start_error(&config, StartError::NoFounding { group, file });
         assert!(
             message.contains("7/founding is missing") && message.contains("--rejoin"),
             "{message}"

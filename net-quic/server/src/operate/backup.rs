@@ -67,7 +67,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 options.nodes_down_max = usize::MAX;
                 None
             }
-            (Some((_, config)), requested) => Some(reach::group(config, requested)?),
+            (Some((_, config)), requested) => Some(reach::select_group(config, requested)?),
             (None, Some(requested)) => Some(GroupId(requested)),
             (None, None) => {
                 let has_several = client.has_several_groups().await.map_err(refused)?;
@@ -84,11 +84,11 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
         };
         let client = client.group(group);
         // Without a configuration file, the nodes report whether they have shards.
-        let of_log = match config.and_then(|config| config.shards) {
+        let log_backup_result = match config.and_then(|config| config.shards) {
             Some(_) => Err(BackupError::HasShards),
             None => client.backup(&flags.file, &options).await,
         };
-        match of_log {
+        match log_backup_result {
             Err(BackupError::HasShards) if flags.node.is_some() => {
                 return Err(refusal(
                     "--node is for a replicated log: shards are read at their leaders",
@@ -98,7 +98,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 let result = client.backup_shards(&flags.file, &options).await;
                 show_shards(&result.map_err(refused)?);
             }
-            result => show(&result.map_err(refused)?),
+            result => show_backup(&result.map_err(refused)?),
         }
         Ok(DONE)
     })
@@ -106,14 +106,14 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
 
 fn verify(file: &Path) -> anyhow::Result<u8> {
     let _activity = Activity::begin("backup", BackupProgress::Verifying);
-    let verified = if ShardBackup::is_in(file) {
+    let verify_result = if ShardBackup::is_in(file) {
         ShardBackup::verify(file).map(|backup| show_shards(&backup))
     } else if GroupsBackup::is_in(file) {
         GroupsBackup::verify(file).map(|backup| show_groups(&backup))
     } else {
-        Backup::verify(file).map(|backup| show(&backup))
+        Backup::verify(file).map(|backup| show_backup(&backup))
     };
-    match verified {
+    match verify_result {
         Ok(()) => Ok(DONE),
         Err(error @ SnapshotError::Damaged { .. }) => {
             crate::output::eshowln!("problem: {}", describe_damage(&error));
@@ -133,7 +133,7 @@ fn describe_damage(error: &SnapshotError) -> String {
     error.problem() + advice
 }
 
-fn show(backup: &Backup) {
+fn show_backup(backup: &Backup) {
     let manifest = backup.manifest();
     let voters = manifest.newest().1.voters.iter();
     let voters: Vec<_> = voters.map(|member| member.node.to_string()).collect();
@@ -184,12 +184,12 @@ fn show_shards(backup: &ShardBackup) {
 /// # Errors
 /// A refusal if the backup was not restored.
 pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
-    let (file, unusable) = (flags.file.display(), |error| {
+    let (file, damage_error) = (flags.file.display(), |error| {
         refusal(describe_damage(&error))
     });
     let activity = Activity::begin("restore", BackupProgress::Verifying);
     if ShardBackup::is_in(&flags.file) {
-        let backup = ShardBackup::verify(&flags.file).map_err(unusable)?;
+        let backup = ShardBackup::verify(&flags.file).map_err(damage_error)?;
         if flags.directory.is_some() {
             return Err(refusal(format!(
                 "{file} is a backup of shards: create the new cluster with `init DIR --shards {} \
@@ -204,7 +204,7 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         true => GroupsBackup::verify(&flags.file).map(LogBackup::Groups),
         false => Backup::verify(&flags.file).map(LogBackup::Single),
     };
-    let backup = backup.map_err(unusable)?;
+    let backup = backup.map_err(damage_error)?;
     let groups = backup.groups();
     let Some(dir) = &flags.directory else {
         return Err(refusal(format!(
@@ -214,19 +214,23 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
     };
     let addresses = layout::socket_addresses(&flags.at)?;
     // Only Multi-Paxos epochs, which are ballots, contain a node ID.
-    let has_owner = groups
+    let has_ballot_epochs = groups
         .values()
         .all(|group| group.manifest().epoch.to_words()[1] > 0);
-    let default_algorithm = if has_owner { "multipaxos" } else { "raft" };
+    let default_algorithm = if has_ballot_epochs {
+        "multipaxos"
+    } else {
+        "raft"
+    };
     let name = flags.algorithm.as_deref().unwrap_or(default_algorithm);
     let name = names::known(name, &R::names()).unwrap_or(name);
     activity.step(format_args!(
         "writing the data directories in {}",
         dir.display()
     ));
-    let created = interrupt::stoppable(|stopped| {
-        let mut restore = Restore {
-            stopped,
+    let create_result = interrupt::stoppable(|stop_requested| {
+        let mut restore = RestoreVisitor {
+            stop_requested,
             backup: &backup,
             dir,
             addresses: &addresses,
@@ -236,14 +240,14 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         restore.result
     })?;
     drop(activity);
-    let created = created.ok_or_else(|| {
+    let create_result = create_result.ok_or_else(|| {
         refusal(format!(
             "`{name}` keeps no replicated log: a backup is restored into raft or multipaxos"
         ))
     })?;
-    let cluster = match created {
+    let cluster = match create_result {
         Err(RecoveryError::Stopped) => return Ok(INTERRUPTED),
-        created => created.map_err(refused)?,
+        create_result => create_result.map_err(refused)?,
     };
     let groups: Vec<_> = groups.into_keys().collect();
     layout::finish_with_groups(&cluster, dir, (name, &groups), &flags.at)?;
@@ -265,22 +269,22 @@ impl LogBackup {
     }
 }
 
-struct Restore<'a> {
-    stopped: &'a AtomicBool,
+struct RestoreVisitor<'a> {
+    stop_requested: &'a AtomicBool,
     backup: &'a LogBackup,
     dir: &'a Path,
     addresses: &'a [SocketAddr],
     result: Option<Result<ClusterDir, RecoveryError>>,
 }
 
-impl Visitor for Restore<'_> {
+impl Visitor for RestoreVisitor<'_> {
     fn visit<A: Runnable>(&mut self) {
         if A::CONTRACT == Contract::ReplicatedLog {
             let source = match self.backup {
                 LogBackup::Single(backup) => Source::Backup(backup),
                 LogBackup::Groups(backup) => Source::GroupsBackup(backup),
             };
-            let options = RecoveryOptions::default().with_cancellation(self.stopped);
+            let options = RecoveryOptions::default().with_cancellation(self.stop_requested);
             self.result = Some(recovery::create_cluster::<A>(
                 source,
                 self.dir,

@@ -17,7 +17,7 @@ pub(crate) fn checksum(flags: &ChecksumFlags) -> anyhow::Result<u8> {
         let client = reach::client_to(&flags.nodes)?;
         let config = flags.nodes.config.as_deref();
         let client = client.group(match config.map(Config::read).transpose()? {
-            Some(config) => reach::group(&config, flags.group)?,
+            Some(config) => reach::select_group(&config, flags.group)?,
             None => reach::service_group(&client, flags.group).await?,
         });
         let activity = Activity::begin("checksum", "the replicas are reading their states");

@@ -1,6 +1,6 @@
 //! Words the results of [`net_quic::membership`] for an operator.
 
-use super::membership::why_leaderless;
+use super::membership::diagnose_missing_leader;
 use consensus_core::{
     GroupId, Index, NodeId,
     contract::replicated_log::Member,
@@ -39,7 +39,7 @@ async fn change_failed(
 ) -> anyhow::Error {
     let reason = match (diagnosis, error) {
         (Some(diagnosis), _) => diagnosis,
-        (None, ManageError::NotLeader(_)) => why_leaderless(group).await,
+        (None, ManageError::NotLeader(_)) => diagnose_missing_leader(group).await,
         (None, ManageError::NotCaughtUp(node)) => {
             format!("node {node} is not running, or has not caught up yet")
         }
@@ -53,7 +53,7 @@ async fn change_failed(
 ///
 /// # Errors
 /// If the transfer fails, worded for an operator.
-pub(super) async fn lead(
+pub(super) async fn transfer_leadership(
     client: &Client,
     id: GroupId,
     to: Option<NodeId>,
@@ -67,14 +67,14 @@ pub(super) async fn lead(
     let diagnosis = match (error, to) {
         (ManageError::Impossible, Some(to)) => {
             let memberships = client.memberships(&[id]).await.ok();
-            memberships.and_then(|memberships| cannot_lead(memberships.first()?, to))
+            memberships.and_then(|memberships| leadership_obstacle(memberships.first()?, to))
         }
         _ => None,
     };
     Err(change_failed(&group, error, diagnosis).await)
 }
 
-fn cannot_lead(group: &Membership, node: NodeId) -> Option<String> {
+fn leadership_obstacle(group: &Membership, node: NodeId) -> Option<String> {
     match group.members.get(&node) {
         None => Some(Obstacle::NotAMember(node).to_string()),
         Some(member_info) if !member_info.votes => Some(format!(
@@ -85,7 +85,7 @@ fn cannot_lead(group: &Membership, node: NodeId) -> Option<String> {
 }
 
 /// Words `error` for an operator, with its group if there are several.
-pub(crate) async fn describe(
+pub(crate) async fn describe_change_error(
     client: &Client,
     groups: &[GroupId],
     error: ChangeError,
@@ -94,10 +94,10 @@ pub(crate) async fn describe(
         Obstacle::NotReadmitted(_) => format!("{obstacle}: stop it, and repeat `node --rejoin`"),
         _ => obstacle.to_string(),
     });
-    let described = change_failed(&client.group(error.group), error.response, diagnosis).await;
+    let operator_error = change_failed(&client.group(error.group), error.response, diagnosis).await;
     match groups {
-        [_] => described,
-        _ => described.context(format!("group {}", error.group.0)),
+        [_] => operator_error,
+        _ => operator_error.context(format!("group {}", error.group.0)),
     }
 }
 
@@ -126,7 +126,7 @@ pub(super) async fn ensure(
             }))
         }
         (Ok(changed), _) => Ok(changed.index),
-        (Err(error), _) => Err(describe(client, &options.groups, error).await),
+        (Err(error), _) => Err(describe_change_error(client, &options.groups, error).await),
     }
 }
 
@@ -149,13 +149,13 @@ pub async fn in_each(
 ///
 /// # Errors
 /// The first [`ManageError`], or if a group does not report its members.
-pub(super) async fn withdraw(
+pub(super) async fn undo_add(
     client: &Client,
     groups: &[GroupId],
     member: Member,
     timeout: Duration,
 ) -> anyhow::Result<()> {
-    let memberships = super::newcomer::members_of_each(client, groups).await?;
+    let memberships = super::newcomer::fetch_memberships(client, groups).await?;
     for (group, membership) in groups.iter().zip(memberships) {
         let member_info = membership.members.get(&member.node);
         if member_info.is_some_and(|member_info| member_info.disk == Some(member.disk)) {
@@ -175,7 +175,7 @@ pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::membership::newest, *};
+    use super::{super::membership::newest_membership, *};
     use serde_json::json;
 
     #[test]
@@ -183,8 +183,8 @@ mod tests {
         let status = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 9, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
-        let membership = newest([&status]).expect("it has members");
-        let cannot_lead = |node| cannot_lead(&membership, NodeId(node)).unwrap_or_default();
+        let membership = newest_membership([&status]).expect("it has members");
+        let cannot_lead = |node| leadership_obstacle(&membership, NodeId(node)).unwrap_or_default();
         assert_eq!(cannot_lead(5), "node 5 is not a member");
         assert!(cannot_lead(2).contains("node 2 does not vote yet"));
         assert_eq!(cannot_lead(1), "");

@@ -1,7 +1,7 @@
 //! `consensus-node inspect`: shows every node of a running cluster.
 
 use super::{
-    membership::{StatusResult, newest, request_status, request_statuses, typed},
+    membership::{StatusResult, newest_membership, parse_status, request_status, request_statuses},
     reach,
 };
 use crate::{
@@ -28,21 +28,22 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         let mut statuses = request_statuses(&client, client.nodes()).await;
         // The file lists only the initial members. Learn of later ones from the nodes that
         // responded.
-        let mut joined = Vec::new();
+        let mut added_nodes = Vec::new();
         for (node, address) in members(&client, &statuses).await.addresses {
             if let Some(address) = address
                 && !statuses.contains_key(&node)
             {
                 client.set_host(node, address);
-                joined.push(node);
+                added_nodes.push(node);
             }
         }
-        statuses.extend(request_statuses(&client, joined).await);
+        statuses.extend(request_statuses(&client, added_nodes).await);
         let members = members(&client, &statuses).await;
         Ok((statuses, members))
     })?;
-    let leaderless = leaderless(statuses.values().flatten());
-    let (mut all, mut responded, mut is_healthy) = (Map::new(), 0, leaderless.is_none());
+    let leaderless = leaderless_problem(statuses.values().flatten());
+    let (mut json_statuses, mut response_count, mut is_healthy) =
+        (Map::new(), 0, leaderless.is_none());
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header([
@@ -59,9 +60,9 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
     for (node, response) in statuses {
         let status = match response {
             Ok(status) => {
-                responded += 1;
-                table.add_row(row(&status, members.problem(node)));
-                with_vote(status, members.votes(node))
+                response_count += 1;
+                table.add_row(table_row(&status, members.problem(node)));
+                with_votes_field(status, members.is_voter(node))
             }
             // An initial member that was removed and stopped.
             Err(_) if members.excludes(node) => continue,
@@ -71,16 +72,16 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
                 Value::Null
             }
         };
-        all.insert(node.to_string(), status);
+        json_statuses.insert(node.to_string(), status);
     }
-    if responded == 0 {
+    if response_count == 0 {
         return Err(refusal("no node answers"));
     }
     if let Some(leaderless) = leaderless {
         crate::output::eshowln!("problem: {leaderless}");
     }
     if flags.json {
-        crate::output::showln!("{}", Value::Object(all));
+        crate::output::showln!("{}", Value::Object(json_statuses));
     } else {
         crate::output::showln!("{table}");
     }
@@ -91,20 +92,20 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
 struct Members {
     addresses: BTreeMap<NodeId, Option<HostAddress>>,
     /// For each node, the number of groups in which it is a learner.
-    learner_in: BTreeMap<NodeId, usize>,
+    learner_groups: BTreeMap<NodeId, usize>,
     /// For each node, the number of groups that list it as a voter although it does not
     /// participate, because a `--rejoin` was interrupted before it reached them.
-    left_out: BTreeMap<NodeId, usize>,
-    groups: usize,
+    left_out_groups: BTreeMap<NodeId, usize>,
+    group_count: usize,
     /// Whether every group has reported its members. Only then is an unlisted node known not to be
     /// a member.
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl Members {
     fn of(memberships: Vec<Membership>, is_complete: bool) -> Self {
-        let (groups, mut learner_in) = (memberships.len(), BTreeMap::new());
-        let mut left_out = BTreeMap::new();
+        let (group_count, mut learner_groups) = (memberships.len(), BTreeMap::new());
+        let mut left_out_groups = BTreeMap::new();
         for group in &memberships {
             let votes = |node: &&NodeId| {
                 group
@@ -113,7 +114,7 @@ impl Members {
                     .is_some_and(|member_info| member_info.votes)
             };
             for node in group.left_out.iter().filter(votes) {
-                *left_out.entry(*node).or_default() += 1;
+                *left_out_groups.entry(*node).or_default() += 1;
             }
         }
         let members = memberships
@@ -121,30 +122,31 @@ impl Members {
             .flat_map(|membership| membership.members);
         let addresses = members.map(|(node, member_info)| {
             if !member_info.votes {
-                *learner_in.entry(node).or_default() += 1;
+                *learner_groups.entry(node).or_default() += 1;
             }
             (node, member_info.address)
         });
         Self {
             addresses: addresses.collect(),
-            learner_in,
-            left_out,
-            groups,
-            is_whole: is_complete,
+            learner_groups,
+            left_out_groups,
+            group_count,
+            is_complete,
         }
     }
 
     fn excludes(&self, node: NodeId) -> bool {
-        self.is_whole && !self.addresses.contains_key(&node)
+        self.is_complete && !self.addresses.contains_key(&node)
     }
 
     /// Whether a node votes in all of its groups. `None` if unknown.
-    fn votes(&self, node: NodeId) -> Option<bool> {
+    fn is_voter(&self, node: NodeId) -> Option<bool> {
         match self.addresses.contains_key(&node) {
-            true => {
-                Some(!self.learner_in.contains_key(&node) && !self.left_out.contains_key(&node))
-            }
-            false => self.is_whole.then_some(false),
+            true => Some(
+                !self.learner_groups.contains_key(&node)
+                    && !self.left_out_groups.contains_key(&node),
+            ),
+            false => self.is_complete.then_some(false),
         }
     }
 
@@ -154,13 +156,16 @@ impl Members {
         if self.excludes(node) {
             return Some("no member: stop it".to_owned());
         }
-        let [learner_in, left_out] = [&self.learner_in, &self.left_out]
-            .map(|all| all.get(&node).copied().unwrap_or_default());
-        let scope = match self.groups {
+        let [learner_groups, left_out_groups] = [&self.learner_groups, &self.left_out_groups]
+            .map(|group_counts| group_counts.get(&node).copied().unwrap_or_default());
+        let scope = match self.group_count {
             1 => String::new(),
-            groups => format!(" in {} of {groups} groups", learner_in + left_out),
+            group_count => format!(
+                " in {} of {group_count} groups",
+                learner_groups + left_out_groups
+            ),
         };
-        match (learner_in, left_out) {
+        match (learner_groups, left_out_groups) {
             (0, 0) => None,
             (_, 0) => Some(format!("does not vote{scope}: members --promote {node}")),
             _ => Some(format!(
@@ -171,12 +176,12 @@ impl Members {
 }
 
 async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> Members {
-    let mut groups = BTreeMap::<GroupId, Hosts>::new();
+    let mut groups = BTreeMap::<GroupId, GroupHosts>::new();
     for (node, node_status) in statuses {
         let host = node_status
             .as_ref()
             .ok()
-            .and_then(|status| typed(status)?.host);
+            .and_then(|status| parse_status(status)?.host);
         for group in host.into_iter().flat_map(|host| host.groups) {
             let (hosts, leader) = (
                 groups.entry(GroupId(group.group)).or_default(),
@@ -184,7 +189,7 @@ async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> 
             );
             hosts.leader = hosts.leader.or(leader.map(NodeId));
             if group.state == "running" {
-                hosts.others.push(*node);
+                hosts.replica_nodes.push(*node);
                 if leader.is_none() {
                     hosts.leaderless.push(*node);
                 }
@@ -193,7 +198,7 @@ async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> 
     }
     let mut memberships = vec![];
     let is_complete = if groups.is_empty() {
-        memberships.extend(newest(statuses.values().flatten()));
+        memberships.extend(newest_membership(statuses.values().flatten()));
         !memberships.is_empty()
     } else {
         // There may be thousands of groups, so query them concurrently.
@@ -214,47 +219,47 @@ async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> 
 
 /// The nodes that can report a group's members.
 #[derive(Default)]
-struct Hosts {
+struct GroupHosts {
     leader: Option<NodeId>,
     /// The nodes that run a replica of the group.
-    others: Vec<NodeId>,
+    replica_nodes: Vec<NodeId>,
     /// Those among them that know no leader.
     leaderless: Vec<NodeId>,
 }
 
-impl Hosts {
+impl GroupHosts {
     /// The membership, and whether it is known to be current, which only the leader's is.
     async fn members(&self, group: &Client) -> (Option<Membership>, bool) {
         if let Some(leader) = self.leader
-            && let Some(mut membership) = newest(&request_status(group, leader).await)
+            && let Some(mut membership) = newest_membership(&request_status(group, leader).await)
         {
             for node in &self.leaderless {
                 let status = request_status(group, *node).await;
                 let is_left_out = status
                     .iter()
-                    .filter_map(typed)
+                    .filter_map(parse_status)
                     .any(|status| status.is_left_out());
                 membership.left_out.extend(is_left_out.then_some(*node));
             }
             return (Some(membership), true);
         }
         let mut statuses = Vec::new();
-        for node in &self.others {
+        for node in &self.replica_nodes {
             statuses.extend(request_status(group, *node).await);
         }
-        (newest(&statuses), false)
+        (newest_membership(&statuses), false)
     }
 }
 
 /// Reports groups for which no responding node knows a leader. Protocols without a log need no
 /// leader.
-fn leaderless<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<String> {
+fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<String> {
     let mut has_leader = BTreeMap::<_, bool>::new();
     for status in statuses {
-        let several = status["groups"].as_array().into_iter().flatten();
-        let several = several.filter(|group| group["state"] != "stopped");
+        let hosted_groups = status["groups"].as_array().into_iter().flatten();
+        let hosted_groups = hosted_groups.filter(|group| group["state"] != "stopped");
         let single_group = Some(status).filter(|status| !status["log"].is_null());
-        for group in several.chain(single_group) {
+        for group in hosted_groups.chain(single_group) {
             *has_leader.entry(group["group"].as_u64()).or_default() |= group["leader"].is_u64();
         }
     }
@@ -267,7 +272,7 @@ fn leaderless<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<String> {
 }
 
 /// A node's status for `--json`, with a field that says whether it votes.
-fn with_vote(mut status: Value, votes: Option<bool>) -> Value {
+fn with_votes_field(mut status: Value, votes: Option<bool>) -> Value {
     // Until the node has read its log, it is unknown whether the group has readmitted its disk.
     let is_unread = status["members"].is_null() && !status["log"].is_null();
     let votes = votes.filter(|votes| !(*votes && is_unread));
@@ -277,8 +282,8 @@ fn with_vote(mut status: Value, votes: Option<bool>) -> Value {
     status
 }
 
-fn row(status: &Value, problem: Option<String>) -> [String; 9] {
-    let log = |name: &str| match &status["log"][name] {
+fn table_row(status: &Value, problem: Option<String>) -> [String; 9] {
+    let log_field = |name: &str| match &status["log"][name] {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
         value => value.to_string(),
@@ -297,11 +302,13 @@ fn row(status: &Value, problem: Option<String>) -> [String; 9] {
         .unwrap_or_default()
         / (24 * 3600);
     let disk = (status["disk_full"] == true).then(|| "disk full".to_owned());
-    let waited = status["counts"]["disk_waiting_ns"]
+    let disk_wait = status["counts"]["disk_waiting_ns"]
         .as_u64()
         .map(std::time::Duration::from_nanos);
-    let hung = waited.filter(|waited| waited.as_secs() >= DISK_HANGS_AFTER_SECONDS);
-    let disk = disk.or(hung.map(|waited| format!("disk hangs for {} s", waited.as_secs())));
+    let hang_duration =
+        disk_wait.filter(|disk_wait| disk_wait.as_secs() >= DISK_HANGS_AFTER_SECONDS);
+    let disk =
+        disk.or(hang_duration.map(|disk_wait| format!("disk hangs for {} s", disk_wait.as_secs())));
     let list = |field: &str| status[field].as_array().into_iter().flatten();
     let differences = list("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
     let bootstrap_notes =
@@ -310,11 +317,11 @@ fn row(status: &Value, problem: Option<String>) -> [String; 9] {
     let problems: Vec<_> = problems.chain(problem).collect();
     [
         status["node"].to_string(),
-        led_groups.unwrap_or_else(|| log("role")),
-        log("epoch"),
-        log("last"),
-        log("commit"),
-        log("applied"),
+        led_groups.unwrap_or_else(|| log_field("role")),
+        log_field("epoch"),
+        log_field("last"),
+        log_field("commit"),
+        log_field("applied"),
         connected.to_string(),
         format!("{days} days"),
         problems.join("; "),
@@ -330,52 +337,58 @@ mod tests {
         let status = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 9, "voters": [{ "node": 1 }, { "node": 2 }], "learners": learners,
         } });
-        newest([&status]).expect("it has members")
+        newest_membership([&status]).expect("it has members")
     }
 
     /// This happens after `members --add` without `--promote`, and after an interrupted `--rejoin`:
     /// two of three nodes are running, yet writes fail.
     #[test]
-    fn a_member_that_does_not_vote_is_no_healthy_follower() {
+    fn a_non_voting_member_is_reported_as_a_problem() {
         let (with_node_4, without_node_4) = (json!([{ "node": 4 }]), json!([]));
         let single_group = Members::of(vec![members(&with_node_4)], true);
         let problem = single_group.problem(NodeId(4)).unwrap_or_default();
         assert_eq!(problem, "does not vote: members --promote 4");
         let hung_disk = json!({ "counts": { "disk_waiting_ns": 56_000_000_000_u64 } });
-        assert_eq!(row(&hung_disk, None)[8], "disk hangs for 56 s");
+        assert_eq!(table_row(&hung_disk, None)[8], "disk hangs for 56 s");
         let follower = json!({ "node": 4, "log": { "role": "follower" }, "disk_full": true });
-        let row = row(&follower, Some(problem));
+        let row = table_row(&follower, Some(problem));
         assert!(row[8].starts_with("disk full; does not vote"), "{row:?}");
         assert_eq!(
-            with_vote(follower, single_group.votes(NodeId(4)))["votes"],
+            with_votes_field(follower, single_group.is_voter(NodeId(4)))["votes"],
             false
         );
         assert_eq!(
             (
                 single_group.problem(NodeId(1)),
-                single_group.votes(NodeId(1))
+                single_group.is_voter(NodeId(1))
             ),
             (None, Some(true))
         );
-        let vote = |status: Value| with_vote(status, single_group.votes(NodeId(1)))["votes"].take();
-        let starts = json!({ "node": 1, "log": { "role": "follower" }, "members": null });
-        assert_eq!(vote(starts), Value::Null, "its disk may be another one");
+        let vote = |status: Value| {
+            with_votes_field(status, single_group.is_voter(NodeId(1)))["votes"].take()
+        };
+        let starting_node = json!({ "node": 1, "log": { "role": "follower" }, "members": null });
+        assert_eq!(
+            vote(starting_node),
+            Value::Null,
+            "its disk may be another one"
+        );
         let hosts = json!({ "node": 1, "log": null, "groups": [] });
         assert_eq!(vote(hosts), true);
 
-        let two = Members::of(vec![members(&with_node_4), members(&without_node_4)], true);
-        let problem = two.problem(NodeId(4)).unwrap_or_default();
+        let two_groups = Members::of(vec![members(&with_node_4), members(&without_node_4)], true);
+        let problem = two_groups.problem(NodeId(4)).unwrap_or_default();
         assert!(
             problem.starts_with("does not vote in 1 of 2 groups"),
             "{problem}"
         );
-        assert_eq!(Members::of(vec![], false).votes(NodeId(4)), None);
+        assert_eq!(Members::of(vec![], false).is_voter(NodeId(4)), None);
 
         // `--rejoin` was interrupted before the second group, which still lists the lost disk.
         let first = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
-        let first = newest([&first]).expect("it has members");
+        let first = newest_membership([&first]).expect("it has members");
         let mut second = members(&without_node_4);
         second.left_out.extend([NodeId(2)]);
         let with_rejoining_node = Members::of(vec![first, second], true);
@@ -384,13 +397,14 @@ mod tests {
             problem.contains("in 2 of 2 groups") && problem.contains("--rejoin"),
             "{problem}"
         );
-        assert_eq!(with_rejoining_node.votes(NodeId(2)), Some(false));
+        assert_eq!(with_rejoining_node.is_voter(NodeId(2)), Some(false));
     }
 
     #[test]
-    fn a_cluster_without_a_leader_is_no_healthy_one() {
+    fn a_cluster_without_a_leader_is_unhealthy() {
         let status_with_leader = |leader: Option<u16>| json!({ "log": {}, "leader": leader });
-        let leaderless = |statuses: &[Value]| leaderless(statuses.iter()).unwrap_or_default();
+        let leaderless =
+            |statuses: &[Value]| leaderless_problem(statuses.iter()).unwrap_or_default();
         assert_eq!(
             leaderless(&[status_with_leader(None), status_with_leader(None)]),
             "no node leads"

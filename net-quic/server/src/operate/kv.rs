@@ -20,7 +20,7 @@ use net_quic::{CallError, Client, SessionError};
 use std::time::Duration;
 
 /// Longer than any election with the default timeouts.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `kv`.
 ///
@@ -37,8 +37,8 @@ pub(crate) fn kv<R: crate::Registry>(flags: &KvFlags) -> anyhow::Result<u8> {
         check_store::<R>(&flags.reach.config, &config, &client).await?;
         let client = client.group(group);
         match config.shards {
-            None => of_one_log(&client, key, value).await,
-            Some(_) => of_shards(&client, key, value).await,
+            None => execute_on_log(&client, key, value).await,
+            Some(_) => execute_on_shards(&client, key, value).await,
         }
     })?;
     match result {
@@ -61,12 +61,16 @@ enum KvResult {
     Written(String),
 }
 
-async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<KvResult> {
+async fn execute_on_log(
+    client: &Client,
+    key: Bytes,
+    value: Option<Bytes>,
+) -> anyhow::Result<KvResult> {
     let result = match value {
         Some(value) => call(client, kv::encode(&Operation::Put { key, value }), true).await?,
         None => {
             // Read without a session, which nodes with full disks cannot open.
-            let read = client.read(kv::encode(&Operation::Get { key }), TIMEOUT);
+            let read = client.read(kv::encode(&Operation::Get { key }), REQUEST_TIMEOUT);
             read.await.map_err(|error| operator_error(error, false))?
         }
     };
@@ -79,15 +83,19 @@ async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow
     }
 }
 
-async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<KvResult> {
-    let writes = value.is_some();
+async fn execute_on_shards(
+    client: &Client,
+    key: Bytes,
+    value: Option<Bytes>,
+) -> anyhow::Result<KvResult> {
+    let is_write = value.is_some();
     let operation = match value {
         Some(value) => store::Operation::Transact {
             steps: vec![Step::Put { key, value }],
         },
         None => store::Operation::Read { keys: vec![key] },
     };
-    let result = call(client, kv::encode(&operation), writes).await?;
+    let result = call(client, kv::encode(&operation), is_write).await?;
     match store::Outcome::decode(result).map_err(refused)? {
         store::Outcome::Values { mut items } => {
             Ok(KvResult::Read(items.pop().and_then(|item| item.value)))
@@ -102,18 +110,18 @@ async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow:
     }
 }
 
-async fn call(client: &Client, body: Bytes, writes: bool) -> anyhow::Result<Bytes> {
-    let session = client.session(TIMEOUT).await;
+async fn call(client: &Client, body: Bytes, is_write: bool) -> anyhow::Result<Bytes> {
+    let session = client.session(REQUEST_TIMEOUT).await;
     let mut session = session.map_err(|error| operator_error(error, false))?;
     let result = session.call(body).await;
-    result.map_err(|error| operator_error(error, writes))
+    result.map_err(|error| operator_error(error, is_write))
 }
 
 /// Rewords a session error for an operator. Its own message is meant for programs, which can retry
 /// within the session.
-fn operator_error(error: SessionError, has_written: bool) -> anyhow::Error {
+fn operator_error(error: SessionError, may_have_written: bool) -> anyhow::Error {
     let reason = match error {
-        SessionError::Unknown if has_written => {
+        SessionError::Unknown if may_have_written => {
             "no response in time; the value may have been written, or may still be".to_owned()
         }
         SessionError::Unknown | SessionError::Refused(Refusal::NotLeader(_)) => {
@@ -140,7 +148,8 @@ mod tests {
 
     #[test]
     fn errors_report_whether_a_key_may_have_been_written() {
-        let message_for = |error, has_written| operator_error(error, has_written).to_string();
+        let message_for =
+            |error, may_have_written| operator_error(error, may_have_written).to_string();
         assert!(message_for(SessionError::Unknown, true).contains("may have been written"));
         let leaderless = SessionError::Refused(Refusal::NotLeader(None));
         for nothing_written in [
@@ -153,7 +162,7 @@ mod tests {
 
     /// One of three nodes is running, and the last node that the client tried is down.
     #[test]
-    fn a_node_that_is_down_does_not_stand_for_all() {
+    fn one_unreachable_node_is_not_reported_as_a_cluster_outage() {
         let down = CallError::Unreachable {
             node: NodeId(3),
             reason: "no connection in time".to_owned(),

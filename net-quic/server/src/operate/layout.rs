@@ -4,7 +4,7 @@ use crate::{
     exit_status::{DONE, refusal, refused},
     flags::FoundFlags,
     names,
-    node::{SHARDED, config, initial_options, write_number},
+    node::{SHARDED, config, initial_options_line, write_group_count},
     program,
     quoted::quoted,
 };
@@ -46,11 +46,11 @@ pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let _signals = crate::interrupt::Handler::install()?;
     let cluster = ClusterDir::open_or_create(dir, &addresses).map_err(refused)?;
     let shards = flags.shards.map(|shards| format!("shards = {shards}\n"));
-    let settings = shards.unwrap_or_default() + initial_options(name);
+    let settings = shards.unwrap_or_default() + initial_options_line(name);
     write_node_files(&cluster, dir, (name, &settings), hosts)?;
     show_start_commands(dir, hosts);
     if flags.disks_later {
-        without_disks(&cluster, dir, hosts.len()).map_err(refused)?;
+        remove_data_directories(&cluster, dir, hosts.len()).map_err(refused)?;
         crate::output::showln!(
             "first format each node's disk on its machine: run the same command with --format"
         );
@@ -60,7 +60,7 @@ pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
 
 /// Removes the data directories and their disk IDs. They are created on the nodes' own machines
 /// instead.
-fn without_disks(cluster: &ClusterDir, dir: &Path, nodes: usize) -> anyhow::Result<()> {
+fn remove_data_directories(cluster: &ClusterDir, dir: &Path, nodes: usize) -> anyhow::Result<()> {
     for node in (1..).map(NodeId).take(nodes) {
         fs::remove_dir_all(cluster.data(node))?;
         config::remove_disks(&dir.join(format!("node-{node}.toml")))?;
@@ -80,8 +80,8 @@ pub(super) fn socket_addresses(hosts: &[HostAddress]) -> anyhow::Result<Vec<Sock
         )));
     }
     let mut seen = BTreeSet::new();
-    if let Some(twice) = hosts.iter().find(|host| !seen.insert(host.to_string())) {
-        return Err(refusal(format!("--at names {twice} twice")));
+    if let Some(duplicate) = hosts.iter().find(|host| !seen.insert(host.to_string())) {
+        return Err(refusal(format!("--at names {duplicate} twice")));
     }
     let unresolved = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let addresses = hosts.iter().map(|host| host.socket().unwrap_or(unresolved));
@@ -112,18 +112,19 @@ pub(super) fn finish_with_groups(
     if count > 1 {
         settings = format!("groups = {count}\n");
         for node in (1..).map(NodeId).take(hosts.len()) {
-            let data = cluster.data(node);
-            let written = write_number(&data, count);
-            let written = written.with_context(|| format!("cannot write into {}", data.display()));
-            written.map_err(refused)?;
+            let data_dir = cluster.data(node);
+            let write_result = write_group_count(&data_dir, count);
+            let write_result =
+                write_result.with_context(|| format!("cannot write into {}", data_dir.display()));
+            write_result.map_err(refused)?;
         }
     }
     // The operator's commands accept these files for any application.
     write_node_files(cluster, dir, (algorithm, &settings), hosts)?;
-    let first = groups.first().copied().unwrap_or_default();
-    let application = stored_application(&cluster.data(NodeId(1)), first).map_err(refused)?;
+    let first_group = groups.first().copied().unwrap_or_default();
+    let application = stored_application(&cluster.data(NodeId(1)), first_group).map_err(refused)?;
     let addresses: Vec<_> = hosts.iter().map(ToString::to_string).collect();
-    let own_program = format!(
+    let own_program_hint = format!(
         "start its nodes with your program: give `ClusterDir::open` this directory and the \
          addresses {}, and run {algorithm} with empty states",
         addresses.join(",")
@@ -131,13 +132,13 @@ pub(super) fn finish_with_groups(
     match application.as_deref() {
         Some(BUILT_IN_APPLICATION) => show_start_commands(dir, hosts),
         Some(name) => crate::output::showln!(
-            "{} holds a new cluster of the application {name:?}; {own_program}",
+            "{} holds a new cluster of the application {name:?}; {own_program_hint}",
             dir.display()
         ),
         None => {
             crate::output::showln!(
                 "the data does not name its application; if it is that of your own service, skip \
-                 the commands below, and {own_program}"
+                 the commands below, and {own_program_hint}"
             );
             show_start_commands(dir, hosts);
         }
@@ -171,7 +172,7 @@ fn write_node_files(
         let text = format!(
             "algorithm = \"{algorithm}\"\n{settings}node = {node}\nlisten = \"{}\"\ndata = \"data-{node}\"\ndisk = \"{disk}\"\n\n\
              [identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\nauthority = \"ca.pem\"\n{peers}",
-            listen(host)
+            listen_address(host)
         );
         let file = dir.join(format!("node-{node}.toml"));
         crate::output::write_file(&file, &text)?;
@@ -190,7 +191,7 @@ fn show_start_commands(dir: &Path, hosts: &[HostAddress]) {
 
 /// A node's listen address: its own IP address or, if it has a host name, all IPv4 and IPv6
 /// addresses of its machine.
-pub(super) fn listen(host: &HostAddress) -> String {
+pub(super) fn listen_address(host: &HostAddress) -> String {
     match host.socket() {
         Some(address) => address.to_string(),
         None => {

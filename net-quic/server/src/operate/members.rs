@@ -1,7 +1,7 @@
 //! `consensus-node members`: changes the membership or the leader of a running group.
 
 use super::{
-    every_group::{Change, answer, ensure, lead},
+    every_group::{Change, answer, ensure, transfer_leadership},
     membership::{request_status, request_statuses},
     newcomer, reach,
 };
@@ -9,7 +9,7 @@ use crate::{
     exit_status::{DONE, refusal, refused},
     flags::{MembersFlags, MovedNode, Reach},
     node::config::Config,
-    progress::{Activity, count_groups},
+    progress::{Activity, group_progress_reporter},
 };
 use consensus_core::{GroupId, Index, NodeId, runtime::ManageError};
 use net_quic::{CallError, Client, membership::ChangeOptions};
@@ -32,7 +32,7 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(10);
 /// A refusal if the group does not make the change.
 pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
     if flags.nodes.service.cluster.is_some() {
-        leave_to_service(flags)?;
+        reject_service_managed_changes(flags)?;
     }
     // A signal does not interrupt the creation of a new node's files.
     reach::run_stoppable(async {
@@ -44,7 +44,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             None => None,
         };
         let groups = match &configured {
-            Some((config, _)) => groups(config, flags)?,
+            Some((config, _)) => target_groups(config, flags)?,
             None => vec![reach::service_group(&client, flags.group).await?],
         };
         let log_position = |index: Index| match (flags.group, groups.len()) {
@@ -52,7 +52,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             (None, 1) => format!("as of entry {index}"),
             (None, _) => "in every group".to_owned(),
         };
-        let mark_settled = |node| {
+        let clear_marker = |node| {
             if let Some((_, reach)) = &configured {
                 newcomer::clear_attempt_marker(&reach.config, node);
             }
@@ -61,15 +61,15 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
         let message = if let (Some(host), Some((_, reach))) = (&action.add, &configured) {
             newcomer::add(&client, &groups, &reach.config, host, CHANGE_TIMEOUT).await?
         } else if let Some(node) = action.promote {
-            let done = promote(&client, &groups, NodeId(node)).await;
-            let log_position = log_position(done.map_err(refused)?);
-            mark_settled(NodeId(node));
+            let result = promote(&client, &groups, NodeId(node)).await;
+            let log_position = log_position(result.map_err(refused)?);
+            clear_marker(NodeId(node));
             format!("node {node} votes {log_position}")
         } else if let Some(node) = action.remove {
             let change = Change::Remove(NodeId(node));
-            let done = change_groups(&client, &groups, &change, REMOVE_TIMEOUT).await;
-            let log_position = log_position(done.map_err(refused)?);
-            mark_settled(NodeId(node));
+            let result = change_groups(&client, &groups, &change, REMOVE_TIMEOUT).await;
+            let log_position = log_position(result.map_err(refused)?);
+            clear_marker(NodeId(node));
             // With `--group`, the node may still have replicas of other groups.
             let next_step = if flags.group.is_none() {
                 ": stop it"
@@ -78,11 +78,13 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             };
             format!("node {node} is gone {log_position}{next_step}")
         } else if let (Some(moved), Some((config, reach))) = (&action.moved, &configured) {
-            let done = readdress(&client, &groups, reach, config, moved).await;
-            let log_position = log_position(done.map_err(refused)?);
+            let result = change_address(&client, &groups, reach, config, moved).await;
+            let log_position = log_position(result.map_err(refused)?);
             format!("node {} is at {} {log_position}", moved.node, moved.to)
         } else {
-            let transfer = lead(&client, groups[0], action.lead.map(NodeId), CHANGE_TIMEOUT).await;
+            let transfer =
+                transfer_leadership(&client, groups[0], action.lead.map(NodeId), CHANGE_TIMEOUT)
+                    .await;
             format!("node {} leads", transfer.map_err(refused)?)
         };
         crate::output::showln!("{message}");
@@ -97,7 +99,7 @@ pub(super) async fn change_groups(
     change: &Change,
     timeout: Duration,
 ) -> anyhow::Result<Index> {
-    let progress = count_groups("members", groups.len());
+    let progress = group_progress_reporter("members", groups.len());
     let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
     (options.timeout, options.progress) = (timeout, &progress);
     ensure(client, change, &options).await
@@ -107,7 +109,7 @@ pub(super) async fn change_groups(
 ///
 /// # Errors
 /// A refusal that names the API call to use.
-fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
+fn reject_service_managed_changes(flags: &MembersFlags) -> anyhow::Result<()> {
     if flags.what.add.is_some() {
         return Err(refusal(
             "a service adds its nodes itself: call `ClusterDir::join` at the new node",
@@ -126,18 +128,18 @@ fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
 /// Promotes a node once it has caught up. The operator may have to start it first.
 async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
     let change = Change::Promote(node);
-    let promoted = change_groups(client, groups, &change, PROGRESS_DELAY).await;
+    let promote_result = change_groups(client, groups, &change, PROGRESS_DELAY).await;
     let should_retry = |manage_error: ManageError| {
         manage_error.is_transient() || manage_error == ManageError::Unknown
     };
-    match promoted {
+    match promote_result {
         Err(error) if answer(&error).is_some_and(should_retry) => {
             crate::output::eshowln!(
                 "waiting up to ten minutes for node {node} to catch up; start it if it is not \
                  running"
             );
             tokio::select! {
-                promoted = change_groups(client, groups, &change, CATCH_UP_TIMEOUT) => promoted,
+                promote_result = change_groups(client, groups, &change, CATCH_UP_TIMEOUT) => promote_result,
                 never = report_catch_up(client, groups, node) => match never {},
             }
         }
@@ -154,13 +156,13 @@ async fn report_catch_up(client: &Client, groups: &[GroupId], node: NodeId) -> I
     let activity = Activity::begin("members", format_args!("waiting for node {node}"));
     loop {
         let statuses = request_statuses(&group, group.nodes()).await;
-        activity.step(catch_up(statuses.values().flatten(), node));
+        activity.step(describe_catch_up(statuses.values().flatten(), node));
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
 /// Describes the progress of `node` according to the leader's status.
-fn catch_up<'a>(mut statuses: impl Iterator<Item = &'a Value>, node: NodeId) -> String {
+fn describe_catch_up<'a>(mut statuses: impl Iterator<Item = &'a Value>, node: NodeId) -> String {
     let Some(leader) = statuses.find(|status| status["log"]["role"] == "leader") else {
         return "waiting for a leader".to_owned();
     };
@@ -182,7 +184,7 @@ fn catch_up<'a>(mut statuses: impl Iterator<Item = &'a Value>, node: NodeId) -> 
 
 /// Records a node's new address in the groups. Rejects another node's address, which would cut
 /// clients off once this node leads.
-async fn readdress(
+async fn change_address(
     client: &Client,
     groups: &[GroupId],
     reach: &Reach,
@@ -197,19 +199,19 @@ async fn readdress(
             "node {node} is an initial member: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
         )));
     }
-    let new_address_client = reach::client_of(reach, config, [(*node, to.clone())].into())?;
+    let new_address_client = reach::client_with_hosts(reach, config, [(*node, to.clone())].into())?;
     match request_status(&new_address_client, *node).await {
         // The node may be the leader, and the groups still report its old address.
         Ok(_) => client.set_host(*node, to.clone()),
-        Err(error) if is_another(&error) => {
+        Err(error) if is_identity_mismatch(&error) => {
             return Err(refusal(format!(
                 "the process at {to} is not node {node}: {error}"
             )));
         }
         Err(error) => {
             // The address may belong to another member that is down.
-            let members = newcomer::members_of_each(client, groups).await?;
-            let mut others = newcomer::reached_at(to, config, &members);
+            let members = newcomer::fetch_memberships(client, groups).await?;
+            let mut others = newcomer::members_at_address(to, config, &members);
             if let Some((other, _)) = others.find(|(other, _)| *other != node) {
                 return Err(refusal(format!("node {other} has the address {to}")));
             }
@@ -233,16 +235,16 @@ async fn has_logged_address(client: &Client, groups: &[GroupId], node: NodeId) -
 }
 
 /// Whether a process responded but failed to authenticate as the node.
-fn is_another(error: &CallError) -> bool {
+fn is_identity_mismatch(error: &CallError) -> bool {
     matches!(error, CallError::Unreachable { reason, .. } if reason.contains("certificate"))
 }
 
 /// The groups to change: all of them, unless one is named. A leadership transfer applies to a
 /// single group.
-fn groups(config: &Config, flags: &MembersFlags) -> anyhow::Result<Vec<GroupId>> {
+fn target_groups(config: &Config, flags: &MembersFlags) -> anyhow::Result<Vec<GroupId>> {
     match (flags.group, flags.what.lead) {
         (None, None) => Ok(config.group_ids().collect()),
-        (requested, _) => Ok(vec![reach::group(config, requested)?]),
+        (requested, _) => Ok(vec![reach::select_group(config, requested)?]),
     }
 }
 
@@ -260,7 +262,7 @@ mod tests {
             "snapshots": { "sending": [{ "peer": 4, "bytes": 10, "size": 50 }] },
         });
         let statuses = [json!({ "log": { "role": "follower" } }), leader];
-        let report = |node| catch_up(statuses.iter(), NodeId(node));
+        let report = |node| describe_catch_up(statuses.iter(), NodeId(node));
         assert_eq!(report(2), "node 2 has 7 of 90 entries");
         assert_eq!(report(3), "node 3 does not respond to the leader");
         assert_eq!(
@@ -268,7 +270,7 @@ mod tests {
             "node 4 has received 10 of 50 bytes of a snapshot"
         );
         assert_eq!(
-            catch_up(statuses[..1].iter(), NodeId(2)),
+            describe_catch_up(statuses[..1].iter(), NodeId(2)),
             "waiting for a leader"
         );
     }

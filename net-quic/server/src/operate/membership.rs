@@ -46,38 +46,43 @@ async fn request_concurrently<F: Future<Output = StatusResult> + Send + 'static>
 
 /// Explains why no leader responded to an operator. The rejection itself describes only one node,
 /// and also occurs if none was reachable.
-pub(super) async fn why_leaderless(group: &Client) -> String {
+pub(super) async fn diagnose_missing_leader(group: &Client) -> String {
     let responses = request_statuses(group, group.nodes()).await;
     let responses: Vec<_> = responses.into_values().collect();
-    leaderless(&responses)
+    missing_leader_reason(&responses)
 }
 
-fn leaderless(responses: &[StatusResult]) -> String {
-    let runs = |response: &StatusResult| matches!(response, Ok(_) | Err(CallError::Denied(_)));
-    let mut statuses = responses.iter().flatten().filter_map(typed);
+fn missing_leader_reason(responses: &[StatusResult]) -> String {
+    let is_running =
+        |response: &StatusResult| matches!(response, Ok(_) | Err(CallError::Denied(_)));
+    let mut statuses = responses.iter().flatten().filter_map(parse_status);
     let reason = match () {
-        () if !responses.iter().any(runs) => "no node answers",
+        () if !responses.iter().any(is_running) => "no node answers",
         () if statuses.any(|status| status.leader().is_some()) => "the leader does not respond",
         () => "no node leads: `inspect` shows which are down",
     };
     // Include the error: all nodes may be rejecting the operator's certificate.
-    let mut refusals = responses
+    let mut errors = responses
         .iter()
         .filter_map(|response| response.as_ref().err());
-    match refusals.find(|error| !matches!(error, CallError::Timeout)) {
+    match errors.find(|error| !matches!(error, CallError::Timeout)) {
         Some(error) if responses.iter().all(Result::is_err) => format!("{reason} ({error})"),
         _ => reason.to_owned(),
     }
 }
 
 /// The typed form of a status.
-pub(super) fn typed(status: &Value) -> Option<NodeStatus> {
+pub(super) fn parse_status(status: &Value) -> Option<NodeStatus> {
     NodeStatus::deserialize(status).ok()
 }
 
 /// The newest membership in these statuses, if they have any.
-pub(super) fn newest<'a>(statuses: impl IntoIterator<Item = &'a Value>) -> Option<Membership> {
-    Membership::newest(&Vec::from_iter(statuses.into_iter().filter_map(typed)))
+pub(super) fn newest_membership<'a>(
+    statuses: impl IntoIterator<Item = &'a Value>,
+) -> Option<Membership> {
+    Membership::newest(&Vec::from_iter(
+        statuses.into_iter().filter_map(parse_status),
+    ))
 }
 
 #[cfg(test)]
@@ -105,20 +110,25 @@ mod tests {
         let down = || Err(CallError::Timeout);
         let status_with_leader =
             |leader: Option<u16>| Ok(json!({ "node": 1, "algorithm": "raft", "leader": leader }));
-        assert_eq!(leaderless(&[down(), down()]), "no node answers");
-        assert!(leaderless(&[down(), status_with_leader(None)]).starts_with("no node leads"));
-        assert!(leaderless(&[Err(CallError::Denied(String::new()))]).starts_with("no node leads"));
+        assert_eq!(missing_leader_reason(&[down(), down()]), "no node answers");
+        assert!(
+            missing_leader_reason(&[down(), status_with_leader(None)]).starts_with("no node leads")
+        );
+        assert!(
+            missing_leader_reason(&[Err(CallError::Denied(String::new()))])
+                .starts_with("no node leads")
+        );
         let rejected = Err(CallError::Unreachable {
             node: NodeId(1),
             reason: "certificate revoked".to_owned(),
         });
-        let message = leaderless(&[down(), rejected]);
+        let message = missing_leader_reason(&[down(), rejected]);
         assert!(
             message.starts_with("no node answers (") && message.contains("revoked"),
             "{message}"
         );
         assert_eq!(
-            leaderless(&[status_with_leader(None), status_with_leader(Some(3))]),
+            missing_leader_reason(&[status_with_leader(None), status_with_leader(Some(3))]),
             "the leader does not respond"
         );
     }

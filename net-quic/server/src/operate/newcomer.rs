@@ -1,7 +1,7 @@
 //! `members --add`: creates a new node's files and adds it to every group.
 
 use super::{
-    every_group::{Change, answer, withdraw},
+    every_group::{Change, answer, undo_add},
     layout,
     members::change_groups,
 };
@@ -41,80 +41,85 @@ pub async fn add(
     let directory = config_file.parent().unwrap_or(Path::new(""));
     let authority = ClusterCa::load(directory).map_err(refused)?;
     let config = Config::read(config_file)?;
-    let members = members_of_each(client, groups).await?;
-    if let Some((number, member_info)) = reached_at(host, &config, &members).next() {
-        if config.listed().contains_key(number) {
+    let members = fetch_memberships(client, groups).await?;
+    if let Some((node_id, member_info)) = members_at_address(host, &config, &members).next() {
+        if config.listed().contains_key(node_id) {
             return Err(refusal(format!(
-                "node {number} has the address {host}: name another, or remove that node first, with `--remove {number}`"
+                "node {node_id} has the address {host}: name another, or remove that node first, with `--remove {node_id}`"
             )));
         }
-        let newcomer = Newcomer::new(*number, directory);
-        let disk = newcomer.disk(member_info).ok_or_else(|| {
+        let new_node = NewNode::new(*node_id, directory);
+        let disk = new_node.matching_disk(member_info).ok_or_else(|| {
             refusal(format!(
-                "node {number} has the address {host}, and {} is not its file: remove that node first, with `--remove \
-                 {number}`",
-                newcomer.config.display()
+                "node {node_id} has the address {host}, and {} is not its file: remove that node first, with `--remove \
+                 {node_id}`",
+                new_node.config.display()
             ))
         })?;
         let votes = |group: &Membership| {
             group
                 .members
-                .get(number)
+                .get(node_id)
                 .is_some_and(|member_info| member_info.votes)
         };
         if members.iter().all(votes) {
             return Ok(format!(
-                "node {number} has the address {host}, and votes already"
+                "node {node_id} has the address {host}, and votes already"
             ));
         }
-        let add = Change::Add(member_at(*number, disk, host));
-        let added = change_groups(client, groups, &add, timeout).await;
-        let added = added.map_err(|error| refusal(newcomer.undecided(&error)))?;
-        return Ok(newcomer.finish_added(groups, added, config_file));
+        let add = Change::Add(member_at(*node_id, disk, host));
+        let add_result = change_groups(client, groups, &add, timeout).await;
+        let add_result =
+            add_result.map_err(|error| refusal(new_node.partial_add_message(&error)))?;
+        return Ok(new_node.finish_added(groups, add_result, config_file));
     }
     // Pick an ID above all members, since lower ones may belong to removed nodes. Existing files
     // rule out further IDs.
-    let all = members.iter().flat_map(|group| group.members.keys());
-    let highest = client.nodes().chain(all.copied()).max();
-    let numbers = highest.unwrap_or_default().0.saturating_add(1)..=u16::MAX;
-    let mut new = numbers.map(|number| Newcomer::new(NodeId(number), directory));
-    let attempt = attempt(host, &members);
-    let is_ours = |new: &Newcomer| {
-        let is_free = !new.config.exists() && !new.data.exists();
-        is_free || new.resumable_disk(&attempt).is_some()
+    let member_ids = members.iter().flat_map(|group| group.members.keys());
+    let highest_id = client.nodes().chain(member_ids.copied()).max();
+    let candidate_ids = highest_id.unwrap_or_default().0.saturating_add(1)..=u16::MAX;
+    let mut candidate = candidate_ids.map(|node_id| NewNode::new(NodeId(node_id), directory));
+    let attempt = attempt_key(host, &members);
+    let is_usable = |candidate: &NewNode| {
+        let is_free = !candidate.config.exists() && !candidate.data_dir.exists();
+        is_free || candidate.resumable_disk(&attempt).is_some()
     };
-    let newcomer = new.find(is_ours).context("no unused node ID is left")?;
-    let disk = match newcomer.resumable_disk(&attempt) {
+    let new_node = candidate
+        .find(is_usable)
+        .context("no unused node ID is left")?;
+    let disk = match new_node.resumable_disk(&attempt) {
         Some(disk) => disk,
-        None => newcomer.make(&authority, &config, directory, host, &attempt)?,
+        None => new_node.create_files(&authority, &config, directory, host, &attempt)?,
     };
-    let member = member_at(newcomer.number, disk, host);
+    let member = member_at(new_node.node_id, disk, host);
     match change_groups(client, groups, &Change::Add(member.clone()), timeout).await {
-        Ok(index) => Ok(newcomer.finish_added(groups, index, config_file)),
+        Ok(index) => Ok(new_node.finish_added(groups, index, config_file)),
         Err(error) if answer(&error) == Some(ManageError::Impossible) => {
             // Earlier groups may already have added the node, so undo that.
-            if let Err(withdraw_error) = withdraw(client, groups, member, timeout).await {
-                let (error, withdraw_error) =
-                    (newcomer.undecided(&error), one_line(&withdraw_error));
+            if let Err(withdraw_error) = undo_add(client, groups, member, timeout).await {
+                let (error, withdraw_error) = (
+                    new_node.partial_add_message(&error),
+                    one_line(&withdraw_error),
+                );
                 return Err(refusal(format!("{error} ({withdraw_error})")));
             }
-            newcomer.forget();
+            new_node.remove_files();
             Err(refusal(format!(
                 "the group did not add node {}: {}",
-                newcomer.number,
+                new_node.node_id,
                 one_line(&error)
             )))
         }
         // Keep the files: the next command for this address resumes with them, and a concurrent one
         // may be using them.
-        Err(error) => Err(refusal(newcomer.undecided(&error))),
+        Err(error) => Err(refusal(new_node.partial_add_message(&error))),
     }
 }
 
 /// Identifies an attempt by the address and each group's membership index. A later command may
 /// reuse an earlier one's files only if this is unchanged. Otherwise the node may have been a
 /// member and voted on another machine.
-fn attempt(host: &HostAddress, groups: &[Membership]) -> String {
+fn attempt_key(host: &HostAddress, groups: &[Membership]) -> String {
     let mut attempt = host.to_string();
     for group in groups {
         let _ = write!(attempt, " {}", group.index);
@@ -126,14 +131,14 @@ fn attempt(host: &HostAddress, groups: &[Membership]) -> String {
 /// membership since.
 pub(super) fn clear_attempt_marker(config_file: &Path, node: NodeId) {
     let directory = config_file.parent().unwrap_or(Path::new(""));
-    let _ = fs::remove_file(Newcomer::new(node, directory).marker);
+    let _ = fs::remove_file(NewNode::new(node, directory).marker);
 }
 
 /// The membership of every group.
 ///
 /// # Errors
 /// A refusal if no node reports a group's membership.
-pub(super) async fn members_of_each(
+pub(super) async fn fetch_memberships(
     client: &Client,
     groups: &[GroupId],
 ) -> anyhow::Result<Vec<Membership>> {
@@ -147,60 +152,60 @@ pub(super) async fn members_of_each(
 
 /// The members whose address is `host`. For an initial member the configuration file takes
 /// precedence: the log has no address for it, or the one it had when it last rejoined.
-pub(super) fn reached_at<'a>(
+pub(super) fn members_at_address<'a>(
     host: &HostAddress,
     config: &Config,
     groups: &'a [Membership],
 ) -> impl Iterator<Item = (&'a NodeId, &'a MemberInfo)> {
     let listed_addresses = config.listed();
-    let all = groups.iter().flat_map(|group| &group.members);
-    all.filter(move |(node, member_info)| {
+    let members = groups.iter().flat_map(|group| &group.members);
+    members.filter(move |(node, member_info)| {
         listed_addresses.get(*node).or(member_info.address.as_ref()) == Some(host)
     })
 }
 
 /// A new node and its files.
-struct Newcomer {
-    number: NodeId,
+struct NewNode {
+    node_id: NodeId,
     files: Files,
     config: PathBuf,
-    data: PathBuf,
-    /// Marker file that holds the [`attempt`], from the creation of the files until all groups have
+    data_dir: PathBuf,
+    /// Marker file that holds the [`attempt_key`], from the creation of the files until all groups have
     /// added the node.
     marker: PathBuf,
 }
 
-impl Newcomer {
-    fn new(number: NodeId, directory: &Path) -> Self {
+impl NewNode {
+    fn new(node_id: NodeId, directory: &Path) -> Self {
         Self {
-            number,
-            files: Files::of(Role::Node(number), directory),
-            config: directory.join(format!("node-{number}.toml")),
-            data: directory.join(format!("data-{number}")),
-            marker: directory.join(format!("node-{number}.toml.begun")),
+            node_id,
+            files: Files::of(Role::Node(node_id), directory),
+            config: directory.join(format!("node-{node_id}.toml")),
+            data_dir: directory.join(format!("data-{node_id}")),
+            marker: directory.join(format!("node-{node_id}.toml.begun")),
         }
     }
 
     /// The disk ID of a node that an earlier command created here. `None` if the group lists a
     /// different disk.
-    fn disk(&self, member_info: &MemberInfo) -> Option<DiskId> {
+    fn matching_disk(&self, member_info: &MemberInfo) -> Option<DiskId> {
         let disk = Config::read(&self.config).ok()?.disk?.0;
         (member_info.disk == Some(disk)).then_some(disk)
     }
 
-    /// The disk ID of a node created by an earlier command with the same [`attempt`], interrupted
+    /// The disk ID of a node created by an earlier command with the same [`attempt_key`], interrupted
     /// before any group added it. `None` if the node has run here since, because its log may hold
     /// promises.
     fn resumable_disk(&self, attempt: &str) -> Option<DiskId> {
         let marker = fs::read_to_string(&self.marker).ok()?;
         let disk = Config::read(&self.config).ok()?.disk?.0;
-        let inspection = wal::inspect(&self.data).ok()?;
+        let inspection = wal::inspect(&self.data_dir).ok()?;
         let is_unused = inspection.disk == disk && inspection.boot == Boot::default();
         (marker == attempt && is_unused).then_some(disk)
     }
 
     /// Creates all the files or none. A leftover file would block this ID for the next attempt.
-    fn make(
+    fn create_files(
         &self,
         authority: &ClusterCa,
         config: &Config,
@@ -208,32 +213,32 @@ impl Newcomer {
         host: &HostAddress,
         attempt: &str,
     ) -> anyhow::Result<DiskId> {
-        self.claim()?;
-        let created = self.write(authority, config, directory, host, attempt);
-        if created.is_err() {
-            self.forget();
+        self.claim_node_id()?;
+        let create_result = self.write_files(authority, config, directory, host, attempt);
+        if create_result.is_err() {
+            self.remove_files();
         }
-        created
+        create_result
     }
 
     /// Claims the node ID by creating its data directory. If that exists, it and the ID's other
     /// files belong to someone else.
-    fn claim(&self) -> anyhow::Result<()> {
-        let created = fs::DirBuilder::new().mode(0o700).create(&self.data);
-        created.map_err(|error| {
-            let data = self.data.display();
+    fn claim_node_id(&self) -> anyhow::Result<()> {
+        let create_result = fs::DirBuilder::new().mode(0o700).create(&self.data_dir);
+        create_result.map_err(|error| {
+            let data_dir = self.data_dir.display();
             refusal(match error.kind() {
                 io::ErrorKind::AlreadyExists => format!(
-                    "{data} already exists. If another command has just created it, repeat this \
+                    "{data_dir} already exists. If another command has just created it, repeat this \
                      one; if it is a symlink, remove it, and move the new directory to that disk \
                      afterwards"
                 ),
-                _ => format!("cannot create {data}: {error}"),
+                _ => format!("cannot create {data_dir}: {error}"),
             })
         })
     }
 
-    fn write(
+    fn write_files(
         &self,
         authority: &ClusterCa,
         config: &Config,
@@ -241,36 +246,37 @@ impl Newcomer {
         host: &HostAddress,
         attempt: &str,
     ) -> anyhow::Result<DiskId> {
-        let identity = authority.issue(Role::Node(self.number)).map_err(refused)?;
+        let identity = authority.issue(Role::Node(self.node_id)).map_err(refused)?;
         let (certificate, key) = (&self.files.certificate, &self.files.key);
         identity.save(certificate, key).map_err(refused)?;
-        let disk = node::init(&self.data, identity.name().cluster, self.number).map_err(refused)?;
+        let disk =
+            node::init(&self.data_dir, identity.name().cluster, self.node_id).map_err(refused)?;
         fs::write(&self.marker, attempt)
             .with_context(|| format!("cannot write {}", self.marker.display()))
             .map_err(refused)?;
-        let text = configuration(self.number, disk, config, directory, host);
+        let text = render_config(self.node_id, disk, config, directory, host);
         crate::output::write_file(&self.config, &text)?;
         Ok(disk)
     }
 
     /// Removes the files. The node was never a member, so they hold no promises.
-    fn forget(&self) {
+    fn remove_files(&self) {
         let Files {
             certificate, key, ..
         } = &self.files;
         for file in [certificate, key, &self.config, &self.marker] {
             let _ = fs::remove_file(file);
         }
-        let _ = fs::remove_dir_all(&self.data);
+        let _ = fs::remove_dir_all(&self.data_dir);
     }
 
     /// Removes the marker file, and returns the operator's next steps.
     fn finish_added(&self, groups: &[GroupId], index: Index, config_file: &Path) -> String {
         let _ = fs::remove_file(&self.marker);
-        let (number, program) = (self.number, crate::program::name());
+        let (node_id, program) = (self.node_id, crate::program::name());
         format!(
-            "node {number} belongs to {}; start it, then let it vote:\n  \
-             {program} node --config {}\n  {program} members --config {} --promote {number}",
+            "node {node_id} belongs to {}; start it, then let it vote:\n  \
+             {program} node --config {}\n  {program} members --config {} --promote {node_id}",
             match groups.len() {
                 1 => format!("the group as of entry {index}"),
                 count => format!("all {count} groups"),
@@ -281,11 +287,11 @@ impl Newcomer {
     }
 
     /// The error for a node that may be a member of only some groups.
-    fn undecided(&self, error: &anyhow::Error) -> String {
-        let number = self.number;
+    fn partial_add_message(&self, error: &anyhow::Error) -> String {
+        let node_id = self.node_id;
         format!(
-            "node {number} may not belong to every group: {}. Repeat the command to resume, or remove the node with \
-             `--remove {number}`",
+            "node {node_id} may not belong to every group: {}. Repeat the command to resume, or remove the node with \
+             `--remove {node_id}`",
             one_line(error)
         )
     }
@@ -293,8 +299,8 @@ impl Newcomer {
 
 /// The new node's configuration file. Initial members, cluster-wide settings and the revocation
 /// list are copied from `config`.
-fn configuration(
-    number: NodeId,
+fn render_config(
+    node_id: NodeId,
     disk: DiskId,
     config: &Config,
     directory: &Path,
@@ -320,11 +326,11 @@ fn configuration(
     }
     let _ = write!(
         text,
-        "algorithm = \"{}\"\nnode = {number}\nlisten = \"{}\"\ndata = \"data-{number}\"\ndisk = \"{disk}\"\n\
-         joins = \"new\"\n\n[identity]\ncertificate = \"node-{number}.pem\"\nkey = \"node-{number}.key\"\n\
+        "algorithm = \"{}\"\nnode = {node_id}\nlisten = \"{}\"\ndata = \"data-{node_id}\"\ndisk = \"{disk}\"\n\
+         joins = \"new\"\n\n[identity]\ncertificate = \"node-{node_id}.pem\"\nkey = \"node-{node_id}.key\"\n\
          authority = \"ca.pem\"\n",
         config.algorithm,
-        layout::listen(host)
+        layout::listen_address(host)
     );
     if let Some(revoked) = &config.identity.revoked {
         let file = revoked.strip_prefix(directory).unwrap_or(revoked);
@@ -343,7 +349,7 @@ fn configuration(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::membership::newest, *};
+    use super::{super::membership::newest_membership, *};
     use net_quic::ClusterDir;
     use serde_json::json;
     use std::os::unix::fs::symlink;
@@ -361,7 +367,7 @@ mod tests {
         let mut config = config();
         config.preferred_leaders = vec![3, 1];
         let host = "127.0.0.1:4".parse().expect("an address");
-        let text = configuration(NodeId(4), DiskId(7), &config, Path::new("."), &host);
+        let text = render_config(NodeId(4), DiskId(7), &config, Path::new("."), &host);
         let written: Config = toml::from_str(&text).expect("a valid node file");
         assert_eq!(written.preferred_leaders, [3, 1]);
     }
@@ -376,20 +382,20 @@ mod tests {
         ClusterDir::open_or_create(&directory, &[initial_address]).expect("it is new");
         let authority = ClusterCa::load(&directory).expect("it was made");
         let host = "127.0.0.1:4".parse().expect("it can be reached");
-        let newcomer = Newcomer::new(NodeId(4), &directory);
-        let make = || newcomer.make(&authority, &config(), &directory, &host, "");
+        let new_node = NewNode::new(NodeId(4), &directory);
+        let make = || new_node.create_files(&authority, &config(), &directory, &host, "");
 
-        symlink("disk/data-4", &newcomer.data).expect("nothing is there");
+        symlink("disk/data-4", &new_node.data_dir).expect("nothing is there");
         make().expect_err("the link's target does not exist");
-        fs::remove_file(&newcomer.data).expect("the link is kept");
+        fs::remove_file(&new_node.data_dir).expect("the link is kept");
 
         make().expect("nothing is in its way");
         let files = || {
             let Files {
                 certificate, key, ..
-            } = &newcomer.files;
-            let identity = newcomer.data.join("identity");
-            [certificate, key, &newcomer.config, &identity].map(|file| fs::read(file).ok())
+            } = &new_node.files;
+            let identity = new_node.data_dir.join("identity");
+            [certificate, key, &new_node.config, &identity].map(|file| fs::read(file).ok())
         };
         let before = files();
         assert!(before.iter().all(Option::is_some));
@@ -409,19 +415,19 @@ mod tests {
         let [host, other] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
         let members = |index: u64| {
             let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": index, "voters": [{ "node": 1 }] } });
-            [newest([&status]).expect("it has members")]
+            [newest_membership([&status]).expect("it has members")]
         };
-        let first = attempt(&host, &members(7));
-        let newcomer = Newcomer::new(NodeId(4), &directory);
-        assert_eq!(newcomer.resumable_disk(&first), None);
-        let created = newcomer.make(&authority, &config(), &directory, &host, &first);
-        let disk = created.expect("nothing is in its way");
-        let marker = |host, index| newcomer.resumable_disk(&attempt(host, &members(index)));
+        let first = attempt_key(&host, &members(7));
+        let new_node = NewNode::new(NodeId(4), &directory);
+        assert_eq!(new_node.resumable_disk(&first), None);
+        let create_result = new_node.create_files(&authority, &config(), &directory, &host, &first);
+        let disk = create_result.expect("nothing is in its way");
+        let marker = |host, index| new_node.resumable_disk(&attempt_key(host, &members(index)));
         assert_eq!(marker(&host, 7), Some(disk));
         assert_eq!(marker(&other, 7), None, "another command makes it");
         // The node may have been added, voted on another machine, and been removed.
         assert_eq!(marker(&host, 9), None);
-        clear_attempt_marker(&newcomer.config, NodeId(4));
+        clear_attempt_marker(&new_node.config, NodeId(4));
         assert_eq!(marker(&host, 7), None);
     }
 
@@ -434,10 +440,10 @@ mod tests {
             { "node": 3, "disk": "07", "address": "10.0.0.3:1" },
             { "node": 4, "disk": "08", "address": "10.0.0.4:1" },
         ] } });
-        let members = [newest([&status]).expect("it has members")];
+        let members = [newest_membership([&status]).expect("it has members")];
         let node_at = |host: &str| {
             let host = host.parse().expect("it can be reached");
-            let mut matches = reached_at(&host, &config, &members);
+            let mut matches = members_at_address(&host, &config, &members);
             matches.next().map(|(node, _)| node.0)
         };
         assert_eq!(node_at("10.0.0.1:1"), Some(1));

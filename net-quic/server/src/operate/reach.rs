@@ -23,7 +23,7 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
     match (nodes.reach(), &nodes.service.cluster) {
         (Some(reach), _) => client(&reach),
-        (None, Some(directory)) => service(directory, &nodes.service.at),
+        (None, Some(directory)) => service_client(directory, &nodes.service.at),
         (None, None) => Err(refusal("pass a node's configuration file with --config")),
     }
 }
@@ -32,7 +32,7 @@ pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
-pub(super) fn service(directory: &Path, addresses: &[NodeAt]) -> anyhow::Result<Client> {
+pub(super) fn service_client(directory: &Path, addresses: &[NodeAt]) -> anyhow::Result<Client> {
     // Checked here, in order to name the files that an operator needs.
     let authority = directory.join("ca.pem");
     let exists = authority.try_exists().map_err(|error| {
@@ -49,14 +49,14 @@ pub(super) fn service(directory: &Path, addresses: &[NodeAt]) -> anyhow::Result<
     // Set the addresses afterwards, because `open` does not accept host names.
     let cluster = ClusterDir::open(directory, &[]).map_err(refused)?;
     let client = cluster.operator().map_err(refused)?;
-    for (node, host) in numbered(addresses) {
+    for (node, host) in hosts_by_id(addresses) {
         client.set_host(node, host);
     }
     Ok(client)
 }
 
 /// A service's nodes by ID. Initial members are numbered in list order.
-fn numbered(addresses: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
+fn hosts_by_id(addresses: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
     let mut initial_members = (1..).map(NodeId);
     let hosts = addresses.iter().filter_map(|entry| {
         let node = entry.node.or_else(|| initial_members.next())?;
@@ -71,14 +71,14 @@ fn numbered(addresses: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
 /// A refusal when a file cannot be read.
 pub(super) fn client(reach: &Reach) -> anyhow::Result<Client> {
     let config = Config::read(&reach.config)?;
-    client_of(reach, &config, config.hosts())
+    client_with_hosts(reach, &config, config.hosts())
 }
 
 /// Like [`client`], with other addresses than those in the configuration.
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
-pub(super) fn client_of(
+pub(super) fn client_with_hosts(
     reach: &Reach,
     config: &Config,
     hosts: BTreeMap<NodeId, HostAddress>,
@@ -94,7 +94,7 @@ pub(super) fn client_of(
 ///
 /// # Errors
 /// A refusal when the nodes do not have it, or have several and none is named.
-pub(super) fn group(config: &Config, requested: Option<u32>) -> anyhow::Result<GroupId> {
+pub(super) fn select_group(config: &Config, requested: Option<u32>) -> anyhow::Result<GroupId> {
     let groups = config.groups;
     match requested.map(GroupId) {
         None if groups == 1 => Ok(GroupId::default()),
@@ -110,7 +110,7 @@ pub(super) fn group(config: &Config, requested: Option<u32>) -> anyhow::Result<G
     }
 }
 
-/// Like [`group`], for a service's nodes, which may have any groups.
+/// Like [`select_group`], for a service's nodes, which may have any groups.
 ///
 /// # Errors
 /// A refusal when they have several and none is named.
@@ -149,9 +149,9 @@ pub(super) fn run_stoppable(
 pub(crate) fn run<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build()?;
-    let done = runtime.block_on(boxed(command));
+    let result = runtime.block_on(boxed(command));
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
-    done
+    result
 }
 
 #[cfg(test)]
@@ -168,7 +168,7 @@ mod tests {
     fn initial_members_of_a_service_are_numbered_in_order_and_others_by_name() {
         let addresses = ["db1:1", "4=db4:1", "db2:1"].map(|text| text.parse::<NodeAt>());
         let addresses: Result<Vec<_>, _> = addresses.into_iter().collect();
-        let hosts = numbered(&addresses.expect("they can be reached"));
+        let hosts = hosts_by_id(&addresses.expect("they can be reached"));
         let hosts: Vec<_> = hosts
             .iter()
             .map(|(n, address)| format!("{n} {address}"))
@@ -178,21 +178,21 @@ mod tests {
 
     #[test]
     fn a_result_does_not_wait_for_a_name_server() {
-        let (sender, question) = mpsc::channel::<()>();
+        let (sender, release_rx) = mpsc::channel::<()>();
         let has_ended = Arc::new(AtomicBool::new(false));
         let ended_flag = Arc::clone(&has_ended);
-        let done = run(async {
+        let result = run(async {
             let (started_tx, started_rx) = oneshot::channel();
             // This is how tokio resolves a name.
             drop(spawn_blocking(move || {
                 let _ = started_tx.send(());
-                let _ = question.recv_timeout(Duration::from_secs(20));
+                let _ = release_rx.recv_timeout(Duration::from_secs(20));
                 ended_flag.store(true, SeqCst);
             }));
             started_rx.await?;
             Ok(())
         });
-        assert!(done.is_ok());
+        assert!(result.is_ok());
         assert!(!has_ended.load(SeqCst), "the command has waited for it");
         drop(sender);
     }

@@ -5,7 +5,7 @@ use crate::{
     exit_status::{DONE, INTERRUPTED, one_line, refusal, refused},
     flags::RecoverFlags,
     interrupt,
-    node::advice,
+    node::filter_rejoin_advice,
     progress::Activity,
     wal,
 };
@@ -40,26 +40,26 @@ use std::{
 /// A refusal if a survivor cannot be read, or the data loss was not accepted.
 pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
     let addresses = layout::socket_addresses(&flags.at)?;
-    let mut attempt = Attempt {
+    let mut visitor = RecoverVisitor {
         flags,
         addresses: &addresses,
-        requested_algorithm: protocol(&flags.survivors)?,
+        requested_algorithm: stored_protocol(&flags.survivors)?,
         result: None,
     };
-    if attempt.requested_algorithm.as_deref() == Some(Paxos::NAME) {
-        attempt.result = Some((Paxos::NAME, recover_registers::recover(flags, &addresses)));
+    if visitor.requested_algorithm.as_deref() == Some(Paxos::NAME) {
+        visitor.result = Some((Paxos::NAME, recover_registers::recover(flags, &addresses)));
     } else {
-        R::each(&mut attempt);
+        R::each(&mut visitor);
     }
-    let (name, created) = attempt.result.ok_or_else(|| {
+    let (name, create_result) = visitor.result.ok_or_else(|| {
         refusal("these directories do not belong to Paxos or to any known protocol with a replicated log")
     })?;
-    if let Err(error) = &created
+    if let Err(error) = &create_result
         && let Some(RecoveryError::Stopped) = error.downcast_ref()
     {
         return Ok(INTERRUPTED);
     }
-    if let (Some((cluster, groups)), Some(destination)) = (created?, &flags.into) {
+    if let (Some((cluster, groups)), Some(destination)) = (create_result?, &flags.into) {
         layout::finish_with_groups(&cluster, destination, (name, &groups), &flags.at)?;
     }
     Ok(DONE)
@@ -70,7 +70,7 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
 ///
 /// # Errors
 /// A refusal for shards.
-fn protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
+fn stored_protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
     for dir in dirs {
         // A host names the protocol in each group's directory.
         let groups = fs::read_dir(dir.join("groups"))
@@ -98,16 +98,16 @@ fn protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
 }
 
 /// A new cluster and its groups.
-pub(super) type Recovered = (ClusterDir, Vec<GroupId>);
+pub(super) type RecoveredCluster = (ClusterDir, Vec<GroupId>);
 
-struct Attempt<'a> {
+struct RecoverVisitor<'a> {
     flags: &'a RecoverFlags,
     addresses: &'a [SocketAddr],
     requested_algorithm: Option<String>,
-    result: Option<(&'static str, anyhow::Result<Option<Recovered>>)>,
+    result: Option<(&'static str, anyhow::Result<Option<RecoveredCluster>>)>,
 }
 
-impl Visitor for Attempt<'_> {
+impl Visitor for RecoverVisitor<'_> {
     fn visit<A: Runnable>(&mut self) {
         let is_selected = self
             .requested_algorithm
@@ -118,52 +118,57 @@ impl Visitor for Attempt<'_> {
         }
         let (flags, addresses, dirs) = (self.flags, self.addresses, &self.flags.survivors);
         let activity = Activity::begin("recover", "reading the surviving data directories");
-        let single = (!dirs.iter().any(|dir| recover_groups::has_groups(dir)))
-            .then(|| read::<A>(dirs, self.requested_algorithm.is_some()));
-        let read = match single {
+        let single_group_scan = (!dirs.iter().any(|dir| recover_groups::has_groups(dir)))
+            .then(|| scan_survivors::<A>(dirs, self.requested_algorithm.is_some()));
+        let scan = match single_group_scan {
             // A copy without subdirectories shows its groups only in the log.
             None | Some(Err(RecoveryError::MoreGroups { .. })) => {
-                recover_groups::read::<A>(dirs).map(Survivors::Hosts)
+                recover_groups::scan_hosts::<A>(dirs).map(Survivors::Hosts)
             }
-            Some(read) => read.map(Survivors::Single),
+            Some(scan) => scan.map(Survivors::Single),
         };
         drop(activity);
         // If no directory names a protocol, another one may be able to decode these records.
-        if matches!(read, Err(RecoveryError::Records { .. })) && self.requested_algorithm.is_none()
+        if matches!(scan, Err(RecoveryError::Records { .. })) && self.requested_algorithm.is_none()
         {
             return;
         }
-        let created = read.map_err(unread).and_then(|read| match read {
-            Survivors::Single(read) => {
-                report_damage(&read, flags.into.is_some())?;
-                report(&read.survivors)?;
-                create::<A>(
+        let create_result = scan
+            .map_err(unreadable_directory_error)
+            .and_then(|scan| match scan {
+                Survivors::Single(scan) => {
+                    report_damage(&scan, flags.into.is_some())?;
+                    report_survivors(&scan.survivors)?;
+                    create_if_requested::<A>(
+                        flags,
+                        addresses,
+                        vec![GroupId::default()],
+                        Source::Survivors(&scan.survivors),
+                    )
+                }
+                Survivors::Hosts(scan) => create_if_requested::<A>(
                     flags,
                     addresses,
-                    vec![GroupId::default()],
-                    Source::Survivors(&read.survivors),
-                )
-            }
-            Survivors::Hosts(read) => {
-                create::<A>(flags, addresses, read.report()?, Source::Hosts(&read.hosts))
-            }
-        });
-        self.result = Some((A::NAME, created));
+                    scan.report()?,
+                    Source::Hosts(&scan.hosts),
+                ),
+            });
+        self.result = Some((A::NAME, create_result));
     }
 }
 
 enum Survivors {
-    Single(Read),
-    Hosts(recover_groups::Read),
+    Single(SurvivorScan),
+    Hosts(recover_groups::HostScan),
 }
 
 /// Creates the new cluster with `groups`, if the flags ask for it and accept the loss.
-pub(super) fn create<A: Runnable>(
+pub(super) fn create_if_requested<A: Runnable>(
     flags: &RecoverFlags,
     addresses: &[SocketAddr],
     groups: Vec<GroupId>,
     source: Source<'_>,
-) -> anyhow::Result<Option<Recovered>> {
+) -> anyhow::Result<Option<RecoveredCluster>> {
     let Some(destination) = &flags.into else {
         return Ok(None);
     };
@@ -175,11 +180,11 @@ pub(super) fn create<A: Runnable>(
     }
     let step = format!("writing the data directories in {}", destination.display());
     let _activity = Activity::begin("recover", step);
-    let created = interrupt::stoppable(|stopped| {
+    let create_result = interrupt::stoppable(|stopped| {
         let options = RecoveryOptions::default().with_cancellation(stopped);
         recovery::create_cluster::<A>(source, destination, addresses, options.without_quorum())
     });
-    match created? {
+    match create_result? {
         Ok(cluster) => Ok(Some((cluster, groups))),
         Err(error @ RecoveryError::Stopped) => Err(error.into()),
         Err(error) => Err(refused(error)),
@@ -188,16 +193,18 @@ pub(super) fn create<A: Runnable>(
 
 /// The error for an unusable directory. Omits the advice to rejoin, which is impossible without a
 /// quorum.
-pub(super) fn unread(error: RecoveryError) -> anyhow::Error {
+pub(super) fn unreadable_directory_error(error: RecoveryError) -> anyhow::Error {
     match error {
-        RecoveryError::Log(error @ OpenError::NotFormatted { .. }) => wal::unread(error),
-        error => refusal(advice(one_line(&error.into()), false)),
+        RecoveryError::Log(error @ OpenError::NotFormatted { .. }) => {
+            wal::unreadable_log_error(error)
+        }
+        error => refusal(filter_rejoin_advice(one_line(&error.into()), false)),
     }
 }
 
 /// The contents of the data directories.
 #[derive(Default)]
-struct Read {
+struct SurvivorScan {
     survivors: Vec<Survivor>,
     /// One line for each corrupt directory.
     damage: Vec<String>,
@@ -205,15 +212,18 @@ struct Read {
     snapshots: Vec<Backup>,
 }
 
-/// Reads the directories as protocol `A`. `is_named` is whether any of them names `A`. If not,
+/// Reads the directories as protocol `A`. `is_protocol_recorded` is whether any of them names `A`. If not,
 /// undecodable records are an error even in a corrupt log.
-fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryError> {
-    let mut read = Read::default();
+fn scan_survivors<A: Runnable>(
+    dirs: &[PathBuf],
+    is_protocol_recorded: bool,
+) -> Result<SurvivorScan, RecoveryError> {
+    let mut scan = SurvivorScan::default();
     for dir in dirs {
         let display_path = dir.display();
         let line = match Survivor::read::<A>(dir) {
             Ok(survivor) => {
-                read.survivors.push(survivor);
+                scan.survivors.push(survivor);
                 continue;
             }
             Err(RecoveryError::Snapshot(error)) => format!(
@@ -221,24 +231,26 @@ fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryE
                 error.problem()
             ),
             Err(RecoveryError::Log(error)) if is_corruption(&error) => {
-                let reason = advice(one_line(&error.into()), false);
+                let reason = filter_rejoin_advice(one_line(&error.into()), false);
                 match Survivor::read_damaged::<A>(dir) {
                     Ok(survivor) if survivor.last() > Index::ZERO => {
-                        read.survivors.push(survivor);
+                        scan.survivors.push(survivor);
                         format!("{display_path} counts up to the damage in its log: {reason}")
                     }
-                    Err(error @ RecoveryError::Records { .. }) if !is_named => return Err(error),
+                    Err(error @ RecoveryError::Records { .. }) if !is_protocol_recorded => {
+                        return Err(error);
+                    }
                     _ => format!("left out: {display_path}, because its log is damaged: {reason}"),
                 }
             }
             Err(error) => return Err(error),
         };
-        read.damage.push(line);
+        scan.damage.push(line);
         let snapshot = Backup::newest_in(&dir.join("snapshots"));
-        read.snapshots.extend(snapshot);
+        scan.snapshots.extend(snapshot);
     }
-    Survivor::share_session_limit(&mut read.survivors);
-    Ok(read)
+    Survivor::share_session_limit(&mut scan.survivors);
+    Ok(scan)
 }
 
 /// Whether a file is corrupt or missing, or its disk is failing. Any other error is a usage
@@ -261,13 +273,13 @@ pub(super) fn is_corruption(error: &OpenError) -> bool {
 ///
 /// # Errors
 /// A refusal if no survivor is usable, or the new cluster would have less data than that snapshot.
-fn report_damage(read: &Read, will_create: bool) -> anyhow::Result<()> {
-    for line in &read.damage {
+fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
+    for line in &scan.damage {
         crate::output::showln!("{line}");
     }
     let program = crate::program::name();
-    let best = Survivor::best(&read.survivors);
-    let snapshots = read.snapshots.iter();
+    let best = Survivor::best(&scan.survivors);
+    let snapshots = scan.snapshots.iter();
     let newest = snapshots.max_by_key(|snapshot| snapshot.manifest().index);
     let is_uncovered =
         |snapshot: &&Backup| best.is_none_or(|best| !best.covers(snapshot.manifest()));
@@ -285,7 +297,7 @@ fn report_damage(read: &Read, will_create: bool) -> anyhow::Result<()> {
             crate::output::showln!("{remedy}");
             Ok(())
         }
-        None if best.is_none() && !read.damage.is_empty() => Err(refusal(format!(
+        None if best.is_none() && !scan.damage.is_empty() => Err(refusal(format!(
             "none of these directories has an intact state: create a new cluster from a backup, with `{program} restore`",
         ))),
         None => Ok(()),
@@ -293,7 +305,7 @@ fn report_damage(read: &Read, will_create: bool) -> anyhow::Result<()> {
 }
 
 /// Prints the entries that survive and those that may be lost.
-fn report(survivors: &[Survivor]) -> anyhow::Result<()> {
+fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
     if let Some(other) = survivors
         .iter()
         .find(|s| s.cluster() != survivors[0].cluster())
@@ -320,7 +332,7 @@ fn report(survivors: &[Survivor]) -> anyhow::Result<()> {
     );
     let directories = survivors.iter();
     let directories = directories.map(|survivor| (survivor.node(), survivor.is_damaged()));
-    if let Some(advice) = start_instead(directories) {
+    if let Some(advice) = restart_advice(directories) {
         crate::output::showln!("{advice}");
     }
     Ok(())
@@ -328,7 +340,7 @@ fn report(survivors: &[Survivor]) -> anyhow::Result<()> {
 
 /// The advice to restart the nodes instead, if that may work. `directories` gives each directory's node
 /// and whether it is corrupt.
-pub(super) fn start_instead(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
+pub(super) fn restart_advice(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
     let (damaged, intact): (Vec<_>, Vec<_>) = directories.partition(|(_, is_damaged)| *is_damaged);
     // Count distinct nodes: one may have a second directory that `--rejoin` moved aside.
     let nodes: BTreeSet<_> = intact.into_iter().map(|(node, _)| node).collect();
@@ -355,7 +367,7 @@ mod tests {
     fn two_directories_of_one_node_are_no_majority() {
         let advice = |directories: &[(u16, bool)]| {
             let directories = directories.iter();
-            start_instead(directories.map(|(node, is_damaged)| (NodeId(*node), *is_damaged)))
+            restart_advice(directories.map(|(node, is_damaged)| (NodeId(*node), *is_damaged)))
         };
         assert_eq!(advice(&[(3, false), (3, false)]), None);
         assert_eq!(advice(&[(1, false), (3, true)]), None);
@@ -368,8 +380,8 @@ mod tests {
     /// Formatting and rejoining are remedies for a failed start. Both are dangerous while the
     /// quorum is lost.
     #[test]
-    fn no_directory_comes_with_the_advice_to_format_it_or_to_rejoin() {
-        let message = |error: OpenError| unread(error.into()).to_string();
+    fn errors_never_advise_formatting_or_rejoining() {
+        let message = |error: OpenError| unreadable_directory_error(error.into()).to_string();
         let empty = tempfile::tempdir().expect("a temporary directory");
         let dir = empty.path().join("missing");
         let typo = message(OpenError::NotFormatted { dir });

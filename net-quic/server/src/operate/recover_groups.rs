@@ -1,9 +1,9 @@
 //! The part of `consensus-node recover` for nodes with several groups.
 
-use super::recover::{is_corruption, start_instead};
+use super::recover::{is_corruption, restart_advice};
 use crate::{
     exit_status::{one_line, refused},
-    node::{advice, config::group_ids, read_number},
+    node::{config::group_ids, filter_rejoin_advice, read_group_count},
     output::showln,
 };
 use consensus_core::{GroupId, runtime::Runnable};
@@ -24,44 +24,44 @@ pub(super) fn has_groups(dir: &Path) -> bool {
 
 /// The contents of the data directories.
 #[derive(Default)]
-pub(super) struct Read {
+pub(super) struct HostScan {
     pub(super) hosts: Vec<HostSurvivor>,
     /// One line for each defect.
     damage: Vec<String>,
     /// The setting `groups` of `consensus-node node`. A service's directories have none.
-    configured: Option<u32>,
+    configured_groups: Option<u32>,
 }
 
 /// Reads the directories as protocol `A`.
-pub(super) fn read<A: Runnable>(dirs: &[PathBuf]) -> Result<Read, RecoveryError> {
-    let mut read = Read::default();
+pub(super) fn scan_hosts<A: Runnable>(dirs: &[PathBuf]) -> Result<HostScan, RecoveryError> {
+    let mut scan = HostScan::default();
     for dir in dirs {
         let display_path = dir.display();
-        match read_number(dir) {
-            Ok(number) => read.configured = read.configured.max(number),
-            Err(error) => read.damage.push(one_line(&error)),
+        match read_group_count(dir) {
+            Ok(number) => scan.configured_groups = scan.configured_groups.max(number),
+            Err(error) => scan.damage.push(one_line(&error)),
         }
         match HostSurvivor::read_damaged::<A>(dir) {
             Ok(host) => {
                 let line = |reason: &String| {
                     format!("{display_path} counts only where it is intact: {reason}")
                 };
-                read.damage.extend(host.damage().iter().map(line));
-                read.hosts.push(host);
+                scan.damage.extend(host.damage().iter().map(line));
+                scan.hosts.push(host);
             }
             Err(RecoveryError::Log(error)) if is_corruption(&error) => {
                 let reason = one_line(&error.into());
                 let line =
                     format!("left out: {display_path}, because its log is damaged: {reason}");
-                read.damage.push(line);
+                scan.damage.push(line);
             }
             Err(error) => return Err(error),
         }
     }
-    Ok(read)
+    Ok(scan)
 }
 
-impl Read {
+impl HostScan {
     /// Prints the damage, the best survivor of each group and the entries that may be lost. Returns
     /// the groups.
     ///
@@ -70,13 +70,14 @@ impl Read {
     pub(super) fn report(&self) -> anyhow::Result<Vec<GroupId>> {
         for line in &self.damage {
             // Rejoining is impossible without a quorum.
-            showln!("{}", advice(line.clone(), false));
+            showln!("{}", filter_rejoin_advice(line.clone(), false));
         }
         let best = HostSurvivor::best(&self.hosts).map_err(refused)?;
         let groups: Vec<_> = best.iter().map(Survivor::group).collect();
         // With fewer groups, keys would be looked for in the wrong ones.
-        let mut configured = self.configured.into_iter().flat_map(group_ids);
-        if let Some(missing) = configured.find(|group| groups.binary_search(group).is_err()) {
+        let mut configured_groups = self.configured_groups.into_iter().flat_map(group_ids);
+        if let Some(missing) = configured_groups.find(|group| groups.binary_search(group).is_err())
+        {
             return Err(refused(RecoveryError::GroupLost(missing)));
         }
         for survivor in &best {
@@ -86,7 +87,7 @@ impl Read {
             "kept: {} groups, each up to its last entry held, with the clients' sessions",
             groups.len()
         );
-        let unknown_groups = match self.configured {
+        let unknown_groups = match self.configured_groups {
             Some(_) => "",
             None => ", and every group that is not listed above",
         };
@@ -96,7 +97,7 @@ impl Read {
         );
         let hosts = self.hosts.iter();
         let hosts = hosts.map(|host| (host.node(), !host.damage().is_empty()));
-        if let Some(advice) = start_instead(hosts) {
+        if let Some(advice) = restart_advice(hosts) {
             showln!("{advice}");
         }
         Ok(groups)

@@ -1,7 +1,7 @@
 //! The part of `consensus-node recover` for Paxos.
 
-use super::recover::{Recovered, create, unread};
-use crate::{flags::RecoverFlags, node::advice, output::showln, progress::Activity};
+use super::recover::{RecoveredCluster, create_if_requested, unreadable_directory_error};
+use crate::{flags::RecoverFlags, node::filter_rejoin_advice, output::showln, progress::Activity};
 use consensus_core::GroupId;
 use net_quic::recovery::{RegisterSurvivors, Source};
 use paxos::Paxos;
@@ -11,13 +11,13 @@ use std::net::SocketAddr;
 pub(super) fn recover(
     flags: &RecoverFlags,
     addresses: &[SocketAddr],
-) -> anyhow::Result<Option<Recovered>> {
+) -> anyhow::Result<Option<RecoveredCluster>> {
     let activity = Activity::begin("recover", "reading the surviving data directories");
     let survivors = RegisterSurvivors::read::<Paxos>(&flags.survivors, &paxos::Options::default());
     drop(activity);
-    let survivors = survivors.map_err(unread)?;
+    let survivors = survivors.map_err(unreadable_directory_error)?;
     for warning in survivors.warnings() {
-        showln!("{}", advice(warning.clone(), false));
+        showln!("{}", filter_rejoin_advice(warning.clone(), false));
     }
     let quorum = survivors
         .quorum()
@@ -38,7 +38,7 @@ pub(super) fn recover(
              some, and nothing here can tell how many"
         );
     }
-    create::<Paxos>(
+    create_if_requested::<Paxos>(
         flags,
         addresses,
         vec![GroupId::default()],

@@ -15,13 +15,17 @@ pub(super) fn restore(backup: &ShardBackup, nodes: &Nodes) -> anyhow::Result<u8>
         let client = reach::client_to(nodes)?;
         // Show progress only after the first keys, so that a rejected restore prints a single line.
         let mut progress = None;
-        let begin = || Progress::new("restore", backup.keys(), "keys");
-        let written = |keys| progress.get_or_insert_with(begin).at(keys, "");
-        let restored = client.restore_shards(backup, written).await;
+        let start_progress = || Progress::new("restore", backup.keys(), "keys");
+        let on_progress = |keys| progress.get_or_insert_with(start_progress).at(keys, "");
+        let restore_result = client.restore_shards(backup, on_progress).await;
         if let Some(progress) = progress {
-            progress.end(if restored.is_ok() { "done" } else { "failed" });
+            progress.end(if restore_result.is_ok() {
+                "done"
+            } else {
+                "failed"
+            });
         }
-        restored.map_err(refused)?;
+        restore_result.map_err(refused)?;
         let (keys, file) = (backup.keys(), backup.file().display());
         crate::output::showln!("the store holds the {keys} keys of {file}: clients may use it now");
         Ok(DONE)

@@ -29,7 +29,7 @@ pub(crate) fn has_fixed_members<R: Registry>(algorithm: &str) -> bool {
     contract::<R>(algorithm).is_some_and(|contract| contract != Contract::ReplicatedLog)
 }
 
-pub(crate) fn kv<R: Registry>(flags: &KvFlags) -> anyhow::Result<()> {
+pub(crate) fn check_kv<R: Registry>(flags: &KvFlags) -> anyhow::Result<()> {
     let config = Config::read(&flags.reach.config)?;
     let algorithm = &config.algorithm;
     if config.shards.is_none() && contract::<R>(algorithm) == Some(Contract::AtomicCommit) {
@@ -41,7 +41,7 @@ pub(crate) fn kv<R: Registry>(flags: &KvFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(crate) fn members<R: Registry>(flags: &MembersFlags) -> anyhow::Result<()> {
+pub(crate) fn check_members<R: Registry>(flags: &MembersFlags) -> anyhow::Result<()> {
     // `--move` explains how to change the address of a fixed member.
     let (Some(file), None) = (&flags.nodes.config, &flags.what.moved) else {
         return Ok(());
@@ -65,7 +65,7 @@ pub(crate) fn members<R: Registry>(flags: &MembersFlags) -> anyhow::Result<()> {
 }
 
 /// Checks `transactions` against a node's status. The error is the reason.
-pub(super) fn transactions<R: Registry>(status: &Value) -> Result<(), String> {
+pub(super) fn check_transactions<R: Registry>(status: &Value) -> Result<(), String> {
     let algorithm = status["algorithm"].as_str().unwrap_or_default();
     let has_groups = status["groups"]
         .as_array()

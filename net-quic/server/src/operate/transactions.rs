@@ -29,7 +29,7 @@ type InDoubtListing = Result<Vec<(Transaction, Vec<NodeId>)>, CallError>;
 /// A refusal if no node responds, or a transaction cannot be settled.
 pub(crate) fn transactions<R: Registry>(flags: &TransactionsFlags) -> anyhow::Result<u8> {
     reach::run(async {
-        let client = reach::service(&flags.cluster, &flags.at)?;
+        let client = reach::service_client(&flags.cluster, &flags.at)?;
         match (&flags.settle, flags.node) {
             (Some(settlement), Some(node)) => {
                 check_algorithm::<R>(&client, NodeId(node))
@@ -37,18 +37,19 @@ pub(crate) fn transactions<R: Registry>(flags: &TransactionsFlags) -> anyhow::Re
                     .map_err(refused)?;
                 settle(&client, NodeId(node), settlement, flags.coordinator_lost).await
             }
-            _ => show(&list::<R>(&client).await, flags.json),
+            _ => show_listings(&list_in_doubt::<R>(&client).await, flags.json),
         }
     })
 }
 
 /// Fails if the node runs an algorithm whose transactions an operator cannot manage.
 async fn check_algorithm<R: Registry>(client: &Client, node: NodeId) -> Result<(), CallError> {
-    supported::transactions::<R>(&request_status(client, node).await?).map_err(CallError::Denied)
+    supported::check_transactions::<R>(&request_status(client, node).await?)
+        .map_err(CallError::Denied)
 }
 
 /// Queries all nodes concurrently. A node that only coordinates lists nothing.
-async fn list<R: Registry>(client: &Client) -> BTreeMap<NodeId, InDoubtListing> {
+async fn list_in_doubt<R: Registry>(client: &Client) -> BTreeMap<NodeId, InDoubtListing> {
     let mut requests = JoinSet::new();
     for node in client.nodes() {
         let transactions = client.transactions(node).with_timeout(REQUEST_TIMEOUT);
@@ -63,8 +64,8 @@ async fn list<R: Registry>(client: &Client) -> BTreeMap<NodeId, InDoubtListing> 
     requests.join_all().await.into_iter().collect()
 }
 
-fn show(listings: &BTreeMap<NodeId, InDoubtListing>, is_json: bool) -> anyhow::Result<u8> {
-    let mut all = Map::new();
+fn show_listings(listings: &BTreeMap<NodeId, InDoubtListing>, is_json: bool) -> anyhow::Result<u8> {
+    let mut json_listings = Map::new();
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(["node", "transaction", "ended by"]);
@@ -75,7 +76,7 @@ fn show(listings: &BTreeMap<NodeId, InDoubtListing>, is_json: bool) -> anyhow::R
             Err(error) => {
                 crate::output::eshowln!("problem: node {node}: {error}");
                 is_healthy = false;
-                all.insert(node.to_string(), Value::Null);
+                json_listings.insert(node.to_string(), Value::Null);
                 continue;
             }
         };
@@ -84,21 +85,21 @@ fn show(listings: &BTreeMap<NodeId, InDoubtListing>, is_json: bool) -> anyhow::R
             table.add_row([
                 node.to_string(),
                 transaction.to_string(),
-                ended_by(deciders),
+                describe_deciders(deciders),
             ]);
         }
         let listing = listing.iter().map(|(transaction, deciders)| {
             let deciders: Vec<_> = deciders.iter().map(|node| node.0).collect();
             json!({ "transaction": transaction.to_string(), "ended_by": deciders })
         });
-        all.insert(node.to_string(), listing.collect());
+        json_listings.insert(node.to_string(), listing.collect());
     }
     // The nodes may be running and reject the query.
     if listings.values().all(Result::is_err) {
         return Err(refusal("no node lists its transactions"));
     }
     if is_json {
-        crate::output::showln!("{}", Value::Object(all));
+        crate::output::showln!("{}", Value::Object(json_listings));
     } else if table.is_empty() {
         crate::output::showln!("no transaction is in doubt at the nodes that respond");
     } else {
@@ -116,7 +117,7 @@ fn display_name(node: NodeId) -> String {
 }
 
 /// Describes who can resolve an in-doubt transaction.
-fn ended_by(deciders: &[NodeId]) -> String {
+fn describe_deciders(deciders: &[NodeId]) -> String {
     if deciders.is_empty() {
         return "an operator: see docs/operating/in-doubt.md".to_owned();
     }
@@ -125,7 +126,7 @@ fn ended_by(deciders: &[NodeId]) -> String {
 }
 
 /// The nodes that can resolve a transaction. `None` if the participant does not list it.
-async fn deciders(
+async fn fetch_deciders(
     transactions: &Transactions,
     node: NodeId,
     transaction: Transaction,
@@ -147,7 +148,7 @@ async fn settle(
     } = *settlement;
     let transactions = client.transactions(transaction.coordinator);
     let transactions = transactions.with_timeout(REQUEST_TIMEOUT);
-    let known_deciders = deciders(&transactions, node, transaction).await;
+    let known_deciders = fetch_deciders(&transactions, node, transaction).await;
     // Check first, because the node would accept the decision and silently ignore it.
     let Some(waits_for) = known_deciders.map_err(refused)? else {
         return Err(refusal(format!(
@@ -158,13 +159,15 @@ async fn settle(
     // Ask the coordinator: it may be reachable from here although the participant is cut off from
     // it.
     let response = transactions.outcome(transaction).await;
-    if let Some(reason) = objection(settlement, &response, &waits_for, is_coordinator_lost) {
+    if let Some(reason) =
+        reason_not_to_settle(settlement, &response, &waits_for, is_coordinator_lost)
+    {
         return Err(refusal(reason));
     }
     let result = transactions.settle(node, transaction, outcome).await;
     result.map_err(refused)?;
     // Three-phase commit accepts the decision but ignores it.
-    if let Ok(Some(deciders)) = deciders(&transactions, node, transaction).await
+    if let Ok(Some(deciders)) = fetch_deciders(&transactions, node, transaction).await
         && !deciders.is_empty()
     {
         return Err(refusal(format!(
@@ -184,7 +187,7 @@ async fn settle(
 
 /// The reason not to settle, if any, given the coordinator's response `response`. `deciders` are the
 /// nodes that the participant is waiting for.
-fn objection(
+fn reason_not_to_settle(
     settlement: &Settlement,
     response: &Result<Option<Outcome>, CallError>,
     deciders: &[NodeId],
@@ -193,14 +196,14 @@ fn objection(
     let transaction = settlement.transaction;
     match response {
         Ok(Some(known_outcome)) => (*known_outcome != settlement.outcome)
-            .then(|| contradicted(transaction, *known_outcome)),
+            .then(|| conflicting_outcome_message(transaction, *known_outcome)),
         _ if is_coordinator_lost => None,
-        Ok(None) => (!deciders.is_empty()).then(|| forgotten(transaction)),
-        Err(error) => Some(unknown(transaction, error)),
+        Ok(None) => (!deciders.is_empty()).then(|| no_record_message(transaction)),
+        Err(error) => Some(unknown_outcome_message(transaction, error)),
     }
 }
 
-fn contradicted(transaction: Transaction, decision: Outcome) -> String {
+fn conflicting_outcome_message(transaction: Transaction, decision: Outcome) -> String {
     let (decision, command) = match decision {
         Outcome::Commit => ("committed", "commit"),
         Outcome::Abort => ("aborted", "abort"),
@@ -214,7 +217,7 @@ fn contradicted(transaction: Transaction, decision: Outcome) -> String {
 
 /// Explains why a transaction unknown to its coordinator is not settled: the coordinator will send
 /// its presumed outcome, which may differ.
-fn forgotten(transaction: Transaction) -> String {
+fn no_record_message(transaction: Transaction) -> String {
     format!(
         "{} has no record of {transaction}, and resolves it as soon as the participant reaches it: check the network between \
          them, and wait. If that fails, compare the databases, and add --coordinator-lost",
@@ -223,19 +226,19 @@ fn forgotten(transaction: Transaction) -> String {
 }
 
 /// Explains why a transaction is not settled while its coordinator has not reported the outcome.
-fn unknown(transaction: Transaction, error: &CallError) -> String {
+fn unknown_outcome_message(transaction: Transaction, error: &CallError) -> String {
     let coordinator = transaction.coordinator;
     let reason = match error {
         // The coordinator has the query, and responds once there is an outcome.
         CallError::Timeout => format!("{} has not decided it yet", display_name(coordinator)),
         error => error.to_string(),
     };
-    let (missing, address) = match coordinator {
+    let (nodes_to_start, address) = match coordinator {
         HOSTED => ("nodes until a majority runs".to_owned(), "their addresses"),
         node => (display_name(node), "its address"),
     };
     format!(
-        "{transaction} may end differently ({reason}): start {missing}, or correct {address} in --at, and wait. Only if the \
+        "{transaction} may end differently ({reason}): start {nodes_to_start}, or correct {address} in --at, and wait. Only if the \
          coordinator is permanently lost, compare the databases, and add --coordinator-lost"
     )
 }
@@ -246,7 +249,7 @@ mod tests {
     use consensus_core::Boot;
 
     #[test]
-    fn a_transaction_that_needs_an_operator_is_a_problem_and_one_that_waits_for_a_node_is_none() {
+    fn a_transaction_is_a_problem_only_if_it_needs_an_operator() {
         let transaction = Transaction {
             coordinator: NodeId(1),
             boot: Boot(1),
@@ -254,7 +257,7 @@ mod tests {
         };
         let status = |first: InDoubtListing, other: InDoubtListing| {
             let listings = [(NodeId(2), first), (NodeId(3), other)];
-            show(&BTreeMap::from(listings), false).ok()
+            show_listings(&BTreeMap::from(listings), false).ok()
         };
         let empty = || Ok(Vec::new());
         let waits_for = |deciders: &[NodeId]| Ok(vec![(transaction, deciders.to_vec())]);
@@ -268,7 +271,7 @@ mod tests {
     #[test]
     fn a_decision_against_the_known_outcome_is_rejected_with_that_outcome() {
         let transaction = "3:1:7=abort".parse::<Settlement>().expect("it is one");
-        let message = contradicted(transaction.transaction, Outcome::Commit);
+        let message = conflicting_outcome_message(transaction.transaction, Outcome::Commit);
         assert!(
             message.starts_with("node 3 has committed 3:1:7"),
             "{message}"
@@ -279,30 +282,36 @@ mod tests {
     /// A restarted coordinator aborts its undecided transactions, while an operator could commit
     /// one in a single database.
     #[test]
-    fn a_transaction_that_its_coordinator_has_no_record_of_is_left_to_it() {
+    fn a_transaction_unknown_to_its_coordinator_is_not_settled() {
         let settlement = "1:1:7=commit".parse::<Settlement>().expect("it is one");
         let deciders = [NodeId(1), NodeId(3)];
-        let message = objection(&settlement, &Ok(None), &deciders, false);
+        let message = reason_not_to_settle(&settlement, &Ok(None), &deciders, false);
         let message = message.expect("it ends by itself");
         assert!(
             message.starts_with("node 1 has no record of 1:1:7"),
             "{message}"
         );
-        assert_eq!(objection(&settlement, &Ok(None), &deciders, true), None);
-        assert_eq!(objection(&settlement, &Ok(None), &[], false), None);
+        assert_eq!(
+            reason_not_to_settle(&settlement, &Ok(None), &deciders, true),
+            None
+        );
+        assert_eq!(
+            reason_not_to_settle(&settlement, &Ok(None), &[], false),
+            None
+        );
     }
 
     /// The pseudo ID of a replicated coordinator is not a node that an operator could start.
     #[test]
-    fn a_replicated_coordinator_is_called_by_no_number() {
+    fn messages_name_a_replicated_coordinator_without_its_pseudo_id() {
         let transaction = Transaction {
             coordinator: HOSTED,
             boot: Boot(1),
             sequence: 7,
         };
-        let waiting = ended_by(&[HOSTED, NodeId(3)]);
+        let waiting = describe_deciders(&[HOSTED, NodeId(3)]);
         assert_eq!(waiting, "the replicated coordinator or node 3");
-        let message = unknown(transaction, &CallError::Timeout);
+        let message = unknown_outcome_message(transaction, &CallError::Timeout);
         assert!(
             message.contains("start nodes until a majority runs"),
             "{message}"

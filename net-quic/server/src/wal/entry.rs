@@ -28,17 +28,17 @@ const MAX_SHOWN_BYTES: usize = 4096;
 /// # Errors
 /// A refusal if there is no such entry.
 pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> anyhow::Result<u8> {
-    let mut locations = places(dir).map_err(super::unread)?;
+    let mut locations = places(dir).map_err(super::unreadable_log_error)?;
     let group = select_group(dir, &locations, group)?;
     locations.retain(|location| location.group == group);
-    let of_group = match group {
+    let group_dir = match group {
         GroupId(0) => dir.to_owned(),
         GroupId(number) => dir.join("groups").join(number.to_string()),
     };
-    let bootstrap_record = Founding::read(&RealFileSystem, &of_group).map_err(refused)?;
-    let mut search = Search {
+    let bootstrap_record = Founding::read(&RealFileSystem, &group_dir).map_err(refused)?;
+    let mut search = EntrySearch {
         protocol: bootstrap_record.and_then(|bootstrap_record| bootstrap_record.protocol),
-        records: records(&locations).map_err(refused)?,
+        records: read_records(&locations).map_err(refused)?,
         index: Index(index),
         result: None,
         is_log: false,
@@ -84,7 +84,7 @@ fn select_group(
 }
 
 /// The bytes of every record, in order.
-fn records(locations: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>> {
+fn read_records(locations: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>> {
     let mut files = BTreeMap::new();
     let mut records = Vec::new();
     for location in locations {
@@ -101,7 +101,7 @@ fn records(locations: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>> {
     Ok(records)
 }
 
-struct Search {
+struct EntrySearch {
     /// `None` for a directory of the first release. The first algorithm that can decode it is used
     /// then.
     protocol: Option<String>,
@@ -111,7 +111,7 @@ struct Search {
     is_log: bool,
 }
 
-impl Visitor for Search {
+impl Visitor for EntrySearch {
     fn visit<A: Runnable>(&mut self) {
         let is_selected = self.protocol.as_ref().is_none_or(|name| name == A::NAME);
         if self.is_log || !is_selected || A::CONTRACT != Contract::ReplicatedLog {
@@ -125,7 +125,7 @@ impl Visitor for Search {
         if A::NAME == raft::Raft::NAME {
             let records = self.records.iter().cloned().map(raft::Record::decode);
             let records: Vec<_> = records.filter_map(Result::ok).collect();
-            let run = in_raft(&records, self.index);
+            let run = find_raft_run(&records, self.index);
             self.result = run.and_then(|run| format_entry(run, self.index));
             return;
         }
@@ -137,7 +137,7 @@ impl Visitor for Search {
 }
 
 /// Replays a Raft node's records, and returns the run that holds the current entry at `index`.
-fn in_raft(records: &[raft::Record], index: Index) -> Option<&Run> {
+fn find_raft_run(records: &[raft::Record], index: Index) -> Option<&Run> {
     // Each run with its last index that has not been overwritten.
     let mut log: Vec<(&Run, Index)> = Vec::new();
     let mut base = Index::ZERO;
@@ -246,21 +246,21 @@ mod tests {
         let append = |term, indexes| raft::Record::Append {
             run: run(term, indexes),
         };
-        let valid = |newer: &raft::Record, index| {
+        let epoch_at = |newer: &raft::Record, index| {
             let records = [append(1, 1..=4), append(2, 5..=7), newer.clone()];
-            in_raft(&records, Index(index)).map(Run::epoch)
+            find_raft_run(&records, Index(index)).map(Run::epoch)
         };
         let other = append(3, 5..=5);
-        assert_eq!(valid(&other, 7), None);
-        assert_eq!(valid(&other, 5), Some(Epoch::of_term(3)));
-        assert_eq!(valid(&other, 4), Some(Epoch::of_term(1)));
+        assert_eq!(epoch_at(&other, 7), None);
+        assert_eq!(epoch_at(&other, 5), Some(Epoch::of_term(3)));
+        assert_eq!(epoch_at(&other, 4), Some(Epoch::of_term(1)));
         for replacement in [snapshot(3, 100), snapshot(3, 6)] {
-            assert_eq!(valid(&replacement, 6), None);
+            assert_eq!(epoch_at(&replacement, 6), None);
         }
         // The snapshot record was rewritten after the entries before 101 were deleted.
         let records = [append(1, 101..=110), snapshot(1, 100)];
-        assert!(in_raft(&records, Index(105)).is_some());
+        assert!(find_raft_run(&records, Index(105)).is_some());
         // The node's own snapshot covers entries that are still on its disk.
-        assert_eq!(valid(&snapshot(2, 6), 6), Some(Epoch::of_term(2)));
+        assert_eq!(epoch_at(&snapshot(2, 6), 6), Some(Epoch::of_term(2)));
     }
 }

@@ -5,7 +5,7 @@ mod entry;
 use crate::{
     exit_status::{DONE, FAILED, one_line, refusal, refused},
     flags::WalFlags,
-    node::advice,
+    node::filter_rejoin_advice,
     operate::supported::has_fixed_members,
 };
 use consensus_core::storage::{
@@ -20,7 +20,7 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
     if let Some(index) = flags.entry {
         return entry::run::<R>(&flags.directory, flags.group, index);
     }
-    let inspection = inspect(&flags.directory).map_err(unread)?;
+    let inspection = inspect(&flags.directory).map_err(unreadable_log_error)?;
     crate::output::show!("{}", format_log(&inspection));
     Ok(match inspection.problem {
         None => DONE,
@@ -36,7 +36,7 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
                 .flatten()
                 .and_then(|record| record.protocol);
             let can_rejoin = !algorithm.is_some_and(|name| has_fixed_members::<R>(&name));
-            let problem = advice(one_line(&problem.into()), can_rejoin);
+            let problem = filter_rejoin_advice(one_line(&problem.into()), can_rejoin);
             crate::output::eshowln!("problem: {problem}");
             status
         }
@@ -45,7 +45,7 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
 
 /// The error for a directory that an operator named and that holds no log. The log's own error
 /// advises formatting it, which is wrong after a typo.
-pub(crate) fn unread(error: OpenError) -> anyhow::Error {
+pub(crate) fn unreadable_log_error(error: OpenError) -> anyhow::Error {
     match error {
         OpenError::NotFormatted { dir } if !dir.exists() => {
             refusal(format!("there is no directory {}", dir.display()))
@@ -66,7 +66,7 @@ fn format_log(inspection: &Inspection) -> String {
         inspection.boot
     );
     for segment in &inspection.segments {
-        text.push_str(&segment_shown(segment));
+        text.push_str(&format_segment(segment));
     }
     if let Some(torn) = &inspection.torn {
         let _ = writeln!(
@@ -80,7 +80,7 @@ fn format_log(inspection: &Inspection) -> String {
     text
 }
 
-fn segment_shown(segment: &SegmentReport) -> String {
+fn format_segment(segment: &SegmentReport) -> String {
     let name = segment.file.file_name().unwrap_or_default();
     let mut text = format!(
         "{}  run {}  {} of {} bytes  {} groups, {} seals  {}\n",

@@ -10,37 +10,37 @@
 //! The check is a prefix of the SHA-256 of the header, the table and the row count. The snapshots
 //! have checksums of their own. The table is written last, so a truncated file is never valid.
 
-use super::super::{SnapshotError, failed};
+use super::super::{SnapshotError, io_error};
 use consensus_core::GroupId;
 use ring::digest::{Context, SHA256};
 use std::{fs::File, ops::Range, os::unix::fs::FileExt as _, path::Path};
 
 pub(super) const MAGIC: [u8; 8] = *b"CGROUPBK";
 const VERSION: u32 = 1;
-const HEADER: u64 = 12;
-const ROW: u64 = 12;
-const TRAILER: u64 = 12;
+const HEADER_BYTES: u64 = 12;
+const ROW_BYTES: u64 = 12;
+const TRAILER_BYTES: u64 = 12;
 
 /// Each group and the bytes of its snapshot, in ascending order of both.
 pub(super) type Table = Vec<(GroupId, Range<u64>)>;
 
-pub(super) fn header() -> Vec<u8> {
+pub(super) fn encode_header() -> Vec<u8> {
     [&MAGIC[..], &VERSION.to_le_bytes()].concat()
 }
 
-fn check(header: &[u8], rows_and_count: &[u8]) -> [u8; 8] {
+fn checksum(header: &[u8], rows_and_count: &[u8]) -> [u8; 8] {
     let mut digest = Context::new(&SHA256);
     digest.update(header);
     digest.update(rows_and_count);
-    array(digest.finish().as_ref())
+    prefix_array(digest.finish().as_ref())
 }
 
-fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
+fn prefix_array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     std::array::from_fn(|index| bytes[index])
 }
 
 /// Encodes the table and the trailer.
-pub(super) fn end(table: &Table) -> Vec<u8> {
+pub(super) fn encode_table_and_trailer(table: &Table) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (group, section) in table {
         bytes.extend(group.0.to_le_bytes());
@@ -48,12 +48,12 @@ pub(super) fn end(table: &Table) -> Vec<u8> {
     }
     let count = u32::try_from(table.len()).expect("the group IDs are distinct");
     bytes.extend(count.to_le_bytes());
-    bytes.extend(check(&header(), &bytes));
+    bytes.extend(checksum(&encode_header(), &bytes));
     bytes
 }
 
 /// Reads and verifies the table. It has at least one row.
-pub(super) fn read_table(opened: &File, file: &Path) -> Result<Table, SnapshotError> {
+pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotError> {
     let damaged = |offset, description| SnapshotError::Damaged {
         file: file.to_owned(),
         offset,
@@ -61,34 +61,35 @@ pub(super) fn read_table(opened: &File, file: &Path) -> Result<Table, SnapshotEr
     };
     let read = |section: Range<u64>| {
         let mut bytes = vec![0; (section.end - section.start) as usize];
-        let read = opened.read_exact_at(&mut bytes, section.start);
-        read.map(|()| bytes).map_err(failed("read", file))
+        let read = handle.read_exact_at(&mut bytes, section.start);
+        read.map(|()| bytes).map_err(io_error("read", file))
     };
-    let length = opened.metadata().map_err(failed("read", file))?.len();
-    if length < HEADER + TRAILER {
+    let length = handle.metadata().map_err(io_error("read", file))?.len();
+    if length < HEADER_BYTES + TRAILER_BYTES {
         return Err(damaged(length, "it ends early"));
     }
-    let (header, trailer_at) = (read(0..HEADER)?, length - TRAILER);
+    let (header, trailer_offset) = (read(0..HEADER_BYTES)?, length - TRAILER_BYTES);
     if header[..8] != MAGIC {
         return Err(damaged(0, "it does not begin like a backup of groups"));
     }
-    let trailer = read(trailer_at..length)?;
-    let incomplete = || damaged(trailer_at, "its list of groups is missing or corrupt");
-    let table_bytes = u64::from(u32::from_le_bytes(array(&trailer))) * ROW;
+    let trailer = read(trailer_offset..length)?;
+    let incomplete = || damaged(trailer_offset, "its list of groups is missing or corrupt");
+    let table_bytes = u64::from(u32::from_le_bytes(prefix_array(&trailer))) * ROW_BYTES;
     // Check before allocating, because in a truncated file the count is arbitrary data. The last
     // row ends where the table begins.
-    let table_at = trailer_at.checked_sub(table_bytes);
-    let table_at = table_at.filter(|position| (HEADER..trailer_at).contains(position));
-    let table_at = table_at.ok_or_else(incomplete)?;
-    if read(trailer_at - 8..trailer_at)? != table_at.to_le_bytes() {
+    let table_offset = trailer_offset.checked_sub(table_bytes);
+    let table_offset =
+        table_offset.filter(|position| (HEADER_BYTES..trailer_offset).contains(position));
+    let table_offset = table_offset.ok_or_else(incomplete)?;
+    if read(trailer_offset - 8..trailer_offset)? != table_offset.to_le_bytes() {
         return Err(incomplete());
     }
-    let rows = read(table_at..trailer_at + 4)?;
-    if check(&header, &rows) != trailer[4..] {
+    let rows = read(table_offset..trailer_offset + 4)?;
+    if checksum(&header, &rows) != trailer[4..] {
         return Err(incomplete());
     }
     // Checked after the checksum, so that corruption is not reported as a newer format.
-    let version = u32::from_le_bytes(array(&header[8..]));
+    let version = u32::from_le_bytes(prefix_array(&header[8..]));
     if version > VERSION {
         let (file, supported) = (file.to_owned(), VERSION);
         return Err(SnapshotError::Version {
@@ -98,11 +99,11 @@ pub(super) fn read_table(opened: &File, file: &Path) -> Result<Table, SnapshotEr
         });
     }
     let mut table = Table::new();
-    for row in rows.as_chunks::<{ ROW as usize }>().0 {
-        let group = GroupId(u32::from_le_bytes(array(row)));
+    for row in rows.as_chunks::<{ ROW_BYTES as usize }>().0 {
+        let group = GroupId(u32::from_le_bytes(prefix_array(row)));
         let previous = table.last();
-        let start = previous.map_or(HEADER, |(_, section)| section.end);
-        let end = u64::from_le_bytes(array(&row[4..]));
+        let start = previous.map_or(HEADER_BYTES, |(_, section)| section.end);
+        let end = u64::from_le_bytes(prefix_array(&row[4..]));
         if end <= start || previous.is_some_and(|(previous, _)| *previous >= group) {
             return Err(incomplete());
         }
@@ -119,9 +120,9 @@ mod tests {
     #[test]
     fn version_1_is_written() {
         let table = vec![(GroupId(0), 12..15), (GroupId(7), 15..20)];
-        assert_eq!(header(), b"CGROUPBK\x01\0\0\0");
+        assert_eq!(encode_header(), b"CGROUPBK\x01\0\0\0");
         let expected = b"\0\0\0\0\x0f\0\0\0\0\0\0\0\x07\0\0\0\x14\0\0\0\0\0\0\0\x02\0\0\0\
             \x3f\xee\x0e\x07\x34\x2e\x6c\xca";
-        assert_eq!(end(&table), expected);
+        assert_eq!(encode_table_and_trailer(&table), expected);
     }
 }

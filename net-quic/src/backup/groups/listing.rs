@@ -1,8 +1,8 @@
 //! Asks the nodes which groups they have. No single node knows all groups of a cluster.
 
 use super::super::{
-    BackupError, BackupOptions, LEADER_TIMEOUT, PAUSE, RESPONSE_TIMEOUT, shards::has_shards,
-    source::Unresponsive,
+    BackupError, BackupOptions, LEADER_TIMEOUT, RESPONSE_TIMEOUT, RETRY_DELAY, shards::has_shards,
+    source::UnresponsiveNodes,
 };
 use crate::{CallError, Client, transport::call::WHOLE_HOST};
 use consensus_core::{GroupId, NodeId};
@@ -23,7 +23,7 @@ enum Listing {
 
 impl Listing {
     /// `None` if the status is invalid, or the node is shutting down.
-    fn of(status: &str) -> Option<Self> {
+    fn from_status(status: &str) -> Option<Self> {
         let status: Value = serde_json::from_str(status).ok()?;
         if let Some(groups) = status["groups"].as_array() {
             let id = |hosted: &Value| hosted["group"].as_u64()?.try_into().ok().map(GroupId);
@@ -53,7 +53,7 @@ impl Client {
     /// # Errors
     /// If no node that has a group responds within 30 s.
     pub async fn has_several_groups(&self) -> Result<bool, BackupError> {
-        let listings = self.listings(LEADER_TIMEOUT).await?;
+        let listings = self.fetch_listings(LEADER_TIMEOUT).await?;
         Ok(listings.iter().any(|(_, listing)| {
             matches!(listing, Ok(Listing::Groups(groups)) if groups.last() > Some(&GroupId::default()))
         }))
@@ -63,37 +63,40 @@ impl Client {
     pub(super) async fn all_groups(
         &self,
         options: &BackupOptions,
-        unresponsive: &Unresponsive,
+        unresponsive: &UnresponsiveNodes,
     ) -> Result<BTreeSet<GroupId>, BackupError> {
-        let (mut groups, mut unlisted) = (options.required_groups.clone(), Vec::new());
-        for (node, listing) in self.listings(options.patience.min(LEADER_TIMEOUT)).await? {
-            unresponsive.note(node, &listing);
+        let (mut groups, mut failed_nodes) = (options.required_groups.clone(), Vec::new());
+        for (node, listing) in self
+            .fetch_listings(options.patience.min(LEADER_TIMEOUT))
+            .await?
+        {
+            unresponsive.record_result(node, &listing);
             match listing {
                 Ok(Listing::Groups(node_groups)) => groups.extend(node_groups),
                 Ok(Listing::Shards) => return Err(BackupError::HasShards),
                 Ok(Listing::GroupZeroOrMore) => {
                     groups.insert(GroupId::default());
-                    unlisted.push((node, "it needs release 0.1.2".to_owned()));
+                    failed_nodes.push((node, "it needs release 0.1.2".to_owned()));
                 }
-                Err(error) => unlisted.push((node, error.to_string())),
+                Err(error) => failed_nodes.push((node, error.to_string())),
             }
         }
-        match unlisted.into_iter().nth(options.nodes_down_max) {
+        match failed_nodes.into_iter().nth(options.nodes_down_max) {
             Some((node, reason)) => Err(BackupError::Unlisted { node, reason }),
             None => Ok(groups),
         }
     }
 
     /// Asks all nodes concurrently, and again until one of them has a group.
-    async fn listings(&self, timeout: Duration) -> Result<Listings, BackupError> {
-        let until = Instant::now() + timeout;
+    async fn fetch_listings(&self, timeout: Duration) -> Result<Listings, BackupError> {
+        let deadline = Instant::now() + timeout;
         let mut listings = Listings::new();
         loop {
             // A response may tell the client about further nodes.
             let is_new = |node: &NodeId| listings.iter().all(|(queried, _)| queried != node);
             let nodes: Vec<_> = self.nodes().filter(is_new).collect();
             if !nodes.is_empty() {
-                let fetch_listing = async |node| (node, self.listing(node).await);
+                let fetch_listing = async |node| (node, self.fetch_listing(node).await);
                 listings.extend(join_all(nodes.into_iter().map(fetch_listing)).await);
                 continue;
             }
@@ -101,16 +104,16 @@ impl Client {
             if results.any(|listing| listing.as_ref().is_ok_and(|listing| !listing.is_empty())) {
                 return Ok(listings);
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 let error = listings.into_iter().find_map(|(_, listing)| listing.err());
                 return Err(error.map_or(BackupError::Empty, BackupError::Call));
             }
             listings.clear();
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn listing(&self, node: NodeId) -> Result<Listing, CallError> {
+    async fn fetch_listing(&self, node: NodeId) -> Result<Listing, CallError> {
         let status = match self.group(WHOLE_HOST).inspect(node, RESPONSE_TIMEOUT).await {
             // A single-group node, or an earlier release.
             Err(CallError::Denied(_)) => {
@@ -120,7 +123,8 @@ impl Client {
             }
             status => status,
         };
-        Listing::of(&status?).ok_or_else(|| CallError::Denied("its status is invalid".into()))
+        Listing::from_status(&status?)
+            .ok_or_else(|| CallError::Denied("its status is invalid".into()))
     }
 }
 
@@ -133,12 +137,12 @@ mod tests {
         let groups =
             |ids: &[u32]| Some(Listing::Groups(ids.iter().copied().map(GroupId).collect()));
         let host = r#"{ "groups": [{ "group": 0 }, { "group": 9, "state": "stopped" }] }"#;
-        assert_eq!(Listing::of(host), groups(&[0, 9]));
-        assert_eq!(Listing::of(r#"{ "settings": {} }"#), groups(&[0]));
-        let released = Listing::of(r#"{ "version": "0.1.1" }"#);
-        assert_eq!(released, Some(Listing::GroupZeroOrMore));
+        assert_eq!(Listing::from_status(host), groups(&[0, 9]));
+        assert_eq!(Listing::from_status(r#"{ "settings": {} }"#), groups(&[0]));
+        let old_release = Listing::from_status(r#"{ "version": "0.1.1" }"#);
+        assert_eq!(old_release, Some(Listing::GroupZeroOrMore));
         for invalid in ["", r#"{ "groups": [{ "group": 1 }, {}] }"#] {
-            assert_eq!(Listing::of(invalid), None, "{invalid}");
+            assert_eq!(Listing::from_status(invalid), None, "{invalid}");
         }
     }
 }

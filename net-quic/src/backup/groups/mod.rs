@@ -4,8 +4,8 @@ mod format;
 mod listing;
 
 use super::{
-    Backup, BackupError, BackupOptions, BackupProgress, SnapshotError, failed, progress::Observer,
-    source::Unresponsive, starts_with, target::AsyncTarget,
+    Backup, BackupError, BackupOptions, BackupProgress, SnapshotError, has_magic, io_error,
+    progress::Observer, source::UnresponsiveNodes, target::AsyncTarget,
 };
 use crate::Client;
 use consensus_core::{ClusterId, GroupId};
@@ -29,7 +29,7 @@ impl GroupsBackup {
     #[must_use]
     #[doc(alias = "has_magic")]
     pub fn is_in(file: &Path) -> bool {
-        starts_with(file, format::MAGIC)
+        has_magic(file, format::MAGIC)
     }
 
     /// Reads the whole file and verifies it against its checksums.
@@ -37,12 +37,12 @@ impl GroupsBackup {
     /// # Errors
     /// If the file is unreadable, incomplete or corrupt. The error gives the location.
     pub fn verify(file: &Path) -> Result<Self, SnapshotError> {
-        let opened = File::open(file).map_err(failed("open", file))?;
+        let handle = File::open(file).map_err(io_error("open", file))?;
         let mut groups = BTreeMap::new();
-        for (group, section) in format::read_table(&opened, file)? {
-            let (opened, start) = (opened.try_clone(), section.start);
-            let opened = opened.map_err(failed("open", file))?;
-            let backup = Backup::verify_section(opened, file, section).map_err(|mut error| {
+        for (group, section) in format::read_table(&handle, file)? {
+            let (handle, start) = (handle.try_clone(), section.start);
+            let handle = handle.map_err(io_error("open", file))?;
+            let backup = Backup::verify_section(handle, file, section).map_err(|mut error| {
                 if let SnapshotError::Damaged { offset, .. } = &mut error {
                     *offset += start;
                 }
@@ -56,11 +56,11 @@ impl GroupsBackup {
     fn new(file: &Path, groups: BTreeMap<GroupId, Backup>) -> Self {
         let first = groups.values().next().expect("a backup has a group");
         let cluster = first.cluster();
-        let moved = |(group, backup): (_, Backup)| (group, backup.moved_to(file));
+        let relocate = |(group, backup): (_, Backup)| (group, backup.moved_to(file));
         Self {
             file: file.to_owned(),
             cluster,
-            groups: groups.into_iter().map(moved).collect(),
+            groups: groups.into_iter().map(relocate).collect(),
         }
     }
 
@@ -113,16 +113,16 @@ impl Client {
         options: &BackupOptions,
         progress: Observer<'_>,
     ) -> Result<GroupsBackup, BackupError> {
-        let (target, unresponsive) = (AsyncTarget::create(file)?, Unresponsive::default());
+        let (target, unresponsive) = (AsyncTarget::create(file)?, UnresponsiveNodes::default());
         progress(BackupProgress::ListingGroups);
-        let listed = self.all_groups(options, &unresponsive).await?;
-        let mut start = target.write(format::header().into()).await?;
-        let (mut table, mut groups, total) = (Vec::new(), BTreeMap::new(), listed.len());
-        for (done, group) in listed.into_iter().enumerate() {
+        let group_ids = self.all_groups(options, &unresponsive).await?;
+        let mut start = target.write(format::encode_header().into()).await?;
+        let (mut table, mut groups, total) = (Vec::new(), BTreeMap::new(), group_ids.len());
+        for (done, group) in group_ids.into_iter().enumerate() {
             progress(BackupProgress::Group { group, done, total });
             let client = self.group(group);
-            let copied = client.copy_group(&target, start, options, progress, &unresponsive);
-            let (backup, end) = copied.await.map_err(|error| BackupError::Group {
+            let copy = client.copy_group(&target, start, options, progress, &unresponsive);
+            let (backup, end) = copy.await.map_err(|error| BackupError::Group {
                 group,
                 source: Box::new(error),
             })?;
@@ -130,11 +130,11 @@ impl Client {
             groups.insert(group, backup);
             start = end;
         }
-        let published = target.with(move |target| {
-            target.write(&format::end(&table))?;
-            target.read_back(|opened, part| format::read_table(&opened, part))?;
+        let publish = target.run_blocking(move |target| {
+            target.write(&format::encode_table_and_trailer(&table))?;
+            target.read_back(|handle, temp_path| format::read_table(&handle, temp_path))?;
             target.publish()
         });
-        Ok(GroupsBackup::new(&published.await?, groups))
+        Ok(GroupsBackup::new(&publish.await?, groups))
     }
 }

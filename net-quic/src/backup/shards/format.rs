@@ -10,7 +10,7 @@
 //! Each check is a prefix of the SHA-256 of all preceding bytes, so missing or reordered frames are
 //! detected.
 
-use super::super::{SnapshotError, failed};
+use super::super::{SnapshotError, io_error};
 use bytes::Bytes;
 use consensus_core::{ClusterId, Decoder, Field};
 use ring::digest::{Context, SHA256};
@@ -22,13 +22,13 @@ use std::{
 
 pub(super) const MAGIC: [u8; 8] = *b"CSHARDBK";
 const VERSION: u32 = 1;
-const CHECK: usize = 8;
+const CHECKSUM_BYTES: usize = 8;
 
 /// Key-value pairs. A `None` value is a tombstone: transactions can tell a deleted key from one
 /// that was never written.
 pub(super) type Page = Vec<(Bytes, Option<Bytes>)>;
 
-fn check(digest: &Context) -> [u8; CHECK] {
+fn checksum(digest: &Context) -> [u8; CHECKSUM_BYTES] {
     let full_digest = digest.clone().finish();
     std::array::from_fn(|index| full_digest.as_ref()[index])
 }
@@ -43,25 +43,25 @@ impl Writer {
         let mut bytes = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
         writer.0.update(&bytes);
         let header = [&cluster.0.to_le_bytes()[..], &shards.to_le_bytes()].concat();
-        bytes.extend(writer.frame(&header));
+        bytes.extend(writer.encode_frame(&header));
         (writer, bytes)
     }
 
-    pub(super) fn page(&mut self, page: &Page) -> Vec<u8> {
+    pub(super) fn encode_page(&mut self, page: &Page) -> Vec<u8> {
         let mut body = Vec::new();
         page.put(&mut body);
-        self.frame(&body)
+        self.encode_frame(&body)
     }
 
-    pub(super) fn end(mut self) -> Vec<u8> {
-        self.frame(&[])
+    pub(super) fn finish(mut self) -> Vec<u8> {
+        self.encode_frame(&[])
     }
 
-    fn frame(&mut self, body: &[u8]) -> Vec<u8> {
+    fn encode_frame(&mut self, body: &[u8]) -> Vec<u8> {
         let length = u32::try_from(body.len()).expect("a page fits into one response");
         let mut frame = [&length.to_le_bytes(), body].concat();
         self.0.update(&frame);
-        let check = check(&self.0);
+        let check = checksum(&self.0);
         self.0.update(&check);
         frame.extend(check);
         frame
@@ -80,7 +80,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Reads the header. Also returns the source cluster and its number of shards.
     pub(super) fn begin(file: File, path: &Path) -> Result<(Self, ClusterId, u32), SnapshotError> {
-        let length = file.metadata().map_err(failed("read", path))?.len();
+        let length = file.metadata().map_err(io_error("read", path))?.len();
         let mut reader = Self {
             file,
             path: path.to_owned(),
@@ -88,13 +88,13 @@ impl Reader {
             offset: 0,
             digest: Context::new(&SHA256),
         };
-        if reader.take(MAGIC.len())? != MAGIC {
-            return Err(reader.damaged(0, "it does not begin like a backup of shards"));
+        if reader.read_bytes(MAGIC.len())? != MAGIC {
+            return Err(reader.damage_error(0, "it does not begin like a backup of shards"));
         }
-        let version = reader.number()?;
+        let version = reader.read_u32()?;
         // Every version has this frame. Verify it first, so that corruption is not reported as a
         // newer format.
-        let header = reader.frame()?;
+        let header = reader.read_frame()?;
         if version > VERSION {
             let (file, supported) = (reader.path, VERSION);
             return Err(SnapshotError::Version {
@@ -105,28 +105,28 @@ impl Reader {
         }
         let fields = header.split_first_chunk();
         let fields = fields.and_then(|(cluster, shards)| Some((*cluster, shards.try_into().ok()?)));
-        let (cluster, shards) = fields.ok_or_else(|| reader.damaged(0, "it has no header"))?;
+        let (cluster, shards) = fields.ok_or_else(|| reader.damage_error(0, "it has no header"))?;
         let cluster = ClusterId(u128::from_le_bytes(cluster));
         Ok((reader, cluster, u32::from_le_bytes(shards)))
     }
 
     /// Returns the next page, or `None` at the end marker, which must be the end of the file.
-    pub(super) fn page(&mut self) -> Result<Option<Page>, SnapshotError> {
-        let begin = self.offset;
-        let body = self.frame()?;
+    pub(super) fn read_page(&mut self) -> Result<Option<Page>, SnapshotError> {
+        let frame_offset = self.offset;
+        let body = self.read_frame()?;
         if !body.is_empty() {
             let page = Page::take(&mut Decoder::new(body.into())).map(Some);
-            return page.map_err(|_| self.damaged(begin, "its keys cannot be read"));
+            return page.map_err(|_| self.damage_error(frame_offset, "its keys cannot be read"));
         }
         match self.offset == self.length {
             true => Ok(None),
-            false => Err(self.damaged(self.offset, "something follows its end")),
+            false => Err(self.damage_error(self.offset, "something follows its end")),
         }
     }
 
     /// The checksum of everything read so far.
-    pub(super) fn check(&self) -> [u8; CHECK] {
-        check(&self.digest)
+    pub(super) fn checksum(&self) -> [u8; CHECKSUM_BYTES] {
+        checksum(&self.digest)
     }
 
     /// The file size in bytes.
@@ -134,7 +134,7 @@ impl Reader {
         self.length
     }
 
-    pub(super) fn damaged(&self, offset: u64, description: &'static str) -> SnapshotError {
+    pub(super) fn damage_error(&self, offset: u64, description: &'static str) -> SnapshotError {
         let file = self.path.clone();
         SnapshotError::Damaged {
             file,
@@ -143,32 +143,32 @@ impl Reader {
         }
     }
 
-    fn frame(&mut self) -> Result<Vec<u8>, SnapshotError> {
-        let begin = self.offset;
-        let length = self.number()?;
-        let body = self.take(length as usize)?;
-        let expected = self.check();
-        match self.take(CHECK)? == expected {
+    fn read_frame(&mut self) -> Result<Vec<u8>, SnapshotError> {
+        let frame_offset = self.offset;
+        let length = self.read_u32()?;
+        let body = self.read_bytes(length as usize)?;
+        let expected = self.checksum();
+        match self.read_bytes(CHECKSUM_BYTES)? == expected {
             true => Ok(body),
-            false => Err(self.damaged(begin, "a checksum does not match")),
+            false => Err(self.damage_error(frame_offset, "a checksum does not match")),
         }
     }
 
-    fn number(&mut self) -> Result<u32, SnapshotError> {
-        let bytes = self.take(4)?;
+    fn read_u32(&mut self) -> Result<u32, SnapshotError> {
+        let bytes = self.read_bytes(4)?;
         Ok(u32::from_le_bytes(std::array::from_fn(|index| {
             bytes[index]
         })))
     }
 
-    fn take(&mut self, count: usize) -> Result<Vec<u8>, SnapshotError> {
+    fn read_bytes(&mut self, count: usize) -> Result<Vec<u8>, SnapshotError> {
         // Check before allocating: the length may be corrupt.
         if count as u64 > self.length - self.offset {
-            return Err(self.damaged(self.offset, "it ends early"));
+            return Err(self.damage_error(self.offset, "it ends early"));
         }
         let mut bytes = vec![0; count];
         let read = self.file.read_exact_at(&mut bytes, self.offset);
-        read.map_err(failed("read", &self.path))?;
+        read.map_err(io_error("read", &self.path))?;
         self.digest.update(&bytes);
         self.offset += count as u64;
         Ok(bytes)
@@ -199,15 +199,15 @@ mod tests {
         std::fs::write(&path, bytes).expect("there is room");
         let file = File::open(&path).expect("it was written");
         let (mut reader, cluster, shards) = Reader::begin(file, &path)?;
-        let pages = std::iter::from_fn(|| reader.page().transpose());
+        let pages = std::iter::from_fn(|| reader.read_page().transpose());
         Ok((cluster, shards, pages.collect::<Result<_, _>>()?))
     }
 
     #[test]
     fn version_1_is_written_and_read() {
         let (mut writer, mut bytes) = Writer::begin(ClusterId(7), 3);
-        bytes.extend(writer.page(&page()));
-        bytes.extend(writer.end());
+        bytes.extend(writer.encode_page(&page()));
+        bytes.extend(writer.finish());
         assert_eq!(bytes, VERSION_1);
         let decoded = read(&tempfile::tempdir().unwrap(), VERSION_1);
         assert_eq!(decoded, Ok((ClusterId(7), 3, vec![page()])));

@@ -7,7 +7,7 @@ pub use restore::RestoreError;
 
 use super::{
     BackupError, BackupOptions, BackupProgress, LEADER_TIMEOUT, RESPONSE_TIMEOUT, SnapshotError,
-    failed, pace, progress::Observer, starts_with, target::AsyncTarget,
+    has_magic, io_error, progress::Observer, target::AsyncTarget, throttle,
 };
 use crate::{Client, SessionError, SessionOptions};
 use bytes::Bytes;
@@ -31,16 +31,16 @@ use tokio::time::{Instant, sleep};
 
 /// Maximum attempts at a consistent cut. Each attempt blocks the store's transactions, and any
 /// election invalidates it.
-const CUTS: u32 = 10;
+const CUT_ATTEMPTS_MAX: u32 = 10;
 /// Pause between attempts, long enough for an election to finish and for blocked transactions to
 /// run.
-const CUT_PAUSE: Duration = Duration::from_secs(1);
+const CUT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Attempt timeout, longer than a node retries on a client's behalf. A cut that is retried too
 /// early is rejected, because the first one still holds the shards.
-const ATTEMPT: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Bytes per scan request. Pages are forwarded between nodes on the same path as other clients'
 /// responses.
-const PAGE: u64 = 256 << 10;
+const PAGE_BYTES: u64 = 256 << 10;
 
 /// A verified backup file: all keys of a sharded store at one point in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,7 +51,7 @@ pub struct ShardBackup {
     keys: u64,
     bytes: u64,
     /// The final checksum, to detect that the file has been replaced.
-    check: [u8; 8],
+    checksum: [u8; 8],
 }
 
 impl ShardBackup {
@@ -60,7 +60,7 @@ impl ShardBackup {
     #[must_use]
     #[doc(alias = "has_magic")]
     pub fn is_in(file: &Path) -> bool {
-        starts_with(file, MAGIC)
+        has_magic(file, MAGIC)
     }
 
     /// Reads the whole file and verifies it against its checksums.
@@ -68,14 +68,14 @@ impl ShardBackup {
     /// # Errors
     /// If the file is unreadable or corrupt. The error gives the location.
     pub fn verify(file: &Path) -> Result<Self, SnapshotError> {
-        Self::verify_open(File::open(file).map_err(failed("open", file))?, file)
+        Self::verify_open(File::open(file).map_err(io_error("open", file))?, file)
     }
 
-    fn verify_open(opened: File, file: &Path) -> Result<Self, SnapshotError> {
-        let (mut reader, cluster, shards) = Reader::begin(opened, file)?;
+    fn verify_open(handle: File, file: &Path) -> Result<Self, SnapshotError> {
+        let (mut reader, cluster, shards) = Reader::begin(handle, file)?;
         let mut keys = 0;
-        while let Some(page) = reader.page()? {
-            keys += with_value(&page);
+        while let Some(page) = reader.read_page()? {
+            keys += count_live_keys(&page);
         }
         Ok(Self {
             file: file.to_owned(),
@@ -83,7 +83,7 @@ impl ShardBackup {
             shards,
             keys,
             bytes: reader.length(),
-            check: reader.check(),
+            checksum: reader.checksum(),
         })
     }
 
@@ -118,7 +118,7 @@ impl ShardBackup {
     }
 }
 
-fn with_value(page: &Page) -> u64 {
+fn count_live_keys(page: &Page) -> u64 {
     page.iter().filter(|(_, value)| value.is_some()).count() as u64
 }
 
@@ -133,7 +133,7 @@ struct CutReader<'a> {
     cut: Transaction,
     shards: u32,
     /// The shards that may have more keys, each with the last key it returned.
-    remaining: VecDeque<(NodeId, Option<Bytes>)>,
+    remaining_shards: VecDeque<(NodeId, Option<Bytes>)>,
 }
 
 impl<'a> CutReader<'a> {
@@ -144,19 +144,25 @@ impl<'a> CutReader<'a> {
         else {
             return Err(BackupError::NoShards);
         };
-        let remaining = (1..=u16::MAX).take(shards as usize);
-        let remaining = remaining.map(|shard| (NodeId(shard), None)).collect();
+        let remaining_shards = (1..=u16::MAX).take(shards as usize);
+        let remaining_shards = remaining_shards
+            .map(|shard| (NodeId(shard), None))
+            .collect();
         Ok(Self {
             client,
             cut,
             shards,
-            remaining,
+            remaining_shards,
         })
     }
 
     /// Reads about `bytes` bytes from the next shard. `None` once all shards are exhausted.
-    async fn next(&mut self, bytes: u32, timeout: Duration) -> Result<Option<Page>, BackupError> {
-        while let Some((shard, after)) = self.remaining.pop_front() {
+    async fn next_page(
+        &mut self,
+        bytes: u32,
+        timeout: Duration,
+    ) -> Result<Option<Page>, BackupError> {
+        while let Some((shard, after)) = self.remaining_shards.pop_front() {
             let scan = Operation::Scan {
                 cut: self.cut,
                 shard,
@@ -167,7 +173,7 @@ impl<'a> CutReader<'a> {
                 return Err(BackupError::NoShards);
             };
             if let Some((last, _)) = items.last() {
-                self.remaining.push_back((shard, Some(last.clone())));
+                self.remaining_shards.push_back((shard, Some(last.clone())));
                 let page = items.into_iter().map(|(key, item)| (key, item.value));
                 return Ok(Some(page.collect()));
             }
@@ -177,15 +183,18 @@ impl<'a> CutReader<'a> {
 }
 
 /// Runs `attempt`, starting over when its cut is rejected or lost.
-async fn with_cuts<T, F>(observer: Observer<'_>, attempt: impl Fn() -> F) -> Result<T, BackupError>
+async fn retry_lost_cuts<T, F>(
+    observer: Observer<'_>,
+    attempt: impl Fn() -> F,
+) -> Result<T, BackupError>
 where
     F: Future<Output = Result<T, BackupError>>,
 {
-    for _ in 1..CUTS {
+    for _ in 1..CUT_ATTEMPTS_MAX {
         match attempt().await {
             Err(BackupError::NoCut) => {
                 observer(BackupProgress::CutLost);
-                sleep(CUT_PAUSE).await;
+                sleep(CUT_RETRY_DELAY).await;
             }
             result => return result,
         }
@@ -221,14 +230,14 @@ impl Client {
     ) -> Result<ShardBackup, BackupError> {
         progress(BackupProgress::AwaitingLeader);
         self.require_shards().await?;
-        let target = with_cuts(progress, || self.copy_cut(file, options, progress)).await?;
+        let target = retry_lost_cuts(progress, || self.copy_cut(file, options, progress)).await?;
         progress(BackupProgress::Verifying);
-        let finished = target.with(|target| {
+        let publish = target.run_blocking(|target| {
             let backup = target.read_back(ShardBackup::verify_open)?;
             let file = target.publish()?;
             Ok(ShardBackup { file, ..backup })
         });
-        finished.await
+        publish.await
     }
 
     async fn copy_cut(
@@ -243,14 +252,14 @@ impl Client {
         target.write(header.into()).await?;
         // Size the pages so that one round over all shards takes at most a second at any rate
         // limit.
-        let share = options.bytes_per_second / u64::from(scan.shards.max(1));
-        let (bytes, started_at) = (share.min(PAGE) as u32, Instant::now());
-        while let Some(page) = scan.next(bytes, options.patience).await? {
-            let bytes = target.write(writer.page(&page).into()).await?;
+        let bytes_per_shard = options.bytes_per_second / u64::from(scan.shards.max(1));
+        let (bytes, started_at) = (bytes_per_shard.min(PAGE_BYTES) as u32, Instant::now());
+        while let Some(page) = scan.next_page(bytes, options.patience).await? {
+            let bytes = target.write(writer.encode_page(&page).into()).await?;
             observer(BackupProgress::CopyingShards { bytes });
-            pace(started_at, bytes, options).await;
+            throttle(started_at, bytes, options).await;
         }
-        target.write(writer.end().into()).await?;
+        target.write(writer.finish().into()).await?;
         Ok(target)
     }
 
@@ -264,7 +273,7 @@ impl Client {
                     return Ok(());
                 }
                 Ok(_) => return Err(BackupError::NoShards),
-                Err(unanswered) => error = unanswered.into(),
+                Err(call_error) => error = call_error.into(),
             }
         }
         Err(error)
@@ -276,7 +285,7 @@ impl Client {
         operation: &Operation,
         timeout: Duration,
     ) -> Result<Outcome, BackupError> {
-        let options = SessionOptions::new(timeout).with_attempt(ATTEMPT);
+        let options = SessionOptions::new(timeout).with_attempt(ATTEMPT_TIMEOUT);
         let response = self.read_with(encode(operation), options).await;
         let response = response.map_err(|error| match error {
             SessionError::Unreachable(error) => error.into(),

@@ -1,9 +1,9 @@
 //! Restores a shard backup into a new store, using transactions.
 
 use super::{
-    CutReader, ShardBackup, failed,
+    CutReader, ShardBackup, count_live_keys,
     format::{Page, Reader},
-    with_cuts, with_value,
+    io_error, retry_lost_cuts,
 };
 use crate::{
     Client, Session,
@@ -19,7 +19,7 @@ use std::{fs::File, time::Duration};
 
 /// Maximum bytes per transaction, unless a single value is larger. Nodes may be configured with a
 /// small message size limit.
-const BATCH: usize = 48 << 10;
+const BATCH_BYTES: usize = 48 << 10;
 /// Timeout per transaction. Allows for a shard writing a full snapshot, and for a new leader
 /// loading it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -59,7 +59,7 @@ struct Batch {
 struct ShardLoader<'a> {
     session: Session,
     /// The number of keys with a value written so far.
-    keys: u64,
+    keys_written: u64,
     progress: &'a mut (dyn FnMut(u64) + Send),
 }
 
@@ -70,7 +70,7 @@ impl ShardLoader<'_> {
         let mut batches: Vec<Batch> = (0..shards.max(1)).map(|_| Batch::default()).collect();
         loop {
             let page;
-            (page, reader) = blocking(move || (reader.page(), reader)).await;
+            (page, reader) = blocking(move || (reader.read_page(), reader)).await;
             let Some(page) = page.map_err(|error| error.problem())? else {
                 break;
             };
@@ -78,7 +78,7 @@ impl ShardLoader<'_> {
                 let batch = &mut batches[usize::from(shard_of(&key, shards).0 - 1)];
                 // 24 bytes allow for the key's lock and the length prefixes.
                 let bytes = 24 + key.len() + value.as_ref().map_or(0, |value| value.len());
-                if batch.bytes + bytes > BATCH {
+                if batch.bytes + bytes > BATCH_BYTES {
                     self.write(std::mem::take(batch)).await?;
                 }
                 batch.bytes += bytes;
@@ -95,7 +95,7 @@ impl ShardLoader<'_> {
         if batch.page.is_empty() {
             return Ok(());
         }
-        let keys = with_value(&batch.page);
+        let keys_written = count_live_keys(&batch.page);
         let steps = batch.page.into_iter().map(|(key, value)| match value {
             Some(value) => Step::Put { key, value },
             None => Step::Delete { key },
@@ -114,8 +114,8 @@ impl ShardLoader<'_> {
             Ok(Outcome::Refused { reason }) => return Err(reason.escape_ascii().to_string()),
             _ => return Err("an unexpected response".to_owned()),
         }
-        self.keys += keys;
-        (self.progress)(self.keys);
+        self.keys_written += keys_written;
+        (self.progress)(self.keys_written);
         Ok(())
     }
 }
@@ -141,33 +141,33 @@ impl Client {
     ) -> Result<(), RestoreError> {
         let file = backup.file.clone();
         let opened = blocking(move || {
-            let opened = File::open(&file).map_err(failed("open", &file))?;
+            let opened = File::open(&file).map_err(io_error("open", &file))?;
             Reader::begin(opened, &file)
         });
         let (reader, ..) = opened.await.map_err(BackupError::from)?;
         self.require_shards().await?;
         let read_first_page = || async {
             let mut scan = CutReader::begin(self, LEADER_TIMEOUT).await?;
-            Ok((scan.next(0, LEADER_TIMEOUT).await?, scan.shards))
+            Ok((scan.next_page(0, LEADER_TIMEOUT).await?, scan.shards))
         };
-        let (None, shards) = with_cuts(&|_| {}, read_first_page).await? else {
+        let (None, shards) = retry_lost_cuts(&|_| {}, read_first_page).await? else {
             return Err(RestoreError::NotEmpty);
         };
         let shards = u16::try_from(shards).map_err(|_| BackupError::NoShards)?;
         let session = self.session(WRITE_TIMEOUT).await;
-        let mut restore = ShardLoader {
+        let mut loader = ShardLoader {
             session: session.map_err(|_| BackupError::ShardsUnled)?,
-            keys: 0,
+            keys_written: 0,
             progress: &mut progress,
         };
-        let reason = match restore.write_all(reader, shards).await {
-            Ok(reader) if reader.check() == backup.check => return Ok(()),
+        let reason = match loader.write_all(reader, shards).await {
+            Ok(reader) if reader.checksum() == backup.checksum => return Ok(()),
             Ok(reader) => reader
-                .damaged(0, "it is not the file that was verified")
+                .damage_error(0, "it is not the file that was verified")
                 .problem(),
             Err(reason) => reason,
         };
-        let keys = restore.keys;
+        let keys = loader.keys_written;
         Err(RestoreError::Incomplete { keys, reason })
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     ClusterCa, Endpoint, Gateway, Limits, Role,
-    client::connection::tests::{CLUSTER, GROUP, bind, link},
+    client::connection::tests::{CLUSTER, GROUP, bind, start_udp_proxy},
 };
 use consensus_core::runtime;
 use raft::Raft;
@@ -13,16 +13,16 @@ use tokio::sync::watch;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node that hangs.
-struct Silent;
+struct HungGateway;
 
-impl Gateway for Silent {
+impl Gateway for HungGateway {
     async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
         std::future::pending().await
     }
 }
 
 /// Starts `count` nodes with IDs from 1, and a client for them.
-fn nodes(count: u16) -> (Vec<Endpoint>, Client) {
+fn start_nodes(count: u16) -> (Vec<Endpoint>, Client) {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let bind = |id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
     let endpoints: Vec<_> = (1..=count).map(bind).collect();
@@ -42,16 +42,16 @@ async fn call_once(client: &Client) -> Result<Answer, CallError> {
 
 #[tokio::test]
 async fn a_client_at_a_silent_node_returns_to_the_leader_that_it_knows() {
-    let (nodes, client) = nodes(2);
+    let (nodes, client) = start_nodes(2);
     nodes
         .iter()
-        .for_each(|node| node.serve(Silent, String::new));
-    client.leader.learn(Epoch::of_term(1), NodeId(2));
+        .for_each(|node| node.serve(HungGateway, String::new));
+    client.leader.record_leader(Epoch::of_term(1), NodeId(2));
     client.leader.prefer(NodeId(1));
     let (from, to) = (NodeId(1), NodeId(2));
-    let moved = CallError::LeaderChanged { from, to };
-    assert_eq!(call_once(&client).await, Err(moved));
-    assert_eq!(client.preferred(), Some(to));
+    let leader_changed = CallError::LeaderChanged { from, to };
+    assert_eq!(call_once(&client).await, Err(leader_changed));
+    assert_eq!(client.preferred_node(), Some(to));
 }
 
 /// Gives every call the same response.
@@ -67,36 +67,36 @@ impl Gateway for FixedResponse {
 /// timed out.
 #[tokio::test]
 async fn nodes_that_are_cut_off_do_not_keep_a_client_from_the_majority() {
-    let done = Answer::Done(Bytes::new());
+    let success = Answer::Done(Bytes::new());
     let hint = |node: Option<u16>| Answer::Refused(Refusal::NotLeader(node.map(NodeId)));
     for is_old_leader_up in [true, false] {
-        let (mut nodes, client) = nodes(5);
+        let (mut nodes, client) = start_nodes(5);
         let responses = [None, Some(1), Some(1), Some(5)].map(hint);
         for (node, response) in nodes
             .iter()
-            .zip(responses.into_iter().chain([done.clone()]))
+            .zip(responses.into_iter().chain([success.clone()]))
         {
             node.serve(FixedResponse(response), String::new);
         }
         if !is_old_leader_up {
-            nodes.remove(0).end().await;
+            nodes.remove(0).shutdown().await;
         }
-        assert_eq!(call_once(&client).await, Ok(done.clone()));
+        assert_eq!(call_once(&client).await, Ok(success.clone()));
     }
 }
 
 /// A web service cancels a request long before a session times out.
 #[tokio::test]
 async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_node() {
-    let (nodes, client) = nodes(2);
+    let (nodes, client) = start_nodes(2);
     nodes
         .iter()
-        .for_each(|node| node.serve(Silent, String::new));
+        .for_each(|node| node.serve(HungGateway, String::new));
     client.leader.prefer(NodeId(1));
     let callers = async {
-        while client.preferred() == Some(NodeId(1)) {
-            let given_up = timeout(2 * SILENCE, call_once(&client));
-            assert!(given_up.await.is_err());
+        while client.preferred_node() == Some(NodeId(1)) {
+            let abandoned_call = timeout(2 * SILENCE, call_once(&client));
+            assert!(abandoned_call.await.is_err());
         }
     };
     timeout(TIMEOUT, callers).await.unwrap();
@@ -108,36 +108,36 @@ async fn a_client_learns_the_next_leader_from_a_restarted_node() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let killed = bind(1, identity.clone());
-    killed.serve(Silent, String::new);
+    killed.serve(HungGateway, String::new);
     let silent = bind(2, ca.issue(Role::Node(NodeId(2))).unwrap());
-    silent.serve(Silent, String::new);
+    silent.serve(HungGateway, String::new);
     let (address_tx, node) = watch::channel(killed.local_address().unwrap());
     let addresses = [
-        (NodeId(1), link(node).await),
+        (NodeId(1), start_udp_proxy(node).await),
         (NodeId(2), silent.local_address().unwrap()),
     ];
-    let as_client = ca.issue(Role::Client).unwrap();
-    let client = Client::connect(addresses.into(), &as_client, Limits::default(), None);
+    let client_identity = ca.issue(Role::Client).unwrap();
+    let client = Client::connect(addresses.into(), &client_identity, Limits::default(), None);
     let client = client.unwrap();
     for node in [1, 2] {
         client.inspect(NodeId(node), TIMEOUT).await.unwrap();
     }
 
-    let next = bind(1, identity);
+    let restarted = bind(1, identity);
     let (protocol, options) = Default::default();
     let leader = runtime::cluster::<Raft>(1, &protocol, &options).unwrap();
-    next.serve(Silent, String::new);
-    next.follow_leader(leader[0].watch().led());
-    address_tx.send_replace(next.local_address().unwrap());
+    restarted.serve(HungGateway, String::new);
+    restarted.follow_leader(leader[0].watch().led());
+    address_tx.send_replace(restarted.local_address().unwrap());
     client.leader.prefer(NodeId(2));
     let (from, to) = (NodeId(2), NodeId(1));
-    let moved = CallError::LeaderChanged { from, to };
-    assert_eq!(call_once(&client).await, Err(moved));
+    let leader_changed = CallError::LeaderChanged { from, to };
+    assert_eq!(call_once(&client).await, Err(leader_changed));
 }
 
 #[tokio::test]
 async fn a_leader_is_found_on_any_of_many_nodes() {
-    let (nodes, client) = nodes(7);
+    let (nodes, client) = start_nodes(7);
     nodes
         .iter()
         .for_each(|node| node.serve_groups(Box::new(String::new)));
@@ -146,11 +146,11 @@ async fn a_leader_is_found_on_any_of_many_nodes() {
     // One node of a two-node group, which therefore never leads.
     let follower = runtime::parts::<Raft>(2, &protocol, &options).remove(0);
     let follower = runtime::start(follower).unwrap();
-    nodes[0].serve_group(GROUP, Silent, String::new, leader[0].watch());
-    nodes[1].serve_group(GROUP, Silent, String::new, follower.watch());
+    nodes[0].serve_group(GROUP, HungGateway, String::new, leader[0].watch());
+    nodes[1].serve_group(GROUP, HungGateway, String::new, follower.watch());
     let client = client.group(GROUP);
     client.leader.prefer(NodeId(2));
     let (from, to) = (NodeId(2), NodeId(1));
-    let moved = CallError::LeaderChanged { from, to };
-    assert_eq!(call_once(&client).await, Err(moved));
+    let leader_changed = CallError::LeaderChanged { from, to };
+    assert_eq!(call_once(&client).await, Err(leader_changed));
 }

@@ -18,7 +18,7 @@
 //! Group 0 uses the `founding` file of the data directory itself. A dedicated host writes no other.
 
 use crate::node::{StartError, directory::DataDirectory, founding::write};
-use crate::transport::growth::Growth;
+use crate::transport::growth::GrowthTracker;
 use consensus_core::{DiskId, GroupId, NodeId, sorted::SortedMap, storage::founding::Founding};
 use std::collections::BTreeSet;
 use std::{
@@ -32,7 +32,7 @@ type Disks = BTreeMap<NodeId, DiskId>;
 pub(super) type DiskLookup = Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>;
 
 /// Placeholder for the disk of an initial member that was offline at bootstrap.
-const UNKNOWN: DiskId = DiskId(0);
+const UNKNOWN_DISK: DiskId = DiskId(0);
 
 /// The disk IDs that a host has seen for its peers.
 #[derive(Default)]
@@ -41,39 +41,39 @@ pub(super) struct PeerDisks {
     directory: Option<DataDirectory>,
     state: RwLock<State>,
     /// Disk IDs that the operator has named. They take precedence for peers not seen yet.
-    configured: Disks,
+    configured_disks: Disks,
     /// Serializes writes to the directory.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// The arguments of [`persist`](Self::persist) whose last write failed.
     unsaved: Mutex<BTreeSet<Option<GroupId>>>,
 }
 
 #[derive(Default)]
 struct State {
-    first: Disks,
-    /// For each group, the bootstrap disks that may differ from those in `first`.
-    founding: SortedMap<GroupId, Disks>,
+    first_disks: Disks,
+    /// For each group, the bootstrap disks that may differ from those in `first_disks`.
+    bootstrap_disks: SortedMap<GroupId, Disks>,
 }
 
-/// Replaces each [`UNKNOWN`] with the disk of that node's current connection. Returns whether any
+/// Replaces each [`UNKNOWN_DISK`] with the disk of that node's current connection. Returns whether any
 /// was replaced.
 fn resolve_unknown(
     initial_disks: &mut Disks,
-    connected: impl Fn(NodeId) -> Option<DiskId>,
+    connected_disk: impl Fn(NodeId) -> Option<DiskId>,
 ) -> bool {
     let mut has_changed = false;
     for (node, disk) in initial_disks {
-        if *disk == UNKNOWN
-            && let Some(now) = connected(*node)
+        if *disk == UNKNOWN_DISK
+            && let Some(current_disk) = connected_disk(*node)
         {
-            *disk = now;
+            *disk = current_disk;
             has_changed = true;
         }
     }
     has_changed
 }
 
-pub(super) fn warn_of_unsaved(error: &StartError) {
+pub(super) fn warn_save_failed(error: &StartError) {
     tracing::warn!(
         "cannot save the peers' disk IDs, and will retry; until then a blank disk could be \
          accepted after a restart: {error}"
@@ -88,16 +88,16 @@ impl PeerDisks {
     pub(super) fn read(groups: &DataDirectory) -> Result<Self, StartError> {
         let directory = groups.peer_disks_directory();
         let initial_disks = Founding::read(&*directory.files, &directory.dir)?;
-        let first = initial_disks.unwrap_or_default().disks;
-        let initial_disks = directory.by_group()?.into_iter();
+        let first_disks = initial_disks.unwrap_or_default().disks;
+        let initial_disks = directory.read_subdirectory_records()?.into_iter();
         let initial_disks = initial_disks
             .map(|(group, file)| (group, file.disks))
             .collect();
         Ok(Self {
             directory: Some(directory),
             state: RwLock::new(State {
-                first,
-                founding: initial_disks,
+                first_disks,
+                bootstrap_disks: initial_disks,
             }),
             ..Self::default()
         })
@@ -109,26 +109,30 @@ impl PeerDisks {
     }
 
     /// Sets the disk IDs that the operator has named.
-    pub(super) fn name(&mut self, disks: &Disks) {
-        self.configured.clone_from(disks);
+    pub(super) fn set_configured_disks(&mut self, disks: &Disks) {
+        self.configured_disks.clone_from(disks);
     }
 
     /// Records the peers' current disks. Called on every new connection, and blocks on the disk if
     /// anything is new.
-    pub(super) fn learn(&self, peer_disks: &Disks, connected: impl Fn(NodeId) -> Option<DiskId>) {
+    pub(super) fn record_disks(
+        &self,
+        peer_disks: &Disks,
+        connected_disk: impl Fn(NodeId) -> Option<DiskId>,
+    ) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let mut resolved_groups = Vec::new();
-        for (group, initial_disks) in &mut state.founding {
-            if resolve_unknown(initial_disks, &connected) {
+        for (group, initial_disks) in &mut state.bootstrap_disks {
+            if resolve_unknown(initial_disks, &connected_disk) {
                 resolved_groups.push(*group);
             }
         }
-        let before = state.first.len();
+        let previous_count = state.first_disks.len();
         for (node, disk) in peer_disks {
-            let first = *self.configured.get(node).unwrap_or(disk);
-            state.first.entry(*node).or_insert(first);
+            let first_disk = *self.configured_disks.get(node).unwrap_or(disk);
+            state.first_disks.entry(*node).or_insert(first_disk);
         }
-        let has_changed = state.first.len() > before;
+        let has_changed = state.first_disks.len() > previous_count;
         drop(state);
         let mut to_save = self.unsaved().clone();
         to_save.extend(has_changed.then_some(None));
@@ -140,7 +144,7 @@ impl PeerDisks {
         self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a write has failed. The next [`learn`](Self::learn) retries it.
+    /// Whether a write has failed. The next [`record_disks`](Self::record_disks) retries it.
     pub(super) fn has_unsaved(&self) -> bool {
         !self.unsaved().is_empty()
     }
@@ -151,79 +155,90 @@ impl PeerDisks {
         let Some(disks_directory) = &self.directory else {
             return;
         };
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self
+            .write_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         // Read the state under the write mutex, so that the last write has the newest state.
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let disks = match group {
-            Some(group) => state.founding.get(&group).cloned().unwrap_or_default(),
-            None => state.first.clone(),
+            Some(group) => state
+                .bootstrap_disks
+                .get(&group)
+                .cloned()
+                .unwrap_or_default(),
+            None => state.first_disks.clone(),
         };
         drop(state);
         let mut bootstrap_record = Founding::default();
         bootstrap_record.disks = disks;
-        let attempt = || {
-            disks_directory.make()?;
+        let try_write = || {
+            disks_directory.create_if_missing()?;
             let Some(group) = group else {
                 return write(&bootstrap_record, disks_directory);
             };
-            let directory = disks_directory.numbered(group);
-            directory.make()?;
+            let directory = disks_directory.numbered_subdirectory(group);
+            directory.create_if_missing()?;
             write(&bootstrap_record, &directory)
         };
-        match attempt() {
+        match try_write() {
             Ok(()) => drop(self.unsaved().remove(&group)),
-            Err(error) if self.unsaved().insert(group) => warn_of_unsaved(&error),
+            Err(error) if self.unsaved().insert(group) => warn_save_failed(&error),
             Err(_) => {}
         }
     }
 
     /// The disks to record for a group that `initial_members` bootstrap now. Omits peers whose disk is
     /// their first.
-    pub(super) fn founding(
+    pub(super) fn disks_for_bootstrap(
         &self,
         initial_members: impl Iterator<Item = NodeId>,
-        connected: impl Fn(NodeId) -> Option<DiskId>,
+        connected_disk: impl Fn(NodeId) -> Option<DiskId>,
     ) -> Disks {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let named_disks = initial_members.filter_map(|node| {
-            let first = state.first.get(&node).copied();
+            let first_disk = state.first_disks.get(&node).copied();
             // A named disk takes precedence, because a blank one may already be connected. It is
             // stored with the group, because the host stops reading named disks once group 0 has
             // been started.
-            let now = self.configured.get(&node).copied();
-            let now = now.or_else(|| connected(node)).or(first.and(Some(UNKNOWN)));
-            Some((node, now.filter(|_| now != first)?))
+            let current_disk = self.configured_disks.get(&node).copied();
+            let current_disk = current_disk
+                .or_else(|| connected_disk(node))
+                .or(first_disk.and(Some(UNKNOWN_DISK)));
+            Some((node, current_disk.filter(|_| current_disk != first_disk)?))
         });
         named_disks.collect()
     }
 
-    /// Registers the disks that [`founding`](Self::founding) returned at the group's bootstrap.
+    /// Registers the disks that [`disks_for_bootstrap`](Self::disks_for_bootstrap) returned at the group's bootstrap.
     /// Returns true if an unknown disk has just been resolved, which the caller must persist with
     /// [`persist`](Self::persist).
-    pub(super) fn follow(
+    pub(super) fn register_group(
         &self,
         group: GroupId,
         mut initial_disks: Disks,
-        connected: impl Fn(NodeId) -> Option<DiskId>,
+        connected_disk: impl Fn(NodeId) -> Option<DiskId>,
     ) -> bool {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         // Disks that were resolved earlier stay resolved.
-        let before = state.founding.remove(&group).unwrap_or_default();
-        resolve_unknown(&mut initial_disks, |node| before.get(&node).copied());
+        let previous_disks = state.bootstrap_disks.remove(&group).unwrap_or_default();
+        resolve_unknown(&mut initial_disks, |node| {
+            previous_disks.get(&node).copied()
+        });
         // Under the lock, so that `learn` handles any node that connects later.
-        let has_changed = resolve_unknown(&mut initial_disks, connected);
-        state.founding.insert(group, initial_disks);
+        let has_changed = resolve_unknown(&mut initial_disks, connected_disk);
+        state.bootstrap_disks.insert(group, initial_disks);
         has_changed
     }
 
     /// The disk with which `node` bootstrapped `group`. `None` while it is unknown.
     pub(super) fn initial_disk(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let named_disks = state.founding.get(&group);
+        let named_disks = state.bootstrap_disks.get(&group);
         let named_disks = named_disks.and_then(|disks| disks.get(&node));
-        let disk = named_disks.or_else(|| state.first.get(&node));
-        let disk = disk.or_else(|| self.configured.get(&node)).copied();
-        disk.filter(|disk| *disk != UNKNOWN)
+        let disk = named_disks.or_else(|| state.first_disks.get(&node));
+        let disk = disk.or_else(|| self.configured_disks.get(&node)).copied();
+        disk.filter(|disk| *disk != UNKNOWN_DISK)
     }
 }
 
@@ -231,14 +246,14 @@ impl PeerDisks {
 pub(super) struct MemberDisks {
     pub(super) group: GroupId,
     /// The disk with which a node was last connected.
-    pub(super) connected: DiskLookup,
+    pub(super) connected_disk: DiskLookup,
     pub(super) peer_disks: Arc<PeerDisks>,
-    pub(super) growth: Arc<Growth>,
+    pub(super) growth: Arc<GrowthTracker>,
 }
 
 impl MemberDisks {
     /// The disk with which a node bootstrapped the group, if that is known.
-    pub(super) fn bootstrap(&self, node: NodeId) -> Option<DiskId> {
+    pub(super) fn bootstrap_disk(&self, node: NodeId) -> Option<DiskId> {
         self.peer_disks.initial_disk(self.group, node)
     }
 }
@@ -249,9 +264,9 @@ mod tests {
     use consensus_core::storage::wal::RealFileSystem;
     use tempfile::TempDir;
 
-    const THREE: NodeId = NodeId(3);
-    const OLD: Option<DiskId> = Some(DiskId(7));
-    const NEW: Option<DiskId> = Some(DiskId(8));
+    const NODE_3: NodeId = NodeId(3);
+    const OLD_DISK: Option<DiskId> = Some(DiskId(7));
+    const NEW_DISK: Option<DiskId> = Some(DiskId(8));
 
     /// A `groups` directory that does not exist yet.
     fn directory(parent: &TempDir) -> DataDirectory {
@@ -266,28 +281,31 @@ mod tests {
 
     /// Connects node 3 with `disk`.
     fn connect(peer_disks: &PeerDisks, disk: Option<DiskId>) {
-        peer_disks.learn(
-            &disk.map(|disk| (THREE, disk)).into_iter().collect(),
+        peer_disks.record_disks(
+            &disk.map(|disk| (NODE_3, disk)).into_iter().collect(),
             |_| disk,
         );
     }
 
-    fn bootstrap(peer_disks: &PeerDisks, group: u32, connected: Option<DiskId>) {
-        let initial_disks = peer_disks.founding([THREE].into_iter(), |_| connected);
-        peer_disks.follow(GroupId(group), initial_disks, |_| connected);
+    fn bootstrap(peer_disks: &PeerDisks, group: u32, connected_disk: Option<DiskId>) {
+        let initial_disks =
+            peer_disks.disks_for_bootstrap([NODE_3].into_iter(), |_| connected_disk);
+        peer_disks.register_group(GroupId(group), initial_disks, |_| connected_disk);
     }
 
     /// Whether the group accepts node 3 as the initial member with its old disk, and with its new
     /// one.
     fn accepted_disks(peer_disks: &Arc<PeerDisks>, group: u32) -> [bool; 2] {
-        [OLD, NEW].map(|now| {
+        [OLD_DISK, NEW_DISK].map(|current_disk| {
             let disks = MemberDisks {
                 group: GroupId(group),
-                connected: Box::new(move |_| now),
+                connected_disk: Box::new(move |_| current_disk),
                 peer_disks: Arc::clone(peer_disks),
                 growth: Arc::default(),
             };
-            disks.bootstrap(THREE).is_none_or(|disk| now == Some(disk))
+            disks
+                .bootstrap_disk(NODE_3)
+                .is_none_or(|disk| current_disk == Some(disk))
         })
     }
 
@@ -300,10 +318,10 @@ mod tests {
             [true, true],
             "they have not met"
         );
-        connect(&peer_disks, OLD);
-        bootstrap(&peer_disks, 2, OLD);
-        connect(&peer_disks, NEW);
-        bootstrap(&peer_disks, 3, NEW);
+        connect(&peer_disks, OLD_DISK);
+        bootstrap(&peer_disks, 2, OLD_DISK);
+        connect(&peer_disks, NEW_DISK);
+        bootstrap(&peer_disks, 3, NEW_DISK);
         let accepted = [1, 2, 3].map(|group| accepted_disks(&peer_disks, group));
         assert_eq!(accepted, [[true, false], [true, false], [false, true]]);
     }
@@ -311,12 +329,12 @@ mod tests {
     #[test]
     fn a_member_never_seen_has_the_disk_that_the_operator_named() {
         let mut peer_disks = PeerDisks::default();
-        peer_disks.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
+        peer_disks.set_configured_disks(&OLD_DISK.map(|disk| (NODE_3, disk)).into_iter().collect());
         let peer_disks = Arc::new(peer_disks);
         bootstrap(&peer_disks, 1, None);
         assert_eq!(accepted_disks(&peer_disks, 1), [true, false]);
-        connect(&peer_disks, NEW);
-        bootstrap(&peer_disks, 2, NEW);
+        connect(&peer_disks, NEW_DISK);
+        bootstrap(&peer_disks, 2, NEW_DISK);
         let accepted = [1, 2].map(|group| accepted_disks(&peer_disks, group));
         assert_eq!(accepted, [[true, false]; 2]);
     }
@@ -325,36 +343,37 @@ mod tests {
     #[test]
     fn a_group_keeps_the_disk_that_an_operator_has_named() {
         let mut peer_disks = PeerDisks::default();
-        peer_disks.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
-        let initial_disks = peer_disks.founding([THREE].into_iter(), |_| None);
+        peer_disks.set_configured_disks(&OLD_DISK.map(|disk| (NODE_3, disk)).into_iter().collect());
+        let initial_disks = peer_disks.disks_for_bootstrap([NODE_3].into_iter(), |_| None);
         let restarted = Arc::new(PeerDisks::default());
-        restarted.follow(GroupId(1), initial_disks, |_| None);
-        connect(&restarted, NEW);
+        restarted.register_group(GroupId(1), initial_disks, |_| None);
+        connect(&restarted, NEW_DISK);
         assert_eq!(accepted_disks(&restarted, 1), [true, false]);
     }
 
     /// The disk may have been replaced while the node was offline.
     #[test]
     fn a_member_offline_at_bootstrap_has_the_disk_with_which_it_returns() {
-        for returning_disk in [OLD, NEW] {
+        for returning_disk in [OLD_DISK, NEW_DISK] {
             let temp = TempDir::new().unwrap();
             let groups = directory(&temp);
             let peer_disks = read(&groups);
-            connect(&peer_disks, OLD);
+            connect(&peer_disks, OLD_DISK);
             bootstrap(&peer_disks, 1, None);
             assert_eq!(accepted_disks(&peer_disks, 1), [true, true]);
             // A different node connects.
-            peer_disks.learn(&[(THREE, DiskId(7))].into(), |_| None);
+            peer_disks.record_disks(&[(NODE_3, DiskId(7))].into(), |_| None);
             assert_eq!(accepted_disks(&peer_disks, 1), [true, true]);
             connect(&peer_disks, returning_disk);
             // After a restart of the replica, and of the host.
             for peer_disks in [Arc::clone(&peer_disks), read(&groups)] {
-                connect(&peer_disks, NEW);
+                connect(&peer_disks, NEW_DISK);
                 // The group's own file still has the placeholder.
-                peer_disks.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| NEW);
+                peer_disks
+                    .register_group(GroupId(1), [(NODE_3, UNKNOWN_DISK)].into(), |_| NEW_DISK);
                 assert_eq!(
                     accepted_disks(&peer_disks, 1),
-                    [returning_disk == OLD, returning_disk == NEW]
+                    [returning_disk == OLD_DISK, returning_disk == NEW_DISK]
                 );
             }
         }
@@ -364,14 +383,16 @@ mod tests {
     fn the_disk_of_a_member_that_returns_before_the_group_starts_is_recorded() {
         let temp = TempDir::new().unwrap();
         let groups = directory(&temp);
-        let starts = |peer_disks: &PeerDisks, connected: Option<DiskId>| {
-            peer_disks.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| connected)
+        let start_group = |peer_disks: &PeerDisks, connected_disk: Option<DiskId>| {
+            peer_disks.register_group(GroupId(1), [(NODE_3, UNKNOWN_DISK)].into(), |_| {
+                connected_disk
+            })
         };
         let peer_disks = read(&groups);
-        assert!(starts(&peer_disks, OLD));
+        assert!(start_group(&peer_disks, OLD_DISK));
         peer_disks.persist(Some(GroupId(1)));
         let peer_disks = read(&groups);
-        assert!(!starts(&peer_disks, NEW), "it is known");
+        assert!(!start_group(&peer_disks, NEW_DISK), "it is known");
         assert_eq!(accepted_disks(&peer_disks, 1), [true, false]);
     }
 }

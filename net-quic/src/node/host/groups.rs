@@ -50,7 +50,7 @@ pub enum GroupState {
 }
 
 /// The host's bookkeeping for one group.
-pub(super) struct Entry {
+pub(super) struct GroupEntry {
     pub(super) state: GroupState,
     pub(super) protocol: Option<String>,
     pub(super) initial_members: Option<Vec<NodeId>>,
@@ -58,10 +58,10 @@ pub(super) struct Entry {
     /// then have to be read from disk.
     pub(super) records: Option<Vec<Recovered>>,
     /// The LSN of the last record. Valid only while no replica runs.
-    pub(super) last: Lsn,
+    pub(super) last_lsn: Lsn,
     /// Records up to this LSN are void, even if no `founding` file records that.
-    pub(super) removed: Lsn,
-    pub(super) control: Option<Control>,
+    pub(super) removed_through: Lsn,
+    pub(super) control: Option<ReplicaControl>,
     /// Belongs to the last replica, which may still be writing a snapshot after it has stopped.
     pub(super) transfers: Option<Arc<SnapshotTransfers>>,
     /// The records are being copied to the end of the log. No replica may start meanwhile.
@@ -70,14 +70,14 @@ pub(super) struct Entry {
     pub(super) is_being_written: bool,
     /// A lower bound on the size of the records while no replica runs. `None` if they are too large
     /// to copy or cannot be read.
-    pub(super) bytes: Option<usize>,
+    pub(super) record_bytes_min: Option<usize>,
     /// The host has already logged that this group keeps the WAL from being truncated.
-    pub(super) is_reported: bool,
+    pub(super) has_logged_wal_pin: bool,
 }
 
 /// The host's handles to a running replica, which the caller owns.
 #[derive(Clone)]
-pub(super) struct Control {
+pub(super) struct ReplicaControl {
     pub(super) stop: Arc<dyn Fn() + Send + Sync>,
     pub(super) handle: Handle,
     pub(super) watch: Watch,
@@ -85,7 +85,7 @@ pub(super) struct Control {
     pub(super) status_source: Arc<StatusSource>,
 }
 
-impl Control {
+impl ReplicaControl {
     /// Whether the replica has stopped. Its owner may learn that before the entry is updated.
     pub(super) fn has_ended(&self) -> bool {
         let mut watch = self.watch.clone();
@@ -99,29 +99,31 @@ impl Control {
     }
 }
 
-impl Default for Entry {
+impl Default for GroupEntry {
     fn default() -> Self {
         Self {
             state: GroupState::Stopped,
             protocol: None,
             initial_members: None,
             records: Some(Vec::new()),
-            last: Lsn::ZERO,
-            removed: Lsn::ZERO,
+            last_lsn: Lsn::ZERO,
+            removed_through: Lsn::ZERO,
             control: None,
             transfers: None,
             is_being_copied: false,
             is_being_written: false,
-            bytes: Some(0),
-            is_reported: false,
+            record_bytes_min: Some(0),
+            has_logged_wal_pin: false,
         }
     }
 }
 
-impl Entry {
+impl GroupEntry {
     /// Whether the group has a replica or any live data on this host.
     fn is_used(&self) -> bool {
-        self.state != GroupState::Stopped || self.protocol.is_some() || self.last > self.removed
+        self.state != GroupState::Stopped
+            || self.protocol.is_some()
+            || self.last_lsn > self.removed_through
     }
 
     /// Whether no replica, start, removal or copy is using the group.
@@ -132,31 +134,31 @@ impl Entry {
 }
 
 /// All groups of a host.
-pub(super) struct Groups {
-    all: Mutex<BTreeMap<GroupId, Entry>>,
-    /// The host is shutting down. Written under the lock on `all`, where each replica start reads
+pub(super) struct GroupTable {
+    entries: Mutex<BTreeMap<GroupId, GroupEntry>>,
+    /// The host is shutting down. Written under the lock on `entries`, where each replica start reads
     /// it.
     is_closing: AtomicBool,
     /// Notified whenever an entry changes.
     changes: watch::Sender<()>,
 }
 
-impl Groups {
-    pub(super) fn new(all: BTreeMap<GroupId, Entry>) -> Self {
+impl GroupTable {
+    pub(super) fn new(entries: BTreeMap<GroupId, GroupEntry>) -> Self {
         Self {
-            all: Mutex::new(all),
+            entries: Mutex::new(entries),
             is_closing: AtomicBool::new(false),
             changes: watch::Sender::default(),
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Entry>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupEntry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn list(&self) -> Vec<HostedGroup> {
-        let all = self.lock();
-        let used = all.iter().filter(|(_, entry)| entry.is_used());
+        let entries = self.lock();
+        let used = entries.iter().filter(|(_, entry)| entry.is_used());
         used.map(|(group, entry)| HostedGroup {
             group: *group,
             state: entry.state.clone(),
@@ -166,36 +168,41 @@ impl Groups {
         .collect()
     }
 
-    /// Updates the entry of one group, and wakes the tasks in [`wait`](Self::wait).
-    pub(super) fn change<T>(&self, group: GroupId, update: impl FnOnce(&mut Entry) -> T) -> T {
-        let changed = update(self.lock().entry(group).or_default());
+    /// Updates the entry of one group, and wakes the tasks in [`wait_until`](Self::wait_until).
+    pub(super) fn update_entry<T>(
+        &self,
+        group: GroupId,
+        update: impl FnOnce(&mut GroupEntry) -> T,
+    ) -> T {
+        let result = update(self.lock().entry(group).or_default());
         self.changes.send_replace(());
-        changed
+        result
     }
 
     /// Rejects all further replica starts.
     pub(super) fn close(&self) {
-        let _all = self.lock();
+        let _guard = self.lock();
         self.is_closing.store(true, SeqCst);
     }
 
-    /// Whether the host is shutting down. Call it inside [`change`](Self::change) to avoid a race.
+    /// Whether the host is shutting down. Call it inside [`update_entry`](Self::update_entry) to avoid a race.
     pub(super) fn is_closing(&self) -> bool {
         self.is_closing.load(SeqCst)
     }
 
     /// The running replicas.
-    pub(super) fn running(&self) -> Vec<Control> {
-        let all = self.lock();
-        all.values()
+    pub(super) fn running_replicas(&self) -> Vec<ReplicaControl> {
+        let entries = self.lock();
+        entries
+            .values()
             .filter_map(|entry| entry.control.clone())
             .collect()
     }
 
     /// Where each running replica publishes its status and its counters.
     pub(super) fn watches(&self) -> SortedMap<GroupId, Watch> {
-        let all = self.lock();
-        let running = all.iter().filter_map(|(group, entry)| {
+        let entries = self.lock();
+        let running = entries.iter().filter_map(|(group, entry)| {
             let control = entry.control.as_ref()?;
             Some((*group, control.watch.clone()))
         });
@@ -204,9 +211,9 @@ impl Groups {
 
     /// The status source of each running replica.
     #[cfg(feature = "monitor")]
-    pub(super) fn status_source(&self) -> SortedMap<GroupId, Arc<StatusSource>> {
-        let all = self.lock();
-        let running = all.iter().filter_map(|(group, entry)| {
+    pub(super) fn status_sources(&self) -> SortedMap<GroupId, Arc<StatusSource>> {
+        let entries = self.lock();
+        let running = entries.iter().filter_map(|(group, entry)| {
             let control = entry.control.as_ref()?;
             Some((*group, Arc::clone(&control.status_source)))
         });
@@ -214,7 +221,10 @@ impl Groups {
     }
 
     /// Waits until `condition` holds.
-    pub(super) async fn wait(&self, condition: impl Fn(&BTreeMap<GroupId, Entry>) -> bool) {
+    pub(super) async fn wait_until(
+        &self,
+        condition: impl Fn(&BTreeMap<GroupId, GroupEntry>) -> bool,
+    ) {
         let mut changes = self.changes.subscribe();
         while !condition(&self.lock()) {
             // The sender is borrowed, so the channel is open.
@@ -223,37 +233,39 @@ impl Groups {
     }
 
     /// Waits until `group` has no running replica and its records are not being copied.
-    pub(super) async fn wait_for_end(&self, group: GroupId) {
-        let is_busy = |entry: &Entry| entry.state == GroupState::Running || entry.is_being_copied;
-        self.wait(|all| !all.get(&group).is_some_and(is_busy)).await;
+    pub(super) async fn wait_until_stopped(&self, group: GroupId) {
+        let is_busy =
+            |entry: &GroupEntry| entry.state == GroupState::Running || entry.is_being_copied;
+        self.wait_until(|entries| !entries.get(&group).is_some_and(is_busy))
+            .await;
     }
 
     /// The stopped groups whose records can be copied, each with a lower bound on their size.
-    pub(super) fn stopped(&self) -> Vec<(GroupId, usize)> {
-        let all = self.lock();
-        let stopped = all.iter().filter(|(_, entry)| entry.is_stopped());
-        let stopped = stopped.filter_map(|(group, entry)| Some((*group, entry.bytes?)));
+    pub(super) fn copyable_groups(&self) -> Vec<(GroupId, usize)> {
+        let entries = self.lock();
+        let stopped = entries.iter().filter(|(_, entry)| entry.is_stopped());
+        let stopped = stopped.filter_map(|(group, entry)| Some((*group, entry.record_bytes_min?)));
         stopped.collect()
     }
 
     /// The stopped groups whose copy is in its write phase.
-    pub(super) fn being_written(&self) -> Vec<GroupId> {
-        let all = self.lock();
-        let written = all.iter().filter(|(_, entry)| entry.is_being_written);
+    pub(super) fn groups_being_written(&self) -> Vec<GroupId> {
+        let entries = self.lock();
+        let written = entries.iter().filter(|(_, entry)| entry.is_being_written);
         written.map(|(group, _)| *group).collect()
     }
 }
 
 /// A guard that reserves a stopped group while its records are copied to the end of the log.
 pub(super) struct CopyGuard {
-    groups: Arc<Groups>,
+    groups: Arc<GroupTable>,
     group: GroupId,
 }
 
 impl CopyGuard {
     /// Returns `None` if the group is in use or the host is shutting down.
-    pub(super) fn begin(groups: &Arc<Groups>, group: GroupId) -> Option<Self> {
-        let is_free = groups.change(group, |entry| {
+    pub(super) fn begin(groups: &Arc<GroupTable>, group: GroupId) -> Option<Self> {
+        let is_free = groups.update_entry(group, |entry| {
             let is_free = entry.is_stopped() && !groups.is_closing();
             entry.is_being_copied |= is_free;
             is_free
@@ -270,22 +282,22 @@ impl CopyGuard {
 
     /// Enters the write phase, which shutdown waits for. Returns false if the host is already
     /// shutting down.
-    pub(super) fn writes(&self) -> bool {
-        self.change(|entry| {
+    pub(super) fn begin_write(&self) -> bool {
+        self.update_entry(|entry| {
             entry.is_being_written = !self.groups.is_closing();
             entry.is_being_written
         })
     }
 
     /// Updates the group's entry.
-    pub(super) fn change<T>(&self, update: impl FnOnce(&mut Entry) -> T) -> T {
-        self.groups.change(self.group, update)
+    pub(super) fn update_entry<T>(&self, update: impl FnOnce(&mut GroupEntry) -> T) -> T {
+        self.groups.update_entry(self.group, update)
     }
 }
 
 impl Drop for CopyGuard {
     fn drop(&mut self) {
-        self.change(|entry| (entry.is_being_copied, entry.is_being_written) = (false, false));
+        self.update_entry(|entry| (entry.is_being_copied, entry.is_being_written) = (false, false));
     }
 }
 
@@ -294,14 +306,14 @@ impl Drop for CopyGuard {
 /// Blocking disk work takes ownership of the guard. That work continues if its caller is cancelled,
 /// and nothing else may touch the group's files until it has finished.
 pub(super) struct TransitionGuard {
-    groups: Arc<Groups>,
+    groups: Arc<GroupTable>,
     group: GroupId,
     next_state: GroupState,
 }
 
 impl TransitionGuard {
     /// The caller must already have set the entry's state to [`GroupState::Changing`].
-    pub(super) fn new(groups: &Arc<Groups>, group: GroupId) -> Self {
+    pub(super) fn new(groups: &Arc<GroupTable>, group: GroupId) -> Self {
         Self {
             groups: Arc::clone(groups),
             group,
@@ -314,12 +326,12 @@ impl TransitionGuard {
     }
 
     /// Updates the group's entry.
-    pub(super) fn change<T>(&self, update: impl FnOnce(&mut Entry) -> T) -> T {
-        self.groups.change(self.group, update)
+    pub(super) fn update_entry<T>(&self, update: impl FnOnce(&mut GroupEntry) -> T) -> T {
+        self.groups.update_entry(self.group, update)
     }
 
     /// Marks the replica as running, and releases the guard.
-    pub(super) fn runs(mut self) {
+    pub(super) fn mark_running(mut self) {
         self.next_state = GroupState::Running;
     }
 }
@@ -327,7 +339,7 @@ impl TransitionGuard {
 impl Drop for TransitionGuard {
     fn drop(&mut self) {
         let next_state = mem::replace(&mut self.next_state, GroupState::Stopped);
-        self.change(|entry| entry.state = next_state);
+        self.update_entry(|entry| entry.state = next_state);
     }
 }
 
@@ -337,16 +349,16 @@ mod tests {
 
     /// Reading a long log may take longer than the shutdown timeout.
     #[test]
-    fn a_host_that_shuts_down_waits_for_no_records_that_are_still_being_read() {
-        let groups = Arc::new(Groups::new(BTreeMap::new()));
-        let [first, two] =
+    fn shutdown_does_not_wait_for_copies_in_the_read_phase() {
+        let groups = Arc::new(GroupTable::new(BTreeMap::new()));
+        let [first, second] =
             [1, 2].map(|group| CopyGuard::begin(&groups, GroupId(group)).expect("it is free"));
-        assert!(first.writes());
+        assert!(first.begin_write());
         groups.close();
-        assert!(!two.writes());
-        assert_eq!(groups.being_written(), [GroupId(1)]);
+        assert!(!second.begin_write());
+        assert_eq!(groups.groups_being_written(), [GroupId(1)]);
         assert!(CopyGuard::begin(&groups, GroupId(3)).is_none());
-        drop((first, two));
-        assert_eq!(groups.being_written(), []);
+        drop((first, second));
+        assert_eq!(groups.groups_being_written(), []);
     }
 }

@@ -43,63 +43,63 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The identity of a replica on `disk` whose predecessors wrote records up to `removed`.
-pub(in crate::node) const fn identity(disk: DiskId, removed: Lsn) -> DiskId {
-    DiskId(disk.0 ^ removed.0 as u128)
+/// The identity of a replica on `disk` whose predecessors wrote records up to `removed_through`.
+pub(in crate::node) const fn identity(disk: DiskId, removed_through: Lsn) -> DiskId {
+    DiskId(disk.0 ^ removed_through.0 as u128)
 }
 
 /// An identity in 12 bytes: a hash of its high half, which depends only on the disk, and its low
 /// half, which includes the LSN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Name {
-    device: u32,
-    number: u64,
+struct CompactIdentity {
+    device_hash: u32,
+    low_bits: u64,
 }
 
-impl Name {
+impl CompactIdentity {
     /// A member that the sender's roster lists without a disk ID.
     const UNNAMED: Self = Self {
-        device: 0,
-        number: 0,
+        device_hash: 0,
+        low_bits: 0,
     };
     const BYTES: usize = 12;
 
-    const fn of(identity: DiskId) -> Self {
-        let device = (identity.0 >> 64) as u64;
+    const fn from_identity(identity: DiskId) -> Self {
+        let device_hash = (identity.0 >> 64) as u64;
         Self {
-            device: (device ^ (device >> 32)) as u32,
-            number: identity.0 as u64,
+            device_hash: (device_hash ^ (device_hash >> 32)) as u32,
+            low_bits: identity.0 as u64,
         }
     }
 }
 
 /// The claim of the replica that has sent a message.
 #[derive(Clone, Copy, Debug)]
-struct Sender {
+struct SenderClaim {
     /// The last record that earlier replicas of the group wrote on its disk.
-    removed: Lsn,
+    removed_through: Lsn,
     /// The replica did not bootstrap the group.
     was_added: bool,
     /// The index of a committed membership that lists the replica; zero if it knows none.
-    named_at: Index,
+    listed_at: Index,
 }
 
-impl Sender {
+impl SenderClaim {
     /// An initial member encodes as one byte, which matters because most messages are small.
     fn put(self, out: &mut Vec<u8>) {
-        (self.removed.0 << 1 | u64::from(self.was_added)).put(out);
+        (self.removed_through.0 << 1 | u64::from(self.was_added)).put(out);
         if self.was_added {
-            self.named_at.put(out);
+            self.listed_at.put(out);
         }
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let both = u64::take(input)?;
-        let was_added = both & 1 == 1;
+        let lsn_and_flag = u64::take(input)?;
+        let was_added = lsn_and_flag & 1 == 1;
         Ok(Self {
-            removed: Lsn(both >> 1),
+            removed_through: Lsn(lsn_and_flag >> 1),
             was_added,
-            named_at: match was_added {
+            listed_at: match was_added {
                 true => Index::take(input)?,
                 false => Index::ZERO,
             },
@@ -108,7 +108,7 @@ impl Sender {
 }
 
 /// Where a replica's membership comes from.
-enum Source {
+enum MembershipSource {
     Rosters(watch::Receiver<Arc<[Roster]>>),
     /// The protocol has no rosters, so its service's membership stands in for them.
     Service(watch::Receiver<Option<Arc<Group>>>),
@@ -118,14 +118,14 @@ enum Source {
 pub(super) struct ReplicaIdentity {
     node: NodeId,
     own_disk: OwnDisk,
-    removed: Lsn,
+    removed_through: Lsn,
     /// Set once the replica runs.
-    source: OnceLock<Source>,
+    membership_source: OnceLock<MembershipSource>,
     disks: MemberDisks,
     /// The last accepted claim of each peer.
-    accepted: Mutex<SortedMap<NodeId, Claim>>,
+    accepted_claims: Mutex<SortedMap<NodeId, Claim>>,
     /// The replica of each node that the last warning was about.
-    warned: Mutex<SortedMap<NodeId, DiskId>>,
+    warned_replicas: Mutex<SortedMap<NodeId, DiskId>>,
     /// A peer has claimed a committed membership change.
     has_seen_growth: AtomicBool,
 }
@@ -135,34 +135,40 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ReplicaIdentity {
-    /// `own_disk` has the [`identity`] of a replica whose predecessors wrote up to `removed`.
-    pub(super) fn new(node: NodeId, own_disk: OwnDisk, removed: Lsn, disks: MemberDisks) -> Self {
+    /// `own_disk` has the [`identity`] of a replica whose predecessors wrote up to `removed_through`.
+    pub(super) fn new(
+        node: NodeId,
+        own_disk: OwnDisk,
+        removed_through: Lsn,
+        disks: MemberDisks,
+    ) -> Self {
         Self {
             node,
             own_disk,
-            removed,
-            source: OnceLock::new(),
+            removed_through,
+            membership_source: OnceLock::new(),
             disks,
-            accepted: Mutex::default(),
-            warned: Mutex::default(),
+            accepted_claims: Mutex::default(),
+            warned_replicas: Mutex::default(),
             has_seen_growth: AtomicBool::new(false),
         }
     }
 
     /// Reads the membership from the running replica from now on.
-    pub(super) fn follow(
+    pub(super) fn follow_membership(
         &self,
         rosters: Option<watch::Receiver<Arc<[Roster]>>>,
         group: watch::Receiver<Option<Arc<Group>>>,
     ) {
         // A replica starts once.
-        let _ = (self.source).set(rosters.map_or(Source::Service(group), Source::Rosters));
+        let _ = (self.membership_source)
+            .set(rosters.map_or(MembershipSource::Service(group), MembershipSource::Rosters));
     }
 
     fn with_rosters<T>(&self, read: impl FnOnce(Option<&[Roster]>) -> T) -> T {
-        match self.source.get() {
-            Some(Source::Rosters(rosters)) => read(Some(&rosters.borrow())),
-            Some(Source::Service(group)) => {
+        match self.membership_source.get() {
+            Some(MembershipSource::Rosters(rosters)) => read(Some(&rosters.borrow())),
+            Some(MembershipSource::Service(group)) => {
                 let roster = |group: &Group| [Roster::of_group(group, self.node, self.own_disk)];
                 let rosters = group.borrow().as_deref().map(roster);
                 read(rosters.as_ref().map(|rosters| &rosters[..]))
@@ -176,7 +182,7 @@ impl ReplicaIdentity {
     }
 
     /// The identity that the roster lists for `node`, if any, and the roster's commit index.
-    fn listed(&self, node: NodeId) -> Option<(DiskId, Index)> {
+    fn listed_identity(&self, node: NodeId) -> Option<(DiskId, Index)> {
         self.with_rosters(|rosters| {
             let roster = rosters?.first()?;
             let member = roster.members.find(node)?;
@@ -185,111 +191,118 @@ impl ReplicaIdentity {
     }
 
     /// The replica for which a message to `node` is meant.
-    fn receiver(&self, node: NodeId) -> Name {
-        let Some((listed_disk, committed)) = self.listed(node) else {
-            return Name::UNNAMED;
+    fn receiver_identity(&self, node: NodeId) -> CompactIdentity {
+        let Some((listed_disk, committed)) = self.listed_identity(node) else {
+            return CompactIdentity::UNNAMED;
         };
         // A replica that was added after this roster would reject the outdated identity in it.
         let is_later =
             |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > committed;
-        match locked(&self.accepted).get(&node).is_some_and(is_later) {
-            true => Name::UNNAMED,
-            false => Name::of(listed_disk),
+        match locked(&self.accepted_claims)
+            .get(&node)
+            .is_some_and(is_later)
+        {
+            true => CompactIdentity::UNNAMED,
+            false => CompactIdentity::from_identity(listed_disk),
         }
     }
 
-    fn sender(&self) -> Sender {
+    fn sender_claim(&self) -> SenderClaim {
         let standing = self.claim().standing;
-        Sender {
-            removed: self.removed,
+        SenderClaim {
+            removed_through: self.removed_through,
             was_added: standing != Standing::Initial,
-            named_at: standing.listed_at(),
+            listed_at: standing.listed_at(),
         }
     }
 
     /// Whether a message that is meant for `to` is for this replica.
-    fn is_meant(&self, to: Name) -> bool {
+    fn is_addressed_to_self(&self, to: CompactIdentity) -> bool {
         // The sender would count this replica as a member whose disk ID it does not know.
-        let as_unnamed = || admit(None, self.node, &self.claim(), PeerHistory::default()).is_ok();
-        let disk = Name::of(identity(self.own_disk.id(), self.removed));
-        if to == Name::UNNAMED {
-            return self.own_disk.is_initial() || as_unnamed();
+        let is_admitted_as_unnamed =
+            || admit(None, self.node, &self.claim(), PeerHistory::default()).is_ok();
+        let disk =
+            CompactIdentity::from_identity(identity(self.own_disk.id(), self.removed_through));
+        if to == CompactIdentity::UNNAMED {
+            return self.own_disk.is_initial() || is_admitted_as_unnamed();
         }
-        to.device == disk.device
-            && match (to.number ^ disk.number).cmp(&self.removed.0) {
-                Ordering::Less => as_unnamed(),
+        to.device_hash == disk.device_hash
+            && match (to.low_bits ^ disk.low_bits).cmp(&self.removed_through.0) {
+                Ordering::Less => is_admitted_as_unnamed(),
                 Ordering::Equal => true,
                 Ordering::Greater => false,
             }
     }
 
-    fn check(&self, node: NodeId, claim: &Claim) -> Result<(), Rejection> {
-        let mut accepted = locked(&self.accepted);
-        let previous = accepted.get(&node);
-        let history = PeerHistory::new(self.disks.bootstrap(node), previous);
+    fn check_claim(&self, node: NodeId, claim: &Claim) -> Result<(), Rejection> {
+        let mut accepted_claims = locked(&self.accepted_claims);
+        let previous = accepted_claims.get(&node);
+        let history = PeerHistory::new(self.disks.bootstrap_disk(node), previous);
         self.with_rosters(|rosters| admit(rosters, node, claim, history))?;
         if previous != Some(claim) {
-            accepted.insert(node, claim.clone());
+            accepted_claims.insert(node, claim.clone());
         }
         Ok(())
     }
 
     /// Whether this replica accepts a message from `node`.
-    fn accepts(&self, node: NodeId, to: Name, sender: Sender) -> bool {
+    fn accepts(&self, node: NodeId, to: CompactIdentity, sender: SenderClaim) -> bool {
         // Before the checks, because a group that has readmitted this node once addresses its
         // messages to that earlier disk.
-        if sender.named_at > Index::ZERO && !self.has_seen_growth.swap(true, Relaxed) {
-            self.disks.growth.observe(self.disks.group, sender.named_at);
+        if sender.listed_at > Index::ZERO && !self.has_seen_growth.swap(true, Relaxed) {
+            self.disks
+                .growth
+                .observe(self.disks.group, sender.listed_at);
         }
-        if !self.is_meant(to) {
+        if !self.is_addressed_to_self(to) {
             if !self.own_disk.is_initial() {
                 let reason = "dropping messages meant for another replica: the group has to add this one under \
                  its disk ID";
-                self.warn(self.node, self.own_disk.id(), reason);
+                self.warn_once(self.node, self.own_disk.id(), reason);
             }
             return false;
         }
-        let Some(disk) = (self.disks.connected)(node) else {
+        let Some(disk) = (self.disks.connected_disk)(node) else {
             return false;
         };
         let standing = match sender.was_added {
-            true => Standing::Added(sender.named_at),
+            true => Standing::Added(sender.listed_at),
             false => Standing::Initial,
         };
-        let claim = Claim::new(identity(disk, sender.removed), standing);
-        let Err(rejection) = self.check(node, &claim) else {
+        let claim = Claim::new(identity(disk, sender.removed_through), standing);
+        let Err(rejection) = self.check_claim(node, &claim) else {
             return true;
         };
         // Replicas on one disk are ordered by their LSNs. Release 0.1.1 relies on that: after a
         // restart it claims no index until it has heard from a leader.
         match self
-            .listed(node)
+            .listed_identity(node)
             .filter(|(listed_disk, _)| is_same_device(*listed_disk, disk))
         {
-            Some((listed_disk, _)) => sender.removed.0 > (listed_disk.0 ^ disk.0) as u64,
+            Some((listed_disk, _)) => sender.removed_through.0 > (listed_disk.0 ^ disk.0) as u64,
             None => {
-                self.warn(node, claim.disk, describe_rejection(rejection, &claim));
+                self.warn_once(node, claim.disk, describe_rejection(rejection, &claim));
                 false
             }
         }
     }
 
     /// Warns once about each replica.
-    fn warn(&self, node: NodeId, disk: DiskId, reason: &str) {
+    fn warn_once(&self, node: NodeId, disk: DiskId, reason: &str) {
         if self.should_warn(node, disk) {
             tracing::warn!(group = self.disks.group.0, %node, %disk, "{reason}");
         }
     }
 
     fn should_warn(&self, node: NodeId, disk: DiskId) -> bool {
-        locked(&self.warned).insert(node, disk) != Some(disk)
+        locked(&self.warned_replicas).insert(node, disk) != Some(disk)
     }
 }
 
 /// A message with the identities of its receiver and its sender.
 pub(super) struct AddressedMessage<M> {
-    to: Name,
-    sender: Sender,
+    to: CompactIdentity,
+    sender: SenderClaim,
     /// A decode error in one group, for example from a peer that runs another protocol, must not
     /// close the connection that all groups share.
     message: Result<M, DecodeError>,
@@ -298,8 +311,8 @@ pub(super) struct AddressedMessage<M> {
 impl<M> AddressedMessage<M> {
     /// Encodes both identities, and returns the message. Only received ones can hold an error.
     fn put_header(&self, out: &mut Vec<u8>) -> Option<&M> {
-        out.extend_from_slice(&self.to.device.to_le_bytes());
-        out.extend_from_slice(&self.to.number.to_le_bytes());
+        out.extend_from_slice(&self.to.device_hash.to_le_bytes());
+        out.extend_from_slice(&self.to.low_bits.to_le_bytes());
         self.sender.put(out);
         self.message.as_ref().ok()
     }
@@ -339,13 +352,13 @@ impl<M: Wire> Wire for AddressedMessage<M> {
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(bytes);
-        let mut name = input.slice(Name::BYTES, "the name of a replica")?;
+        let mut name = input.slice(CompactIdentity::BYTES, "the name of a replica")?;
         Ok(Self {
-            to: Name {
-                device: name.get_u32_le(),
-                number: name.get_u64_le(),
+            to: CompactIdentity {
+                device_hash: name.get_u32_le(),
+                low_bits: name.get_u64_le(),
             },
-            sender: Sender::take(&mut input)?,
+            sender: SenderClaim::take(&mut input)?,
             message: M::decode(input.rest()),
         })
     }
@@ -360,8 +373,8 @@ pub(super) struct AddressedPeers<M> {
 impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
         let addressed = AddressedMessage {
-            to: self.identity.receiver(to),
-            sender: self.identity.sender(),
+            to: self.identity.receiver_identity(to),
+            sender: self.identity.sender_claim(),
             message: Ok(message),
         };
         self.peers.send(to, addressed);
@@ -405,8 +418,9 @@ impl<M: Wire + Send + 'static> Inbound<AddressedMessage<M>> for AddressedInbox<M
             Ok(_) => {}
             Err(error) => {
                 let reason = format!("cannot decode a message: {error}");
-                let disk = (self.identity.disks.connected)(node);
-                self.identity.warn(node, disk.unwrap_or_default(), &reason);
+                let disk = (self.identity.disks.connected_disk)(node);
+                self.identity
+                    .warn_once(node, disk.unwrap_or_default(), &reason);
             }
         }
     }

@@ -28,7 +28,7 @@ pub(super) use wiring::Wiring;
 
 use super::{
     Durability, StartError, assembly::NodeContext, bootstrap::Confirmations,
-    directory::DataDirectory, inspect::by_name, liveness::LivenessMonitor, participation,
+    directory::DataDirectory, inspect::collect_by_name, liveness::LivenessMonitor, participation,
     transfer_leadership,
 };
 use crate::status::{GroupStatus, HostStatus, NodeStatus};
@@ -39,7 +39,7 @@ use consensus_core::{
     storage::wal,
 };
 use disks::PeerDisks;
-use groups::Groups;
+use groups::GroupTable;
 use open_disk::OpenDisk;
 use std::{
     collections::BTreeMap,
@@ -99,7 +99,7 @@ struct Inner {
     durability: Durability,
     /// The data directory. `None` for an in-memory host.
     directory: Option<DataDirectory>,
-    groups: Arc<Groups>,
+    groups: Arc<GroupTable>,
     /// `None` on a dedicated host whose group never quiesces.
     liveness: Option<LivenessMonitor>,
     peer_disks: Arc<PeerDisks>,
@@ -180,14 +180,14 @@ impl Host {
     /// What recovery found and repaired when the log was opened.
     #[must_use]
     pub fn report(&self) -> &wal::Report {
-        &self.inner.node_context.report
+        &self.inner.node_context.recovery_report
     }
 
     /// The number of disk syncs since the start, across all groups. `None` for an in-memory host,
     /// and after shutdown.
     #[must_use]
     pub fn syncs(&self) -> Option<u64> {
-        self.inner.disk.syncs()
+        self.inner.disk.sync_count()
     }
 
     /// The transport's counters.
@@ -221,7 +221,9 @@ impl Host {
     }
 
     /// The certificate's expiry time, and the endpoint on which to reload it.
-    pub(crate) fn certificate(&self) -> (watch::Receiver<SystemTime>, Weak<Endpoint>) {
+    pub(crate) fn certificate_reload_handles(
+        &self,
+    ) -> (watch::Receiver<SystemTime>, Weak<Endpoint>) {
         let endpoint = &self.inner.node_context.endpoint;
         (endpoint.watch_expiry(), Arc::downgrade(endpoint))
     }
@@ -255,19 +257,19 @@ impl Host {
         // Close before listing the running replicas. A start that finishes later sees the flag and
         // stops its own replica.
         inner.groups.close();
-        let running = inner.groups.running();
+        let running = inner.groups.running_replicas();
         // Ask every replica, because the status names only one leader even if there are many
         // shards. Replicas that lead nothing reject the request immediately.
         let handles = running.iter().map(|control| control.handle.clone());
         transfer_leadership(&inner.node_context.endpoint, handles.collect()).await;
         running.iter().for_each(|control| (control.stop)());
-        let in_use = [GroupState::Running, GroupState::Changing];
-        let all_stopped = inner.groups.wait(|all| {
-            let mut all = all.values();
-            !all.any(|entry| in_use.contains(&entry.state) || entry.is_being_written)
+        let active_states = [GroupState::Running, GroupState::Changing];
+        let all_stopped = inner.groups.wait_until(|entries| {
+            let mut entries = entries.values();
+            !entries.any(|entry| active_states.contains(&entry.state) || entry.is_being_written)
         });
         if timeout(SHUTDOWN_TIMEOUT, all_stopped).await.is_err() {
-            let [running, changing] = in_use.map(|state| {
+            let [running, changing] = active_states.map(|state| {
                 let unfinished = self.groups().into_iter();
                 let unfinished = unfinished.filter(|hosted| hosted.state == state);
                 unfinished.map(|hosted| hosted.group.0).collect::<Vec<_>>()
@@ -280,15 +282,16 @@ impl Host {
                     "groups {changing:?} are still being started or removed, and keep the log open"
                 );
             }
-            let copied = inner.groups.being_written();
-            if !copied.is_empty() {
-                let copied: Vec<_> = copied.iter().map(|group| group.0).collect();
+            let groups_being_copied = inner.groups.groups_being_written();
+            if !groups_being_copied.is_empty() {
+                let groups_being_copied: Vec<_> =
+                    groups_being_copied.iter().map(|group| group.0).collect();
                 tracing::error!(
-                    "the records of groups {copied:?} are still being copied, and keep the log open"
+                    "the records of groups {groups_being_copied:?} are still being copied, and keep the log open"
                 );
             }
         }
-        inner.node_context.endpoint.end().await;
+        inner.node_context.endpoint.shutdown().await;
         // Clones of this host may outlive it, so take the disk from them. Closing it blocks.
         let disk = inner.disk.take();
         close_aside((disk, self)).await;
@@ -298,7 +301,7 @@ impl Host {
 impl Inner {
     /// The JSON status for requests that name no group while group 0 is not running. Fields may be
     /// added, but never renamed.
-    fn text(&self) -> String {
+    fn status_json(&self) -> String {
         let watches = self.groups.watches();
         let mut counts = BTreeMap::<_, u64>::new();
         for (name, count) in watches
@@ -309,7 +312,7 @@ impl Inner {
         }
         // Groups share syncs, so the sum of their counters would be too high.
         counts.remove("syncs");
-        let syncs = self.disk.syncs();
+        let syncs = self.disk.sync_count();
         counts.extend(syncs.map(|syncs| ("syncs", syncs)));
         let groups = self.groups.list();
         let groups = groups.iter().map(|hosted| {
@@ -337,8 +340,9 @@ impl Inner {
         });
         let (connected, certificate_expires) = self.node_context.endpoint.weak_status()();
         let endpoint = &self.node_context.endpoint;
-        let awaited = endpoint.bootstrap().awaited();
-        let participation = participation::status(endpoint.cluster_settings(), None, &awaited);
+        let awaited_nodes = endpoint.bootstrap().awaited_nodes();
+        let participation =
+            participation::status(endpoint.cluster_settings(), None, &awaited_nodes);
         let status = NodeStatus {
             node: self.node_context.node.0,
             boot: Some(self.node_context.boot.0.into()),
@@ -346,11 +350,11 @@ impl Inner {
             disk_full: self.disk.with(SharedDisk::is_full),
             connected: connected.iter().map(|node| node.0).collect(),
             certificate_expires_seconds: Some(certificate_expires.as_secs()),
-            counts: by_name(counts),
-            transport: by_name(endpoint.stats().all()),
+            counts: collect_by_name(counts),
+            transport: collect_by_name(endpoint.stats().all()),
             settings: Some(participation.settings),
             settings_differ: participation.differences,
-            bootstrap_awaits: participation.awaited,
+            bootstrap_awaits: participation.awaited_members,
             replica: None,
             host: Some(HostStatus {
                 groups: groups.collect(),

@@ -6,14 +6,14 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 impl Inner {
     fn observation(&self) -> Observation {
-        let replicas = self.groups.status_source().into_iter();
+        let replicas = self.groups.status_sources().into_iter();
         Observation {
-            common: Some((&self.node_context).into()),
+            node_status: Some((&self.node_context).into()),
             replicas: replicas
-                .map(|(group, observed)| (Some(group), observed))
+                .map(|(group, status_source)| (Some(group), status_source))
                 .collect(),
             groups: self.groups.list(),
-            syncs: self.disk.syncs(),
+            sync_count: self.disk.sync_count(),
         }
     }
 }
@@ -52,7 +52,7 @@ impl Host {
     /// The response body of `GET /metrics`. Requires the feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
-        monitor::text(self.inner.observation(), &self.inner.node_context.durations)
+        monitor::render_metrics(self.inner.observation(), &self.inner.node_context.durations)
     }
 
     /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the
@@ -61,6 +61,6 @@ impl Host {
     /// # Errors
     /// A sentence with the reason why the host cannot serve clients.
     pub fn readiness(&self) -> Result<(), String> {
-        self.inner.observation().is_ready()
+        self.inner.observation().check_ready()
     }
 }

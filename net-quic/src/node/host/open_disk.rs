@@ -19,7 +19,7 @@ impl OpenDisk {
     }
 
     /// The number of syncs. `None` for an in-memory disk, and after shutdown.
-    pub(super) fn syncs(&self) -> Option<u64> {
+    pub(super) fn sync_count(&self) -> Option<u64> {
         self.with(SharedDisk::syncs).flatten()
     }
 

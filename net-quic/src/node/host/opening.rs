@@ -4,15 +4,15 @@
 use super::{
     Host, HostSettings, Inner, ReplicaPlan,
     disks::PeerDisks,
-    groups::{Entry, Groups},
+    groups::{GroupEntry, GroupTable},
     open_disk::OpenDisk,
-    reclaim::{Log, Reclaimer},
+    reclaim::{Reclaimer, WalInfo},
     recorder,
 };
 use crate::{
     Endpoint, EndpointConfig,
     node::{
-        GROUP, StartError,
+        GROUP_ZERO, StartError,
         assembly::NodeContext,
         bootstrap::Confirmations,
         directory::{DataDirectory, initial_members},
@@ -40,54 +40,56 @@ use std::{
 #[derive(Default)]
 struct Metadata {
     /// The `founding` file of the data directory, which belongs to group 0.
-    root: Option<BootstrapFile>,
+    root_file: Option<BootstrapFile>,
     /// `groups/founding`, which only a shared host has.
-    peers: Option<BootstrapFile>,
+    peers_file: Option<BootstrapFile>,
     /// The `founding` file of each group that was ever started here.
-    groups: SortedMap<GroupId, Founding>,
+    bootstrap_records: SortedMap<GroupId, Founding>,
     peer_disks: PeerDisks,
     confirmations: Option<Arc<Confirmations>>,
 }
 
 impl Metadata {
-    /// `logged` are the groups that have written records. Blocks on the disk.
+    /// `logged_groups` are the groups that have written records. Blocks on the disk.
     fn read(
         directory: &DataDirectory,
         tenancy: Tenancy,
-        logged: &[GroupId],
+        logged_groups: &[GroupId],
     ) -> Result<Self, StartError> {
-        let root = BootstrapFile::read(directory)?;
-        let mut groups = directory.read_bootstrap_records()?;
+        let root_file = BootstrapFile::read(directory)?;
+        let mut bootstrap_records = directory.read_bootstrap_records()?;
         // A crash may have interrupted a removal after its tombstone was written.
-        directory.finish_removals(&groups);
+        directory.finish_removals(&bootstrap_records);
         // A dedicated host reads these too: its directory may have belonged to a shared one.
-        let mut peer_disks = PeerDisks::read(&directory.groups())?;
-        let peers = match tenancy {
+        let mut peer_disks = PeerDisks::read(&directory.groups_directory())?;
+        let peers_file = match tenancy {
             Tenancy::Shared => {
-                directory.groups().make()?;
-                Some(BootstrapFile::read(&directory.groups())?)
+                directory.groups_directory().create_if_missing()?;
+                Some(BootstrapFile::read(&directory.groups_directory())?)
             }
             Tenancy::Dedicated => {
-                // Detect a shared host's data directory whose `groups` subdirectory has been lost.
-                for group in logged {
-                    directory.group(*group).founding(*group, true)?;
+                // Detect a shared host's data directory whose `bootstrap_records` subdirectory has been lost.
+                for group in logged_groups {
+                    directory
+                        .group_directory(*group)
+                        .read_bootstrap_record(*group, true)?;
                 }
                 peer_disks.stop_writing();
                 None
             }
         };
-        match root.of_group_zero() {
-            Some(bootstrap_record) => drop(groups.insert(GROUP, bootstrap_record)),
+        match root_file.group_zero_record() {
+            Some(bootstrap_record) => drop(bootstrap_records.insert(GROUP_ZERO, bootstrap_record)),
             // Until group 0 is first started, the file may hold disk IDs that the operator has
             // named for the cluster's initial members.
-            None => peer_disks.name(root.disks()),
+            None => peer_disks.set_configured_disks(root_file.disks()),
         }
-        let named_nodes = root.known_disks().into_keys().collect();
+        let named_nodes = root_file.known_disks().into_keys().collect();
         Ok(Self {
-            confirmations: Confirmations::open(directory, logged.is_empty(), named_nodes)?,
-            root: Some(root),
-            peers,
-            groups,
+            confirmations: Confirmations::open(directory, logged_groups.is_empty(), named_nodes)?,
+            root_file: Some(root_file),
+            peers_file,
+            bootstrap_records,
             peer_disks,
         })
     }
@@ -98,9 +100,9 @@ fn check_dedicated(
     directory: DataDirectory,
     expected: &ExpectedBootstrap,
 ) -> Result<(), StartError> {
-    match directory.others(iter::empty())? {
+    match directory.other_groups(iter::empty())? {
         groups if groups.is_empty() => {
-            BootstrapFile::check(&directory, (GROUP, false), expected).map(drop)
+            BootstrapFile::check(&directory, (GROUP_ZERO, false), expected).map(drop)
         }
         groups => Err(StartError::MoreGroups {
             dir: directory.dir,
@@ -121,7 +123,7 @@ impl Host {
         // All nodes of a group that may quiesce are monitored, so those without a replica of it
         // send liveness probes too.
         let has_liveness_probes = sole_replica.is_none_or(|plan| plan.may_quiesce);
-        let sole_replica = sole_replica.map(|plan| plan.expected.clone());
+        let sole_replica = sole_replica.map(|plan| plan.expected_bootstrap.clone());
         Box::pin(open(settings, sole_replica, has_liveness_probes))
     }
 
@@ -148,24 +150,24 @@ async fn open(
     };
     let address = settings.listen.or(settings.nodes.get(&node).copied());
     let address = address.ok_or(StartError::Members { node, source: None })?;
-    let directory = DataDirectory::of(&durability, &settings.files);
+    let directory = DataDirectory::from_durability(&durability, &settings.files);
     if let Some((directory, expected)) = directory.clone().zip(sole_replica) {
         // Check before opening the log, which advances the boot number.
         run_blocking(move || check_dedicated(directory, &expected)).await?;
     }
     let storage = (durability.clone(), settings.files);
     let opened = durability::open(storage, wal::Identity { cluster, node }).await?;
-    let metadata = match (directory.clone(), opened.logged()) {
-        (Some(directory), logged) => {
-            run_blocking(move || Metadata::read(&directory, tenancy, &logged)).await?
+    let metadata = match (directory.clone(), opened.logged_groups()) {
+        (Some(directory), logged_groups) => {
+            run_blocking(move || Metadata::read(&directory, tenancy, &logged_groups)).await?
         }
         (None, _) => Metadata::default(),
     };
-    let groups = entries(
+    let groups = build_group_entries(
         &opened.disk,
         opened.records,
         &opened.last_lsns,
-        metadata.groups,
+        metadata.bootstrap_records,
     );
     let config = EndpointConfig {
         node,
@@ -186,10 +188,10 @@ async fn open(
     // before the first handshake is checked against them.
     let endpoint = Endpoint::bind_idle(config, tenancy, witness.unwrap_or_default())?;
     if let Some(store) = opened.lineage {
-        store.follow(&endpoint);
+        store.spawn_store_task(&endpoint);
     }
-    if let Some(root) = &metadata.root {
-        root.announce_disks_to(&endpoint);
+    if let Some(root_file) = &metadata.root_file {
+        root_file.announce_disks_to(&endpoint);
     }
     let peer_disks = Arc::new(metadata.peer_disks);
     let registry = Arc::clone(&peer_disks);
@@ -202,10 +204,10 @@ async fn open(
             boot: opened.boot,
             address: endpoint.local_address()?,
             endpoint: Arc::new(endpoint),
-            report: opened.report,
+            recovery_report: opened.report,
             tenancy,
             has_liveness_probes,
-            awake: AwakeGroups::default(),
+            awake_groups: AwakeGroups::default(),
             #[cfg(feature = "monitor")]
             durations: crate::node::monitor::RequestDurations::default(),
         },
@@ -214,7 +216,7 @@ async fn open(
         disk: OpenDisk::new(opened.disk),
         durability,
         directory,
-        groups: Arc::new(Groups::new(groups)),
+        groups: Arc::new(GroupTable::new(groups)),
         peer_disks,
         confirmations: metadata.confirmations,
     });
@@ -222,58 +224,61 @@ async fn open(
         confirmations.track_growth(&inner.node_context.endpoint, node);
     }
     if tenancy.is_shared() {
-        start_shared_tasks(&inner, metadata.peers);
+        start_shared_tasks(&inner, metadata.peers_file);
     }
     Ok(Host { inner })
 }
 
 /// Starts the work that a shared host does even while it runs no replica.
-fn start_shared_tasks(inner: &Arc<Inner>, peers: Option<BootstrapFile>) {
+fn start_shared_tasks(inner: &Arc<Inner>, peers_file: Option<BootstrapFile>) {
     let endpoint = &inner.node_context.endpoint;
-    recorder::start(endpoint, Arc::clone(&inner.peer_disks), peers);
+    recorder::start(endpoint, Arc::clone(&inner.peer_disks), peers_file);
     let log = inner.directory.clone();
     let reclaimer = Reclaimer {
         disk: inner.disk.clone(),
         groups: Arc::clone(&inner.groups),
-        log: log.map(|directory| Log::new(directory, &inner.durability)),
+        log: log.map(|directory| WalInfo::new(directory, &inner.durability)),
     };
     endpoint.spawn(reclaimer.run());
     // The host owns the endpoint, so a strong reference here would form a cycle.
     let host = Arc::downgrade(inner);
-    let text = move || host.upgrade().map_or_else(String::new, |host| host.text());
-    endpoint.serve_groups(Box::new(text));
+    let status_json = move || {
+        host.upgrade()
+            .map_or_else(String::new, |host| host.status_json())
+    };
+    endpoint.serve_groups(Box::new(status_json));
 }
 
 /// Builds the entry of each group from the freshly opened log. A crash can undo the release of a
 /// removed replica's records, so these are released again.
-fn entries(
+fn build_group_entries(
     disk: &SharedDisk,
     mut records: BTreeMap<GroupId, GroupRecords>,
     last_lsns: &BTreeMap<GroupId, Lsn>,
-    mut records_by_group: SortedMap<GroupId, Founding>,
-) -> BTreeMap<GroupId, Entry> {
+    mut bootstrap_records: SortedMap<GroupId, Founding>,
+) -> BTreeMap<GroupId, GroupEntry> {
     let groups: BTreeSet<_> = last_lsns
         .keys()
-        .chain(records_by_group.keys())
+        .chain(bootstrap_records.keys())
         .copied()
         .collect();
     let entry = |group: GroupId| {
-        let bootstrap_record = records_by_group.remove(&group).unwrap_or_default();
-        let last = last_lsns.get(&group).copied().unwrap_or_default();
+        let bootstrap_record = bootstrap_records.remove(&group).unwrap_or_default();
+        let last_lsn = last_lsns.get(&group).copied().unwrap_or_default();
         let records = records.remove(&group).unwrap_or_default();
         if records
             .first()
-            .is_some_and(|first| first <= bootstrap_record.removed)
+            .is_some_and(|first_lsn| first_lsn <= bootstrap_record.removed)
         {
             disk.release(group, bootstrap_record.removed.next());
         }
-        let entry = Entry {
+        let entry = GroupEntry {
             initial_members: initial_members(&bootstrap_record),
             protocol: bootstrap_record.protocol,
             records: records.into_memory(),
-            last,
-            removed: bootstrap_record.removed,
-            ..Entry::default()
+            last_lsn,
+            removed_through: bootstrap_record.removed,
+            ..GroupEntry::default()
         };
         (group, entry)
     };

@@ -5,15 +5,15 @@
 use super::ReplicaSettings;
 use crate::{
     node::{
-        GROUP, StartError, cluster_settings,
+        GROUP_ZERO, StartError, cluster_settings,
         directory::{DataDirectory, is_tombstone},
         durability::run_blocking,
         founding::ExpectedBootstrap,
         joins::{Arrival, JoinRecord},
-        liveness::RESERVED,
+        liveness::LIVENESS_GROUP,
         random_u64,
     },
-    transport::cluster_settings::Values,
+    transport::cluster_settings::SettingValues,
 };
 use consensus_core::{
     Contract, GroupId, Index, Members, NodeId,
@@ -23,7 +23,7 @@ use consensus_core::{
 use futures_util::future::BoxFuture;
 
 /// A replica to which every entry refers that lists its node without a disk ID.
-const ANY_UNNAMED: Arrival = Arrival::Replacement {
+const UNNAMED_REPLACEMENT: Arrival = Arrival::Replacement {
     unnamed_from: Some(Index(1)),
 };
 
@@ -40,14 +40,15 @@ pub(in crate::node) struct ReplicaRequest {
 }
 
 impl ReplicaRequest {
-    /// Completes the request with the record in the data directory `root` of how the replica has
+    /// Completes the request with the record in the data directory `data_dir` of how the replica has
     /// joined. Boxed, so that it is not compiled again in every crate that starts a node.
     pub(in crate::node) fn load_join_record(
         mut self,
-        root: Option<DataDirectory>,
+        data_dir: Option<DataDirectory>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
-            let Some(directory) = root.map(|root| root.group(self.group)) else {
+            let Some(directory) = data_dir.map(|data_dir| data_dir.group_directory(self.group))
+            else {
                 return Ok(self);
             };
             run_blocking(move || self.read_arrival(&directory).map(|()| self)).await
@@ -58,20 +59,27 @@ impl ReplicaRequest {
         let Some(record) = JoinRecord::read(directory)? else {
             // Up to release 0.1.2, group 0 could add a host without a disk ID. It stays a member.
             let may_be_unnamed = self.is_hosted
-                && self.group == GROUP
+                && self.group == GROUP_ZERO
                 && self.arrival != Arrival::InitialMember
                 && !self.initial_members.contains(&self.node);
-            if may_be_unnamed && directory.founding(GROUP, false)?.protocol.is_some() {
-                self.arrival = ANY_UNNAMED;
+            if may_be_unnamed
+                && directory
+                    .read_bootstrap_record(GROUP_ZERO, false)?
+                    .protocol
+                    .is_some()
+            {
+                self.arrival = UNNAMED_REPLACEMENT;
             }
             return Ok(());
         };
         // The record of a replica that was removed from this host does not apply to its successor.
-        if self.group != GROUP && is_tombstone(&directory.founding(self.group, false)?) {
+        if self.group != GROUP_ZERO
+            && is_tombstone(&directory.read_bootstrap_record(self.group, false)?)
+        {
             return Ok(());
         }
         // Only the caller can know of an entry that has added the node without a disk ID since.
-        let names_entry = matches!(
+        let has_unnamed_from_index = matches!(
             self.arrival,
             Arrival::Replacement {
                 unnamed_from: Some(_)
@@ -82,7 +90,7 @@ impl ReplicaRequest {
         let is_correction = record.arrival == Arrival::NewNode
             && matches!(self.arrival, Arrival::Replacement { .. })
             && (!self.is_hosted || self.initial_members.contains(&self.node));
-        if !names_entry && !is_correction {
+        if !has_unnamed_from_index && !is_correction {
             self.arrival = record.arrival;
         }
         if self.initial_members == [self.node] {
@@ -91,11 +99,15 @@ impl ReplicaRequest {
         Ok(())
     }
 
-    /// The members with which the protocol starts. `is_readmission` is true if the protocol can give an
+    /// The members with which the protocol starts. `supports_readmission` is true if the protocol can give an
     /// initial member a new disk.
-    fn members(&self, contract: Contract, is_readmission: bool) -> Result<Members, StartError> {
+    fn starting_members(
+        &self,
+        contract: Contract,
+        supports_readmission: bool,
+    ) -> Result<Members, StartError> {
         let (node, group) = (self.node, self.group);
-        if group == RESERVED {
+        if group == LIVENESS_GROUP {
             return Err(StartError::Permanent { group });
         }
         let is_initial_member = self.arrival == Arrival::InitialMember;
@@ -115,7 +127,7 @@ impl ReplicaRequest {
             // member. Such a protocol has several logs, and only the hello, which belongs to
             // group 0, has room for a claim about each.
             Arrival::Replacement { .. } => {
-                has_log || (is_readmission && is_listed && group == GROUP)
+                has_log || (supports_readmission && is_listed && group == GROUP_ZERO)
             }
         };
         may_start
@@ -129,14 +141,14 @@ pub(in crate::node) struct ReplicaPlan {
     pub(super) group: GroupId,
     /// The initial members as the caller has listed them.
     pub(super) initial_members: Vec<NodeId>,
-    pub(super) expected: ExpectedBootstrap,
+    pub(super) expected_bootstrap: ExpectedBootstrap,
     pub(super) arrival: Arrival,
-    /// The content that the file `joined` should have. `None` for an initial member.
-    pub(super) joined: Option<JoinRecord>,
+    /// The content that the file `join_record` should have. `None` for an initial member.
+    pub(super) join_record: Option<JoinRecord>,
     pub(super) runtime: runtime::Options,
-    pub(super) cluster_settings: Values,
+    pub(super) cluster_settings: SettingValues,
     /// The settings that name the application. Empty until the service has been created.
-    pub(super) application: Values,
+    pub(super) application_settings: SettingValues,
     pub(super) has_valid_options: bool,
     /// Some member of the group runs a replica that elects a leader, and so may quiesce.
     pub(super) may_quiesce: bool,
@@ -150,31 +162,32 @@ impl ReplicaPlan {
         request: ReplicaRequest,
         protocol: &A::Options,
     ) -> Result<Self, StartError> {
-        let expected = ExpectedBootstrap {
+        let expected_bootstrap = ExpectedBootstrap {
             protocol: A::NAME,
-            initial_members: request.members(A::CONTRACT, A::READMITS)?,
+            initial_members: request.starting_members(A::CONTRACT, A::READMITS)?,
         };
         let elects_leader = |members: &Members, node| {
             A::config(protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
         };
-        let is_valid = A::config(protocol, &expected.initial_members, request.node).is_ok();
-        Self::of(
+        let is_valid =
+            A::config(protocol, &expected_bootstrap.initial_members, request.node).is_ok();
+        Self::from_request(
             request,
-            expected,
+            expected_bootstrap,
             cluster_settings::<A>(protocol),
             is_valid,
             &elects_leader,
         )
     }
 
-    fn of(
+    fn from_request(
         request: ReplicaRequest,
-        expected: ExpectedBootstrap,
-        cluster_settings: Values,
+        expected_bootstrap: ExpectedBootstrap,
+        cluster_settings: SettingValues,
         has_valid_options: bool,
         elects_leader: &dyn Fn(&Members, NodeId) -> bool,
     ) -> Result<Self, StartError> {
-        let members = &expected.initial_members;
+        let members = &expected_bootstrap.initial_members;
         let has_replica = elects_leader(members, request.node);
         let may_quiesce =
             has_replica || members.iter().any(|member| elects_leader(members, member));
@@ -184,29 +197,29 @@ impl ReplicaPlan {
             arrival => arrival,
         };
         Ok(Self {
-            joined: (arrival != Arrival::InitialMember).then(|| JoinRecord {
+            join_record: (arrival != Arrival::InitialMember).then(|| JoinRecord {
                 arrival: request.arrival,
                 assumed_members: members.iter().collect(),
             }),
             group: request.group,
             initial_members: request.initial_members,
-            expected,
+            expected_bootstrap,
             arrival,
             runtime: runtime::Options {
                 seed: random_u64()?,
                 ..request.runtime
             },
             cluster_settings,
-            application: Values::new(),
+            application_settings: SettingValues::new(),
             has_valid_options,
             may_quiesce,
         })
     }
 
     /// The plan for a replica on a shared host, and its protocol's options.
-    pub(super) async fn hosted<A: Runnable>(
+    pub(super) async fn for_shared_host<A: Runnable>(
         node: NodeId,
-        root: Option<DataDirectory>,
+        data_dir: Option<DataDirectory>,
         settings: ReplicaSettings<A>,
     ) -> Result<(Self, A::Options), StartError> {
         let request = ReplicaRequest {
@@ -222,12 +235,12 @@ impl ReplicaPlan {
             is_hosted: true,
             runtime: settings.runtime,
         };
-        let mut request = request.load_join_record(root).await?;
-        if request.group == GROUP
+        let mut request = request.load_join_record(data_dir).await?;
+        if request.group == GROUP_ZERO
             && NodeBug::UnnamedGroupZero.is_planted()
             && request.arrival != Arrival::InitialMember
         {
-            request.arrival = ANY_UNNAMED;
+            request.arrival = UNNAMED_REPLACEMENT;
         }
         let plan = Self::new::<A>(request, &settings.protocol)?;
         Ok((plan, settings.protocol))

@@ -5,7 +5,7 @@
 //! not restarted cannot do that, so the host copies its records unchanged to the end of the log.
 
 use super::{
-    groups::{CopyGuard, Entry, Groups},
+    groups::{CopyGuard, GroupEntry, GroupTable},
     open_disk::OpenDisk,
 };
 use crate::node::{Durability, directory::DataDirectory};
@@ -43,20 +43,20 @@ const LARGE_GROUPS_PER_PASS: usize = 4;
 #[derive(Clone)]
 pub(super) struct Reclaimer {
     pub(super) disk: OpenDisk,
-    pub(super) groups: Arc<Groups>,
+    pub(super) groups: Arc<GroupTable>,
     /// `None` on an in-memory host.
-    pub(super) log: Option<Log>,
+    pub(super) log: Option<WalInfo>,
 }
 
 /// The location and segment size of the log.
 #[derive(Clone)]
-pub(super) struct Log {
+pub(super) struct WalInfo {
     directory: DataDirectory,
     /// The maximum size of a segment file.
     segment_bytes: u64,
 }
 
-impl Log {
+impl WalInfo {
     pub(super) fn new(directory: DataDirectory, durability: &Durability) -> Self {
         let segment_bytes = match durability {
             Durability::Fsync { options, .. } => options.segment_bytes,
@@ -72,7 +72,7 @@ impl Log {
     }
 
     /// Free bytes on the file system, if it reports them.
-    fn free(&self) -> Option<u64> {
+    fn free_bytes(&self) -> Option<u64> {
         let DataDirectory { files, dir } = &self.directory;
         files.free(dir).ok().flatten()
     }
@@ -80,7 +80,7 @@ impl Log {
 
 impl Reclaimer {
     pub(super) async fn run(self) {
-        let mut held_since = SortedMap::new();
+        let mut pinning_since = SortedMap::new();
         let mut copy_done: Option<oneshot::Receiver<()>> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -88,20 +88,20 @@ impl Reclaimer {
                 return;
             };
             // A group that no longer pins the log starts its delay afresh the next time.
-            held_since.retain(|group, _| blocking_groups.contains_key(group));
-            let mut due = Vec::new();
+            pinning_since.retain(|group, _| blocking_groups.contains_key(group));
+            let mut due_groups = Vec::new();
             for (group, bytes) in blocking_groups {
-                let since = held_since.entry(group).or_insert_with(Instant::now);
+                let since = pinning_since.entry(group).or_insert_with(Instant::now);
                 if since.elapsed() >= COPY_DELAY {
-                    due.push((group, bytes));
+                    due_groups.push((group, bytes));
                 }
             }
             // Reading a long log is slow, so keep asking the running replicas meanwhile.
             if copy_done
                 .as_mut()
-                .is_none_or(|done| done.try_recv() != Err(TryRecvError::Empty))
+                .is_none_or(|done_rx| done_rx.try_recv() != Err(TryRecvError::Empty))
             {
-                copy_done = self.start_copying(due);
+                copy_done = self.start_copying(due_groups);
             }
         }
     }
@@ -114,34 +114,37 @@ impl Reclaimer {
             let Some(log) = &self.log else {
                 return SortedMap::new();
             };
-            let mut blocking_groups = self.groups.stopped();
+            let mut blocking_groups = self.groups.copyable_groups();
             // Records that a full disk has not written yet cannot be read back.
             blocking_groups.retain(|(group, _)| disk.is_held_by(*group) && disk.is_written(*group));
             if !blocking_groups.is_empty() {
-                let (length, free) = (disk.length(), log.free());
-                blocking_groups.retain(|(_, bytes)| is_due(*bytes, length, free));
+                let (log_bytes, free_bytes) = (disk.length(), log.free_bytes());
+                blocking_groups.retain(|(_, bytes)| is_copy_due(*bytes, log_bytes, free_bytes));
             }
             blocking_groups.into_iter().collect()
         })
     }
 
-    /// Starts a thread that copies the records of some or all of the groups that are `due`.
-    fn start_copying(&self, mut due: Vec<(GroupId, usize)>) -> Option<oneshot::Receiver<()>> {
-        if due.is_empty() {
+    /// Starts a thread that copies the records of some or all of the groups that are `due_groups`.
+    fn start_copying(
+        &self,
+        mut due_groups: Vec<(GroupId, usize)>,
+    ) -> Option<oneshot::Receiver<()>> {
+        if due_groups.is_empty() {
             return None;
         }
         let log = self.log.clone()?;
-        let free = log.free();
-        due.retain(|(group, bytes)| {
-            let has_room = has_room(*bytes, free, log.segment_bytes);
+        let free_bytes = log.free_bytes();
+        due_groups.retain(|(group, bytes)| {
+            let has_room = has_space_for_copy(*bytes, free_bytes, log.segment_bytes);
             if !has_room {
-                self.report(*group, NO_ROOM);
+                self.log_wal_pin_once(*group, REASON_NO_SPACE);
             }
             has_room
         });
-        let (chosen, bytes_max) = choose(due);
+        let (chosen_groups, bytes_max) = choose_groups_to_copy(due_groups);
         // Skip groups that have been started meanwhile, and all groups during shutdown.
-        let copy_guard = chosen
+        let copy_guard = chosen_groups
             .into_iter()
             .filter_map(|group| CopyGuard::begin(&self.groups, group));
         let mut copy_guard: Vec<_> = copy_guard.collect();
@@ -151,12 +154,12 @@ impl Reclaimer {
         if copy_guard.is_empty() {
             return None;
         }
-        let task = self.clone();
+        let reclaimer = self.clone();
         // A dedicated thread, because hung applications may occupy tokio's whole blocking pool.
-        let (running, done) = oneshot::channel();
+        let (done_tx, done_rx) = oneshot::channel();
         let copy = move || {
-            task.copy_all(&log, copy_guard, bytes_max);
-            drop((task, running));
+            reclaimer.copy_all(&log, copy_guard, bytes_max);
+            drop((reclaimer, done_tx));
         };
         match platform::simulated() {
             Some(_) => drop(platform::spawn_blocking(copy)),
@@ -167,121 +170,130 @@ impl Reclaimer {
                     .ok()?,
             ),
         }
-        Some(done)
+        Some(done_rx)
     }
 
     /// Reads the log once, at most `bytes_max` bytes per group, and copies each group. Blocks on the
     /// disk.
-    fn copy_all(&self, log: &Log, copy_guard: Vec<CopyGuard>, bytes_max: usize) {
+    fn copy_all(&self, log: &WalInfo, copy_guard: Vec<CopyGuard>, bytes_max: usize) {
         let unread = |copy_guard: &CopyGuard| {
-            let last = |entry: &mut Entry| entry.records.is_none().then_some(entry.last);
-            Some((copy_guard.group(), copy_guard.change(last)?))
+            let last_lsn_if_unread =
+                |entry: &mut GroupEntry| entry.records.is_none().then_some(entry.last_lsn);
+            Some((
+                copy_guard.group(),
+                copy_guard.update_entry(last_lsn_if_unread)?,
+            ))
         };
         let unread: BTreeMap<_, _> = copy_guard.iter().filter_map(unread).collect();
-        let (mut read, mut error) = (BTreeMap::new(), None);
+        let (mut records_by_group, mut error) = (BTreeMap::new(), None);
         if !unread.is_empty() {
             let DataDirectory { files, dir } = &log.directory;
             match read_short_groups(&**files, dir, &unread, bytes_max) {
-                Ok(group_records) => read = group_records,
+                Ok(group_records) => records_by_group = group_records,
                 Err(reason) => error = Some(reason.to_string()),
             }
         }
         for copy_guard in copy_guard {
             let group = copy_guard.group();
-            let group_records = read.remove(&group).flatten();
-            let copied = match &error {
+            let group_records = records_by_group.remove(&group).flatten();
+            let copy_result = match &error {
                 Some(reason) if unread.contains_key(&group) => Err(reason.clone()),
-                _ => self.copy(log, &copy_guard, group_records, bytes_max),
+                _ => self.copy_group(log, &copy_guard, group_records, bytes_max),
             };
             // After shutdown the directory may be gone, which is not worth reporting.
-            if let Err(reason) = copied
+            if let Err(reason) = copy_result
                 && !self.groups.is_closing()
             {
-                copy_guard.change(|entry| entry.bytes = None);
-                self.report(group, &reason);
+                copy_guard.update_entry(|entry| entry.record_bytes_min = None);
+                self.log_wal_pin_once(group, &reason);
             }
         }
     }
 
-    /// Copies the records of one group. `read` holds them unless they are still in memory or exceed
+    /// Copies the records of one group. `records_from_disk` holds them unless they are still in memory or exceed
     /// `bytes_max` bytes. An error means that they will never be copied.
-    fn copy(
+    fn copy_group(
         &self,
-        log: &Log,
+        log: &WalInfo,
         copy_guard: &CopyGuard,
-        read: Option<Vec<Recovered>>,
+        records_from_disk: Option<Vec<Recovered>>,
         bytes_max: usize,
     ) -> Result<(), String> {
         let group = copy_guard.group();
-        let read_entry = |entry: &mut Entry| (entry.records.clone(), entry.last, entry.removed);
-        let (in_memory, last, removed) = copy_guard.change(read_entry);
-        let is_in_memory = in_memory.is_some();
-        let Some(mut records) = in_memory.or(read) else {
+        let read_entry =
+            |entry: &mut GroupEntry| (entry.records.clone(), entry.last_lsn, entry.removed_through);
+        let (cached_records, last_lsn, removed_through) = copy_guard.update_entry(read_entry);
+        let is_in_memory = cached_records.is_some();
+        let Some(mut records) = cached_records.or(records_from_disk) else {
             if bytes_max >= COPY_BYTES_MAX {
-                return Err(TOO_LONG.into());
+                return Err(REASON_TOO_LARGE.into());
             }
             // Retry in a pass for large records, which reads fewer groups and checks for free
             // space.
-            copy_guard.change(|entry| entry.bytes = Some(bytes_max + 1));
+            copy_guard.update_entry(|entry| entry.record_bytes_min = Some(bytes_max + 1));
             return Ok(());
         };
-        let removed = removed.max(self.removed(log, group)?);
+        let removed_through = removed_through.max(self.read_removed_through(log, group)?);
         // The promises of a removed replica must not come back under new LSNs.
-        records.retain(|record| record.lsn > removed);
+        records.retain(|record| record.lsn > removed_through);
         let bytes = records.iter().map(|record| record.bytes.len()).sum();
         if bytes > COPY_BYTES_MAX {
-            return Err(TOO_LONG.into());
+            return Err(REASON_TOO_LARGE.into());
         }
-        copy_guard.change(|entry| entry.bytes = Some(bytes));
+        copy_guard.update_entry(|entry| entry.record_bytes_min = Some(bytes));
         // Before cloning the disk: shutdown either waits for this copy or has already begun.
-        if !copy_guard.writes() {
+        if !copy_guard.begin_write() {
             return Ok(());
         }
         let Some(disk) = self.disk.with(SharedDisk::clone) else {
             return Ok(());
         };
         if records.is_empty() {
-            disk.release(group, last.next());
+            disk.release(group, last_lsn.next());
             return Ok(());
         }
-        let free = log.free();
-        if !is_due(bytes, disk.length(), free) {
+        let free_bytes = log.free_bytes();
+        if !is_copy_due(bytes, disk.length(), free_bytes) {
             return Ok(());
         }
-        if !has_room(bytes, free, log.segment_bytes) {
-            self.report(group, NO_ROOM);
+        if !has_space_for_copy(bytes, free_bytes, log.segment_bytes) {
+            self.log_wal_pin_once(group, REASON_NO_SPACE);
             return Ok(());
         }
-        let Some(newest) = disk.write_anew(group, &records, last) else {
+        let Some(new_last_lsn) = disk.write_anew(group, &records, last_lsn) else {
             return Ok(());
         };
         // The copies follow the group's last record. Renumber the cached records to match, so that
         // a replica that starts from them sees the LSNs that are on disk.
-        let mut lsn = last;
+        let mut lsn = last_lsn;
         for record in &mut records {
             lsn = lsn.next();
             record.lsn = lsn;
         }
-        copy_guard.change(|entry| {
-            entry.last = newest;
+        copy_guard.update_entry(|entry| {
+            entry.last_lsn = new_last_lsn;
             entry.records = is_in_memory.then_some(records);
-            entry.is_reported = false;
+            entry.has_logged_wal_pin = false;
         });
         Ok(())
     }
 
     /// The LSN of the last record of the group's removed replicas, according to its `founding`
     /// file.
-    fn removed(&self, log: &Log, group: GroupId) -> Result<Lsn, String> {
-        let bootstrap_record = log.directory.group(group).founding(group, true);
+    fn read_removed_through(&self, log: &WalInfo, group: GroupId) -> Result<Lsn, String> {
+        let bootstrap_record = log
+            .directory
+            .group_directory(group)
+            .read_bootstrap_record(group, true);
         let bootstrap_record = bootstrap_record.map_err(|error| error.to_string())?;
         Ok(bootstrap_record.removed)
     }
 
     /// Logs once that the group keeps the WAL from being truncated.
-    fn report(&self, group: GroupId, reason: &str) {
-        let reported = |entry: &mut Entry| mem::replace(&mut entry.is_reported, true);
-        if !self.groups.change(group, reported) {
+    fn log_wal_pin_once(&self, group: GroupId, reason: &str) {
+        let mark_reported =
+            |entry: &mut GroupEntry| mem::replace(&mut entry.has_logged_wal_pin, true);
+        if !self.groups.update_entry(group, mark_reported) {
             tracing::error!(
                 group = group.0,
                 "this group is not running here and keeps the log from being truncated, so the \
@@ -292,34 +304,36 @@ impl Reclaimer {
     }
 }
 
-const TOO_LONG: &str = "its records are too large to be copied";
-const NO_ROOM: &str = "the disk has no room for a copy of its records";
+const REASON_TOO_LARGE: &str = "its records are too large to be copied";
+const REASON_NO_SPACE: &str = "the disk has no room for a copy of its records";
 
-/// Whether to copy `bytes` of records now, given the log's `length` and the `free` disk space.
-fn is_due(bytes: usize, length: Option<u64>, free: Option<u64>) -> bool {
+/// Whether to copy `bytes` of records now, given the log's `log_bytes` and the `free_bytes` disk space.
+fn is_copy_due(bytes: usize, log_bytes: Option<u64>, free_bytes: Option<u64>) -> bool {
     let threshold = LOG_TO_COPY_RATIO.saturating_mul(bytes as u64);
-    length.is_none_or(|length| length >= threshold) || free.is_some_and(|free| free < threshold)
+    log_bytes.is_none_or(|log_bytes| log_bytes >= threshold)
+        || free_bytes.is_some_and(|free_bytes| free_bytes < threshold)
 }
 
 /// Whether the log can take `bytes` without waiting. Large records may need a new segment, and if
 /// there is no space for it, all groups block behind them.
-fn has_room(bytes: usize, free: Option<u64>, segment_bytes: u64) -> bool {
-    bytes <= SMALL_COPY_BYTES || free.is_none_or(|free| free >= segment_bytes + bytes as u64)
+fn has_space_for_copy(bytes: usize, free_bytes: Option<u64>, segment_bytes: u64) -> bool {
+    bytes <= SMALL_COPY_BYTES
+        || free_bytes.is_none_or(|free_bytes| free_bytes >= segment_bytes + bytes as u64)
 }
 
 /// Picks the groups for the next pass, and the most bytes to read for each. Groups whose records
 /// may be small go first.
-fn choose(due: Vec<(GroupId, usize)>) -> (Vec<GroupId>, usize) {
-    let (short, long): (Vec<_>, Vec<_>) = due
+fn choose_groups_to_copy(due_groups: Vec<(GroupId, usize)>) -> (Vec<GroupId>, usize) {
+    let (small_groups, large_groups): (Vec<_>, Vec<_>) = due_groups
         .into_iter()
         .partition(|(_, bytes)| *bytes <= SMALL_COPY_BYTES);
-    let (mut chosen, count, bytes_max) = match short.is_empty() {
-        true => (long, LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX),
-        false => (short, SMALL_GROUPS_PER_PASS, SMALL_COPY_BYTES),
+    let (mut chosen_groups, groups_max, bytes_max) = match small_groups.is_empty() {
+        true => (large_groups, LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX),
+        false => (small_groups, SMALL_GROUPS_PER_PASS, SMALL_COPY_BYTES),
     };
-    chosen.truncate(count);
+    chosen_groups.truncate(groups_max);
     (
-        chosen.into_iter().map(|(group, _)| group).collect(),
+        chosen_groups.into_iter().map(|(group, _)| group).collect(),
         bytes_max,
     )
 }
@@ -329,21 +343,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_records_are_copied_in_a_long_log_or_on_a_small_disk() {
-        assert!(!is_due(100, Some(799), Some(800)));
-        assert!(is_due(100, Some(800), Some(u64::MAX)));
-        assert!(is_due(100, Some(500), Some(799)));
-        assert!(is_due(0, Some(0), None));
+    fn large_records_are_copied_if_the_log_is_long_or_space_is_low() {
+        assert!(!is_copy_due(100, Some(799), Some(800)));
+        assert!(is_copy_due(100, Some(800), Some(u64::MAX)));
+        assert!(is_copy_due(100, Some(500), Some(799)));
+        assert!(is_copy_due(0, Some(0), None));
     }
 
     /// Copying small records is how a full disk regains space.
     #[test]
-    fn long_records_need_room_for_a_segment_and_short_ones_none() {
-        assert!(has_room(SMALL_COPY_BYTES, Some(0), 1 << 20));
+    fn only_large_records_need_space_for_a_segment() {
+        assert!(has_space_for_copy(SMALL_COPY_BYTES, Some(0), 1 << 20));
         let long = SMALL_COPY_BYTES + 1;
         let threshold = (1 << 20) + long as u64;
-        assert!(has_room(long, Some(threshold), 1 << 20) && has_room(long, None, 1 << 20));
-        assert!(!has_room(long, Some(threshold - 1), 1 << 20));
+        assert!(
+            has_space_for_copy(long, Some(threshold), 1 << 20)
+                && has_space_for_copy(long, None, 1 << 20)
+        );
+        assert!(!has_space_for_copy(long, Some(threshold - 1), 1 << 20));
     }
 
     #[test]
@@ -352,12 +369,13 @@ mod tests {
         let mixed = groups(0)
             .chain([(GroupId(900), SMALL_COPY_BYTES + 1)])
             .collect();
-        let (chosen, bytes_max) = choose(mixed);
-        assert!(chosen.into_iter().eq((1..=200).map(GroupId)));
+        let (chosen_groups, bytes_max) = choose_groups_to_copy(mixed);
+        assert!(chosen_groups.into_iter().eq((1..=200).map(GroupId)));
         assert_eq!(bytes_max, SMALL_COPY_BYTES);
-        let (chosen, bytes_max) = choose(groups(SMALL_COPY_BYTES + 1).collect());
+        let (chosen_groups, bytes_max) =
+            choose_groups_to_copy(groups(SMALL_COPY_BYTES + 1).collect());
         assert_eq!(
-            (chosen.len(), bytes_max),
+            (chosen_groups.len(), bytes_max),
             (LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX)
         );
     }

@@ -9,9 +9,9 @@ use tokio::time::timeout;
 /// How often a failed write of the peers' disk IDs is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-struct Recorder {
+struct PeerDiskRecorder {
     registry: Arc<PeerDisks>,
-    connected: DiskLookup,
+    connected_disk: DiskLookup,
     file: BootstrapFile,
     /// The last attempt to write `file` failed.
     has_failed_write: bool,
@@ -20,23 +20,23 @@ struct Recorder {
 /// Adds the disk of each peer that connects to `registry`, where it is enforced immediately, and to
 /// `file`. An in-memory node has no file.
 pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<BootstrapFile>) {
-    let (mut peer_disks, connected) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
+    let (mut peer_disks, connected_disk) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
     let Some(file) = file else {
         return endpoint.spawn(async move {
             while peer_disks.changed().await.is_ok() {
                 let disks = peer_disks.borrow_and_update().clone();
-                registry.learn(&disks, &connected);
+                registry.record_disks(&disks, &connected_disk);
             }
         });
     };
     file.announce_disks_to(endpoint);
-    let mut recorder = Recorder {
+    let mut recorder = PeerDiskRecorder {
         registry,
-        connected,
+        connected_disk,
         file,
         has_failed_write: false,
     };
-    let writers = endpoint.directory_writers();
+    let write_permits = endpoint.directory_writers();
     let bootstrap = Arc::clone(endpoint.bootstrap());
     endpoint.spawn(async move {
         loop {
@@ -46,31 +46,34 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
                 Err(_) if recorder.has_failed_write || recorder.registry.has_unsaved() => {}
                 Err(_) => continue,
             }
-            let (writers, disks) = (Arc::clone(&writers), peer_disks.borrow_and_update().clone());
+            let (write_permits, disks) = (
+                Arc::clone(&write_permits),
+                peer_disks.borrow_and_update().clone(),
+            );
             let written = platform::spawn_blocking(move || {
                 // The endpoint may have shut down while this closure was queued. Another node may
                 // own the directory by now.
-                if let Ok(_permit) = writers.try_acquire() {
-                    recorder.learn(&disks);
+                if let Ok(_permit) = write_permits.try_acquire() {
+                    recorder.record_disks(&disks);
                 }
                 recorder
             });
             let Ok(written) = written.await else { return };
             recorder = written;
             // A disk is confirmed to its node only once it is durable here.
-            bootstrap.record(&recorder.file.known_disks());
+            bootstrap.record_first_disks(&recorder.file.known_disks());
         }
     });
 }
 
-impl Recorder {
+impl PeerDiskRecorder {
     /// Blocks on the disk.
-    fn learn(&mut self, disks: &BTreeMap<NodeId, DiskId>) {
-        self.registry.learn(disks, &self.connected);
-        let written = self.file.add_disks(disks);
-        if let (Err(error), false) = (&written, self.has_failed_write) {
-            super::disks::warn_of_unsaved(error);
+    fn record_disks(&mut self, disks: &BTreeMap<NodeId, DiskId>) {
+        self.registry.record_disks(disks, &self.connected_disk);
+        let result = self.file.add_disks(disks);
+        if let (Err(error), false) = (&result, self.has_failed_write) {
+            super::disks::warn_save_failed(error);
         }
-        self.has_failed_write = written.is_err();
+        self.has_failed_write = result.is_err();
     }
 }

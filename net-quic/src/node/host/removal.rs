@@ -2,11 +2,12 @@
 
 use super::{
     Host,
-    groups::{Entry, GroupState, TransitionGuard},
+    groups::{GroupEntry, GroupState, TransitionGuard},
     open_disk::OpenDisk,
 };
 use crate::node::{
-    GROUP, StartError, directory::DataDirectory, durability::run_blocking, liveness::RESERVED,
+    GROUP_ZERO, StartError, directory::DataDirectory, durability::run_blocking,
+    liveness::LIVENESS_GROUP,
 };
 use consensus_core::GroupId;
 
@@ -27,26 +28,28 @@ impl Host {
     /// [`StartError::Permanent`] for group 0, [`StartError::Running`] while the group is being
     /// started or removed, [`StartError::ShuttingDown`] after shutdown, and disk errors.
     pub async fn remove(&self, group: GroupId) -> Result<(), StartError> {
-        if group == GROUP || group == RESERVED {
+        if group == GROUP_ZERO || group == LIVENESS_GROUP {
             return Err(StartError::Permanent { group });
         }
         let inner = &self.inner;
         // Claim the group in the same step that finds it stopped. Repeat after each wait, because a
         // start or a copy of its records may have claimed it meanwhile.
         loop {
-            let running = inner.groups.change(group, |entry| match entry.state {
-                GroupState::Changing => Err(StartError::Running { group }),
-                GroupState::Stopped | GroupState::Failed(_) if !entry.is_being_copied => {
-                    entry.state = GroupState::Changing;
-                    Ok(None)
-                }
-                _ => Ok(Some(entry.control.clone())),
-            })?;
-            let Some(running) = running else { break };
-            if let Some(running) = running {
-                (running.stop)();
+            let control = inner
+                .groups
+                .update_entry(group, |entry| match entry.state {
+                    GroupState::Changing => Err(StartError::Running { group }),
+                    GroupState::Stopped | GroupState::Failed(_) if !entry.is_being_copied => {
+                        entry.state = GroupState::Changing;
+                        Ok(None)
+                    }
+                    _ => Ok(Some(entry.control.clone())),
+                })?;
+            let Some(control) = control else { break };
+            if let Some(control) = control {
+                (control.stop)();
             }
-            inner.groups.wait_for_end(group).await;
+            inner.groups.wait_until_stopped(group).await;
         }
         let guard = TransitionGuard::new(&inner.groups, group);
         let is_written = inner.disk.with(|disk| disk.is_written(group));
@@ -56,7 +59,7 @@ impl Host {
         let directory = inner
             .directory
             .as_ref()
-            .map(|directory| directory.group(group));
+            .map(|directory| directory.group_directory(group));
         let disk = inner.disk.clone();
         run_blocking(move || delete_replica(guard, disk, directory)).await
     }
@@ -71,23 +74,24 @@ fn delete_replica(
     disk: OpenDisk,
     directory: Option<DataDirectory>,
 ) -> Result<(), StartError> {
-    let (last, transfers) = guard.change(|entry| (entry.last, entry.transfers.clone()));
+    let (last_lsn, transfers) =
+        guard.update_entry(|entry| (entry.last_lsn, entry.transfers.clone()));
     if let Some(directory) = &directory {
         // A snapshot write that is still in flight would recreate files after the deletion.
         if let Some(transfers) = transfers {
             transfers.wait_until_written();
         }
-        directory.remove(last)?;
+        directory.remove_group(last_lsn)?;
     }
     // The `founding` file already marks the records as void, so it is safe if a crash undoes this
     // release or the host has shut down.
-    disk.with(|disk| disk.release(guard.group(), last.next()));
-    guard.change(|entry| {
-        *entry = Entry {
+    disk.with(|disk| disk.release(guard.group(), last_lsn.next()));
+    guard.update_entry(|entry| {
+        *entry = GroupEntry {
             state: GroupState::Changing,
-            last,
-            removed: last,
-            ..Entry::default()
+            last_lsn,
+            removed_through: last_lsn,
+            ..GroupEntry::default()
         };
     });
     Ok(())

@@ -3,17 +3,17 @@
 use super::{
     Host, Inner, ReplicaPlan,
     disks::MemberDisks,
-    groups::{Control, GroupState, TransitionGuard},
+    groups::{GroupState, ReplicaControl, TransitionGuard},
     identity::{ReplicaIdentity, identity},
     settings::ReplicaSettings,
     storage::ReplicaStorage,
-    wiring::{Connect, Wiring},
+    wiring::{ConnectFn, Wiring},
 };
 use crate::{
     node::{
-        GROUP, LogProtocol, ReplicaNode, RunningNode, StartError, application_settings,
-        assembly::{Assembly, MakeService, ReplicaExit, any_service, replica_service},
-        calls::Calls,
+        GROUP_ZERO, LogProtocol, ReplicaNode, RunningNode, StartError, application_settings,
+        assembly::{Assembly, MakeService, ReplicaExit, custom_service, replica_service},
+        calls::ReplicaGateway,
         durability::run_blocking,
         founding,
         inspect::StatusSource,
@@ -40,11 +40,11 @@ struct PendingStart {
     plan: ReplicaPlan,
     storage: ReplicaStorage,
     /// Declared last, so that the group is released after its files.
-    changing: TransitionGuard,
+    transition_guard: TransitionGuard,
 }
 
 /// A replica that only lacks its protocol and its service.
-struct Prepared {
+struct PreparedReplica {
     assembly: Assembly,
     registration: Registration,
 }
@@ -54,23 +54,23 @@ struct Registration {
     wiring: Wiring,
     protocol: &'static str,
     initial_members: Vec<NodeId>,
-    changing: TransitionGuard,
+    transition_guard: TransitionGuard,
 }
 
 /// The handles of a replica that has started, without the type of its protocol.
-struct Started {
-    control: Control,
-    calls: Calls,
+struct StartedReplica {
+    control: ReplicaControl,
+    calls: ReplicaGateway,
     status_source: Arc<StatusSource>,
     transfers: Option<Arc<SnapshotTransfers>>,
     rosters: Option<watch::Receiver<Arc<[Roster]>>>,
     exit: ReplicaExit,
 }
 
-impl Started {
-    fn of<A: Runnable>(node: &RunningNode<A>, calls: Calls) -> Self {
+impl StartedReplica {
+    fn from_node<A: Runnable>(node: &RunningNode<A>, calls: ReplicaGateway) -> Self {
         Self {
-            control: Control {
+            control: ReplicaControl {
                 stop: Arc::new(node.running.stopper()),
                 handle: node.handle().clone(),
                 watch: node.running.watch(),
@@ -88,15 +88,15 @@ impl Started {
 
 /// Waits for a replica of a shared host to stop, and updates its entry. Keeps the host alive until
 /// then, even if the host's handle has been dropped.
-async fn follow(replica_exit: ReplicaExit, inner: Arc<Inner>, group: GroupId) {
+async fn watch_replica_exit(replica_exit: ReplicaExit, inner: Arc<Inner>, group: GroupId) {
     let replica_exit = replica_exit.await;
     if let Err(error) = &replica_exit {
         tracing::error!(group = group.0, "a replica has stopped: {error}");
     }
-    inner.node_context.endpoint.forget(group);
+    inner.node_context.endpoint.unregister_group(group);
     inner.report_interruption(group);
-    let last = inner.disk.with(|disk| disk.last(group)).flatten();
-    let last = last.unwrap_or_default();
+    let last_lsn = inner.disk.with(|disk| disk.last(group)).flatten();
+    let last_lsn = last_lsn.unwrap_or_default();
     let groups = Arc::clone(&inner.groups);
     // Release the host before updating the entry: shutdown waits for that update and then closes
     // the disk.
@@ -104,8 +104,8 @@ async fn follow(replica_exit: ReplicaExit, inner: Arc<Inner>, group: GroupId) {
         // This was the last replica, and the host's handle is gone. Closing the disk blocks.
         close_aside(host).await;
     }
-    groups.change(group, |entry| {
-        entry.last = last.max(entry.last);
+    groups.update_entry(group, |entry| {
+        entry.last_lsn = last_lsn.max(entry.last_lsn);
         entry.state = replica_exit.map_or_else(GroupState::Failed, |()| GroupState::Stopped);
         entry.control = None;
     });
@@ -132,9 +132,9 @@ impl Host {
         limits: Limits,
         machine: S,
     ) -> Result<ReplicaNode<A>, StartError> {
-        let root = self.inner.directory.clone();
-        let (plan, protocol) = ReplicaPlan::hosted(self.id(), root, settings).await?;
-        self.start_machine(plan, protocol, limits, machine, Wiring::any_group)
+        let data_dir = self.inner.directory.clone();
+        let (plan, protocol) = ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
+        self.start_machine(plan, protocol, limits, machine, Wiring::connect_any_group)
             .await
     }
 
@@ -154,11 +154,17 @@ impl Host {
         settings: ReplicaSettings<A>,
         service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
     ) -> Result<RunningNode<A>, StartError> {
-        let root = self.inner.directory.clone();
-        let (plan, protocol) = ReplicaPlan::hosted(self.id(), root, settings).await?;
-        let service = any_service(service);
-        self.start_planned(plan, protocol, Arc::default(), service, Wiring::any_group)
-            .await
+        let data_dir = self.inner.directory.clone();
+        let (plan, protocol) = ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
+        let service = custom_service(service);
+        self.start_planned(
+            plan,
+            protocol,
+            Arc::default(),
+            service,
+            Wiring::connect_any_group,
+        )
+        .await
     }
 
     /// Starts a replica of a state machine, whose sessions have a limit.
@@ -168,16 +174,20 @@ impl Host {
         protocol: A::Options,
         limits: Limits,
         machine: S,
-        connect: Connect<A::Message>,
+        connect: ConnectFn<A::Message>,
     ) -> Result<ReplicaNode<A>, StartError> {
         let (inner, group) = (&self.inner, plan.group);
         let context = &inner.node_context;
         let frame_bytes_max = context.endpoint.frame_bytes_max();
-        let members = &plan.expected.initial_members;
-        let requested = service_options::requested::<A>(&protocol, members, context.node);
-        let limits = service_options::log_limits(requested, limits);
-        let limits = replica::fitted_limits(limits, frame_bytes_max, &inner.durability);
-        let directory = inner.directory.as_ref().map(|root| root.group(group));
+        let members = &plan.expected_bootstrap.initial_members;
+        let requested_limits =
+            service_options::requested_limits::<A>(&protocol, members, context.node);
+        let limits = service_options::log_limits(requested_limits, limits);
+        let limits = replica::clamp_limits(limits, frame_bytes_max, &inner.durability);
+        let directory = inner
+            .directory
+            .as_ref()
+            .map(|data_dir| data_dir.group_directory(group));
         let limit_query = match (plan.joins(), context.tenancy) {
             (true, _) => Some(LimitQuery::Everyone),
             (false, Tenancy::Dedicated) => Some(LimitQuery::Senders),
@@ -185,18 +195,21 @@ impl Host {
             // first messages while it asks.
             (false, Tenancy::Shared) => None,
         };
-        let pending = session_limit::begin(
+        let pending_limit = session_limit::create_service(
             directory.clone(),
             limit_query,
             context.node,
             machine,
             limits,
         );
-        let (service, watch, pending) = pending.await?;
-        let (announcer, service) = (pending.announcer(), replica_service(service, directory));
-        let node = self.start_planned(plan, protocol, pending.limit(), service, connect);
+        let (service, watch, pending_limit) = pending_limit.await?;
+        let (announcer, service) = (
+            pending_limit.announcer(),
+            replica_service(service, directory),
+        );
+        let node = self.start_planned(plan, protocol, pending_limit.limit(), service, connect);
         let node = node.await?;
-        pending.settle(node.transfers.as_ref(), &watch);
+        pending_limit.resolve_and_persist(node.transfers.as_ref(), &watch);
         announcer.start(&node.endpoint, group, &watch);
         Ok(ReplicaNode { node, watch })
     }
@@ -206,58 +219,62 @@ impl Host {
         &self,
         plan: ReplicaPlan,
         protocol: A::Options,
-        limit: Arc<SessionLimit>,
+        session_limit: Arc<SessionLimit>,
         service: impl MakeService<A>,
-        connect: Connect<A::Message>,
+        connect: ConnectFn<A::Message>,
     ) -> Result<RunningNode<A>, StartError> {
-        let mut pending = self.load(plan).await?;
-        pending
-            .storage
-            .validate(&self.inner, &pending.plan, &|expected, disk_state| {
-                founding::initial_members::<A>(expected, &protocol, disk_state)
-            })?;
+        let mut pending_start = self.load(plan).await?;
+        pending_start.storage.validate(
+            &self.inner,
+            &pending_start.plan,
+            &|expected, disk_state| {
+                founding::determine_initial_members::<A>(expected, &protocol, disk_state)
+            },
+        )?;
         let context = &self.inner.node_context;
         let protocol = A::within(protocol, context.endpoint.frame_bytes_max() as usize);
-        let plan = &mut pending.plan;
+        let plan = &mut pending_start.plan;
         let service = service(
             &protocol,
-            &plan.expected.initial_members,
+            &plan.expected_bootstrap.initial_members,
             context.node,
             context.boot,
         );
-        plan.application = application_settings(service.application);
+        plan.application_settings = application_settings(service.application);
         // The participants of a transaction may each have another kind of resource.
         if A::CONTRACT != Contract::AtomicCommit {
-            plan.cluster_settings.extend(plan.application.clone());
+            plan.cluster_settings
+                .extend(plan.application_settings.clone());
         }
-        let Prepared {
+        let PreparedReplica {
             assembly,
             registration,
-        } = self.prepare(pending, limit).await?;
+        } = self.prepare(pending_start, session_limit).await?;
         let group = assembly.group;
-        let inbox = runtime::inbox::<A::Message>(&assembly.reports, &assembly.options);
+        let inbox = runtime::inbox::<A::Message>(&assembly.disk_reports, &assembly.options);
         let transport = connect(&registration.wiring, inbox.clone());
-        let started = assembly.run(protocol, context.clone(), inbox, transport, service);
-        let (node, calls) = started.inspect_err(|_| context.endpoint.forget(group))?;
+        let start_result = assembly.start(protocol, context.clone(), inbox, transport, service);
+        let (node, calls) =
+            start_result.inspect_err(|_| context.endpoint.unregister_group(group))?;
         // On an error, dropping `node` stops the replica, which shutdown waits for.
-        self.register(registration, Started::of(&node, calls))?;
+        self.register(registration, StartedReplica::from_node(&node, calls))?;
         Ok(node)
     }
 
     /// Reserves the group and reads the replica's stored state.
     fn load(&self, plan: ReplicaPlan) -> BoxFuture<'_, Result<PendingStart, StartError>> {
         Box::pin(async move {
-            let (guard, records, last) = self.reserve(plan.group).await?;
+            let (guard, records, last_lsn) = self.reserve(plan.group).await?;
             let host = Arc::clone(&self.inner);
             run_blocking(move || {
-                let storage = ReplicaStorage::read(&host, &plan, records, last);
+                let storage = ReplicaStorage::read(&host, &plan, records, last_lsn);
                 // Drop the host before the guard: shutdown waits for the guard and then closes the
                 // disk.
                 drop(host);
                 Ok(PendingStart {
                     plan,
                     storage: storage?,
-                    changing: guard,
+                    transition_guard: guard,
                 })
             })
             .await
@@ -268,55 +285,64 @@ impl Host {
     /// messages.
     fn prepare(
         &self,
-        mut pending: PendingStart,
-        limit: Arc<SessionLimit>,
-    ) -> BoxFuture<'_, Result<Prepared, StartError>> {
+        mut pending_start: PendingStart,
+        session_limit: Arc<SessionLimit>,
+    ) -> BoxFuture<'_, Result<PreparedReplica, StartError>> {
         Box::pin(async move {
             let (inner, host) = (&self.inner, Arc::clone(&self.inner));
-            let committed = run_blocking(move || {
-                let committed = pending.storage.commit(&host, &pending.plan);
+            let commit_result = run_blocking(move || {
+                let commit_result = pending_start.storage.commit(&host, &pending_start.plan);
                 drop(host);
-                committed.map(|()| pending)
+                commit_result.map(|()| pending_start)
             });
             let PendingStart {
                 plan,
                 storage,
-                changing,
-            } = committed.await?;
+                transition_guard,
+            } = commit_result.await?;
             let (context, group) = (&inner.node_context, plan.group);
             let (node, endpoint) = (context.node, &context.endpoint);
-            limit.keep_if_used(storage.own_last());
-            let opened = inner.disk.with(|disk| disk.group(group));
-            let (disk, reports) = opened.ok_or(StartError::ShuttingDown { group })?;
+            session_limit.keep_if_used(storage.own_last_lsn());
+            let group_disk = inner.disk.with(|disk| disk.group(group));
+            let (disk, reports) = group_disk.ok_or(StartError::ShuttingDown { group })?;
             if let Some(confirmations) = inner.confirmations.as_ref().filter(|_| !plan.joins()) {
-                let others = plan.expected.initial_members.others(node).collect();
-                confirmations.await_for(endpoint, group, &others);
+                let other_members = plan
+                    .expected_bootstrap
+                    .initial_members
+                    .others(node)
+                    .collect();
+                confirmations.hold_until_confirmed(endpoint, group, &other_members);
             }
             endpoint
                 .cluster_settings()
                 .declare(Some(group), plan.cluster_settings);
             let own_disk = plan
                 .arrival
-                .own_disk(identity(inner.disk_id, storage.removed));
-            let identity = (group != GROUP).then(|| {
+                .own_disk(identity(inner.disk_id, storage.removed_through));
+            let identity = (group != GROUP_ZERO).then(|| {
                 let disks = MemberDisks {
                     group,
-                    connected: endpoint.weak_last_disks(),
+                    connected_disk: endpoint.weak_last_disks(),
                     peer_disks: Arc::clone(&inner.peer_disks),
                     growth: Arc::clone(&endpoint.bootstrap().growth),
                 };
-                Arc::new(ReplicaIdentity::new(node, own_disk, storage.removed, disks))
+                Arc::new(ReplicaIdentity::new(
+                    node,
+                    own_disk,
+                    storage.removed_through,
+                    disks,
+                ))
             });
-            Ok(Prepared {
+            Ok(PreparedReplica {
                 assembly: Assembly {
                     group,
                     own_disk,
-                    members: plan.expected.initial_members,
+                    members: plan.expected_bootstrap.initial_members,
                     options: plan.runtime,
                     records: storage.records,
-                    durable: storage.last,
+                    durable_lsn: storage.last_lsn,
                     disk,
-                    reports,
+                    disk_reports: reports,
                     snapshots: storage.snapshots,
                 },
                 registration: Registration {
@@ -324,55 +350,59 @@ impl Host {
                         endpoint: Arc::clone(endpoint),
                         tenancy: context.tenancy,
                         group,
-                        limit,
+                        session_limit,
                         identity,
                     },
-                    protocol: plan.expected.protocol,
+                    protocol: plan.expected_bootstrap.protocol,
                     initial_members: plan.initial_members,
-                    changing,
+                    transition_guard,
                 },
             })
         })
     }
 
     /// Makes a replica that has started reachable for peers and clients, and lists it as running.
-    fn register(&self, registration: Registration, started: Started) -> Result<(), StartError> {
+    fn register(
+        &self,
+        registration: Registration,
+        started: StartedReplica,
+    ) -> Result<(), StartError> {
         let (inner, wiring) = (&self.inner, registration.wiring);
         let (endpoint, group) = (&wiring.endpoint, wiring.group);
         let status = &started.status_source;
-        let membership = status.group.clone();
+        let membership = status.membership.clone();
         if let Some(identity) = &wiring.identity {
-            identity.follow(started.rosters, membership.clone());
+            identity.follow_membership(started.rosters, membership.clone());
             let registry = Arc::clone(&inner.peer_disks);
             let initial_disk = Box::new(move |node| registry.initial_disk(group, node));
-            endpoint.follow_other(group, membership, initial_disk);
+            endpoint.follow_other_group(group, membership, initial_disk);
         } else {
-            endpoint.follow(membership);
+            endpoint.follow_membership(membership);
             endpoint.follow_leader(status.watch.led());
         }
         started.calls.serve(endpoint, wiring.tenancy, status);
-        let is_late = registration.changing.change(|entry| {
+        let is_closing = registration.transition_guard.update_entry(|entry| {
             (entry.control, entry.transfers) = (Some(started.control), started.transfers);
             entry.protocol = Some(registration.protocol.into());
             entry.initial_members = Some(registration.initial_members);
             inner.groups.is_closing()
         });
-        registration.changing.runs();
+        registration.transition_guard.mark_running();
         if wiring.tenancy.is_shared() {
             // The group may have quiesced without this replica, so wake it. Otherwise a learner
             // would never find the leader, and a voter would start an election.
             inner.report_interruption(group);
             // Not an endpoint task, because it must see the replica stop even after the endpoint
             // has closed.
-            tokio::spawn(follow(started.exit, Arc::clone(inner), group));
+            tokio::spawn(watch_replica_exit(started.exit, Arc::clone(inner), group));
         } else if let Some(liveness) = inner.liveness.clone() {
             // The process and its liveness probes may outlive the replica.
             endpoint.spawn(async move {
                 let _ = started.exit.await;
-                liveness.interrupted(group);
+                liveness.report_interruption(group);
             });
         }
-        match is_late {
+        match is_closing {
             true => Err(StartError::ShuttingDown { group }),
             false => Ok(()),
         }
@@ -388,7 +418,7 @@ impl Host {
     ) -> Result<(TransitionGuard, Option<Vec<Recovered>>, Lsn), StartError> {
         let groups = &self.inner.groups;
         loop {
-            let pending = groups.change(group, |entry| {
+            let reservation = groups.update_entry(group, |entry| {
                 if groups.is_closing() {
                     return Err(StartError::ShuttingDown { group });
                 }
@@ -397,7 +427,10 @@ impl Host {
                 }
                 match &entry.state {
                     GroupState::Running
-                        if entry.control.as_ref().is_some_and(Control::has_ended) =>
+                        if entry
+                            .control
+                            .as_ref()
+                            .is_some_and(ReplicaControl::has_ended) =>
                     {
                         return Ok(None);
                     }
@@ -407,13 +440,13 @@ impl Host {
                     GroupState::Stopped | GroupState::Failed(_) => {}
                 }
                 entry.state = GroupState::Changing;
-                (entry.bytes, entry.is_reported) = (Some(0), false);
-                Ok(Some((entry.records.take(), entry.last)))
+                (entry.record_bytes_min, entry.has_logged_wal_pin) = (Some(0), false);
+                Ok(Some((entry.records.take(), entry.last_lsn)))
             })?;
-            if let Some((records, last)) = pending {
-                return Ok((TransitionGuard::new(groups, group), records, last));
+            if let Some((records, last_lsn)) = reservation {
+                return Ok((TransitionGuard::new(groups, group), records, last_lsn));
             }
-            groups.wait_for_end(group).await;
+            groups.wait_until_stopped(group).await;
         }
     }
 }
@@ -422,7 +455,7 @@ impl Inner {
     /// Tells the peers that this node's replica of `group` has stopped or started.
     fn report_interruption(&self, group: GroupId) {
         if let Some(liveness) = &self.liveness {
-            liveness.interrupted(group);
+            liveness.report_interruption(group);
         }
     }
 }

@@ -18,14 +18,14 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(super) struct ReplicaStorage {
     pub(super) records: GroupRecords,
     /// The last record of the group on this disk.
-    pub(super) last: Lsn,
+    pub(super) last_lsn: Lsn,
     /// Records up to this LSN belong to replicas that were removed from this node.
-    pub(super) removed: Lsn,
-    /// `None` on an in-memory host, like `file`.
+    pub(super) removed_through: Lsn,
+    /// `None` on an in-memory host, like `bootstrap_file`.
     pub(super) snapshots: Option<SnapshotStore>,
-    file: Option<BootstrapFile>,
-    /// The content that `file` should have, once the start has been validated.
-    update: Option<Founding>,
+    bootstrap_file: Option<BootstrapFile>,
+    /// The content that `bootstrap_file` should have, once the start has been validated.
+    updated_record: Option<Founding>,
     /// The disks with which the other initial members bootstrapped the group, as far as known.
     initial_disks: BTreeMap<NodeId, DiskId>,
 }
@@ -37,56 +37,61 @@ impl ReplicaStorage {
         host: &Inner,
         plan: &ReplicaPlan,
         records: Option<Vec<Recovered>>,
-        last: Lsn,
+        last_lsn: Lsn,
     ) -> Result<Self, StartError> {
         let group = plan.group;
-        let check_not_removed = |removed| match removed > Lsn::ZERO && !plan.joins() {
+        let check_not_removed = |removed_through| match removed_through > Lsn::ZERO && !plan.joins()
+        {
             true => Err(StartError::Removed { group }),
-            false => Ok(removed),
+            false => Ok(removed_through),
         };
-        let Some(root) = &host.directory else {
+        let Some(data_dir) = &host.directory else {
             return Ok(Self {
-                last,
+                last_lsn,
                 // An in-memory replica that has stopped has lost its promises, like a removed one.
-                removed: check_not_removed(last)?,
+                removed_through: check_not_removed(last_lsn)?,
                 ..Self::default()
             });
         };
         let mut records = match records {
             Some(records) => records.into(),
             None if host.disk.with(|disk| disk.is_written(group)) == Some(false) => {
-                wal::read_unwritten_group(&*root.files, &root.dir, group, last)?.into()
+                wal::read_unwritten_group(&*data_dir.files, &data_dir.dir, group, last_lsn)?.into()
             }
             None => match host.disk.with(|disk| disk.reader()).flatten() {
-                Some(reader) => GroupRecords::on_disk(reader, group, last),
-                None => wal::read_group(&*root.files, &root.dir, group, last)?.into(),
+                Some(reader) => GroupRecords::on_disk(reader, group, last_lsn),
+                None => wal::read_group(&*data_dir.files, &data_dir.dir, group, last_lsn)?.into(),
             },
         };
-        let directory = root.group(group);
-        let file = BootstrapFile::check(&directory, (group, last > Lsn::ZERO), &plan.expected)?;
-        directory.make()?;
-        let removed = check_not_removed(file.removed())?;
-        if file.is_tombstone() {
+        let directory = data_dir.group_directory(group);
+        let bootstrap_file = BootstrapFile::check(
+            &directory,
+            (group, last_lsn > Lsn::ZERO),
+            &plan.expected_bootstrap,
+        )?;
+        directory.create_if_missing()?;
+        let removed_through = check_not_removed(bootstrap_file.removed_through())?;
+        if bootstrap_file.is_tombstone() {
             // An interrupted removal may have left snapshots behind.
             directory.remove_snapshots()?;
         }
         // The shared log may still hold records of a removed replica. The new replica has another
         // identity, and must not recover those votes and entries as its own.
-        records.skip_through(removed);
+        records.skip_through(removed_through);
         Ok(Self {
             records,
-            last,
-            removed,
-            snapshots: Some(directory.snapshots(host.cluster)?),
-            file: Some(file),
+            last_lsn,
+            removed_through,
+            snapshots: Some(directory.open_snapshot_store(host.cluster)?),
+            bootstrap_file: Some(bootstrap_file),
             ..Self::default()
         })
     }
 
     /// The last record that this replica has written, not counting those of removed replicas.
-    pub(super) fn own_last(&self) -> Lsn {
-        match self.last > self.removed {
-            true => self.last,
+    pub(super) fn own_last_lsn(&self) -> Lsn {
+        match self.last_lsn > self.removed_through {
+            true => self.last_lsn,
             false => Lsn::ZERO,
         }
     }
@@ -98,11 +103,11 @@ impl ReplicaStorage {
         plan: &ReplicaPlan,
         initial_members: InitialMembersOf<'_>,
     ) -> Result<(), StartError> {
-        let (context, durable) = (&host.node_context, self.own_last());
-        let others = plan.expected.initial_members.others(context.node);
+        let (context, durable_lsn) = (&host.node_context, self.own_last_lsn());
+        let others = plan.expected_bootstrap.initial_members.others(context.node);
         let connected = context.endpoint.weak_connected_disks();
-        let others = host.peer_disks.founding(others, connected);
-        let Some(file) = &mut self.file else {
+        let others = host.peer_disks.disks_for_bootstrap(others, connected);
+        let Some(bootstrap_file) = &mut self.bootstrap_file else {
             self.initial_disks = others;
             return Ok(());
         };
@@ -110,32 +115,40 @@ impl ReplicaStorage {
             node: context.node,
             disk: host.disk_id,
             boot: context.boot,
-            durable,
+            durable_lsn,
             records: &self.records,
-            joined: plan.joins(),
-            others,
+            has_joined: plan.joins(),
+            peer_disks: others,
         };
-        self.update = file.validate_start(&plan.expected, initial_members, &disk_state)?;
-        let named_disks = self.update.as_ref().map(|update| &update.disks);
-        self.initial_disks = named_disks.unwrap_or(file.disks()).clone();
+        self.updated_record = bootstrap_file.validate_start(
+            &plan.expected_bootstrap,
+            initial_members,
+            &disk_state,
+        )?;
+        let named_disks = self
+            .updated_record
+            .as_ref()
+            .map(|updated_record| &updated_record.disks);
+        self.initial_disks = named_disks.unwrap_or(bootstrap_file.disks()).clone();
         Ok(())
     }
 
     fn record_arrival(&self, host: &Inner, plan: &ReplicaPlan) -> Result<(), StartError> {
-        let Some((root, record)) = host.directory.as_ref().zip(plan.joined.as_ref()) else {
+        let Some((data_dir, record)) = host.directory.as_ref().zip(plan.join_record.as_ref())
+        else {
             return Ok(());
         };
-        let directory = root.group(plan.group);
+        let directory = data_dir.group_directory(plan.group);
         if JoinRecord::read(&directory)?.as_ref() == Some(record) {
             return Ok(());
         }
         match record.write(&directory) {
             // The replica has run before, and must restart even on a full disk.
-            Err(error) if self.own_last() > Lsn::ZERO => {
+            Err(error) if self.own_last_lsn() > Lsn::ZERO => {
                 tracing::warn!("the next start must again say how this node joined: {error}");
                 Ok(())
             }
-            written => written,
+            result => result,
         }
     }
 
@@ -143,26 +156,36 @@ impl ReplicaStorage {
     /// Blocks on the disk.
     pub(super) fn commit(&mut self, host: &Inner, plan: &ReplicaPlan) -> Result<(), StartError> {
         // Invalid options are reported when the protocol starts, and must not be stored.
-        if let Some(root) = host.directory.as_ref().filter(|_| plan.has_valid_options) {
-            let has_records = self.own_last() > Lsn::ZERO;
+        if let Some(data_dir) = host.directory.as_ref().filter(|_| plan.has_valid_options) {
+            let has_records = self.own_last_lsn() > Lsn::ZERO;
             let mut settings = plan.cluster_settings.clone();
-            settings.extend(plan.application.clone());
-            permanent::store(&root.group(plan.group), &settings, has_records)?;
+            settings.extend(plan.application_settings.clone());
+            permanent::store(
+                &data_dir.group_directory(plan.group),
+                &settings,
+                has_records,
+            )?;
         }
         // Before the `founding` file, which without this record looks like that of release 0.1.2.
         self.record_arrival(host, plan)?;
-        if let Some((file, update)) = self.file.as_mut().zip(self.update.take()) {
-            file.write(update)?;
+        if let Some((bootstrap_file, updated_record)) =
+            self.bootstrap_file.as_mut().zip(self.updated_record.take())
+        {
+            bootstrap_file.write(updated_record)?;
         }
         let (context, registry) = (&host.node_context, &host.peer_disks);
         let disks = std::mem::take(&mut self.initial_disks);
-        if registry.follow(plan.group, disks, context.endpoint.weak_connected_disks()) {
+        if registry.register_group(plan.group, disks, context.endpoint.weak_connected_disks()) {
             registry.persist(Some(plan.group));
         }
         // A dedicated host has no `groups` directory. It adds its peers' disks to the file of its
         // only group, which nothing else writes from here on.
         if !context.tenancy.is_shared() {
-            recorder::start(&context.endpoint, Arc::clone(registry), self.file.take());
+            recorder::start(
+                &context.endpoint,
+                Arc::clone(registry),
+                self.bootstrap_file.take(),
+            );
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use super::identity::{AddressedInbox, AddressedPeers, ReplicaIdentity};
 use crate::{
     Endpoint, Inbound,
-    node::GROUP,
+    node::GROUP_ZERO,
     transport::{host_peers::HostPeers, snapshots::SessionLimit, tenancy::Tenancy},
 };
 use consensus_core::{
@@ -12,44 +12,46 @@ use consensus_core::{
 };
 use std::sync::Arc;
 
-/// [`Wiring::group_zero`] or [`Wiring::any_group`]. The caller of a start chooses, so that a
+/// [`Wiring::connect_group_zero`] or [`Wiring::connect_any_group`]. The caller of a start chooses, so that a
 /// program with only single-group nodes does not compile the transport of other groups.
-pub(in crate::node) type Connect<M> = fn(&Wiring, Inbox<M>) -> Box<dyn Transport<M>>;
+pub(in crate::node) type ConnectFn<M> = fn(&Wiring, Inbox<M>) -> Box<dyn Transport<M>>;
 
 /// The transport's view of a replica.
 pub(in crate::node) struct Wiring {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) tenancy: Tenancy,
     pub(super) group: GroupId,
-    pub(super) limit: Arc<SessionLimit>,
+    pub(super) session_limit: Arc<SessionLimit>,
     /// `None` for group 0, whose messages name no replica: the endpoint admits their senders.
     pub(super) identity: Option<Arc<ReplicaIdentity>>,
 }
 
 impl Wiring {
     /// Registers `inbox` for the messages of group 0, and returns the sending side.
-    pub(in crate::node) fn group_zero<M: Wire + Send + 'static>(
+    pub(in crate::node) fn connect_group_zero<M: Wire + Send + 'static>(
         &self,
         inbox: Inbox<M>,
     ) -> Box<dyn Transport<M>> {
         let tenancy = self.tenancy;
-        let inbound = self.limit.gate(GroupZeroInbox { inbox, tenancy }, tenancy);
-        Box::new(self.endpoint.peers(GROUP, inbound))
+        let inbound = self
+            .session_limit
+            .gate(GroupZeroInbox { inbox, tenancy }, tenancy);
+        Box::new(self.endpoint.peers(GROUP_ZERO, inbound))
     }
 
     /// Registers `inbox` for the messages of the replica's group, and returns the sending side.
-    pub(super) fn any_group<M: Wire + Send + 'static>(
+    pub(super) fn connect_any_group<M: Wire + Send + 'static>(
         &self,
         inbox: Inbox<M>,
     ) -> Box<dyn Transport<M>> {
         let Some(identity) = self.identity.clone() else {
-            return self.group_zero(inbox);
+            return self.connect_group_zero(inbox);
         };
         let inbound = AddressedInbox {
             inbox,
             identity: Arc::clone(&identity),
         };
-        let inbound = self.limit.gate(inbound, self.tenancy);
+        let inbound = self.session_limit.gate(inbound, self.tenancy);
         let peers = HostPeers::new(self.endpoint.peers(self.group, inbound));
         Box::new(AddressedPeers { peers, identity })
     }

@@ -1,7 +1,7 @@
 //! Renders a node's metrics in the Prometheus text format. Names follow its conventions: base
 //! units, `_total` for counters, and one name for values that can be summed.
 
-use super::{Common, Observation, Replica};
+use super::{NodeWideStatus, Observation, Replica};
 use crate::{
     Stats,
     node::{
@@ -27,7 +27,7 @@ use std::{
 };
 
 /// Renders all metrics.
-pub(super) fn text(observation: Observation, durations: Option<&Histogram>) -> String {
+pub(super) fn render(observation: Observation, durations: Option<&Histogram>) -> String {
     let mut registry = Registry::with_prefix("consensus");
     if let Some(durations) = durations {
         let help = "Latency of completed client requests, measured at the node that executed them";
@@ -48,20 +48,20 @@ impl fmt::Debug for NodeCollector {
     }
 }
 
-enum Number {
-    Whole(u64),
-    Real(f64),
+enum MetricValue {
+    Integer(u64),
+    Float(f64),
 }
 
-impl From<u64> for Number {
+impl From<u64> for MetricValue {
     fn from(number: u64) -> Self {
-        Self::Whole(number)
+        Self::Integer(number)
     }
 }
 
-impl From<f64> for Number {
+impl From<f64> for MetricValue {
     fn from(number: f64) -> Self {
-        Self::Real(number)
+        Self::Float(number)
     }
 }
 
@@ -71,21 +71,21 @@ struct Metric {
     name: &'static str,
     help: &'static str,
     kind: MetricType,
-    samples: Vec<(Labels, Number)>,
+    samples: Vec<(Labels, MetricValue)>,
 }
 
 /// Metrics in order of first use. The format requires each metric's samples to be contiguous, but
 /// groups add theirs one after another.
 #[derive(Default)]
-struct Page {
+struct MetricSet {
     metrics: Vec<Metric>,
     /// On a host, the group whose samples are being added.
     group: Option<GroupId>,
 }
 
-type LabelledValue = (Labels, Number);
+type LabelledValue = (Labels, MetricValue);
 
-impl Page {
+impl MetricSet {
     fn add(
         &mut self,
         kind: MetricType,
@@ -112,7 +112,7 @@ impl Page {
         self.metrics[index].samples.extend(samples);
     }
 
-    fn gauge(&mut self, name: &'static str, help: &'static str, value: impl Into<Number>) {
+    fn gauge(&mut self, name: &'static str, help: &'static str, value: impl Into<MetricValue>) {
         self.add(
             MetricType::Gauge,
             (name, help),
@@ -120,7 +120,7 @@ impl Page {
         );
     }
 
-    fn counter(&mut self, name: &'static str, help: &'static str, value: impl Into<Number>) {
+    fn counter(&mut self, name: &'static str, help: &'static str, value: impl Into<MetricValue>) {
         self.add(
             MetricType::Counter,
             (name, help),
@@ -150,29 +150,33 @@ impl Metric {
         let mut metric = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
         for (labels, number) in &self.samples {
             if labels.is_empty() {
-                self.put(&mut metric, number)?;
+                self.encode_value(&mut metric, number)?;
             } else {
-                self.put(&mut metric.encode_family(labels)?, number)?;
+                self.encode_value(&mut metric.encode_family(labels)?, number)?;
             }
         }
         Ok(())
     }
 
-    fn put(&self, metric: &mut MetricEncoder<'_>, number: &Number) -> fmt::Result {
+    fn encode_value(&self, metric: &mut MetricEncoder<'_>, number: &MetricValue) -> fmt::Result {
         match (self.kind, number) {
-            (MetricType::Counter, Number::Whole(number)) => {
+            (MetricType::Counter, MetricValue::Integer(number)) => {
                 metric.encode_counter::<NoLabelSet, _, u64>(number, None)
             }
-            (MetricType::Counter, Number::Real(number)) => {
+            (MetricType::Counter, MetricValue::Float(number)) => {
                 metric.encode_counter::<NoLabelSet, _, u64>(number, None)
             }
-            (_, Number::Whole(number)) => metric.encode_gauge(number),
-            (_, Number::Real(number)) => metric.encode_gauge(number),
+            (_, MetricValue::Integer(number)) => metric.encode_gauge(number),
+            (_, MetricValue::Float(number)) => metric.encode_gauge(number),
         }
     }
 }
 
-fn label(name: &'static str, value: impl ToString, number: impl Into<Number>) -> LabelledValue {
+fn labelled_value(
+    name: &'static str,
+    value: impl ToString,
+    number: impl Into<MetricValue>,
+) -> LabelledValue {
     (vec![(name, value.to_string())], number.into())
 }
 
@@ -182,18 +186,18 @@ fn seconds(nanoseconds: u64) -> f64 {
 
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = Page::default();
+        let mut page = MetricSet::default();
         for (group, replica) in &self.0.replicas {
             page.group = *group;
-            self::replica(&mut page, replica, self.0.syncs.is_none());
+            add_replica_metrics(&mut page, replica, self.0.sync_count.is_none());
         }
         page.group = None;
-        groups(&mut page, &self.0.groups);
-        if let Some(syncs) = self.0.syncs {
-            page.counter("disk_syncs", DISK_SYNCS, syncs);
+        add_group_state_metrics(&mut page, &self.0.groups);
+        if let Some(syncs) = self.0.sync_count {
+            page.counter("disk_syncs", DISK_SYNCS_HELP, syncs);
         }
-        if let Some(common) = &self.0.common {
-            node(&mut page, common, &self.0.replicas);
+        if let Some(node_status) = &self.0.node_status {
+            add_node_metrics(&mut page, node_status, &self.0.replicas);
         }
         page.metrics
             .iter()
@@ -201,14 +205,15 @@ impl Collector for NodeCollector {
     }
 }
 
-const DISK_SYNCS: &str = "Syncs of the log on disk";
+const DISK_SYNCS_HELP: &str = "Syncs of the log on disk";
 
 /// A stopped replica exports no other metrics, so these gauges make it visible.
-fn groups(page: &mut Page, groups: &[HostedGroup]) {
+fn add_group_state_metrics(page: &mut MetricSet, groups: &[HostedGroup]) {
     let per_group = |predicate: fn(&GroupState) -> bool| {
         let groups = groups.iter();
-        groups
-            .map(move |hosted| label("group", hosted.group.0, u64::from(predicate(&hosted.state))))
+        groups.map(move |hosted| {
+            labelled_value("group", hosted.group.0, u64::from(predicate(&hosted.state)))
+        })
     };
     page.gauges(
         (
@@ -224,7 +229,7 @@ fn groups(page: &mut Page, groups: &[HostedGroup]) {
 }
 
 /// Adds the per-group metrics.
-fn replica(page: &mut Page, node: &StatusSource, has_disk: bool) {
+fn add_replica_metrics(page: &mut MetricSet, node: &StatusSource, has_dedicated_disk: bool) {
     let status = node.watch.status();
     page.gauges(
         (
@@ -236,7 +241,7 @@ fn replica(page: &mut Page, node: &StatusSource, has_disk: bool) {
                 ("algorithm", node.algorithm.to_owned()),
                 ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ],
-            Number::Whole(1),
+            MetricValue::Integer(1),
         )],
     );
     // A node that takes no part in elections keeps naming the last leader, even if there is none.
@@ -259,36 +264,36 @@ fn replica(page: &mut Page, node: &StatusSource, has_disk: bool) {
     );
     // A removed node would appear to lag forever.
     if let Some(view) = status.log.as_ref().filter(|_| !node.is_removed()) {
-        log(page, view, node.watch.counts().applied);
+        add_log_metrics(page, view, node.watch.counts().applied);
     }
-    members(page, node, status.log.as_ref());
-    if node.commits {
-        transactions(page, node);
+    add_member_metrics(page, node, status.log.as_ref());
+    if node.is_atomic_commit {
+        add_transaction_metrics(page, node);
     }
-    driver(page, node, has_disk);
-    snapshots(page, node);
-    divergence(page, node);
+    add_driver_metrics(page, node, has_dedicated_disk);
+    add_snapshot_metrics(page, node);
+    add_divergence_metrics(page, node);
 }
 
 /// Adds the node-wide metrics.
-fn node(page: &mut Page, node: &Common, replicas: &[Replica]) {
+fn add_node_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
     page.gauge(
         "starts",
         "Starts of the node on this disk",
         u64::from(node.boot.0),
     );
-    let until = platform::wall_clock() + node.certificate_expires;
-    let until = until.duration_since(SystemTime::UNIX_EPOCH);
+    let expires_at = platform::wall_clock() + node.certificate_expires;
+    let expires_at = expires_at.duration_since(SystemTime::UNIX_EPOCH);
     page.gauge(
         "certificate_expiry_timestamp_seconds",
         "When the node's certificate expires",
-        until.unwrap_or_default().as_secs(),
+        expires_at.unwrap_or_default().as_secs(),
     );
-    peers(page, node, replicas);
-    transport(page, &node.stats);
+    add_peer_metrics(page, node, replicas);
+    add_transport_metrics(page, &node.stats);
 }
 
-fn log(page: &mut Page, view: &LogView, applied: u64) {
+fn add_log_metrics(page: &mut MetricSet, view: &LogView, applied: u64) {
     let (last, committed) = last_and_committed(view, applied);
     page.gauge(
         "epoch",
@@ -313,13 +318,13 @@ fn log(page: &mut Page, view: &LogView, applied: u64) {
     );
 }
 
-fn members(page: &mut Page, node: &StatusSource, log: Option<&LogView>) {
-    if let Some(group) = &*node.group.borrow() {
+fn add_member_metrics(page: &mut MetricSet, node: &StatusSource, log: Option<&LogView>) {
+    if let Some(group) = &*node.membership.borrow() {
         page.gauges(
             ("members", "Members of the group, as the node knows"),
             [
-                label("kind", "voter", group.members.voters.len() as u64),
-                label("kind", "learner", group.members.learners.len() as u64),
+                labelled_value("kind", "voter", group.members.voters.len() as u64),
+                labelled_value("kind", "learner", group.members.learners.len() as u64),
             ],
         );
     }
@@ -333,7 +338,7 @@ fn members(page: &mut Page, node: &StatusSource, log: Option<&LogView>) {
             "Entries that the peer has not acknowledged yet; exported by the leader",
         ),
         view.peers.iter().map(|peer| {
-            label(
+            labelled_value(
                 "peer",
                 peer.node,
                 view.last.0.saturating_sub(peer.matched.0),
@@ -342,7 +347,7 @@ fn members(page: &mut Page, node: &StatusSource, log: Option<&LogView>) {
     );
 }
 
-fn transactions(page: &mut Page, node: &StatusSource) {
+fn add_transaction_metrics(page: &mut MetricSet, node: &StatusSource) {
     let counts = node.watch.counts();
     page.gauge(
         "transactions_in_doubt",
@@ -371,22 +376,22 @@ fn transactions(page: &mut Page, node: &StatusSource) {
     );
 }
 
-fn peers(page: &mut Page, node: &Common, replicas: &[Replica]) {
+fn add_peer_metrics(page: &mut MetricSet, node: &NodeWideStatus, replicas: &[Replica]) {
     let mut known_peers = BTreeSet::new();
     // The configured node list still names initial members that all groups have removed. Use it
     // only if some service reports no membership.
-    let mut says_all = !replicas.is_empty();
+    let mut all_report_membership = !replicas.is_empty();
     for (_, replica) in replicas
         .iter()
-        .filter(|(_, observed)| !observed.is_removed())
+        .filter(|(_, status_source)| !status_source.is_removed())
     {
-        match &*replica.group.borrow() {
+        match &*replica.membership.borrow() {
             Some(group) => known_peers.extend(group.members.nodes()),
-            None => says_all = false,
+            None => all_report_membership = false,
         }
     }
-    if !says_all {
-        known_peers.extend(&node.members);
+    if !all_report_membership {
+        known_peers.extend(&node.maintained_peers);
     }
     known_peers.extend(&node.connected);
     known_peers.remove(&node.node);
@@ -397,17 +402,17 @@ fn peers(page: &mut Page, node: &Common, replicas: &[Replica]) {
         ),
         known_peers
             .iter()
-            .map(|peer| label("peer", peer, u64::from(node.connected.contains(peer)))),
+            .map(|peer| labelled_value("peer", peer, u64::from(node.connected.contains(peer)))),
     );
     page.gauges(
         ("peer_round_trip_seconds", "Round-trip time to the peer"),
         node.round_trips
             .iter()
-            .map(|(peer, time)| label("peer", peer, time.as_secs_f64())),
+            .map(|(peer, time)| labelled_value("peer", peer, time.as_secs_f64())),
     );
 }
 
-fn driver(page: &mut Page, node: &StatusSource, has_disk: bool) {
+fn add_driver_metrics(page: &mut MetricSet, node: &StatusSource, has_dedicated_disk: bool) {
     let counts = node.watch.counts();
     page.gauge("calls_open", "Requests in flight", counts.calls_open);
     page.gauge(
@@ -420,7 +425,7 @@ fn driver(page: &mut Page, node: &StatusSource, has_disk: bool) {
         "How long the oldest write has waited for the disk",
         seconds(counts.disk_waiting_ns),
     );
-    if node.is_apart {
+    if node.has_separate_service_task {
         page.gauge(
             "application_busy_seconds",
             "How long the application has worked on its present batch of commands",
@@ -449,8 +454,8 @@ fn driver(page: &mut Page, node: &StatusSource, has_disk: bool) {
         "Bytes of records written to the log on disk",
         counts.record_bytes,
     );
-    if has_disk {
-        page.counter("disk_syncs", DISK_SYNCS, counts.syncs);
+    if has_dedicated_disk {
+        page.counter("disk_syncs", DISK_SYNCS_HELP, counts.syncs);
     }
     page.counter(
         "messages_dropped",
@@ -468,16 +473,16 @@ fn driver(page: &mut Page, node: &StatusSource, has_disk: bool) {
             "stage_seconds",
             "Time that sampled calls have spent in a stage",
         ),
-        stages.map(|(stage, time, _)| label("stage", stage, seconds(time))),
+        stages.map(|(stage, time, _)| labelled_value("stage", stage, seconds(time))),
     );
     page.counters(
         ("stage_samples", "Requests sampled per stage"),
-        stages.map(|(stage, _, count)| label("stage", stage, count)),
+        stages.map(|(stage, _, count)| labelled_value("stage", stage, count)),
     );
 }
 
 /// Absent before the first comparison: an unchecked state must not look like a correct one.
-fn divergence(page: &mut Page, node: &StatusSource) {
+fn add_divergence_metrics(page: &mut MetricSet, node: &StatusSource) {
     let checksums = node.checksums.as_ref();
     let Some(comparison) = checksums.and_then(|checksums| checksums.comparison()) else {
         return;
@@ -494,7 +499,7 @@ fn divergence(page: &mut Page, node: &StatusSource) {
     );
 }
 
-fn snapshots(page: &mut Page, node: &StatusSource) {
+fn add_snapshot_metrics(page: &mut MetricSet, node: &StatusSource) {
     let Some(transfers) = &node.transfers else {
         return;
     };
@@ -502,18 +507,18 @@ fn snapshots(page: &mut Page, node: &StatusSource) {
     page.counters(
         ("snapshots", "Snapshots by outcome"),
         [
-            label("outcome", "kept", status.kept),
-            label("outcome", "not_kept", status.not_kept),
-            label("outcome", "sent", status.sent),
-            label("outcome", "not_sent", status.failed),
-            label("outcome", "received", status.received),
+            labelled_value("outcome", "kept", status.kept),
+            labelled_value("outcome", "not_kept", status.not_kept),
+            labelled_value("outcome", "sent", status.sent),
+            labelled_value("outcome", "not_sent", status.failed),
+            labelled_value("outcome", "received", status.received),
         ],
     );
 }
 
 /// Splits counters such as `sent_log_bytes` into direction and class labels. All other counters are
 /// exported as events.
-fn transport(page: &mut Page, stats: &Stats) {
+fn add_transport_metrics(page: &mut MetricSet, stats: &Stats) {
     let (mut messages, mut bytes, mut events) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (name, count) in stats.all() {
         let name_and_unit = name
@@ -523,7 +528,7 @@ fn transport(page: &mut Page, stats: &Stats) {
             (Some(("sent" | "received", _)), true) => bytes.insert(name_and_unit.0, count),
             (Some(("sent" | "received", _)), false) => messages.insert(name_and_unit.0, count),
             _ => {
-                events.push(label("event", name, count));
+                events.push(labelled_value("event", name, count));
                 None
             }
         };
@@ -540,7 +545,7 @@ fn transport(page: &mut Page, stats: &Stats) {
             let (direction, class) = name.split_once('_').unwrap_or((name, ""));
             let labels = [("direction", direction), ("class", class)];
             let labels = labels.map(|(label, value)| (label, value.to_owned()));
-            (labels.into(), Number::Whole(count))
+            (labels.into(), MetricValue::Integer(count))
         });
         page.counters((name, help), counts);
     }

@@ -34,11 +34,11 @@ use tokio::{
 };
 
 /// The maximum number of concurrent connections. Further ones wait.
-const CONNECTIONS: usize = 32;
+const CONNECTIONS_MAX: usize = 32;
 /// A connection is closed if it has not been served within this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`, for example when file descriptors run out.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A histogram of request durations, created when monitoring is enabled.
 #[derive(Clone, Default)]
@@ -67,18 +67,18 @@ impl RequestDurations {
 type Replica = (Option<GroupId>, Arc<StatusSource>);
 
 /// Node-wide status, which is available even without a replica.
-pub(super) struct Common {
+pub(super) struct NodeWideStatus {
     node: NodeId,
     boot: Boot,
     connected: Vec<NodeId>,
     certificate_expires: Duration,
     /// The nodes to which this node maintains a connection.
-    members: Vec<NodeId>,
+    maintained_peers: Vec<NodeId>,
     round_trips: BTreeMap<NodeId, Duration>,
     stats: Arc<Stats>,
 }
 
-impl From<&NodeContext> for Common {
+impl From<&NodeContext> for NodeWideStatus {
     fn from(context: &NodeContext) -> Self {
         let endpoint = &context.endpoint;
         Self {
@@ -86,14 +86,14 @@ impl From<&NodeContext> for Common {
             boot: context.boot,
             connected: endpoint.connected(),
             certificate_expires: endpoint.certificate_expires(),
-            members: endpoint.weak_members()(),
+            maintained_peers: endpoint.weak_members()(),
             round_trips: endpoint.round_trips(),
             stats: endpoint.stats(),
         }
     }
 }
 
-impl From<&StatusSource> for Common {
+impl From<&StatusSource> for NodeWideStatus {
     fn from(replica: &StatusSource) -> Self {
         let (connected, certificate_expires) = (replica.transport_status)();
         Self {
@@ -101,7 +101,7 @@ impl From<&StatusSource> for Common {
             boot: replica.boot,
             connected,
             certificate_expires,
-            members: (replica.members)(),
+            maintained_peers: (replica.maintained_peers)(),
             round_trips: (replica.round_trips)(),
             stats: Arc::clone(&replica.stats),
         }
@@ -112,49 +112,49 @@ impl From<&StatusSource> for Common {
 #[derive(Default)]
 pub(super) struct Observation {
     /// `None` after the node has stopped.
-    pub(super) common: Option<Common>,
+    pub(super) node_status: Option<NodeWideStatus>,
     pub(super) replicas: Vec<Replica>,
     /// All groups of a host, including stopped ones.
     pub(super) groups: Vec<HostedGroup>,
     /// The number of syncs of a host's shared disk.
-    pub(super) syncs: Option<u64>,
+    pub(super) sync_count: Option<u64>,
 }
 
 impl Observation {
     fn of_replica(replica: &Arc<StatusSource>) -> Self {
         Self {
-            common: Some((&**replica).into()),
+            node_status: Some((&**replica).into()),
             replicas: vec![(None, Arc::clone(replica))],
             groups: Vec::new(),
-            syncs: None,
+            sync_count: None,
         }
     }
 
     /// # Errors
     /// A sentence with the reason why the node cannot serve clients.
-    pub(super) fn is_ready(&self) -> Result<(), String> {
+    pub(super) fn check_ready(&self) -> Result<(), String> {
         if self.replicas.is_empty() {
             return Err("no group runs".to_owned());
         }
-        let (mut waiting, mut count) = (0, 0);
-        let mut first = None;
+        let (mut unready_count, mut group_count) = (0, 0);
+        let mut first_unready = None;
         for (group, replica) in self
             .replicas
             .iter()
-            .filter(|(_, observed)| !observed.is_removed())
+            .filter(|(_, status_source)| !status_source.is_removed())
         {
-            count += 1;
-            if let Err(reason) = replica.is_ready() {
-                waiting += 1;
-                first.get_or_insert((group, reason));
+            group_count += 1;
+            if let Err(reason) = replica.check_ready() {
+                unready_count += 1;
+                first_unready.get_or_insert((group, reason));
             }
         }
-        match first {
-            None if count == 0 => Err("its groups have removed this node".to_owned()),
+        match first_unready {
+            None if group_count == 0 => Err("its groups have removed this node".to_owned()),
             None => Ok(()),
             Some((None, reason)) => Err(reason),
             Some((Some(group), reason)) => Err(format!(
-                "{waiting} of {count} groups are not ready; group {}: {reason}",
+                "{unready_count} of {group_count} groups are not ready; group {}: {reason}",
                 group.0
             )),
         }
@@ -172,13 +172,13 @@ pub(super) fn serve(
     durations.histogram();
     let observe = Arc::new(observe);
     endpoint.spawn(async move {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                 return;
             };
             let Ok((stream, _)) = listener.accept().await else {
-                sleep(PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let (observe, durations) = (Arc::clone(&observe), durations.clone());
@@ -189,8 +189,8 @@ pub(super) fn serve(
                 });
                 let mut http = http1::Builder::new();
                 http.timer(TokioTimer::new()).keep_alive(false);
-                let served = http.serve_connection(TokioIo::new(stream), service);
-                if !matches!(timeout(REQUEST_TIMEOUT, served).await, Ok(Ok(()))) {
+                let connection = http.serve_connection(TokioIo::new(stream), service);
+                if !matches!(timeout(REQUEST_TIMEOUT, connection).await, Ok(Ok(()))) {
                     tracing::debug!("a monitoring connection failed or timed out");
                 }
                 drop(permit);
@@ -200,21 +200,21 @@ pub(super) fn serve(
 }
 
 /// The response body of `GET /metrics`.
-pub(super) fn text(observation: Observation, durations: &RequestDurations) -> String {
-    metrics::text(observation, durations.0.get())
+pub(super) fn render_metrics(observation: Observation, durations: &RequestDurations) -> String {
+    metrics::render(observation, durations.0.get())
 }
 
 /// Binds `address` and names it in the error, which the operating system's message does not.
 pub(super) async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let bound = TcpListener::bind(address).await;
-    bound.map_err(|error| {
+    let bind_result = TcpListener::bind(address).await;
+    bind_result.map_err(|error| {
         let text = format!("cannot listen at {address} for monitoring: {error}");
         io::Error::new(error.kind(), text)
     })
 }
 
 /// Not generic over the protocol, like [`serve`].
-fn show_one(
+fn serve_replica(
     endpoint: &Endpoint,
     listener: TcpListener,
     replica: Arc<StatusSource>,
@@ -244,14 +244,14 @@ impl<A: Runnable> RunningNode<A> {
         let listener = listen(address).await?;
         let address = listener.local_addr()?;
         let replica = Arc::clone(&self.status_source);
-        show_one(&self.endpoint, listener, replica, self.durations.clone());
+        serve_replica(&self.endpoint, listener, replica, self.durations.clone());
         Ok(address)
     }
 
     /// The response body of `GET /metrics`. Requires the feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
-        text(
+        render_metrics(
             Observation::of_replica(&self.status_source),
             &self.durations,
         )
@@ -263,7 +263,7 @@ impl<A: Runnable> RunningNode<A> {
     /// # Errors
     /// A sentence with the reason why the node cannot serve clients.
     pub fn readiness(&self) -> Result<(), String> {
-        Observation::of_replica(&self.status_source).is_ready()
+        Observation::of_replica(&self.status_source).check_ready()
     }
 }
 
@@ -274,32 +274,40 @@ fn handle_request<B>(
     observe: &(dyn Fn() -> Observation + Send + Sync),
     durations: &RequestDurations,
 ) -> Response<Full<Bytes>> {
-    let text = "text/plain; charset=utf-8";
-    let (status, kind, body) = match (request.method(), request.uri().path()) {
+    let plain_text_type = "text/plain; charset=utf-8";
+    let (status, content_type, body) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics") => {
-            let kind = "text/plain; version=0.0.4; charset=utf-8";
-            let page = set_aside(|| self::text(observe(), durations));
-            (StatusCode::OK, kind, page)
+            let content_type = "text/plain; version=0.0.4; charset=utf-8";
+            let page = set_aside(|| render_metrics(observe(), durations));
+            (StatusCode::OK, content_type, page)
         }
-        (&Method::GET | &Method::HEAD, "/livez") => (StatusCode::OK, text, "alive\n".to_owned()),
-        (&Method::GET | &Method::HEAD, "/readyz") => match set_aside(|| observe().is_ready()) {
-            Ok(()) => (StatusCode::OK, text, "ready\n".to_owned()),
-            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, text, format!("{error}\n")),
+        (&Method::GET | &Method::HEAD, "/livez") => {
+            (StatusCode::OK, plain_text_type, "alive\n".to_owned())
+        }
+        (&Method::GET | &Method::HEAD, "/readyz") => match set_aside(|| observe().check_ready()) {
+            Ok(()) => (StatusCode::OK, plain_text_type, "ready\n".to_owned()),
+            Err(error) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                plain_text_type,
+                format!("{error}\n"),
+            ),
         },
         (&Method::GET | &Method::HEAD, _) => {
             let help = "there are /metrics, /readyz and /livez\n";
-            (StatusCode::NOT_FOUND, text, help.to_owned())
+            (StatusCode::NOT_FOUND, plain_text_type, help.to_owned())
         }
         _ => (
             StatusCode::METHOD_NOT_ALLOWED,
-            text,
+            plain_text_type,
             "GET only\n".to_owned(),
         ),
     };
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = status;
-    let kind = header::HeaderValue::from_static(kind);
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = header::HeaderValue::from_static(content_type);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
     response
 }
 
@@ -309,7 +317,7 @@ mod tests {
     use std::sync::{Mutex, mpsc};
 
     #[tokio::test]
-    async fn an_address_that_is_taken_is_named() {
+    async fn a_bind_error_names_the_address() {
         let occupied = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = occupied.local_addr().unwrap();
         let error = listen(address).await.unwrap_err();
@@ -321,13 +329,13 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_go_on_while_a_page_is_made() {
+    async fn rendering_a_response_does_not_block_other_tasks() {
         for path in ["/metrics", "/readyz"] {
-            let (run, has_run) = mpsc::channel();
+            let (task_ran_tx, has_run) = mpsc::channel();
             let has_run = Mutex::new(has_run);
             let observe = move || {
-                let run = run.clone();
-                tokio::spawn(async move { run.send(()) });
+                let task_ran_tx = task_ran_tx.clone();
+                tokio::spawn(async move { task_ran_tx.send(()) });
                 let has_run = has_run.lock().unwrap().recv_timeout(TIMEOUT);
                 assert_eq!(has_run, Ok(()));
                 Observation::default()

@@ -15,16 +15,16 @@ pub(super) enum MemberFact {
     /// The node is a member.
     Member,
     /// The node has this address.
-    At(HostAddress),
+    Address(HostAddress),
     /// The node's replica is on this device.
-    On(u64),
+    Device(u64),
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct OtherGroups {
     members: SortedMap<GroupId, Vec<Member>>,
     /// The number of entries in `members` that state each fact. Never zero.
-    facts: BTreeMap<(NodeId, MemberFact), usize>,
+    fact_counts: BTreeMap<(NodeId, MemberFact), usize>,
 }
 
 impl OtherGroups {
@@ -32,18 +32,18 @@ impl OtherGroups {
     pub(super) fn set(&mut self, group: GroupId, members: Vec<Member>) -> bool {
         let mut has_changed = false;
         // Add before removing, so that an unchanged fact never looks new.
-        for facts in members.iter().flat_map(facts_of) {
-            let count = self.facts.entry(facts).or_default();
+        for fact_counts in members.iter().flat_map(facts_of) {
+            let count = self.fact_counts.entry(fact_counts).or_default();
             *count += 1;
             has_changed |= *count == 1;
         }
-        let before = if members.is_empty() {
+        let previous_members = if members.is_empty() {
             self.members.remove(&group)
         } else {
             self.members.insert(group, members)
         };
-        for facts in before.iter().flatten().flat_map(facts_of) {
-            if let Entry::Occupied(mut count) = self.facts.entry(facts) {
+        for fact_counts in previous_members.iter().flatten().flat_map(facts_of) {
+            if let Entry::Occupied(mut count) = self.fact_counts.entry(fact_counts) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
                     count.remove();
@@ -56,20 +56,23 @@ impl OtherGroups {
 
     /// All distinct facts.
     pub(super) fn facts(&self) -> impl Iterator<Item = &(NodeId, MemberFact)> {
-        self.facts.keys()
+        self.fact_counts.keys()
     }
 }
 
 fn facts_of(member: &Member) -> impl Iterator<Item = (NodeId, MemberFact)> + use<> {
     let node = member.node;
     let device_fact =
-        (member.disk != DiskId::default()).then(|| MemberFact::On(device(member.disk)));
-    let all = [
+        (member.disk != DiskId::default()).then(|| MemberFact::Device(device(member.disk)));
+    let possible_facts = [
         Some(MemberFact::Member),
-        host_of(member).map(MemberFact::At),
+        host_of(member).map(MemberFact::Address),
         device_fact,
     ];
-    all.into_iter().flatten().map(move |facts| (node, facts))
+    possible_facts
+        .into_iter()
+        .flatten()
+        .map(move |fact| (node, fact))
 }
 
 #[cfg(test)]
@@ -97,7 +100,7 @@ mod tests {
             for (group, members) in &groups.members {
                 rebuilt.set(*group, members.clone());
             }
-            assert_eq!(groups.facts, rebuilt.facts);
+            assert_eq!(groups.fact_counts, rebuilt.fact_counts);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The receiver's side of a transfer.
 
 use super::{
-    BulkError, MESSAGE_BYTES_MAX, NO_REPLICA, PROGRESS_INTERVAL, TransferMessage, lost,
-    read_message, unexpected, write_message,
+    BulkError, MESSAGE_BYTES_MAX, NO_REPLICA, PROGRESS_INTERVAL, TransferMessage, read_message,
+    stream_lost, unexpected_message, write_message,
 };
-use crate::transport::frame::Frames;
+use crate::transport::frame::FrameReader;
 use crate::transport::shared::Shared;
 use crate::transport::snapshots::{SnapshotTransfers, blocking};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ pub(crate) async fn receive(
     stream: RecvStream,
 ) {
     let deadline = shared.limits.frame_deadline;
-    let mut frames = Frames::new(stream, MESSAGE_BYTES_MAX, deadline);
+    let mut frames = FrameReader::new(stream, MESSAGE_BYTES_MAX, deadline);
     let transfer = async {
         let offer = read_message(&mut frames, deadline).await?;
         if let Some(response) = offer
@@ -44,11 +44,11 @@ pub(crate) async fn receive(
             manifest,
         }) = offer
         else {
-            return Err(unexpected(offer.as_ref()));
+            return Err(unexpected_message(offer.as_ref()));
         };
         let transfers = shared.transfers(group);
         let transfers = transfers.ok_or_else(|| BulkError::Refused(NO_REPLICA.into()))?;
-        let transfer = take(
+        let transfer = receive_snapshot(
             &transfers,
             from,
             epoch,
@@ -85,7 +85,7 @@ pub(crate) async fn receive(
 /// The reply to a query. `None` for any other message.
 fn reply_to(shared: &Shared, from: NodeId, request: &TransferMessage) -> Option<TransferMessage> {
     if let TransferMessage::AskDisk { group } = request {
-        return Some(shared.disk_on_record(from, *group));
+        return Some(shared.disk_query_reply(from, *group));
     }
     if *request == TransferMessage::AskLog {
         let is_open = shared.witness.is_log_open() && shared.witness.evidence().is_none();
@@ -100,7 +100,7 @@ fn reply_to(shared: &Shared, from: NodeId, request: &TransferMessage) -> Option<
     };
     Some(match request {
         TransferMessage::AskRoom { .. } => TransferMessage::Room {
-            is_free: transfers.has_room(),
+            is_free: transfers.has_free_space(),
         },
         _ => TransferMessage::Limit {
             sessions: transfers.session_limit(),
@@ -108,46 +108,48 @@ fn reply_to(shared: &Shared, from: NodeId, request: &TransferMessage) -> Option<
     })
 }
 
-async fn take(
+async fn receive_snapshot(
     transfers: &Arc<SnapshotTransfers>,
     from: NodeId,
     epoch: Epoch,
     manifest: Manifest,
     responses: &mut SendStream,
-    frames: Frames,
+    frames: FrameReader,
     deadline: Duration,
 ) -> Result<(), BulkError> {
-    let turn = transfers.turn(epoch, manifest.id)?;
+    let turn = transfers.accept_offer(epoch, manifest.id)?;
     let stopped_error = || BulkError::Refused("the replica has ended".into());
-    let preempted_error = || match transfers.has_ended() {
+    let preempted_error = || match transfers.has_stopped() {
         true => stopped_error(),
         false => BulkError::Refused("preempted by a later offer".into()),
     };
     // The previous stream holds this lock until it notices that it was preempted, or has finished
     // verifying.
     let mut slot = tokio::select! {
-        place = transfers.arriving.lock() => place,
+        place = transfers.partial_snapshot.lock() => place,
         // The sender may have timed out and offered again. Give up, because streams are scarce.
-        () = turn.revoked() => return Err(preempted_error()),
+        () = turn.wait_until_revoked() => return Err(preempted_error()),
     };
-    if turn.is_over() {
+    if turn.is_revoked() {
         return Err(preempted_error());
     }
-    let files = Arc::clone(transfers);
-    let (before, offered) = (slot.take(), manifest.clone());
+    let task_transfers = Arc::clone(transfers);
+    let (partial_snapshot, offered_manifest) = (slot.take(), manifest.clone());
     let incoming = blocking(move || {
-        files.write(|store| match before {
-            Some(before) if *before.manifest() == offered => Ok(Some(before)),
-            before => {
-                if let Some(before) = before {
-                    store.discard(before);
+        task_transfers.write(|store| match partial_snapshot {
+            Some(partial_snapshot) if *partial_snapshot.manifest() == offered_manifest => {
+                Ok(Some(partial_snapshot))
+            }
+            partial_snapshot => {
+                if let Some(partial_snapshot) = partial_snapshot {
+                    store.discard(partial_snapshot);
                 }
-                store.receive(&offered)
+                store.receive(&offered_manifest)
             }
         })
     });
     let Some(mut incoming) = incoming.await.ok_or_else(stopped_error)?? else {
-        transfers.received(from, manifest);
+        transfers.record_received(from, manifest);
         return write_message(responses, &TransferMessage::Have).await;
     };
     let offset = incoming.offset();
@@ -155,18 +157,18 @@ async fn take(
         *slot = Some(incoming);
         return Err(error);
     }
-    let (mut stream, early) = frames.into_parts();
-    if !early.is_empty() {
+    let (mut stream, early_bytes) = frames.into_parts();
+    if !early_bytes.is_empty() {
         *slot = Some(incoming);
-        return Err(lost("data arrived before it was requested"));
+        return Err(stream_lost("data arrived before it was requested"));
     }
-    let mut last_report = Instant::now();
+    let mut last_report_at = Instant::now();
     while !incoming.is_whole() {
-        let mut pieces = vec![Bytes::new(); 64];
-        let read = tokio::select! {
-            read = timeout(deadline, stream.read_chunks(&mut pieces)) => read,
-            () = turn.revoked() => {
-                if transfers.has_ended() {
+        let mut chunks = vec![Bytes::new(); 64];
+        let read_result = tokio::select! {
+            read = timeout(deadline, stream.read_chunks(&mut chunks)) => read,
+            () = turn.wait_until_revoked() => {
+                if transfers.has_stopped() {
                     // Closing the last handle of a large deleted file is slow.
                     blocking(move || drop(incoming)).await;
                     return Err(BulkError::Ended);
@@ -175,44 +177,45 @@ async fn take(
                 return Err(preempted_error());
             }
         };
-        let count = match read {
+        let count = match read_result {
             Ok(Ok(Some(count))) => count,
             other => {
                 *slot = Some(incoming);
                 return Err(match other {
                     Err(_) => BulkError::Stalled(deadline),
-                    Ok(Err(error)) => lost(error),
-                    Ok(_) => lost("it ended before the file did"),
+                    Ok(Err(error)) => stream_lost(error),
+                    Ok(_) => stream_lost("it ended before the file did"),
                 });
             }
         };
-        pieces.truncate(count);
-        let (returned, written) = blocking(move || write_all(incoming, &pieces)).await;
-        incoming = returned;
-        if let Err(error) = written {
+        chunks.truncate(count);
+        let (returned_incoming, write_result) =
+            blocking(move || write_all(incoming, &chunks)).await;
+        incoming = returned_incoming;
+        if let Err(error) = write_result {
             let store = Arc::clone(&transfers.store);
             blocking(move || store.discard(incoming)).await;
-            transfers.arrives_no_more();
+            transfers.clear_incoming_status();
             return Err(error.into());
         }
-        if last_report.elapsed() >= PROGRESS_INTERVAL {
-            last_report = Instant::now();
+        if last_report_at.elapsed() >= PROGRESS_INTERVAL {
+            last_report_at = Instant::now();
             let bytes = incoming.offset();
-            transfers.arrived(from, &manifest, bytes);
+            transfers.record_receive_progress(from, &manifest, bytes);
             if let Err(error) = write_message(responses, &TransferMessage::At { bytes }).await {
                 *slot = Some(incoming);
                 return Err(error);
             }
         }
     }
-    let files = Arc::clone(transfers);
-    let finished = blocking(move || files.write(|store| store.finish(incoming)));
-    tokio::pin!(finished);
-    let finished = loop {
+    let task_transfers = Arc::clone(transfers);
+    let verification = blocking(move || task_transfers.write(|store| store.finish(incoming)));
+    tokio::pin!(verification);
+    let verification = loop {
         // Verification rereads the whole file, which may take minutes. Keep reporting progress, or
         // the sender and the protocol's leader would time out.
-        match timeout(10 * PROGRESS_INTERVAL, &mut finished).await {
-            Ok(finished) => break finished.ok_or(BulkError::Ended)?,
+        match timeout(10 * PROGRESS_INTERVAL, &mut verification).await {
+            Ok(verification) => break verification.ok_or(BulkError::Ended)?,
             Err(_) => {
                 let bytes = manifest.size;
                 // The snapshot is complete even if the sender has gone.
@@ -220,8 +223,8 @@ async fn take(
             }
         }
     };
-    if let Err(error) = finished {
-        transfers.arrives_no_more();
+    if let Err(error) = verification {
+        transfers.clear_incoming_status();
         return Err(match error {
             // This error's own message describes a file that was corrupted later, on disk.
             SnapshotError::Damaged { offset, what, .. } => {
@@ -230,11 +233,11 @@ async fn take(
             error => error.into(),
         });
     }
-    transfers.received(from, manifest);
+    transfers.record_received(from, manifest);
     write_message(responses, &TransferMessage::Whole).await
 }
 
-fn write_all(mut incoming: Incoming, pieces: &[Bytes]) -> (Incoming, Result<(), SnapshotError>) {
-    let written = pieces.iter().try_for_each(|piece| incoming.write(piece));
-    (incoming, written)
+fn write_all(mut incoming: Incoming, chunks: &[Bytes]) -> (Incoming, Result<(), SnapshotError>) {
+    let write_result = chunks.iter().try_for_each(|chunk| incoming.write(chunk));
+    (incoming, write_result)
 }

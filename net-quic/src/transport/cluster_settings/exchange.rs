@@ -7,9 +7,9 @@
 //! Groups, Withdrawn, Node     later changes
 //! ```
 
-use super::{ClusterSettings, ConnectionId, Scope, Values};
+use super::{ClusterSettings, ConnectionId, Scope, SettingValues};
 use crate::transport::{
-    frame::{Frames, PREFIX},
+    frame::{FrameReader, PREFIX_BYTES},
     handshake::CloseReason,
     stats::Counter,
 };
@@ -82,13 +82,13 @@ impl Exchange {
     pub(crate) async fn run(
         &self,
         mut send: SendStream,
-        mut frames: Frames,
+        mut frames: FrameReader,
         frame_deadline: Duration,
     ) -> CloseReason {
         if self.is_supported {
-            frames.expect(FRAME_BYTES_MAX, frame_deadline);
-            let both = tokio::try_join!(self.send(&mut send), self.receive(&mut frames));
-            if let Err(close_reason) = both {
+            frames.set_limits(FRAME_BYTES_MAX, frame_deadline);
+            let result = tokio::try_join!(self.send(&mut send), self.receive(&mut frames));
+            if let Err(close_reason) = result {
                 return close_reason;
             }
         }
@@ -100,12 +100,16 @@ impl Exchange {
         let mut complete = Some(Announcement::Complete);
         loop {
             let mut bytes = Vec::new();
-            for announcement in self.unsent().into_iter().chain(complete.take()) {
+            for announcement in self
+                .take_unsent_announcements()
+                .into_iter()
+                .chain(complete.take())
+            {
                 let start = bytes.len();
-                bytes.extend([0; PREFIX]);
+                bytes.extend([0; PREFIX_BYTES]);
                 announcement.encode(&mut bytes);
-                let length = (bytes.len() - start - PREFIX) as u32;
-                bytes[start..start + PREFIX].copy_from_slice(&length.to_le_bytes());
+                let length = (bytes.len() - start - PREFIX_BYTES) as u32;
+                bytes[start..start + PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
             }
             if stream.write_all(&bytes).await.is_err() {
                 // The receiving half reports a lost connection, with its cause.
@@ -115,7 +119,7 @@ impl Exchange {
         }
     }
 
-    async fn receive(&self, frames: &mut Frames) -> Result<(), CloseReason> {
+    async fn receive(&self, frames: &mut FrameReader) -> Result<(), CloseReason> {
         while let Some(frame) = frames.read_one().await? {
             let undecodable = |error| CloseReason::new(Counter::Undecodable, format!("{error}"));
             self.apply(Announcement::decode(frame).map_err(undecodable)?);
@@ -126,7 +130,7 @@ impl Exchange {
     }
 
     /// Takes the local changes that the peer has not been sent.
-    pub(super) fn unsent(&self) -> Vec<Announcement> {
+    pub(super) fn take_unsent_announcements(&self) -> Vec<Announcement> {
         let unsent = self.settings.take_unsent(self.connection);
         let have_same_values = |a: &(Scope, _), b: &(Scope, _)| a.0.is_some() && a.1 == b.1;
         let runs = unsent.chunk_by(have_same_values);
@@ -137,7 +141,7 @@ impl Exchange {
                 announcements.extend(groups.map(|group| Announcement::Withdrawn { group }));
                 continue;
             };
-            let values = Values::clone(values).into_iter().collect();
+            let values = SettingValues::clone(values).into_iter().collect();
             announcements.push(match scope {
                 None => Announcement::Node { values },
                 Some(_) => Announcement::Groups {
@@ -156,9 +160,9 @@ impl Exchange {
                 (groups.into_iter().map(Some).collect(), Some(values))
             }
             Announcement::Withdrawn { group } => (vec![Some(group)], None),
-            Announcement::Complete => return self.settings.complete(self.connection),
+            Announcement::Complete => return self.settings.mark_complete(self.connection),
         };
-        let values = values.map(Values::from_iter);
+        let values = values.map(SettingValues::from_iter);
         self.settings.receive(self.connection, &scopes, values);
     }
 }

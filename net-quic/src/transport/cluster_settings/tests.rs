@@ -6,12 +6,12 @@ use consensus_core::Wire as _;
 
 const GROUP: GroupId = GroupId(7);
 
-fn values(pairs: &[(&str, &str)]) -> Values {
+fn values(pairs: &[(&str, &str)]) -> SettingValues {
     let to_owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
     pairs.iter().map(to_owned).collect()
 }
 
-fn node(pairs: &[(&str, &str)]) -> Arc<ClusterSettings> {
+fn node_with_settings(pairs: &[(&str, &str)]) -> Arc<ClusterSettings> {
     let settings = Arc::<ClusterSettings>::default();
     settings.declare(Some(GROUP), values(pairs));
     settings
@@ -39,7 +39,7 @@ impl Link {
 
     /// Returns the number of frames.
     fn flush(&self) -> usize {
-        let unsent = self.sender.unsent();
+        let unsent = self.sender.take_unsent_announcements();
         for announcement in &unsent {
             let mut bytes = Vec::new();
             announcement.encode(&mut bytes);
@@ -56,16 +56,19 @@ impl Link {
 
 #[test]
 fn only_a_name_with_two_values_is_a_difference() {
-    let local = node(&[("shards", "4"), ("leases", "on")]);
+    let local = node_with_settings(&[("shards", "4"), ("leases", "on")]);
     for (remote, verdict) in [
         (&[("shards", "4"), ("leases", "on")][..], Verdict::Deliver),
         (&[("shards", "4"), ("future", "1")], Verdict::Deliver),
         (&[], Verdict::Deliver),
         (&[("shards", "3"), ("leases", "on")], Verdict::Differs),
     ] {
-        assert_eq!(Link::new(&local, &node(remote), 2).verdict(GROUP), verdict);
+        assert_eq!(
+            Link::new(&local, &node_with_settings(remote), 2).verdict(GROUP),
+            verdict
+        );
     }
-    let link = Link::new(&local, &node(&[("shards", "3\n")]), 2);
+    let link = Link::new(&local, &node_with_settings(&[("shards", "3\n")]), 2);
     assert_eq!(
         local.differences(Some(GROUP))[&NodeId(2)],
         "the setting `shards` is 4 on this node and 3\\n on node 2"
@@ -76,16 +79,22 @@ fn only_a_name_with_two_values_is_a_difference() {
 
 #[test]
 fn an_older_release_is_not_waited_for() {
-    let local = node(&[("shards", "4")]);
-    let older = Exchange::new(&local, NodeId(2), SETTINGS_SINCE - 1);
-    assert_eq!(local.verdict(older.connection, GROUP), Verdict::Deliver);
+    let local = node_with_settings(&[("shards", "4")]);
+    let older_exchange = Exchange::new(&local, NodeId(2), SETTINGS_SINCE - 1);
+    assert_eq!(
+        local.verdict(older_exchange.connection, GROUP),
+        Verdict::Deliver
+    );
     local.add(GROUP, "sessions_max", "2".into());
-    assert_eq!(older.unsent(), []);
+    assert_eq!(older_exchange.take_unsent_announcements(), []);
 }
 
 #[test]
 fn a_replica_is_compared_again_when_it_restarts() {
-    let (local, remote) = (node(&[("alpha", "8")]), node(&[("alpha", "9")]));
+    let (local, remote) = (
+        node_with_settings(&[("alpha", "8")]),
+        node_with_settings(&[("alpha", "9")]),
+    );
     let link = Link::new(&local, &remote, 2);
     assert_eq!(link.verdict(GROUP), Verdict::Differs);
     remote.withdraw(GROUP);
@@ -100,8 +109,11 @@ fn a_replica_is_compared_again_when_it_restarts() {
 }
 
 #[test]
-fn a_setting_of_a_group_blocks_that_group_and_one_of_the_node_blocks_all() {
-    let (local, remote) = (node(&[("alpha", "8")]), node(&[("alpha", "9")]));
+fn a_group_setting_blocks_its_group_and_a_node_setting_blocks_all() {
+    let (local, remote) = (
+        node_with_settings(&[("alpha", "8")]),
+        node_with_settings(&[("alpha", "9")]),
+    );
     let link = Link::new(&local, &remote, 2);
     for group in (100..2100).map(GroupId) {
         for side in [&local, &remote] {
@@ -119,10 +131,10 @@ fn a_setting_of_a_group_blocks_that_group_and_one_of_the_node_blocks_all() {
 
 #[test]
 fn a_node_that_agrees_with_the_majority_is_not_in_the_minority() {
-    let local = node(&[("shards", "4")]);
-    let _odd = Link::new(&local, &node(&[("shards", "3")]), 2);
+    let local = node_with_settings(&[("shards", "4")]);
+    let _differing_link = Link::new(&local, &node_with_settings(&[("shards", "3")]), 2);
     assert!(local.minority_difference(GROUP).is_some());
-    let _equal = Link::new(&local, &node(&[("shards", "4")]), 3);
+    let _equal_link = Link::new(&local, &node_with_settings(&[("shards", "4")]), 3);
     assert_eq!(local.minority_difference(GROUP), None);
 }
 
@@ -135,7 +147,10 @@ fn a_limit_rules_out_only_longer_durations() {
         (("timeout", "2s"), Verdict::Differs),
         (("timeout", "long"), Verdict::Differs),
     ] {
-        let (limited, other) = (node(&[("timeout_at_most", "1.5s")]), node(&[other]));
+        let (limited, other) = (
+            node_with_settings(&[("timeout_at_most", "1.5s")]),
+            node_with_settings(&[other]),
+        );
         assert_eq!(Link::new(&limited, &other, 2).verdict(GROUP), verdict);
         assert_eq!(Link::new(&other, &limited, 2).verdict(GROUP), verdict);
     }

@@ -5,7 +5,7 @@ use crate::{
     error::NetError,
     pki::{
         identity::{Identity, Role},
-        revocation::Revoked,
+        revocation::RevokedCertificates,
         tls, verify,
     },
     transport::{
@@ -28,11 +28,11 @@ impl Endpoint {
         let mut current = self.identity();
         self.check_replacement(&current, identity)?;
         let limits = &self.shared.limits;
-        let server = quic::server(identity, limits)?;
-        let client = quic::client(identity, tls::PEER, limits)?;
-        let revoked = Revoked::of(identity.revoked())?;
+        let server = quic::server_config(identity, limits)?;
+        let client = quic::client_config(identity, tls::PEER_ALPN, limits)?;
+        let revoked = RevokedCertificates::from_crls(identity.revoked())?;
         self.shared.quinn.set_server_config(Some(server));
-        let dialer = self.shared.dialer.write();
+        let dialer = self.shared.dialer_config.write();
         *dialer.unwrap_or_else(PoisonError::into_inner) = client;
         let not_after = identity.name().not_after;
         self.shared.not_after.send_replace(not_after);
@@ -53,13 +53,13 @@ impl Endpoint {
         let current = self.identity().clone();
         self.check_replacement(&current, identity)?;
         if identity.chain() != current.chain()
-            && let Some(interim) = interim(current, identity)
+            && let Some(interim) = interim_identity(current, identity)
         {
             // Trust the new CAs first. If all nodes get a new CA and its certificates in one step,
             // each would otherwise wait for the others forever.
             self.reload(&interim)?;
             let candidate = identity.clone().trusting(interim.trust().to_vec());
-            conclude(self.probe_peers(&candidate).await?)?;
+            combine_verdicts(self.probe_peers(&candidate).await?)?;
         }
         self.reload(identity)
     }
@@ -76,12 +76,12 @@ impl Endpoint {
                 expected: format!("node/{} of cluster {}", hello.node, hello.cluster),
             });
         }
-        verify::replacement(current, new)
+        verify::check_replacement(current, new)
     }
 
     async fn probe_peers(&self, candidate: &Identity) -> Result<Vec<(NodeId, Verdict)>, NetError> {
         let shared = &*self.shared;
-        let config = &quic::client(candidate, tls::PROBE, &shared.limits)?;
+        let config = &quic::client_config(candidate, tls::PROBE_ALPN, &shared.limits)?;
         let peers = shared.peer_table.all().into_iter();
         let connected = peers.filter_map(|peer| {
             let (node, address) = (peer.node, peer.connection()?.remote_address());
@@ -99,7 +99,7 @@ impl Endpoint {
 
 /// The current certificate with the CAs and revocation lists of `new`. `None` if that certificate
 /// no longer works, so that there is nothing to protect.
-fn interim(current: Identity, new: &Identity) -> Option<Identity> {
+fn interim_identity(current: Identity, new: &Identity) -> Option<Identity> {
     let old_trust = current.trust().to_vec();
     let interim = current.trusting(new.trust().to_vec());
     let interim = interim.revoking(new.revoked().to_vec());
@@ -107,15 +107,15 @@ fn interim(current: Identity, new: &Identity) -> Option<Identity> {
         return Some(interim);
     }
     // Peers that have not switched yet still present certificates of the old CA.
-    let dropped = old_trust.into_iter().filter(|ca| !new.trust().contains(ca));
-    let both = new.trust().iter().cloned().chain(dropped).collect();
-    let interim = interim.trusting(both);
+    let removed_cas = old_trust.into_iter().filter(|ca| !new.trust().contains(ca));
+    let combined_trust = new.trust().iter().cloned().chain(removed_cas).collect();
+    let interim = interim.trusting(combined_trust);
     interim.verify().is_ok().then_some(interim)
 }
 
 /// A peer that has just failed must not delay a renewal, so one acceptance is enough unless another
 /// peer rejects the certificate.
-fn conclude(verdicts: Vec<(NodeId, Verdict)>) -> Result<(), NetError> {
+fn combine_verdicts(verdicts: Vec<(NodeId, Verdict)>) -> Result<(), NetError> {
     let mut is_confirmed = verdicts.is_empty();
     for (node, verdict) in verdicts {
         match verdict {
@@ -134,8 +134,9 @@ mod tests {
 
     #[test]
     fn silence_is_neither_acceptance_nor_rejection() {
-        let conclusion =
-            |verdicts: &[Verdict]| conclude((1..).map(NodeId).zip(verdicts.to_vec()).collect());
+        let conclusion = |verdicts: &[Verdict]| {
+            combine_verdicts((1..).map(NodeId).zip(verdicts.to_vec()).collect())
+        };
         assert!(conclusion(&[]).is_ok());
         assert!(conclusion(&[Unknown, Accepted]).is_ok());
         assert!(matches!(conclusion(&[Unknown]), Err(NetError::Unconfirmed)));

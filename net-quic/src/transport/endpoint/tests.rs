@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     ClusterCa, hostile,
     transport::{
-        snapshots::tests::{Warnings, until},
+        snapshots::tests::{WarningCounter, until},
         stats::Counter,
     },
 };
@@ -18,7 +18,7 @@ use std::sync::{
 use tokio::{sync::mpsc, time::sleep};
 
 const CLUSTER: ClusterId = ClusterId(7);
-const THREE: NodeId = NodeId(3);
+const NODE_3: NodeId = NodeId(3);
 
 fn config(authority: &ClusterCa) -> EndpointConfig {
     let node = NodeId(1);
@@ -42,7 +42,10 @@ fn bind(authority: &ClusterCa) -> Endpoint {
 type MembershipWatch = watch::Receiver<Option<Arc<Group>>>;
 
 /// A group whose log names `disk` for its only member.
-fn group(node: NodeId, disk: DiskId) -> (watch::Sender<Option<Arc<Group>>>, MembershipWatch) {
+fn single_member_group(
+    node: NodeId,
+    disk: DiskId,
+) -> (watch::Sender<Option<Arc<Group>>>, MembershipWatch) {
     let member = Member {
         node,
         disk,
@@ -60,15 +63,15 @@ fn group(node: NodeId, disk: DiskId) -> (watch::Sender<Option<Arc<Group>>>, Memb
 }
 
 /// Connects as node 3 without sending a hello.
-async fn dial_silently(endpoint: &Endpoint, authority: &ClusterCa) -> hostile::Raw {
-    let identity = authority.issue(Role::Node(THREE)).unwrap();
+async fn dial_without_hello(endpoint: &Endpoint, authority: &ClusterCa) -> hostile::Raw {
+    let identity = authority.issue(Role::Node(NODE_3)).unwrap();
     let client_config = hostile::config(&identity, true, hostile::PEER, None).unwrap();
     let (socket, address) = (
         hostile::socket().unwrap(),
         endpoint.local_address().unwrap(),
     );
-    let dialled = hostile::dial(socket, address, (CLUSTER, NodeId(1)), client_config);
-    dialled.await.unwrap()
+    let raw_peer = hostile::dial(socket, address, (CLUSTER, NodeId(1)), client_config);
+    raw_peer.await.unwrap()
 }
 
 /// Connects as node 3 and sends `hello`.
@@ -77,9 +80,9 @@ async fn dial(
     authority: &ClusterCa,
     hello: &hostile::Hello,
 ) -> (hostile::Raw, (SendStream, RecvStream)) {
-    let dialled = dial_silently(endpoint, authority).await;
-    let streams = dialled.begin(&hello.frame()).await.unwrap();
-    (dialled, streams)
+    let raw_peer = dial_without_hello(endpoint, authority).await;
+    let streams = raw_peer.begin(&hello.frame()).await.unwrap();
+    (raw_peer, streams)
 }
 
 /// Counts the references to another group's handler while its own group is notified of a loss.
@@ -99,9 +102,9 @@ impl Inbound<Message> for ReferenceCounter {
 
 /// Forwards the nodes that are reported as unreachable.
 #[derive(Clone)]
-struct Losses(mpsc::UnboundedSender<NodeId>);
+struct LossRecorder(mpsc::UnboundedSender<NodeId>);
 
-impl Inbound<Message> for Losses {
+impl Inbound<Message> for LossRecorder {
     async fn receive(&self, _: NodeId, _: Message, _: usize) {}
 
     fn unreachable(&self, node: NodeId) {
@@ -112,39 +115,39 @@ impl Inbound<Message> for Losses {
 /// Otherwise every restart of a node would make all others log a warning.
 #[tokio::test]
 async fn graceful_shutdown_of_a_peer_logs_no_warning() {
-    assert_eq!(warnings_of_a_loss(b"shutting down").await, 0);
+    assert_eq!(count_warnings_on_close(b"shutting down").await, 0);
     // The node failed, or was dropped.
-    assert_ne!(warnings_of_a_loss(close::DROPPED).await, 0);
-    assert_ne!(warnings_of_a_loss(b"").await, 0);
+    assert_ne!(count_warnings_on_close(close::DROPPED_REASON).await, 0);
+    assert_ne!(count_warnings_on_close(b"").await, 0);
 }
 
 /// The number of warnings that a node logs when a peer closes the connection with this reason.
-async fn warnings_of_a_loss(reason: &[u8]) -> u64 {
+async fn count_warnings_on_close(reason: &[u8]) -> u64 {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind(&authority);
-    let (lost, mut losses) = mpsc::unbounded_channel();
-    let _peers = endpoint.peers(GroupId(1), Losses(lost));
-    let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
-    let (dialled, _streams) = dial(&endpoint, &authority, &hello).await;
-    connected(&endpoint, DiskId(hello.disk)).await;
+    let (losses_tx, mut losses) = mpsc::unbounded_channel();
+    let _peers = endpoint.peers(GroupId(1), LossRecorder(losses_tx));
+    let hello = hostile::Hello::of(CLUSTER, NODE_3.0, 1);
+    let (raw_peer, _streams) = dial(&endpoint, &authority, &hello).await;
+    wait_until_connected(&endpoint, DiskId(hello.disk)).await;
     let warnings: Arc<AtomicU64> = Arc::default();
-    let _logged = tracing::subscriber::set_default(Warnings(Arc::clone(&warnings)));
+    let _subscriber_guard = tracing::subscriber::set_default(WarningCounter(Arc::clone(&warnings)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _second_subscriber = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
-    dialled.connection.close(close::CLOSED, reason);
-    assert_eq!(losses.recv().await, Some(THREE));
+    let _second_subscriber = tracing::Dispatch::new(WarningCounter(Arc::clone(&warnings)));
+    raw_peer.connection.close(close::CLOSED, reason);
+    assert_eq!(losses.recv().await, Some(NODE_3));
     warnings.load(Relaxed)
 }
 
 /// A host that stops reports each of its replicas, so a report must not copy the list of all
 /// groups.
 #[tokio::test]
-async fn the_end_of_a_replica_costs_nothing_for_other_groups() {
+async fn reporting_a_stopped_replica_touches_no_other_group() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
     let (counts_tx, mut counts) = mpsc::unbounded_channel();
     let (first, other, reporter) = (GroupId(1), GroupId(2), GroupId(3));
-    let mut inbox: Weak<dyn Deliver> = Weak::<Typed<Message, ReferenceCounter>>::new();
+    let mut inbox: Weak<dyn Deliver> = Weak::<TypedHandler<Message, ReferenceCounter>>::new();
     for group in [other, first] {
         let counts_tx = counts_tx.clone();
         let _peers = endpoint.peers(
@@ -154,7 +157,7 @@ async fn the_end_of_a_replica_costs_nothing_for_other_groups() {
                 counts: counts_tx,
             },
         );
-        inbox = Arc::downgrade(&endpoint.shared.group(group).unwrap());
+        inbox = Arc::downgrade(&endpoint.shared.group_handler(group).unwrap());
     }
     let report = endpoint.weak_report_unreachable(reporter);
     report(NodeId(2), Some(first));
@@ -170,13 +173,13 @@ async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
     endpoint
         .bootstrap()
         .set_group_disks(Box::new(|_, _| Some(DiskId(77))));
-    for (newest, reason) in [(1, "upgrade that node"), (2, "has to readmit")] {
+    for (newest_version, reason) in [(1, "upgrade that node"), (2, "has to readmit")] {
         let hello = hostile::Hello {
-            versions: (1, newest),
-            ..hostile::Hello::of(CLUSTER, THREE.0, 1)
+            versions: (1, newest_version),
+            ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
         };
-        let (dialled, _streams) = dial(&endpoint, &authority, &hello).await;
-        let rejected = dialled.connection.closed().await.to_string();
+        let (raw_peer, _streams) = dial(&endpoint, &authority, &hello).await;
+        let rejected = raw_peer.connection.closed().await.to_string();
         assert!(rejected.contains(reason), "{rejected}");
     }
 }
@@ -188,117 +191,117 @@ fn bind_shared(authority: &ClusterCa) -> Endpoint {
 }
 
 /// Waits until node 3 is connected with `disk`.
-async fn connected(endpoint: &Endpoint, disk: DiskId) {
+async fn wait_until_connected(endpoint: &Endpoint, disk: DiskId) {
     let connected = endpoint.weak_connected_disks();
-    until("node 3 is connected", || connected(THREE) == Some(disk)).await;
+    until("node 3 is connected", || connected(NODE_3) == Some(disk)).await;
 }
 
 /// Each group of a host checks the senders of its own messages.
 #[tokio::test]
-async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_better() {
+async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
     let [first, second, third] = [77, 78, 79].map(|device: u128| DiskId(device << 64));
-    endpoint.set_first_disks(&[(THREE, first)].into());
+    endpoint.set_first_disks(&[(NODE_3, first)].into());
     let hello = |disk: DiskId| hostile::Hello {
         disk: disk.0,
-        ..hostile::Hello::of(CLUSTER, THREE.0, 1)
+        ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
     };
     let (replaced, _streams) = dial(&endpoint, &authority, &hello(second)).await;
-    connected(&endpoint, second).await;
+    wait_until_connected(&endpoint, second).await;
     // A second machine with the same node ID.
     let (rejected, _streams) = dial(&endpoint, &authority, &hello(third)).await;
     let reason = rejected.connection.closed().await.to_string();
     assert!(reason.contains("another disk"), "{reason}");
     let (_first, _streams) = dial(&endpoint, &authority, &hello(first)).await;
-    connected(&endpoint, first).await;
+    wait_until_connected(&endpoint, first).await;
     replaced.connection.closed().await;
 
     // A group that runs here was bootstrapped with that disk.
-    let (_group, membership_rx) = group(THREE, DiskId::default());
-    endpoint.follow_other(GroupId(9), membership_rx, Box::new(move |_| Some(second)));
-    let peer = endpoint.shared.peer_table.find(THREE).unwrap();
+    let (_group, membership_rx) = single_member_group(NODE_3, DiskId::default());
+    endpoint.follow_other_group(GroupId(9), membership_rx, Box::new(move |_| Some(second)));
+    let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
     until("the group is known", || peer.is_member()).await;
     let (_second, _streams) = dial(&endpoint, &authority, &hello(second)).await;
-    connected(&endpoint, second).await;
+    wait_until_connected(&endpoint, second).await;
 }
 
 #[tokio::test]
 async fn a_shared_host_takes_group_zero_only_from_admitted_disks_while_its_replica_runs() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
-    let (zero, [first, blank]) = (
+    let (group_zero, [first, blank]) = (
         GroupId(0),
         [77, 78].map(|device: u128| DiskId(device << 64)),
     );
     endpoint
         .bootstrap()
         .set_group_disks(Box::new(move |_, _| Some(first)));
-    endpoint.set_first_disks(&[(THREE, first)].into());
+    endpoint.set_first_disks(&[(NODE_3, first)].into());
     let hello = |disk: DiskId| hostile::Hello {
         disk: disk.0,
-        ..hostile::Hello::of(CLUSTER, THREE.0, 1)
+        ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
     };
-    let peer = endpoint.shared.peer_table.find(THREE).unwrap();
-    let dropped = |group| endpoint.shared.reason_not_to_admit(&peer, group);
+    let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
+    let drop_reason = |group| endpoint.shared.reason_not_to_admit(&peer, group);
 
     let _blank = dial(&endpoint, &authority, &hello(blank)).await;
-    connected(&endpoint, blank).await;
-    assert_eq!(dropped(zero), Some(Counter::DroppedEarly));
+    wait_until_connected(&endpoint, blank).await;
+    assert_eq!(drop_reason(group_zero), Some(Counter::DroppedEarly));
     endpoint.follow_rosters(OwnDisk::initial(endpoint.shared.hello.disk), None);
-    assert_eq!(dropped(zero), Some(Counter::OtherDisk));
-    assert_eq!((dropped(GroupId(1)), peer.is_connected()), (None, true));
+    assert_eq!(drop_reason(group_zero), Some(Counter::OtherDisk));
+    assert_eq!((drop_reason(GroupId(1)), peer.is_connected()), (None, true));
 
     let _first = dial(&endpoint, &authority, &hello(first)).await;
-    connected(&endpoint, first).await;
-    assert_eq!(dropped(zero), None);
-    endpoint.forget(zero);
-    assert_eq!(dropped(zero), Some(Counter::DroppedEarly));
+    wait_until_connected(&endpoint, first).await;
+    assert_eq!(drop_reason(group_zero), None);
+    endpoint.unregister_group(group_zero);
+    assert_eq!(drop_reason(group_zero), Some(Counter::DroppedEarly));
 }
 
 /// Otherwise peers with lagging logs would mistake it for the initial member, which had another
 /// disk.
 #[tokio::test]
-async fn a_host_claims_to_be_added_once_the_log_of_the_first_group_lists_it() {
+async fn a_host_claims_to_be_added_once_group_zero_lists_it() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
-    let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
-    let says_joined = async || {
-        let (dialled, (_send, mut response)) = dial(&endpoint, &authority, &hello).await;
+    let hello = hostile::Hello::of(CLUSTER, NODE_3.0, 1);
+    let dial_and_read_joined = async || {
+        let (raw_peer, (_send, mut response)) = dial(&endpoint, &authority, &hello).await;
         let mut bytes = vec![0; hello.frame().len()];
         response.read_exact(&mut bytes).await.unwrap();
         let decoded = Hello::decode(&bytes.split_off(4).into()).unwrap();
-        connected(&endpoint, DiskId(hello.disk)).await;
-        (dialled, decoded.joined)
+        wait_until_connected(&endpoint, DiskId(hello.disk)).await;
+        (raw_peer, decoded.joined)
     };
-    let (dialled, joined) = says_joined().await;
+    let (raw_peer, joined) = dial_and_read_joined().await;
     assert!(!joined);
-    let (lost, mut losses) = mpsc::unbounded_channel();
-    let _peers = endpoint.peers(GroupId(1), Losses(lost));
-    let (_group, membership_rx) = group(NodeId(1), DiskId(1));
-    endpoint.follow(membership_rx);
-    dialled.connection.closed().await;
+    let (losses_tx, mut losses) = mpsc::unbounded_channel();
+    let _peers = endpoint.peers(GroupId(1), LossRecorder(losses_tx));
+    let (_group, membership_rx) = single_member_group(NodeId(1), DiskId(1));
+    endpoint.follow_membership(membership_rx);
+    raw_peer.connection.closed().await;
     // Quiescent groups rely on this report.
-    assert_eq!(losses.try_recv(), Ok(THREE));
-    assert!(says_joined().await.1);
+    assert_eq!(losses.try_recv(), Ok(NODE_3));
+    assert!(dial_and_read_joined().await.1);
 }
 
 #[tokio::test]
 async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
-    let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);
-    let dialled = dial_silently(&endpoint, &authority).await;
+    let hello = hostile::Hello::of(CLUSTER, NODE_3.0, 1);
+    let raw_peer = dial_without_hello(&endpoint, &authority).await;
     // Let the host build its hello. If it is slower, that hello already has the new claim.
     sleep(Duration::from_millis(100)).await;
-    let (_group, membership_rx) = group(NodeId(1), DiskId(1));
-    endpoint.follow(membership_rx);
+    let (_group, membership_rx) = single_member_group(NodeId(1), DiskId(1));
+    endpoint.follow_membership(membership_rx);
     until("the host knows it", || endpoint.shared.hello().joined).await;
-    let (_send, mut response) = dialled.begin(&hello.frame()).await.unwrap();
+    let (_send, mut response) = raw_peer.begin(&hello.frame()).await.unwrap();
     let mut bytes = vec![0; hello.frame().len()];
     let is_read = response.read_exact(&mut bytes).await.is_ok();
     if !is_read || !Hello::decode(&bytes.split_off(4).into()).unwrap().joined {
-        let reason = dialled.connection.closed().await.to_string();
+        let reason = raw_peer.connection.closed().await.to_string();
         assert!(reason.contains("added this node"), "{reason}");
     }
 }
@@ -311,13 +314,13 @@ async fn only_nodes_are_sent_the_frames_of_a_claim() {
     let endpoint = Endpoint::bind(config).unwrap();
     endpoint.follow_rosters(own_disk, None);
     let has_details = |role| endpoint.shared.hello_to(role).details.is_some();
-    let roles = [Role::Node(THREE), Role::Client, Role::Operator];
+    let roles = [Role::Node(NODE_3), Role::Client, Role::Operator];
     assert_eq!(roles.map(has_details), [true, false, false]);
 }
 
 /// A write that continued after shutdown would make `name_disks` or the next start fail.
 #[tokio::test]
-async fn the_end_waits_for_disks_that_are_being_kept_and_none_are_kept_later() {
+async fn shutdown_waits_for_directory_writes_and_rejects_later_writes() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
     let (writers, address) = (
         endpoint.directory_writers(),

@@ -22,7 +22,7 @@ impl Endpoint {
         let shared = Arc::downgrade(&self.shared);
         move || {
             shared.upgrade().map_or_else(Default::default, |shared| {
-                (shared.connected(), shared.certificate_expires())
+                (shared.connected(), shared.certificate_expires_in())
             })
         }
     }
@@ -60,8 +60,8 @@ impl Endpoint {
                 return;
             };
             match affected_group {
-                None => shared.lose(node, Some(excluded)),
-                Some(group) if group != excluded => shared.lose_replica(node, group),
+                None => shared.report_unreachable_except(node, Some(excluded)),
+                Some(group) if group != excluded => shared.report_replica_lost(node, group),
                 Some(_) => {}
             }
         }
@@ -75,7 +75,7 @@ impl Endpoint {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move |node| {
             if let Some(shared) = shared.upgrade() {
-                shared.lose_replica(node, group);
+                shared.report_replica_lost(node, group);
             }
         })
     }

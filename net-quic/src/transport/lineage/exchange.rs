@@ -7,8 +7,8 @@ use super::{Evidence, Lineage, Relation, witness::PeerPosition};
 use crate::transport::{
     bulk::{self, TransferMessage},
     close::{CLOSED, OLD_COPY},
-    frame::PREFIX,
-    handshake::{CloseReason, Established},
+    frame::PREFIX_BYTES,
+    handshake::{CloseReason, EstablishedConnection},
     hello::Hello,
     peer::{ConnectionRejected, Peer},
     send_queue::PushResult,
@@ -59,7 +59,7 @@ pub(crate) async fn run(
     shared: &Shared,
     connection: &Connection,
     peer: &Peer,
-    established: &mut Established,
+    established: &mut EstablishedConnection,
 ) -> Result<PeerPosition, CloseReason> {
     if shared.witness.evidence().is_some() {
         return Err(CloseReason::new(Counter::StaleBoot, STOP_MESSAGE));
@@ -67,12 +67,12 @@ pub(crate) async fn run(
     if established.version < LINEAGE_SINCE {
         return Ok(PeerPosition::default());
     }
-    let announced = timeout(
+    let announcement = timeout(
         shared.limits.frame_deadline,
         send_and_receive(shared, established),
     );
     let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no lineage in time");
-    let lineage = match announced.await.map_err(timeout_error)?? {
+    let lineage = match announcement.await.map_err(timeout_error)?? {
         Announcement::Disk { lineage } if !NodeBug::OldCopy.is_planted() => lineage,
         _ => return Ok(PeerPosition::default()),
     };
@@ -81,23 +81,23 @@ pub(crate) async fn run(
     // A clone of an idle node lacks no record. In the other relations the records decide, and the
     // connected process may be the copy.
     if shared.witness.relation_of(disk, &lineage) == Some(Relation::Successor)
-        && let Some(address) = running_original(connection, peer, hello).await
+        && let Some(address) = running_original_address(connection, peer, hello).await
     {
         return Err(reject_copy(connection, Evidence::OriginalRuns(address)));
     }
-    let stale =
+    let reject_stale =
         |reason: ConnectionRejected| Err(CloseReason::new(Counter::StaleBoot, reason.to_string()));
     let decide = |relation| match relation {
         Relation::Same | Relation::Successor => Ok(()),
-        Relation::Predecessor if peer.is_connected() => stale(ConnectionRejected::StaleBoot),
+        Relation::Predecessor if peer.is_connected() => reject_stale(ConnectionRejected::StaleBoot),
         Relation::Predecessor | Relation::Original => {
             // The copy is shown the evidence when it reconnects.
-            if let Some(copy) = peer.forget_boot(hello.disk) {
-                copy.close(CLOSED, b"the original of this disk has connected");
+            if let Some(copy_connection) = peer.forget_boot(hello.disk) {
+                copy_connection.close(CLOSED, b"the original of this disk has connected");
             }
             Ok(())
         }
-        Relation::Superseded => stale(ConnectionRejected::Superseded),
+        Relation::Superseded => reject_stale(ConnectionRejected::Superseded),
         Relation::Copy(evidence) => Err(reject_copy(connection, evidence)),
     };
     shared.witness.observe(disk, lineage, decide)
@@ -105,22 +105,22 @@ pub(crate) async fn run(
 
 async fn send_and_receive(
     shared: &Shared,
-    established: &mut Established,
+    established: &mut EstablishedConnection,
 ) -> Result<Announcement, CloseReason> {
     let own_lineage = shared.witness.own_lineage();
-    let mut frame = vec![0; PREFIX];
+    let mut frame = vec![0; PREFIX_BYTES];
     own_lineage
         .map_or(Announcement::NoDisk, |lineage| Announcement::Disk {
             lineage,
         })
         .encode(&mut frame);
-    let length = (frame.len() - PREFIX) as u32;
-    frame[..PREFIX].copy_from_slice(&length.to_le_bytes());
+    let length = (frame.len() - PREFIX_BYTES) as u32;
+    frame[..PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
     // The read reports a lost connection, with its cause.
     let _ = established.send.write_all(&frame).await;
     established
         .frames
-        .expect(LINEAGE_BYTES_MAX, shared.limits.frame_deadline);
+        .set_limits(LINEAGE_BYTES_MAX, shared.limits.frame_deadline);
     let closed_error = || CloseReason::new(Counter::PeersLost, "the stream ended after the hello");
     let frame = established
         .frames
@@ -133,13 +133,13 @@ async fn send_and_receive(
 
 /// The address of an earlier process that still has the log of this disk ID open. The sender of
 /// `hello` has locked its own directory by now, so there are two directories.
-async fn running_original(
+async fn running_original_address(
     connection: &Connection,
     peer: &Peer,
     hello: &Hello,
 ) -> Option<SocketAddr> {
-    let earlier = peer.connection_before(hello.disk, hello.boot)?;
-    let address = earlier.remote_address();
+    let earlier_connection = peer.connection_before(hello.disk, hello.boot)?;
+    let address = earlier_connection.remote_address();
     // Two processes cannot share an address, so an ordinary restart does not wait.
     if address == connection.remote_address()
         || peer.version.load(Relaxed) < LINEAGE_SINCE
@@ -147,8 +147,8 @@ async fn running_original(
     {
         return None;
     }
-    let deadline = ORIGINAL_TIMEOUT + 4 * earlier.rtt();
-    let response = bulk::query(&earlier, &TransferMessage::AskLog, deadline).await;
+    let deadline = ORIGINAL_TIMEOUT + 4 * earlier_connection.rtt();
+    let response = bulk::query(&earlier_connection, &TransferMessage::AskLog, deadline).await;
     matches!(response, Ok(TransferMessage::Log { is_open: true })).then_some(address)
 }
 
@@ -183,22 +183,22 @@ pub(crate) fn check_close_reason(shared: &Shared, connection: &Connection, peer:
 /// Queues this node's position on a stream to `peer`, if it has advanced. Call it before queuing a
 /// message: a peer that reads an acknowledgement then knows a position that covers it.
 #[inline]
-pub(crate) fn announce_position(shared: &Shared, peer: &Peer, stream: usize) {
+pub(crate) fn announce_position(shared: &Shared, peer: &Peer, class_index: usize) {
     let position = shared.witness.position();
-    if position > peer.announced[stream].load(Acquire)
+    if position > peer.announced_positions[class_index].load(Acquire)
         && peer.version.load(Relaxed) >= LINEAGE_SINCE
     {
-        queue_position(shared, peer, stream, position);
+        queue_position(shared, peer, class_index, position);
     }
 }
 
-fn queue_position(shared: &Shared, peer: &Peer, stream: usize, position: u64) {
-    let pushed = peer.queues[stream].push(usize::MAX, |out, _| {
+fn queue_position(shared: &Shared, peer: &Peer, class_index: usize, position: u64) {
+    let push_result = peer.queues[class_index].push(usize::MAX, |out, _| {
         out.extend_from_slice(&POSITION_TAG);
         out.extend_from_slice(&position.to_le_bytes());
     });
-    if let PushResult::Queued { dropped, .. } = pushed {
-        peer.announced[stream].store(position, Release);
+    if let PushResult::Queued { dropped, .. } = push_result {
+        peer.announced_positions[class_index].store(position, Release);
         if dropped > 0 {
             shared.stats.add(Counter::DroppedFull, dropped as u64);
         }

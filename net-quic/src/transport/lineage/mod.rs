@@ -42,8 +42,8 @@ pub(crate) struct Lineage {
     /// everything that was seen of a lower one.
     pub(crate) generation: u64,
     /// Oldest first. Lacks the starts of older releases, and those that could not be stored.
-    earlier: Vec<Start>,
-    pub(crate) current: Start,
+    earlier_starts: Vec<Start>,
+    pub(crate) current_start: Start,
     /// The highest known position since the current start.
     pub(crate) position: u64,
 }
@@ -81,19 +81,19 @@ impl Lineage {
     pub(crate) const fn new(start: Start) -> Self {
         Self {
             generation: 0,
-            earlier: Vec::new(),
-            current: start,
+            earlier_starts: Vec::new(),
+            current_start: start,
             position: start.position,
         }
     }
 
     /// The lineage after another start.
     pub(crate) fn followed_by(&self, start: Start) -> Self {
-        let forgotten = (self.earlier.len() + 2).saturating_sub(STARTS_MAX);
-        let earlier = self.starts().skip(forgotten);
+        let forgotten_count = (self.earlier_starts.len() + 2).saturating_sub(STARTS_MAX);
+        let earlier_starts = self.starts().skip(forgotten_count);
         Self {
             generation: self.generation,
-            earlier: earlier
+            earlier_starts: earlier_starts
                 .filter(|earlier| earlier.boot < start.boot)
                 .collect(),
             ..Self::new(start)
@@ -101,7 +101,10 @@ impl Lineage {
     }
 
     fn starts(&self) -> impl DoubleEndedIterator<Item = Start> {
-        self.earlier.iter().copied().chain([self.current])
+        self.earlier_starts
+            .iter()
+            .copied()
+            .chain([self.current_start])
     }
 
     fn start_after(&self, boot: Boot) -> Option<Start> {
@@ -109,26 +112,31 @@ impl Lineage {
     }
 
     /// The position that `boot` has reached in this history.
-    fn end_of(&self, boot: Boot) -> u64 {
+    fn end_position_of(&self, boot: Boot) -> u64 {
         self.start_after(boot)
             .map_or(self.position, |next| next.position)
     }
 
     /// Compares this claimed lineage with the one that was `witnessed` last.
     pub(crate) fn relation_to(&self, witnessed: &Self) -> Relation {
-        let last = witnessed.current;
+        let last_witnessed_start = witnessed.current_start;
         match self.generation.cmp(&witnessed.generation) {
             Ordering::Greater => return Relation::Successor,
-            Ordering::Less => return Relation::Copy(Evidence::LostStart(last.boot)),
+            Ordering::Less => {
+                return Relation::Copy(Evidence::LostStart(last_witnessed_start.boot));
+            }
             // Positions are not compared: another connection may have delivered a newer one.
-            Ordering::Equal if self.current == last => return Relation::Same,
+            Ordering::Equal if self.current_start == last_witnessed_start => return Relation::Same,
             Ordering::Equal => {}
         }
         // A missing start proves nothing, but another start with the same boot number does.
         let has_forked = self
             .starts()
-            .any(|start| start.boot == last.boot && start != last);
-        if let Some(next) = self.start_after(last.boot).filter(|_| !has_forked) {
+            .any(|start| start.boot == last_witnessed_start.boot && start != last_witnessed_start);
+        if let Some(next) = self
+            .start_after(last_witnessed_start.boot)
+            .filter(|_| !has_forked)
+        {
             return match next.position >= witnessed.position {
                 true => Relation::Successor,
                 false => Relation::Copy(Evidence::LostRecords {
@@ -140,19 +148,19 @@ impl Lineage {
         }
         // Two processes have continued one history, and the one that was seen may be the copy. The
         // original has written more in their last common start, or is still running in it.
-        let common = self
+        let common_start = self
             .starts()
             .rfind(|start| witnessed.starts().any(|other| other == *start));
-        let Some(common) = common else {
-            return Relation::Copy(Evidence::LostStart(last.boot));
+        let Some(common_start) = common_start else {
+            return Relation::Copy(Evidence::LostStart(last_witnessed_start.boot));
         };
-        let fork = witnessed.end_of(common.boot);
-        let has_more = self.end_of(common.boot) > fork;
-        if !has_more && common != self.current {
-            Relation::Copy(Evidence::LostStart(last.boot))
-        } else if witnessed.position > fork {
+        let fork_position = witnessed.end_position_of(common_start.boot);
+        let has_more_records = self.end_position_of(common_start.boot) > fork_position;
+        if !has_more_records && common_start != self.current_start {
+            Relation::Copy(Evidence::LostStart(last_witnessed_start.boot))
+        } else if witnessed.position > fork_position {
             Relation::Superseded
-        } else if has_more {
+        } else if has_more_records {
             Relation::Original
         } else {
             Relation::Predecessor
@@ -179,16 +187,16 @@ impl Field for Start {
 impl Field for Lineage {
     fn put(&self, out: &mut Vec<u8>) {
         self.generation.put(out);
-        self.earlier.put(out);
-        self.current.put(out);
+        self.earlier_starts.put(out);
+        self.current_start.put(out);
         self.position.put(out);
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(Self {
             generation: Field::take(input)?,
-            earlier: Field::take(input)?,
-            current: Field::take(input)?,
+            earlier_starts: Field::take(input)?,
+            current_start: Field::take(input)?,
             position: Field::take(input)?,
         })
     }

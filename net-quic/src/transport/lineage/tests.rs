@@ -17,7 +17,7 @@ impl Lineage {
     }
 
     fn restart(&self, nonce: u64) -> Self {
-        let (boot, position) = (Boot(self.current.boot.0 + 1), self.position);
+        let (boot, position) = (Boot(self.current_start.boot.0 + 1), self.position);
         self.followed_by(Start {
             boot,
             nonce,
@@ -54,18 +54,21 @@ fn no_sequence_of_restarts_looks_like_a_copy() {
 
 #[test]
 fn a_copy_cannot_hide_behind_further_writes_and_starts() {
-    let copied = Lineage::first().write(60);
+    let copy_point = Lineage::first().write(60);
     let lost_records = LostRecords {
         seen: 90,
         boot: Boot(2),
         found: 60,
     };
     for (original, evidence) in [
-        (copied.write(30), lost_records),
-        (copied.restart(1), LostStart(Boot(2))),
-        (copied.write(1).restart(1).restart(1), LostStart(Boot(3))),
+        (copy_point.write(30), lost_records),
+        (copy_point.restart(1), LostStart(Boot(2))),
+        (
+            copy_point.write(1).restart(1).restart(1),
+            LostStart(Boot(3)),
+        ),
     ] {
-        let mut copy = copied.clone();
+        let mut copy = copy_point.clone();
         for _ in 0..10 {
             copy = copy.restart(2).write(100);
             assert_eq!(copy.relation_to(&original), Copy(evidence));
@@ -75,13 +78,13 @@ fn a_copy_cannot_hide_behind_further_writes_and_starts() {
 
 #[test]
 fn a_peer_that_met_the_copy_first_does_not_stop_the_original() {
-    let copied = Lineage::first().write(60);
-    let copy = copied.restart(2);
+    let copy_point = Lineage::first().write(60);
+    let copy = copy_point.restart(2);
     for (original, relation) in [
-        (copied.clone(), Predecessor),
-        (copied.write(1), Original),
-        (copied.write(1).restart(1), Original),
-        (copied.write(1).restart(1).restart(1), Original),
+        (copy_point.clone(), Predecessor),
+        (copy_point.write(1), Original),
+        (copy_point.write(1).restart(1), Original),
+        (copy_point.write(1).restart(1).restart(1), Original),
     ] {
         assert_eq!(original.relation_to(&copy), relation);
         assert_eq!(original.relation_to(&copy.write(1)), Superseded);

@@ -26,38 +26,38 @@ fn roster(is_learner: bool) -> Roster {
 }
 
 /// Whether `second` may connect while `first` is connected, and after that connection has ended.
-fn connects(
+fn may_connect(
     roster: Roster,
     accepted: AcceptedDisks,
     first: Standing,
     second: Standing,
 ) -> [bool; 2] {
-    let peer = ConnectedPeer {
+    let peer = PeerState {
         claim: Some(Claim::new(DiskId(1 << 64), first)),
-        ..ConnectedPeer::default()
+        ..PeerState::default()
     };
     let claim = Claim::new(DiskId(2 << 64), second);
     let admissions = Admissions::new(OwnDisk::initial(DiskId(9))).with_rosters([roster].into());
     let policy = DiskPolicy {
         admissions: &admissions,
-        accepted,
+        accepted_disks: accepted,
         bootstrap_disk: None,
     };
-    [false, true].map(|is_free| {
-        let checked = peer.check_disk((PEER, &claim), &policy, is_free);
-        checked.is_ok()
+    [false, true].map(|is_disconnected| {
+        let check_result = peer.check_disk((PEER, &claim), &policy, is_disconnected);
+        check_result.is_ok()
     })
 }
 
 #[test]
 fn a_later_disk_displaces_an_earlier_one_and_not_the_reverse() {
-    let (early, added) = (Standing::Initial, Standing::Added(Index(30)));
+    let (initial, added) = (Standing::Initial, Standing::Added(Index(30)));
     assert_eq!(
-        connects(roster(false), AcceptedDisks::OfMember, early, added),
+        may_connect(roster(false), AcceptedDisks::OfMember, initial, added),
         [true; 2]
     );
     assert_eq!(
-        connects(roster(false), AcceptedDisks::OfMember, added, early),
+        may_connect(roster(false), AcceptedDisks::OfMember, added, initial),
         [false; 2]
     );
 }
@@ -66,11 +66,11 @@ fn a_later_disk_displaces_an_earlier_one_and_not_the_reverse() {
 fn of_two_admitted_disks_the_connected_one_stays() {
     let blank = Standing::Joining;
     assert_eq!(
-        connects(roster(true), AcceptedDisks::OfMember, blank, blank),
+        may_connect(roster(true), AcceptedDisks::OfMember, blank, blank),
         [false, true]
     );
     assert_eq!(
-        connects(roster(false), AcceptedDisks::OfGroups, blank, blank),
+        may_connect(roster(false), AcceptedDisks::OfGroups, blank, blank),
         [false, true]
     );
 }
@@ -79,11 +79,11 @@ fn of_two_admitted_disks_the_connected_one_stays() {
 fn the_limit_other_disk_forgets_earlier_disks_but_admits_no_blank_voter() {
     let (initial, blank) = (Standing::Initial, Standing::Joining);
     assert_eq!(
-        connects(roster(false), AcceptedDisks::Any, initial, initial),
+        may_connect(roster(false), AcceptedDisks::Any, initial, initial),
         [true; 2]
     );
     assert_eq!(
-        connects(roster(false), AcceptedDisks::Any, initial, blank),
+        may_connect(roster(false), AcceptedDisks::Any, initial, blank),
         [false; 2]
     );
 }

@@ -69,9 +69,9 @@ impl SnapshotTransfers {
         }
         let mut snapshot_saves = self.last_save_error.subscribe();
         self.request_snapshot();
-        let saved = timeout(REPLACEMENT_TIMEOUT, snapshot_saves.changed()).await;
+        let save_result = timeout(REPLACEMENT_TIMEOUT, snapshot_saves.changed()).await;
         let has_failed = snapshot_saves.borrow().is_some();
-        if saved.is_err() || has_failed {
+        if save_result.is_err() || has_failed {
             // The disk may be full. Back off, because the protocol resends as soon as this returns.
             sleep(INSTALL_ACK_TIMEOUT).await;
         }
@@ -91,28 +91,28 @@ fn count_chunks(chunks: Chunks) -> (Arc<AtomicU64>, Chunks) {
 /// Returns once no chunk has been produced for [`STALL_TIMEOUT`], or for [`FIRST_CHUNK_TIMEOUT`] while
 /// waiting for the application's first chunk. Returns the length of the stall.
 pub(super) async fn wait_for_stall(count: &AtomicU64) -> Duration {
-    let (mut before, mut since) = (0, Instant::now());
+    let (mut previous_count, mut last_progress_at) = (0, Instant::now());
     loop {
         sleep(STALL_TIMEOUT).await;
-        let now = count.load(Relaxed);
+        let current_count = count.load(Relaxed);
         // The first chunk holds the sessions; the application's state follows.
-        let timeout = if now <= 1 {
+        let timeout = if current_count <= 1 {
             FIRST_CHUNK_TIMEOUT
         } else {
             STALL_TIMEOUT
         };
-        if now != before {
-            (before, since) = (now, Instant::now());
-        } else if since.elapsed() >= timeout {
-            return since.elapsed();
+        if current_count != previous_count {
+            (previous_count, last_progress_at) = (current_count, Instant::now());
+        } else if last_progress_at.elapsed() >= timeout {
+            return last_progress_at.elapsed();
         }
     }
 }
 
 /// Adapts the snapshot transfers to the node runtime's interface.
-pub(crate) struct Keeper(pub(crate) Arc<SnapshotTransfers>);
+pub(crate) struct SnapshotKeeperAdapter(pub(crate) Arc<SnapshotTransfers>);
 
-impl SnapshotKeeper for Keeper {
+impl SnapshotKeeper for SnapshotKeeperAdapter {
     fn keep(&self, manifest: Manifest, chunks: Chunks) {
         let transfers = Arc::clone(&self.0);
         let Some(shared) = transfers.shared.upgrade() else {
@@ -123,10 +123,10 @@ impl SnapshotKeeper for Keeper {
         let keep = move || {
             let transfers = writer;
             // Producing chunks runs application code, so treat a panic as a failed snapshot.
-            let should_continue = || !transfers.has_ended.load(Relaxed);
+            let should_continue = || !transfers.has_stopped.load(Relaxed);
             let keep =
                 || transfers.write(|store| store.keep_while(&manifest, chunks, should_continue));
-            let saved = match catch_unwind(AssertUnwindSafe(keep)) {
+            let save_result = match catch_unwind(AssertUnwindSafe(keep)) {
                 Ok(None | Some(Err(SnapshotError::Stopped { .. }))) => {
                     // A backup may be waiting for this snapshot.
                     let stopped_message = "the replica has ended".to_owned();
@@ -139,7 +139,7 @@ impl SnapshotKeeper for Keeper {
                 Ok(Some(Err(error))) => Err(error.to_string()),
                 Err(_) => Err("the state machine's snapshot panicked".into()),
             };
-            let report = match saved {
+            let report = match save_result {
                 Ok(manifest) => {
                     transfers.state().status.kept += 1;
                     transfers.last_save_error.send_replace(None);
@@ -156,25 +156,25 @@ impl SnapshotKeeper for Keeper {
             };
             transfers.reports.tell(report);
         };
-        let task = Arc::clone(&shared);
+        let task_shared = Arc::clone(&shared);
         shared.spawn(async move {
             // Limit concurrency: a long shared WAL makes all idle groups of a node snapshot at
             // once.
-            let permits = Arc::clone(&task.saving);
+            let permits = Arc::clone(&task_shared.snapshot_write_permits);
             let Ok(permit) = permits.acquire_owned().await else {
                 return;
             };
-            let (writes, mut written) = oneshot::channel::<()>();
-            task.blocking(move || {
-                let _writes = writes;
+            let (done_tx, mut done_rx) = oneshot::channel::<()>();
+            task_shared.spawn_blocking(move || {
+                let _done_tx = done_tx;
                 keep();
             });
-            drop(task);
+            drop(task_shared);
             let group = transfers.group.0;
             // Release the slot if the application hangs. Otherwise a few hung applications would
             // block the snapshots of every group on the node.
             tokio::select! {
-                _ = &mut written => return,
+                _ = &mut done_rx => return,
                 () = transfers.wait_until_stopped() => return,
                 waited = wait_for_stall(&chunk_count) => tracing::error!(
                     group,
@@ -187,7 +187,7 @@ impl SnapshotKeeper for Keeper {
             }
             drop(permit);
             tokio::select! {
-                _ = written => tracing::warn!(group, "the stalled snapshot has finished"),
+                _ = done_rx => tracing::warn!(group, "the stalled snapshot has finished"),
                 () = transfers.wait_until_stopped() => {}
             }
         });
@@ -198,18 +198,18 @@ impl SnapshotKeeper for Keeper {
         let Some(shared) = transfers.shared.upgrade() else {
             return;
         };
-        let Some(stopped) = transfers.begin(to, &manifest) else {
+        let Some(cancel_rx) = transfers.begin_send(to, &manifest) else {
             return;
         };
-        let task = Arc::clone(&shared);
-        let retained = transfers.store.retain_full();
+        let task_shared = Arc::clone(&shared);
+        let retention_guard = transfers.store.retain_full();
         shared.spawn(async move {
-            let sent = tokio::select! {
-                sent = bulk::send(&task, &transfers, to, epoch, &manifest) => sent,
-                _ = stopped => Err(BulkError::Refused("preempted by a newer snapshot".into())),
+            let send_result = tokio::select! {
+                sent = bulk::send(&task_shared, &transfers, to, epoch, &manifest) => sent,
+                _ = cancel_rx => Err(BulkError::Refused("preempted by a newer snapshot".into())),
             };
             let (group, index) = (transfers.group.0, manifest.index.0);
-            match &sent {
+            match &send_result {
                 // Also the result if the node already had the snapshot.
                 Ok(()) => {
                     tracing::info!(peer = %to, group, index, "a snapshot has reached the node")
@@ -225,9 +225,10 @@ impl SnapshotKeeper for Keeper {
                 let manifests = transfers.store.manifests();
                 manifests.iter().any(|stored| stored.id.is_checkpoint())
             };
-            let retained = (sent.is_err() && has_checkpoint()).then_some(retained);
-            let is_current = transfers.end(to, manifest.id, &sent);
-            if is_current && sent.is_ok() {
+            let retention_guard =
+                (send_result.is_err() && has_checkpoint()).then_some(retention_guard);
+            let is_current = transfers.finish_send(to, manifest.id, &send_result);
+            if is_current && send_result.is_ok() {
                 // The peer may have ignored the snapshot, or its acknowledgement may be lost. So
                 // report a failure after a delay, which makes the protocol probe the peer again.
                 // Usually the acknowledgement has arrived by then.
@@ -239,8 +240,8 @@ impl SnapshotKeeper for Keeper {
                     .reports
                     .tell(SnapshotReport::Failed { peer: to, id });
             }
-            if let Some(_retained) = retained {
-                drop((task, transfers));
+            if let Some(_retained) = retention_guard {
+                drop((task_shared, transfers));
                 sleep(RESUME_WINDOW).await;
             }
         });
@@ -254,7 +255,7 @@ impl SnapshotKeeper for Keeper {
     fn free_space(&self, current: Option<SnapshotId>) {
         let transfers = Arc::clone(&self.0);
         if let Some(shared) = transfers.shared.upgrade() {
-            shared.blocking(move || {
+            shared.spawn_blocking(move || {
                 if let Some(Err(error)) = transfers.write(|store| store.retire_orphans(current)) {
                     tracing::warn!("cannot delete an unused snapshot yet: {error}");
                 }
@@ -269,7 +270,7 @@ impl SnapshotKeeper for Keeper {
     fn rests_on(&self, id: SnapshotId) {
         let transfers = Arc::clone(&self.0);
         if let Some(shared) = transfers.shared.upgrade() {
-            shared.blocking(move || {
+            shared.spawn_blocking(move || {
                 if let Some(Err(error)) = transfers.write(|store| store.retire_before(id)) {
                     tracing::warn!("cannot delete an old snapshot yet: {error}");
                 }

@@ -25,19 +25,20 @@ use std::{
 use tokio::{sync::Notify, time::sleep};
 
 /// The pause between rounds of queries.
-const PAUSE: Duration = Duration::from_millis(20);
+const QUERY_INTERVAL: Duration = Duration::from_millis(20);
 /// The base timeout for one query.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The round trips added to that timeout. A lost query or reply is retransmitted after up to three.
-const ROUND_TRIPS: u32 = 4;
+const TIMEOUT_ROUND_TRIPS: u32 = 4;
 /// The most times that the timeout doubles when a node does not reply.
-const DOUBLED_MAX: u32 = 2;
+const TIMEOUT_DOUBLINGS_MAX: u32 = 2;
 
-/// The timeout for a node at a distance of `round_trip`, after `timeouts` rounds with a missing reply.
+/// The timeout for a node at a distance of `round_trip`, after `timed_out_rounds` rounds with a missing reply.
 /// It grows so that even a slow link succeeds eventually: without a reply, the replica never takes
 /// part.
-pub(super) fn response_timeout(round_trip: Duration, timeouts: u32) -> Duration {
-    (RESPONSE_TIMEOUT + ROUND_TRIPS * round_trip) * (1 << timeouts.min(DOUBLED_MAX))
+pub(super) fn response_timeout(round_trip: Duration, timed_out_rounds: u32) -> Duration {
+    (RESPONSE_TIMEOUT + TIMEOUT_ROUND_TRIPS * round_trip)
+        * (1 << timed_out_rounds.min(TIMEOUT_DOUBLINGS_MAX))
 }
 
 /// Which peers a replica without records asks.
@@ -55,20 +56,20 @@ pub(crate) enum LimitQuery {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RoundResult {
     Limit(usize),
-    NoneKnows,
-    AskAgain,
+    UnknownToPeers,
+    Retry,
 }
 
 /// The state across rounds, including the nodes that are not asked again.
 #[derive(Default)]
 pub(super) struct QueryState {
-    pub(super) nodes: SortedSet<NodeId>,
-    /// The number of nodes that had sent messages when `nodes` was last reset.
-    senders: usize,
+    pub(super) declined_nodes: SortedSet<NodeId>,
+    /// The number of nodes that had sent messages when `declined_nodes` was last reset.
+    sender_count: usize,
     /// One of the nodes runs a release without the query.
-    is_older: bool,
+    has_older_release: bool,
     /// The number of rounds in which a node did not reply.
-    timeouts: u32,
+    timed_out_rounds: u32,
 }
 
 /// The session limit of one replica.
@@ -116,7 +117,7 @@ impl SessionLimit {
     }
 
     /// Adopts `max` as the group's limit, and starts accepting messages.
-    pub(crate) fn learn(&self, max: usize) {
+    pub(crate) fn adopt(&self, max: usize) {
         self.max.store(max, SeqCst);
         self.confirm();
         self.accept_messages();
@@ -142,9 +143,9 @@ impl SessionLimit {
     }
 
     /// Keeps the current limit if the replica has records, because it has applied entries under it.
-    pub(crate) fn keep_if_used(&self, durable: Lsn) {
-        if durable > Lsn::ZERO {
-            self.learn(self.max());
+    pub(crate) fn keep_if_used(&self, durable_lsn: Lsn) {
+        if durable_lsn > Lsn::ZERO {
+            self.adopt(self.max());
         }
     }
 
@@ -173,7 +174,7 @@ impl SessionLimit {
         }
     }
 
-    pub(crate) async fn opened(&self) {
+    pub(crate) async fn wait_until_open(&self) {
         loop {
             let opened = self.opened.notified();
             if self.is_open() {
@@ -201,7 +202,7 @@ impl<M: Send + 'static, I: Inbound<M>> Inbound<M> for GatedInbound<I> {
                 return;
             }
             // Boxed: most messages never wait here.
-            Box::pin(self.limit.opened()).await;
+            Box::pin(self.limit.wait_until_open()).await;
         }
         self.inbound.receive(from, message, bytes).await;
     }
@@ -215,12 +216,12 @@ impl SnapshotTransfers {
     /// Registers the limit to report to peers.
     pub(crate) fn register_limit(&self, limit: Arc<SessionLimit>) {
         // There is only one replica, so this is set once.
-        let _ = self.limit.set(limit);
+        let _ = self.session_limit.set(limit);
     }
 
     /// The limit to report to peers. `None` while it is unknown.
     pub(crate) fn session_limit(&self) -> Option<u64> {
-        self.limit.get()?.known_limit()
+        self.session_limit.get()?.known_limit()
     }
 
     /// Asks the peers until one knows the group's limit. Returns `None` if the replica has stopped
@@ -240,8 +241,8 @@ impl SnapshotTransfers {
                 .await?
             {
                 RoundResult::Limit(max) => return Some(max),
-                RoundResult::NoneKnows => return None,
-                RoundResult::AskAgain => sleep(PAUSE).await,
+                RoundResult::UnknownToPeers => return None,
+                RoundResult::Retry => sleep(QUERY_INTERVAL).await,
             }
         }
     }
@@ -254,21 +255,21 @@ impl SnapshotTransfers {
         limit_query: LimitQuery,
         query_state: &mut QueryState,
     ) -> Option<RoundResult> {
-        let question = TransferMessage::AskLimit { group: self.group };
+        let request = TransferMessage::AskLimit { group: self.group };
         let shared = self.shared.upgrade();
-        let shared = shared.filter(|_| !self.has_ended.load(Relaxed))?;
+        let shared = shared.filter(|_| !self.has_stopped.load(Relaxed))?;
         let senders = limit.senders().clone();
-        if senders.len() > query_state.senders {
+        if senders.len() > query_state.sender_count {
             // A host rejects the query until it has started the group. A new sender has started it
             // by now, so ask again.
             *query_state = QueryState {
-                senders: senders.len(),
-                timeouts: query_state.timeouts,
+                sender_count: senders.len(),
+                timed_out_rounds: query_state.timed_out_rounds,
                 ..QueryState::default()
             };
         }
         let peers = shared.peer_table.all();
-        let others = peers.len();
+        let peer_count = peers.len();
         let connected = peers.into_iter();
         let connected = connected.filter_map(|peer| Some((peer.node, peer.connection()?)));
         let connected: Vec<_> = connected.collect();
@@ -276,15 +277,15 @@ impl SnapshotTransfers {
         // reference is gone.
         drop(shared);
         let to_query = connected.iter();
-        let to_query = to_query.filter(|(node, _)| !query_state.nodes.contains(node));
+        let to_query = to_query.filter(|(node, _)| !query_state.declined_nodes.contains(node));
         let mut responses: FuturesUnordered<_> = to_query
             .map(|(node, connection)| {
-                let timeout = response_timeout(connection.rtt(), query_state.timeouts);
-                let response = bulk::query(connection, &question, timeout);
+                let timeout = response_timeout(connection.rtt(), query_state.timed_out_rounds);
+                let response = bulk::query(connection, &request, timeout);
                 async move { (*node, response.await) }
             })
             .collect();
-        let mut is_complete = true;
+        let mut have_all_responded = true;
         while let Some((node, response)) = responses.next().await {
             match response {
                 Ok(TransferMessage::Limit {
@@ -293,33 +294,36 @@ impl SnapshotTransfers {
                 // The peer is joining too, or is an initial member that has applied nothing yet.
                 Ok(_) if limit_query == LimitQuery::Everyone => {}
                 Ok(_) => {
-                    query_state.nodes.insert(node);
+                    query_state.declined_nodes.insert(node);
                 }
                 Err(BulkError::Refused(_)) => {
-                    query_state.nodes.insert(node);
-                    query_state.is_older |= senders.contains(&node);
+                    query_state.declined_nodes.insert(node);
+                    query_state.has_older_release |= senders.contains(&node);
                 }
                 // The peer is slow or unreachable, and may know the limit.
-                Err(_) => is_complete = false,
+                Err(_) => have_all_responded = false,
             }
         }
-        query_state.timeouts += u32::from(!is_complete);
+        query_state.timed_out_rounds += u32::from(!have_all_responded);
         // Together with this node they are a majority, so the group cannot have started without
         // them.
-        let has_enough_replies =
-            limit_query == LimitQuery::Everyone || 2 * query_state.nodes.len() >= others;
-        let has_refused_sender = query_state.nodes.iter().any(|node| senders.contains(node));
-        if !is_complete || !has_enough_replies || !has_refused_sender {
-            return Some(RoundResult::AskAgain);
+        let has_enough_replies = limit_query == LimitQuery::Everyone
+            || 2 * query_state.declined_nodes.len() >= peer_count;
+        let has_sender_declined = query_state
+            .declined_nodes
+            .iter()
+            .any(|node| senders.contains(node));
+        if !have_all_responded || !has_enough_replies || !has_sender_declined {
+            return Some(RoundResult::Retry);
         }
-        if query_state.is_older {
+        if query_state.has_older_release {
             tracing::warn!(
                 "the nodes that run this group have an older release and cannot report its \
                  session limit: using this node's `sessions_max`, {}, which must equal theirs",
                 limit.max()
             );
         }
-        Some(RoundResult::NoneKnows)
+        Some(RoundResult::UnknownToPeers)
     }
 }
 
@@ -331,7 +335,8 @@ mod tests {
     #[test]
     fn response_timeout_grows_with_distance_and_after_each_late_response() {
         for round_trip in [0, 300, 1_200, 2_000].map(Duration::from_millis) {
-            let [first, second] = [0, 1].map(|timeouts| response_timeout(round_trip, timeouts));
+            let [first, second] =
+                [0, 1].map(|timed_out_rounds| response_timeout(round_trip, timed_out_rounds));
             assert!(
                 first >= RESPONSE_TIMEOUT + 2 * round_trip,
                 "{round_trip:?}: {first:?}"
@@ -339,7 +344,7 @@ mod tests {
             assert_eq!(second, 2 * first);
         }
         let round_trip = Duration::from_secs(2);
-        let longest = response_timeout(round_trip, DOUBLED_MAX);
+        let longest = response_timeout(round_trip, TIMEOUT_DOUBLINGS_MAX);
         assert_eq!(response_timeout(round_trip, u32::MAX), longest);
     }
 }

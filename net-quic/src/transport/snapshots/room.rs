@@ -3,7 +3,7 @@
 
 use super::{SnapshotTransfers, limit::response_timeout};
 use crate::transport::bulk::{self, BulkError, TransferMessage};
-use crate::transport::last_room::{LastRoom, RoomResponse};
+use crate::transport::last_room::{CachedSpaceReport, SpaceResponse};
 use crate::transport::peer::Peer;
 use consensus_core::{GroupId, NodeId, sorted::SortedMap};
 use futures_util::future::join_all;
@@ -20,12 +20,12 @@ impl SnapshotTransfers {
     /// Registers the function that reports whether the local disk has free space.
     pub(crate) fn register_space_check(&self, has_room: impl Fn() -> bool + Send + Sync + 'static) {
         // There is only one replica, so this is set once.
-        let _ = self.has_room.set(Box::new(has_room));
+        let _ = self.space_check.set(Box::new(has_room));
     }
 
     /// Whether the local disk has free space, as reported to peers.
-    pub(crate) fn has_room(&self) -> bool {
-        self.has_room.get().is_none_or(|has_room| has_room())
+    pub(crate) fn has_free_space(&self) -> bool {
+        self.space_check.get().is_none_or(|has_room| has_room())
     }
 
     /// Asks `nodes` whether their disks have free space, using cached responses where possible. The
@@ -48,39 +48,42 @@ impl SnapshotTransfers {
         let group = self.group;
         let requests = peers.into_iter().map(|peer| async move {
             match query_peer(&peer, group).await {
-                RoomResponse::Room(is_free) => Some((peer.node, Some(is_free))),
-                RoomResponse::Unknown => Some((peer.node, None)),
-                RoomResponse::Missing => None,
+                SpaceResponse::HasSpace(is_free) => Some((peer.node, Some(is_free))),
+                SpaceResponse::Unknown => Some((peer.node, None)),
+                SpaceResponse::NoResponse => None,
             }
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
 }
 
-async fn query_peer(peer: &Peer, group: GroupId) -> RoomResponse {
+async fn query_peer(peer: &Peer, group: GroupId) -> SpaceResponse {
     // Concurrent queries from other groups wait here, and then use the cached response.
-    let mut last = peer.last_space_report.lock().await;
+    let mut cached_report = peer.last_space_report.lock().await;
     let Some(connection) = peer.connection() else {
-        return RoomResponse::Missing;
+        return SpaceResponse::NoResponse;
     };
-    if let Some(last) = *last
-        && Instant::now() < last.until
+    if let Some(cached_report) = *cached_report
+        && Instant::now() < cached_report.expires_at
     {
-        return last.response;
+        return cached_report.response;
     }
-    let question = TransferMessage::AskRoom { group };
+    let request = TransferMessage::AskRoom { group };
     let timeout = response_timeout(connection.rtt(), 0);
-    let (response, ttl) = match bulk::query(&connection, &question, timeout).await {
-        Ok(TransferMessage::Room { is_free }) => (RoomResponse::Room(is_free), CACHE_TTL),
+    let (response, ttl) = match bulk::query(&connection, &request, timeout).await {
+        Ok(TransferMessage::Room { is_free }) => (SpaceResponse::HasSpace(is_free), CACHE_TTL),
         // Cache only briefly: the node may run another group that asks.
         Err(BulkError::Refused(reason)) if reason == bulk::NO_REPLICA => {
-            (RoomResponse::Unknown, CACHE_TTL)
+            (SpaceResponse::Unknown, CACHE_TTL)
         }
-        Err(BulkError::Refused(_)) => (RoomResponse::Unknown, REJECTION_CACHE_TTL),
-        Err(BulkError::Queued(_)) => (RoomResponse::Unknown, CACHE_TTL),
-        _ => (RoomResponse::Missing, CACHE_TTL),
+        Err(BulkError::Refused(_)) => (SpaceResponse::Unknown, REJECTION_CACHE_TTL),
+        Err(BulkError::Queued(_)) => (SpaceResponse::Unknown, CACHE_TTL),
+        _ => (SpaceResponse::NoResponse, CACHE_TTL),
     };
-    let until = Instant::now() + ttl;
-    *last = Some(LastRoom { response, until });
+    let expires_at = Instant::now() + ttl;
+    *cached_report = Some(CachedSpaceReport {
+        response,
+        expires_at,
+    });
     response
 }

@@ -60,20 +60,20 @@ fn detached_transfers() -> SnapshotTransfers {
         store: Arc::new(store),
         reports: SnapshotReports::default(),
         shared: Weak::new(),
-        arriving: tokio::sync::Mutex::default(),
+        partial_snapshot: tokio::sync::Mutex::default(),
         offers: watch::Sender::new(Offers::default()),
         last_save_error: watch::Sender::default(),
         state: Mutex::default(),
-        has_ended: AtomicBool::new(false),
-        writing: RwLock::default(),
-        applied: OnceLock::new(),
-        is_watched: AtomicBool::new(false),
-        limit: OnceLock::new(),
-        has_room: OnceLock::new(),
+        has_stopped: AtomicBool::new(false),
+        writers_lock: RwLock::default(),
+        applied_index: OnceLock::new(),
+        is_partial_watched: AtomicBool::new(false),
+        session_limit: OnceLock::new(),
+        space_check: OnceLock::new(),
     }
 }
 
-fn names(dir: &Path) -> Vec<String> {
+fn file_names(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.collect()
@@ -82,47 +82,67 @@ fn names(dir: &Path) -> Vec<String> {
 /// RF-85. Also a regression test for Multi-Paxos nodes that help each other catch up: two offers
 /// kept preempting each other, and neither completed.
 #[test]
-fn of_two_snapshots_under_one_epoch_the_first_arrives() {
+fn a_second_offer_in_the_same_epoch_does_not_preempt_the_first() {
     let transfers = detached_transfers();
     let (snapshot, other) = (SnapshotId(1), SnapshotId(2));
-    let first = transfers.turn(Epoch::of_term(3), snapshot).unwrap();
-    assert!(transfers.turn(Epoch::of_term(3), other).is_err());
-    assert!(!first.is_over());
+    let first = transfers.accept_offer(Epoch::of_term(3), snapshot).unwrap();
+    assert!(transfers.accept_offer(Epoch::of_term(3), other).is_err());
+    assert!(!first.is_revoked());
     drop(first);
-    assert!(transfers.turn(Epoch::of_term(3), other).is_ok());
+    assert!(transfers.accept_offer(Epoch::of_term(3), other).is_ok());
 }
 
 #[test]
 fn a_repeated_offer_of_a_snapshot_preempts_its_earlier_transfer() {
     let transfers = detached_transfers();
-    let first = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
-    let same_epoch = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
-    assert!(first.is_over() && !same_epoch.is_over());
+    let first = transfers
+        .accept_offer(Epoch::of_term(3), SnapshotId(1))
+        .unwrap();
+    let same_epoch = transfers
+        .accept_offer(Epoch::of_term(3), SnapshotId(1))
+        .unwrap();
+    assert!(first.is_revoked() && !same_epoch.is_revoked());
     // Closing the old stream must not revoke the new stream's permit.
     drop(first);
-    assert!(transfers.turn(Epoch::of_term(3), SnapshotId(2)).is_err());
+    assert!(
+        transfers
+            .accept_offer(Epoch::of_term(3), SnapshotId(2))
+            .is_err()
+    );
 }
 
 #[test]
 fn later_leaders_snapshot_takes_precedence_and_an_earlier_one_is_rejected() {
     let transfers = detached_transfers();
-    let first = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
-    let later_epoch = transfers.turn(Epoch::of_term(4), SnapshotId(2)).unwrap();
-    assert!(first.is_over() && !later_epoch.is_over());
-    assert!(transfers.turn(Epoch::of_term(3), SnapshotId(1)).is_err());
+    let first = transfers
+        .accept_offer(Epoch::of_term(3), SnapshotId(1))
+        .unwrap();
+    let later_epoch = transfers
+        .accept_offer(Epoch::of_term(4), SnapshotId(2))
+        .unwrap();
+    assert!(first.is_revoked() && !later_epoch.is_revoked());
+    assert!(
+        transfers
+            .accept_offer(Epoch::of_term(3), SnapshotId(1))
+            .is_err()
+    );
 }
 
 /// Otherwise a Multi-Paxos candidate would never get the snapshot of a restarted acceptor.
 #[test]
 fn a_sender_that_knows_no_leader_is_accepted_after_the_transfer_of_a_leader() {
     let transfers = detached_transfers();
-    drop(transfers.turn(Epoch::of_term(4), SnapshotId(1)).unwrap());
-    assert!(transfers.turn(Epoch::ZERO, SnapshotId(2)).is_ok());
+    drop(
+        transfers
+            .accept_offer(Epoch::of_term(4), SnapshotId(1))
+            .unwrap(),
+    );
+    assert!(transfers.accept_offer(Epoch::ZERO, SnapshotId(2)).is_ok());
 }
 
 /// A returning node needs snapshots of all its groups, and receives a few at a time.
 #[tokio::test]
-async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
+async fn a_queued_snapshot_does_not_count_as_failed() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let deadline = Duration::from_millis(20);
     let limits = Limits {
@@ -137,11 +157,11 @@ async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     let manifest = store.keep(&manifest(), std::iter::once(Bytes::from_static(b"state")));
     let manifest = manifest.unwrap();
-    let transfers = node_1.transfers(GroupId(0), store, SnapshotReports::default());
+    let transfers = node_1.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
     let shared = transfers.shared.upgrade().unwrap();
-    let connection = connection(&transfers, NodeId(2)).await;
+    let connection = wait_for_connection(&transfers, NodeId(2)).await;
     let mut others = Vec::new();
-    for _ in 0..bulk::STREAMS {
+    for _ in 0..bulk::STREAMS_MAX {
         let (mut stream, responses) = connection.open_bi().await.unwrap();
         stream.write_all(&[1]).await.unwrap();
         others.push((stream, responses));
@@ -149,29 +169,29 @@ async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
     let epoch = manifest.epoch;
     let sent = bulk::send(&shared, &transfers, NodeId(2), epoch, &manifest).await;
     assert!(matches!(sent, Err(BulkError::Queued(_))), "{sent:?}");
-    transfers.end(NodeId(2), manifest.id, &sent);
+    transfers.finish_send(NodeId(2), manifest.id, &sent);
     assert_eq!(transfers.state().status.failed, 0);
 }
 
 /// Regression test: over a slow link, the snapshots for all groups of a returning node exhausted
 /// the connection's flow control window, and the node missed its leaders' heartbeats.
 #[tokio::test]
-async fn snapshots_that_do_not_move_leave_room_for_messages() {
+async fn stalled_snapshots_do_not_block_messages() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [node_1, node_2] = &connected([1, 2]).await;
+    let [node_1, node_2] = &connected_endpoints([1, 2]).await;
     let sender = transfers_in(&dir.join("two"), node_2);
-    let connection = connection(&sender, NodeId(1)).await;
-    let groups: Vec<_> = (1..=bulk::STREAMS + 1).map(GroupId).collect();
+    let connection = wait_for_connection(&sender, NodeId(1)).await;
+    let groups: Vec<_> = (1..=bulk::STREAMS_MAX + 1).map(GroupId).collect();
     let receiver = |group: &GroupId| {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir.join("one"), CLUSTER);
-        node_1.transfers(*group, store.unwrap(), SnapshotReports::default())
+        node_1.enable_snapshot_transfers(*group, store.unwrap(), SnapshotReports::default())
     };
     let receivers: Vec<_> = groups.iter().map(receiver).collect();
     // None of the receivers reads its stream.
-    let mut busy = Vec::new();
+    let mut held_locks = Vec::new();
     for receiver in &receivers {
-        busy.push(receiver.arriving.lock().await);
+        held_locks.push(receiver.partial_snapshot.lock().await);
     }
     let mut streams = Vec::new();
     for group in groups {
@@ -184,9 +204,9 @@ async fn snapshots_that_do_not_move_leave_room_for_messages() {
         bulk::write_message(&mut stream, &offer).await.unwrap();
         streams.push((stream, responses));
     }
-    let piece = vec![0; 64 << 10];
+    let chunk = vec![0; 64 << 10];
     for (stream, _) in &mut streams {
-        while let Some(Ok(_)) = stream.write(&piece).now_or_never() {}
+        while let Some(Ok(_)) = stream.write(&chunk).now_or_never() {}
     }
     let deliveries = ArrivalSignal::default();
     let _peers = node_1.peers(GroupId(0), deliveries.clone());
@@ -215,14 +235,14 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
     let store = open("one").unwrap();
     let manifest = store.keep(&manifest(), std::iter::once(Bytes::from_static(b"state")));
     let manifest = manifest.unwrap();
-    let sender = node_1.transfers(GroupId(0), store, SnapshotReports::default());
+    let sender = node_1.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
     let store = open("two").unwrap();
-    let receiver = node_2.transfers(GroupId(0), store, SnapshotReports::default());
+    let receiver = node_2.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
     until("they are connected", || !node_1.connected().is_empty()).await;
     // Most of the snapshot arrived on a connection that was lost.
-    let _stopped = sender.begin(NodeId(2), &manifest);
-    sender.sent(NodeId(2), manifest.id, 1);
-    let verification_lock = receiver.arriving.lock().await;
+    let _stopped = sender.begin_send(NodeId(2), &manifest);
+    sender.record_send_progress(NodeId(2), manifest.id, 1);
+    let verification_lock = receiver.partial_snapshot.lock().await;
     let verified = async {
         let is_offered_again = || receiver.offers.borrow().generation >= 2;
         until("it is offered again", is_offered_again).await;
@@ -241,7 +261,7 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
 /// Regression test: a restarted replica had to wait until the whole snapshot had been sent to its
 /// previous incarnation, which rejected it.
 #[tokio::test]
-async fn a_snapshot_on_its_way_to_a_replica_that_ends_goes_to_its_next_start() {
+async fn a_snapshot_in_flight_is_resent_to_a_restarted_replica() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let limits = Limits {
         // The replica stops long before the transfer completes.
@@ -257,24 +277,24 @@ async fn a_snapshot_on_its_way_to_a_replica_that_ends_goes_to_its_next_start() {
     let state = std::iter::once(Bytes::from(vec![7; 256 << 10]));
     let manifest = sender.store.keep(&manifest(), state).unwrap();
     let _receiver = transfers_in(&dir.join("two"), &node_2);
-    connection(&sender, NodeId(2)).await;
-    let _stopped = sender.begin(NodeId(2), &manifest);
+    wait_for_connection(&sender, NodeId(2)).await;
+    let _stopped = sender.begin_send(NodeId(2), &manifest);
     let restarted = async {
-        let moved = || sender.moved(NodeId(2), manifest.id);
-        until("some of it has arrived", || moved() > 0).await;
-        node_2.forget(GroupId(0));
-        let next = transfers_in(&dir.join("two"), &node_2);
+        let transferred_bytes = || sender.transferred_bytes(NodeId(2), manifest.id);
+        until("some of it has arrived", || transferred_bytes() > 0).await;
+        node_2.unregister_group(GroupId(0));
+        let restarted_receiver = transfers_in(&dir.join("two"), &node_2);
         // The last progress that the old incarnation reported to the sender.
-        let mut had = 0;
+        let mut previous_progress = 0;
         until("the next start receives it", || {
-            let is_received = next.status().receiving.is_some();
+            let is_received = restarted_receiver.status().receiving.is_some();
             if !is_received {
-                had = moved();
+                previous_progress = transferred_bytes();
             }
             is_received
         })
         .await;
-        assert!(had < manifest.size, "{had}");
+        assert!(previous_progress < manifest.size, "{previous_progress}");
     };
     let shared = sender.shared.upgrade().unwrap();
     tokio::select! {
@@ -290,7 +310,7 @@ async fn a_snapshot_on_its_way_to_a_replica_that_ends_goes_to_its_next_start() {
 async fn nodes_report_free_space_and_that_of_older_releases_is_unknown() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [node_1, node_2, node_3, node_4] = &connected([1, 2, 3, 4]).await;
+    let [node_1, node_2, node_3, node_4] = &connected_endpoints([1, 2, 3, 4]).await;
     let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
     transfers(node_2, "two").register_space_check(|| false);
     transfers(node_3, "three").register_space_check(|| true);
@@ -329,26 +349,26 @@ async fn partial_snapshot_is_removed_once_the_log_has_caught_up() {
         ..manifest()
     };
     let incoming = transfers.store.receive(&manifest).unwrap();
-    *transfers.arriving.lock().await = incoming;
-    transfers.arrived(NodeId(1), &manifest, 0);
+    *transfers.partial_snapshot.lock().await = incoming;
+    transfers.record_receive_progress(NodeId(1), &manifest, 0);
     let applied = Arc::new(AtomicU64::new(manifest.index.0 - 1));
     let applied_index = Arc::clone(&applied);
-    transfers.follow(move || Index(applied_index.load(Relaxed)));
-    assert!(transfers.is_left().await);
+    transfers.register_applied_index(move || Index(applied_index.load(Relaxed)));
+    assert!(transfers.retain_partial_if_needed().await);
     assert!(transfers.status().receiving.is_some());
-    assert_eq!(names(dir).len(), 1);
+    assert_eq!(file_names(dir).len(), 1);
     applied.store(manifest.index.0, Relaxed);
-    assert!(!transfers.is_left().await);
+    assert!(!transfers.retain_partial_if_needed().await);
     assert_eq!(transfers.status().receiving, None);
-    assert_eq!(names(dir), [""; 0]);
+    assert_eq!(file_names(dir), [""; 0]);
     // Another offer replaced the transfer, but its file could not be created.
-    transfers.arrived(NodeId(1), &manifest, 0);
-    assert!(!transfers.is_left().await);
+    transfers.record_receive_progress(NodeId(1), &manifest, 0);
+    assert!(!transfers.retain_partial_if_needed().await);
     assert_eq!(transfers.status().receiving, None);
 }
 
 /// Starts endpoints, and connects the first to all others.
-async fn connected<const N: usize>(nodes: [u16; N]) -> [Endpoint; N] {
+async fn connected_endpoints<const N: usize>(nodes: [u16; N]) -> [Endpoint; N] {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoints = nodes.map(|node| endpoint(&authority, node, Limits::default()));
     let others = nodes.iter().zip(&endpoints).skip(1);
@@ -365,10 +385,10 @@ fn transfers_in(dir: &Path, endpoint: &Endpoint) -> Arc<SnapshotTransfers> {
 
 fn group_transfers_in(group: GroupId, dir: &Path, endpoint: &Endpoint) -> Arc<SnapshotTransfers> {
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER);
-    endpoint.transfers(group, store.unwrap(), SnapshotReports::default())
+    endpoint.enable_snapshot_transfers(group, store.unwrap(), SnapshotReports::default())
 }
 
-async fn connection(transfers: &SnapshotTransfers, to: NodeId) -> quinn::Connection {
+async fn wait_for_connection(transfers: &SnapshotTransfers, to: NodeId) -> quinn::Connection {
     let shared = transfers.shared.upgrade().unwrap();
     let mut connection = None;
     until("they are connected", || {
@@ -386,15 +406,15 @@ async fn connection(transfers: &SnapshotTransfers, to: NodeId) -> quinn::Connect
 async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [_node_1, two] = &connected([1, 2]).await;
-    let connection = connection(&transfers_in(dir, two), NodeId(1)).await;
+    let [_node_1, node_2] = &connected_endpoints([1, 2]).await;
+    let connection = wait_for_connection(&transfers_in(dir, node_2), NodeId(1)).await;
     let warnings: Arc<AtomicU64> = Arc::default();
-    let _logged = tracing::subscriber::set_default(Warnings(Arc::clone(&warnings)));
+    let _subscriber_guard = tracing::subscriber::set_default(WarningCounter(Arc::clone(&warnings)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _second_subscriber = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
-    let question = bulk::TransferMessage::AskLimit { group: GroupId(0) };
-    let query = || bulk::query(&connection, &question, Duration::from_secs(20));
+    let _second_subscriber = tracing::Dispatch::new(WarningCounter(Arc::clone(&warnings)));
+    let request = bulk::TransferMessage::AskLimit { group: GroupId(0) };
+    let query = || bulk::query(&connection, &request, Duration::from_secs(20));
     assert!(
         query().now_or_never().is_none(),
         "the response came immediately"
@@ -410,23 +430,26 @@ async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() 
 async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_releases() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [node_1, node_2] = &connected([1, 2]).await;
+    let [node_1, node_2] = &connected_endpoints([1, 2]).await;
     let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
-    let joins = transfers(node_1, "one");
+    let joining_node = transfers(node_1, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let (sender, mut arrived) = mpsc::unbounded_channel();
-    let inbound = limit.gate(Arrivals(sender.clone()), Tenancy::Shared);
+    let inbound = limit.gate(MessageRecorder(sender.clone()), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
     assert!(arrived.try_recv().is_err(), "it would apply entries");
-    assert_eq!(joins.query_limit(&limit, LimitQuery::Everyone).await, None);
+    assert_eq!(
+        joining_node.query_limit(&limit, LimitQuery::Everyone).await,
+        None
+    );
 
     let known_limit = SessionLimit::new(Arc::new(7.into()), true);
     transfers(node_2, "two").register_limit(Arc::new(known_limit));
-    let peer_limit = joins.query_limit(&limit, LimitQuery::Everyone).await;
+    let peer_limit = joining_node.query_limit(&limit, LimitQuery::Everyone).await;
     assert_eq!(peer_limit, Some(7));
-    let gated = limit.gate(Arrivals(sender), Tenancy::Dedicated);
+    let gated = limit.gate(MessageRecorder(sender), Tenancy::Dedicated);
     let waiting = tokio::spawn(async move { gated.receive(NodeId(2), 2, 1).await });
-    limit.learn(7);
+    limit.adopt(7);
     waiting.await.unwrap();
     inbound.receive(NodeId(2), 3, 1).await;
     assert_eq!((arrived.try_recv(), arrived.try_recv()), (Ok(2), Ok(3)));
@@ -435,39 +458,40 @@ async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_rele
 /// A multi-group node rejects the query until its application has started the group, and all nodes
 /// may start together.
 #[tokio::test]
-async fn node_that_rejected_a_snapshot_is_retried_once_it_runs_the_group() {
+async fn a_node_that_rejected_the_limit_query_is_retried_once_it_runs_the_group() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [node_1, node_2] = &connected([1, 2]).await;
+    let [node_1, node_2] = &connected_endpoints([1, 2]).await;
     let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
-    let joins = transfers(node_1, "one");
+    let joining_node = transfers(node_1, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let mut query_state = limit::QueryState::default();
-    while query_state.nodes.is_empty() {
-        let response = joins.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
-        assert_eq!(response.await, Some(limit::RoundResult::AskAgain));
+    while query_state.declined_nodes.is_empty() {
+        let response =
+            joining_node.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
+        assert_eq!(response.await, Some(limit::RoundResult::Retry));
     }
     // The initial member has applied nothing yet.
     let initial_limit = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
     transfers(node_2, "two").register_limit(Arc::clone(&initial_limit));
     let (sender, _arrived) = mpsc::unbounded_channel();
-    let inbound = limit.gate(Arrivals(sender), Tenancy::Shared);
+    let inbound = limit.gate(MessageRecorder(sender), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
-    let response = joins.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
-    assert_eq!(response.await, Some(limit::RoundResult::AskAgain));
+    let response = joining_node.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
+    assert_eq!(response.await, Some(limit::RoundResult::Retry));
     assert!(
-        query_state.nodes.is_empty(),
+        query_state.declined_nodes.is_empty(),
         "it no longer rejects the query"
     );
-    let late_initial_member = joins.query_limit(&limit, LimitQuery::Senders).await;
+    let late_initial_member = joining_node.query_limit(&limit, LimitQuery::Senders).await;
     assert_eq!(late_initial_member, None, "the group has not begun");
     initial_limit.confirm();
     assert_eq!(
-        joins.query_limit(&limit, LimitQuery::Senders).await,
+        joining_node.query_limit(&limit, LimitQuery::Senders).await,
         Some(7)
     );
     assert_eq!(
-        joins.query_limit(&limit, LimitQuery::Everyone).await,
+        joining_node.query_limit(&limit, LimitQuery::Everyone).await,
         Some(7)
     );
 }
@@ -477,7 +501,7 @@ async fn node_that_rejected_a_snapshot_is_retried_once_it_runs_the_group() {
 async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [node_1, node_2, node_3] = &connected([1, 2, 3]).await;
+    let [node_1, node_2, node_3] = &connected_endpoints([1, 2, 3]).await;
     let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
     let new_limit = |is_known| Arc::new(SessionLimit::new(Arc::new(7.into()), is_known));
     transfers(node_2, "two").register_limit(new_limit(false));
@@ -486,7 +510,7 @@ async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let limit = new_limit(false);
     let (sender, _arrived) = mpsc::unbounded_channel();
     limit
-        .gate(Arrivals(sender), Tenancy::Shared)
+        .gate(MessageRecorder(sender), Tenancy::Shared)
         .receive(NodeId(2), 1, 1)
         .await;
     assert_eq!(
@@ -498,9 +522,9 @@ async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
 }
 
 #[derive(Clone)]
-struct Arrivals(mpsc::UnboundedSender<u8>);
+struct MessageRecorder(mpsc::UnboundedSender<u8>);
 
-impl Inbound<u8> for Arrivals {
+impl Inbound<u8> for MessageRecorder {
     async fn receive(&self, _: NodeId, message: u8, _: usize) {
         self.0.send(message).unwrap();
     }
@@ -521,9 +545,9 @@ impl Inbound<bulk::TransferMessage> for ArrivalSignal {
 }
 
 /// Counts the warnings of this crate.
-pub(crate) struct Warnings(pub(crate) Arc<AtomicU64>);
+pub(crate) struct WarningCounter(pub(crate) Arc<AtomicU64>);
 
-impl tracing::Subscriber for Warnings {
+impl tracing::Subscriber for WarningCounter {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         metadata.target().starts_with("net_quic") && *metadata.level() <= tracing::Level::WARN
     }

@@ -5,9 +5,9 @@ use consensus_core::{Index, StateMachine};
 
 /// Stores every command.
 #[derive(Default)]
-pub struct Everything(pub Vec<Bytes>);
+pub struct CommandHistory(pub Vec<Bytes>);
 
-impl StateMachine for Everything {
+impl StateMachine for CommandHistory {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         self.0.push(Bytes::copy_from_slice(command));
         Bytes::new()

@@ -4,7 +4,7 @@
 mod everything;
 pub mod raw;
 
-pub use everything::Everything;
+pub use everything::CommandHistory;
 
 use bytes::Bytes;
 use consensus_core::{
@@ -46,7 +46,7 @@ codec! {
 #[derive(Clone)]
 pub struct Inbox {
     pub messages: mpsc::Sender<(NodeId, Message)>,
-    pub lost: mpsc::UnboundedSender<NodeId>,
+    pub unreachable_tx: mpsc::UnboundedSender<NodeId>,
 }
 
 impl Inbound<Message> for Inbox {
@@ -55,7 +55,7 @@ impl Inbound<Message> for Inbox {
         let _ = self.messages.send((from, message)).await;
     }
     fn unreachable(&self, node: NodeId) {
-        let _ = self.lost.send(node);
+        let _ = self.unreachable_tx.send(node);
     }
 }
 
@@ -63,11 +63,11 @@ pub struct Node {
     pub endpoint: Endpoint,
     pub peers: Peers<Message>,
     pub inbox: mpsc::Receiver<(NodeId, Message)>,
-    pub lost: mpsc::UnboundedReceiver<NodeId>,
+    pub unreachable_rx: mpsc::UnboundedReceiver<NodeId>,
     pub address: SocketAddr,
 }
 
-pub fn authority() -> ClusterCa {
+pub fn generate_ca() -> ClusterCa {
     ClusterCa::generate(CLUSTER).expect("randomness")
 }
 
@@ -88,10 +88,10 @@ pub fn config(identity: Identity, node: u16, boot: u32) -> EndpointConfig {
 pub fn start(config: EndpointConfig) -> Node {
     let endpoint = Endpoint::bind(config).expect("a free port");
     let (messages, inbox) = mpsc::channel(1024);
-    let (lost_sender, lost) = mpsc::unbounded_channel();
+    let (unreachable_tx, unreachable_rx) = mpsc::unbounded_channel();
     let inbound = Inbox {
         messages,
-        lost: lost_sender,
+        unreachable_tx,
     };
     let peers = endpoint.peers(GROUP, inbound);
     let address = endpoint.local_address().expect("bound");
@@ -99,7 +99,7 @@ pub fn start(config: EndpointConfig) -> Node {
         endpoint,
         peers,
         inbox,
-        lost,
+        unreachable_rx,
         address,
     }
 }
@@ -110,7 +110,7 @@ pub fn node(ca: &ClusterCa, id: u16, boot: u32) -> Node {
 }
 
 /// Gives each node the addresses of the others. The nodes have IDs 1, 2, … in this order.
-pub fn introduce(nodes: &[&Node]) {
+pub fn exchange_addresses(nodes: &[&Node]) {
     let members: BTreeMap<NodeId, SocketAddr> = (1..)
         .map(NodeId)
         .zip(nodes.iter().map(|node| node.address))
@@ -126,7 +126,7 @@ pub fn in_virtual_time(test: impl Future<Output = ()> + 'static) {
 }
 
 impl Node {
-    pub async fn connected_to(&self, id: u16) {
+    pub async fn wait_for_connection(&self, id: u16) {
         until(&format!("node {id} is connected"), || {
             self.endpoint.connected().contains(&NodeId(id))
         })
@@ -144,9 +144,11 @@ impl Node {
     }
 
     /// Waits until this node reports a peer as unreachable.
-    pub async fn loses(&mut self) -> NodeId {
-        let lost = tokio::time::timeout(WAIT_LIMIT, self.lost.recv()).await;
-        lost.expect("a loss in time").expect("an open endpoint")
+    pub async fn wait_for_unreachable_peer(&mut self) -> NodeId {
+        let unreachable_rx = tokio::time::timeout(WAIT_LIMIT, self.unreachable_rx.recv()).await;
+        unreachable_rx
+            .expect("a loss in time")
+            .expect("an open endpoint")
     }
 
     pub fn count(&self, counter: Counter) -> u64 {

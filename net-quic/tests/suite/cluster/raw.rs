@@ -35,7 +35,7 @@ pub fn hello(node: u16, boot: u32) -> Hello {
 }
 
 /// A message `Beat` of group 1, framed.
-pub fn beat(number: u8) -> Vec<u8> {
+pub fn beat_frame(number: u8) -> Vec<u8> {
     assert!(number < 128, "one byte of a varint");
     frame(&[1, 1, number])
 }

@@ -14,11 +14,11 @@ use std::{collections::BTreeMap, sync::mpsc};
 
 /// Waits until all nodes have stopped sending.
 async fn until_quiescent(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
-    let sent = || -> u64 {
+    let messages_sent = || -> u64 {
         let counts = nodes.values().map(|node| node.counts().messages_sent);
         counts.sum()
     };
-    until_quiet(0, sent).await;
+    until_quiet(0, messages_sent).await;
 }
 
 /// The leader's process keeps sending liveness probes, and no request wakes the followers.
@@ -26,15 +26,15 @@ async fn until_quiescent(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
 async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let addresses: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(3)).collect();
-    let (mut nodes, mut holds) = (BTreeMap::new(), BTreeMap::new());
+    let (mut nodes, mut release_senders) = (BTreeMap::new(), BTreeMap::new());
     for id in addresses.keys().copied() {
         let identity = ca.issue(Role::Node(id)).unwrap();
         let mut settings = Settings::<Raft>::new(CLUSTER, id, identity, addresses.clone());
         settings.runtime.placement = Placement::Apart;
-        let (hold, released) = mpsc::channel();
-        holds.insert(id, hold);
+        let (release_tx, release_rx) = mpsc::channel();
+        release_senders.insert(id, release_tx);
         let machine = Sum {
-            released: Some(released),
+            release_rx: Some(release_rx),
             ..Sum::default()
         };
         let started = node::start_replica(settings, Limits::default(), machine).await;
@@ -50,22 +50,29 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
         .values()
         .find_map(|node| node.status().leader)
         .unwrap();
-    let hold = holds.remove(&leader).unwrap();
-    drop(holds);
-    let applied = || {
+    let release_tx = release_senders.remove(&leader).unwrap();
+    drop(release_senders);
+    let min_follower_applied = || {
         let others = nodes.iter().filter(|(id, _)| **id != leader);
         others.map(|(_, node)| node.counts().applied).min()
     };
-    let before = nodes[&leader].counts().applied;
+    let applied_before = nodes[&leader].counts().applied;
     let call = tokio::spawn(async move { session.call("hang").await });
-    until("the others have applied it", || applied() > Some(before)).await;
+    until("the others have applied it", || {
+        min_follower_applied() > Some(applied_before)
+    })
+    .await;
     call.abort();
     until_quiescent(&nodes).await;
 
-    hold.send(()).unwrap();
+    release_tx.send(()).unwrap();
     until("another node leads", || {
         let mut others = nodes.iter().filter(|(id, _)| **id != leader);
-        others.all(|(_, node)| node.status().leader.is_some_and(|now| now != leader))
+        others.all(|(_, node)| {
+            node.status()
+                .leader
+                .is_some_and(|current_leader| current_leader != leader)
+        })
     })
     .await;
 }

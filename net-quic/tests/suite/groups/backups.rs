@@ -1,6 +1,6 @@
 //! Backups of a replica whose application fails.
 
-use super::hosts::{Hosts, session};
+use super::hosts::{Hosts, open_session};
 use crate::cluster::{WAIT_LIMIT, until};
 use bytes::Bytes;
 use consensus_core::{GroupId, Index, NodeId, StateMachine, service::replicated_log::Limits};
@@ -10,16 +10,16 @@ use std::{future::ready, iter, pin::pin, sync::mpsc};
 use tokio::time::timeout;
 
 /// A state machine whose second command blocks until the test makes it panic.
-struct Failing {
+struct PanickingMachine {
     started_tx: mpsc::Sender<()>,
-    may_end: mpsc::Receiver<()>,
+    panic_rx: mpsc::Receiver<()>,
 }
 
-impl StateMachine for Failing {
+impl StateMachine for PanickingMachine {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         if command == b"second" {
             self.started_tx.send(()).unwrap();
-            panic!("as the test wants it: {:?}", self.may_end.recv());
+            panic!("as the test wants it: {:?}", self.panic_rx.recv());
         }
         Bytes::new()
     }
@@ -40,20 +40,20 @@ impl StateMachine for Failing {
 async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let hosts = Hosts::start().await;
     let (started_tx, started_rx) = mpsc::channel();
-    let (end, may_end) = mpsc::channel();
+    let (panic_tx, panic_rx) = mpsc::channel();
     let settings = ReplicaSettings::<Raft>::new(GroupId(1), [NodeId(1)]);
-    let machine = Failing {
+    let machine = PanickingMachine {
         started_tx,
-        may_end,
+        panic_rx,
     };
     let replica = hosts.hosts[&1].start_replica(settings, Limits::default(), machine);
     let replica = replica.await.unwrap();
     let address = [(NodeId(1), hosts.addresses[&NodeId(1)])];
     let identity = hosts.dir.authority().issue(Role::Client).unwrap();
     let client = Client::connect(address.into(), &identity, Default::default(), None).unwrap();
-    let mut session = session(&client, 1).await;
+    let mut session = open_session(&client, 1).await;
     session.call("first").await.unwrap();
-    let second = tokio::spawn(async move { session.call("second").await });
+    let second_call = tokio::spawn(async move { session.call("second").await });
     until("the second command is applied", || {
         started_rx.try_recv().is_ok()
     })
@@ -66,7 +66,7 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
         taken = &mut backup => panic!("while the application works: {taken:?}"),
         () = ready(()) => {}
     }
-    end.send(()).unwrap();
+    panic_tx.send(()).unwrap();
     let result = timeout(WAIT_LIMIT, backup).await.expect("it ends");
     let reason = result.expect_err("the state may hold half a command");
     assert!(
@@ -74,5 +74,5 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
         "{reason}"
     );
     assert!(!file.exists());
-    second.abort();
+    second_call.abort();
 }

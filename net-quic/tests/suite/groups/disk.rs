@@ -11,67 +11,69 @@ use std::{
 
 /// Wraps the real file system.
 #[derive(Clone, Default)]
-pub struct Files(Arc<(Mutex<State>, Condvar)>);
+pub struct FaultyFiles(Arc<(Mutex<FaultState>, Condvar)>);
 
 #[derive(Default)]
-struct State {
+struct FaultState {
     /// Syncs of this group's `founding` file block.
     blocked_group: Option<u32>,
-    is_waited_for: bool,
+    is_sync_blocked: bool,
     /// The next snapshot cannot be deleted.
     fails_snapshot_removal: bool,
     /// Writes and preallocation fail.
     is_full: bool,
     /// Preallocation fails.
-    has_no_room: bool,
+    fails_preallocation: bool,
 }
 
-impl Files {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl FaultyFiles {
+    fn state(&self) -> MutexGuard<'_, FaultState> {
         self.0.0.lock().unwrap()
     }
 
     /// Blocks the write of the group's `founding` file until `release`.
-    pub fn hold(&self, group: u32) {
+    pub fn block_sync(&self, group: u32) {
         self.state().blocked_group = Some(group);
     }
 
     /// Whether a write is blocked.
-    pub fn is_waited_for(&self) -> bool {
-        self.state().is_waited_for
+    pub fn is_sync_blocked(&self) -> bool {
+        self.state().is_sync_blocked
     }
 
-    pub fn release(&self) {
+    pub fn unblock_sync(&self) {
         self.state().blocked_group = None;
         self.0.1.notify_all();
     }
 
     /// Makes the disk full, or frees it again.
-    pub fn fill(&self, is_full: bool) {
+    pub fn set_full(&self, is_full: bool) {
         self.state().is_full = is_full;
     }
 
     /// From now on, only preallocated space and small files can be written.
-    pub fn take_room(&self) {
-        self.state().has_no_room = true;
+    pub fn fail_preallocation(&self) {
+        self.state().fails_preallocation = true;
     }
 
     /// Makes the next deletion of a snapshot fail.
-    pub fn keep_snapshot(&self) {
+    pub fn fail_next_snapshot_removal(&self) {
         self.state().fails_snapshot_removal = true;
     }
 }
 
-impl FileFaults for Files {
+impl FileFaults for FaultyFiles {
     fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
         let directory = path.parent().and_then(Path::file_name);
         let group: Option<u32> = directory.and_then(|name| name.to_str()?.parse().ok());
         let is_snapshot = path.extension() == Some(OsStr::new("snapshot"));
-        let full = Err(io::ErrorKind::StorageFull.into());
+        let storage_full_error = Err(io::ErrorKind::StorageFull.into());
         let mut state = self.state();
         match operation {
-            FileOperation::Write if state.is_full => full,
-            FileOperation::Allocate if state.is_full || state.has_no_room => full,
+            FileOperation::Write if state.is_full => storage_full_error,
+            FileOperation::Allocate if state.is_full || state.fails_preallocation => {
+                storage_full_error
+            }
             FileOperation::Remove
                 if is_snapshot && std::mem::take(&mut state.fails_snapshot_removal) =>
             {
@@ -79,10 +81,10 @@ impl FileFaults for Files {
             }
             FileOperation::Sync if group.is_some() => {
                 while state.blocked_group == group {
-                    state.is_waited_for = true;
+                    state.is_sync_blocked = true;
                     state = self.0.1.wait(state).unwrap();
                 }
-                state.is_waited_for = false;
+                state.is_sync_blocked = false;
                 Ok(())
             }
             _ => Ok(()),

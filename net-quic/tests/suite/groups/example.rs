@@ -25,14 +25,16 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let nodes = Processes::new(example("net-quic", "many_groups"), dir, 3);
-    let node = nodes.command(&["run", "1"]);
+    let node_command = nodes.command(&["run", "1"]);
     // With the signal ignored, a write beyond the file size limit returns an error.
     let mut shell = Command::new("sh");
     shell.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]);
-    shell.arg(node.get_program()).args(node.get_args());
-    let mut failing = shell.stderr(Stdio::piped()).spawn().unwrap();
+    shell
+        .arg(node_command.get_program())
+        .args(node_command.get_args());
+    let mut failing_node = shell.stderr(Stdio::piped()).spawn().unwrap();
     // Drain the log output, or the node would block on the pipe.
-    let stderr = failing.stderr.take().unwrap();
+    let stderr = failing_node.stderr.take().unwrap();
     let message = thread::spawn(|| io::read_to_string(stderr).unwrap());
     nodes.run(NodeId(2));
     // A quorum needs both nodes, so a response shows that node 1 has started its last group.
@@ -41,22 +43,27 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
         assert!(started_at.elapsed() < Duration::from_secs(120), "{error}");
     }
     nodes.run(NodeId(3));
-    let rejected = nodes.ask(&["get", "100"]).unwrap_err();
-    assert!(rejected.starts_with("usage: many_groups"), "{rejected}");
+    let usage_error = nodes.ask(&["get", "100"]).unwrap_err();
+    assert!(
+        usage_error.starts_with("usage: many_groups"),
+        "{usage_error}"
+    );
 
-    let process = failing.id().to_string();
-    let limit = Command::new("prlimit")
-        .args(["--fsize=0", "--pid", &process])
+    let pid = failing_node.id().to_string();
+    let prlimit_status = Command::new("prlimit")
+        .args(["--fsize=0", "--pid", &pid])
         .status();
-    assert!(limit.unwrap().success());
+    assert!(prlimit_status.unwrap().success());
     let started_at = Instant::now();
-    while failing.try_wait().unwrap().is_none() && started_at.elapsed() < Duration::from_secs(60) {
+    while failing_node.try_wait().unwrap().is_none()
+        && started_at.elapsed() < Duration::from_secs(60)
+    {
         // Every node writes every command.
         let _ = nodes.ask(&["add", "1"]);
         sleep(Duration::from_millis(10));
     }
-    let _ = failing.kill();
-    assert_eq!(failing.wait().unwrap().code(), Some(1));
+    let _ = failing_node.kill();
+    assert_eq!(failing_node.wait().unwrap().code(), Some(1));
     let message = message.join().unwrap();
     assert!(message.contains("has ended: write of"), "{message}");
 }
@@ -66,8 +73,8 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let nodes = Processes::new(example("net-quic", "many_groups"), dir.clone(), 3);
-    let mut first = nodes.command(&["run", "1"]);
-    let addresses = first.get_args().nth(1).unwrap().to_str().unwrap();
+    let mut node_1_command = nodes.command(&["run", "1"]);
+    let addresses = node_1_command.get_args().nth(1).unwrap().to_str().unwrap();
     let addresses: Vec<_> = addresses
         .split(',')
         .map(|address| address.parse().unwrap())
@@ -84,9 +91,9 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     drop(replica);
     host.shutdown().await;
 
-    let messages = dir.join("messages");
-    first.stderr(File::create(&messages).unwrap());
-    nodes.run_as(NodeId(1), first);
+    let stderr_log = dir.join("messages");
+    node_1_command.stderr(File::create(&stderr_log).unwrap());
+    nodes.run_as(NodeId(1), node_1_command);
     nodes.run(NodeId(2));
     // A quorum needs both nodes.
     let started_at = Instant::now();
@@ -94,8 +101,8 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
         assert!(started_at.elapsed() < Duration::from_secs(120), "{error}");
     }
     until("it reports the group", || {
-        let messages = fs::read_to_string(&messages).unwrap();
-        messages.contains("group 7 has ended: ")
+        let stderr_log = fs::read_to_string(&stderr_log).unwrap();
+        stderr_log.contains("group 7 has ended: ")
     })
     .await;
 }

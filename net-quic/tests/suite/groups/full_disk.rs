@@ -1,8 +1,8 @@
 //! Disks that become full while their nodes lead.
 
 use super::{
-    disk::Files,
-    hosts::{INITIAL_MEMBERS, Sum, add, session},
+    disk::FaultyFiles,
+    hosts::{INITIAL_MEMBERS, Sum, add, open_session},
 };
 use crate::cluster::{WAIT_LIMIT, until};
 use consensus_core::{
@@ -21,8 +21,8 @@ use std::{collections::BTreeMap, sync::Arc};
 const GROUPS: [u32; 2] = [7, 8];
 
 /// Three hosts, each with its own disk.
-struct Disks<A: LogProtocol> {
-    files: BTreeMap<NodeId, Files>,
+struct FaultyDiskCluster<A: LogProtocol> {
+    files: BTreeMap<NodeId, FaultyFiles>,
     replicas: BTreeMap<(u32, NodeId), ReplicaNode<A>>,
     client: Client,
     operator: Client,
@@ -30,7 +30,7 @@ struct Disks<A: LogProtocol> {
     _dir: TestDir,
 }
 
-impl<A: LogProtocol> Disks<A> {
+impl<A: LogProtocol> FaultyDiskCluster<A> {
     async fn start() -> Self {
         let dir = TestDir::formatted_separately(3);
         let (mut files, mut hosts, mut replicas) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
@@ -44,7 +44,7 @@ impl<A: LogProtocol> Disks<A> {
                 dir: dir.data(node),
                 options,
             };
-            let disk: &mut Files = files.entry(node).or_default();
+            let disk: &mut FaultyFiles = files.entry(node).or_default();
             settings.files = Arc::new(disk.clone());
             let host = Host::start(settings).await.unwrap();
             for group in GROUPS {
@@ -70,78 +70,83 @@ impl<A: LogProtocol> Disks<A> {
 }
 
 /// A large command.
-fn long() -> String {
+fn large_command() -> String {
     format!("{:0>8000}", 1)
 }
 
-async fn another_node_leads<A: LogProtocol>() {
-    let disks = Disks::<A>::start().await;
-    let [full, other, _] = INITIAL_MEMBERS;
+async fn check_full_leader_transfers_leadership<A: LogProtocol>() {
+    let cluster = FaultyDiskCluster::<A>::start().await;
+    let [full_node, other_node, _] = INITIAL_MEMBERS;
     let mut sessions = Vec::new();
     for group in GROUPS {
-        sessions.push(session(&disks.client, group).await);
-        let operator = disks.operator.group(GroupId(group));
-        let transfer = operator.transfer_leadership(Some(full), WAIT_LIMIT).await;
-        assert_eq!(transfer, Ok(full));
+        sessions.push(open_session(&cluster.client, group).await);
+        let operator = cluster.operator.group(GroupId(group));
+        let transfer = operator
+            .transfer_leadership(Some(full_node), WAIT_LIMIT)
+            .await;
+        assert_eq!(transfer, Ok(full_node));
     }
-    disks.files[&full].take_room();
+    cluster.files[&full_node].fail_preallocation();
     let mut sum = 0;
-    while !disks.is_full(full) {
+    while !cluster.is_full(full_node) {
         sum += 1;
-        sessions[0].call(long()).await.unwrap();
+        sessions[0].call(large_command()).await.unwrap();
     }
     assert_eq!(add(&mut sessions[0], 1).await, sum + 1);
     // The other group has written nothing.
     assert_eq!(add(&mut sessions[1], 1).await, 1);
     for group in GROUPS {
         until("another node leads", || {
-            let leadership = disks.replicas[&(group, other)].progress().leadership;
-            leadership.leader.is_some_and(|leader| leader != full)
+            let leadership = cluster.replicas[&(group, other_node)].progress().leadership;
+            leadership.leader.is_some_and(|leader| leader != full_node)
         })
         .await;
     }
-    assert!(disks.is_full(full));
+    assert!(cluster.is_full(full_node));
 }
 
 /// Otherwise all groups that the node leads would stall, although the other nodes have space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_full_hands_each_of_its_groups_to_a_node_with_room() {
-    another_node_leads::<Raft>().await;
-    another_node_leads::<MultiPaxos>().await;
+    check_full_leader_transfers_leadership::<Raft>().await;
+    check_full_leader_transfers_leadership::<MultiPaxos>().await;
 }
 
-async fn reads_go_on<A: LogProtocol>() {
-    let disks = Disks::<A>::start().await;
-    let mut reader = session(&disks.client, GROUPS[0]).await;
-    let mut writer = session(&disks.client, GROUPS[0]).await;
-    disks.files.values().for_each(Files::take_room);
+async fn check_reads_succeed_with_full_disks<A: LogProtocol>() {
+    let cluster = FaultyDiskCluster::<A>::start().await;
+    let mut reader = open_session(&cluster.client, GROUPS[0]).await;
+    let mut writer = open_session(&cluster.client, GROUPS[0]).await;
+    cluster
+        .files
+        .values()
+        .for_each(FaultyFiles::fail_preallocation);
     let writes = async {
-        while writer.call(long()).await.is_ok() {}
+        while writer.call(large_command()).await.is_ok() {}
         std::future::pending().await
     };
     // The disks fill at different entries, and writes stop once a majority is full.
-    let is_done = || {
-        let full = INITIAL_MEMBERS
+    let are_majority_and_leader_full = || {
+        let full_nodes = INITIAL_MEMBERS
             .into_iter()
-            .filter(|node| disks.is_full(*node));
-        let replica = &disks.replicas[&(GROUPS[0], INITIAL_MEMBERS[0])];
+            .filter(|node| cluster.is_full(*node));
+        let replica = &cluster.replicas[&(GROUPS[0], INITIAL_MEMBERS[0])];
         let leader = replica.progress().leadership.leader;
-        full.count() > 1 && leader.is_some_and(|leader| disks.is_full(leader))
+        full_nodes.count() > 1 && leader.is_some_and(|leader| cluster.is_full(leader))
     };
     tokio::select! {
-        () = until("most disks are full, and the leader's", is_done) => {}
+        () = until("most disks are full, and the leader's", are_majority_and_leader_full) => {}
         () = writes => {}
     }
     let sum = reader.call("sum").await.unwrap();
     let sum: u64 = str::from_utf8(&sum).unwrap().parse().unwrap();
     assert!(sum > 0);
     // A new session cannot be opened.
-    let client = disks.client.group(GroupId(GROUPS[0]));
+    let client = cluster.client.group(GroupId(GROUPS[0]));
     assert!(client.read("sum", WAIT_LIMIT).await.is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_most_of_whose_disks_are_full_serves_reads() {
-    reads_go_on::<Raft>().await;
-    reads_go_on::<MultiPaxos>().await;
+    check_reads_succeed_with_full_disks::<Raft>().await;
+    check_reads_succeed_with_full_disks::<MultiPaxos>().await;
 }

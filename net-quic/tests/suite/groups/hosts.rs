@@ -23,7 +23,7 @@ pub const INITIAL_MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 pub struct Sum {
     pub sum: u64,
     /// The command `hang` blocks until the sender is dropped.
-    pub released: Option<mpsc::Receiver<()>>,
+    pub release_rx: Option<mpsc::Receiver<()>>,
 }
 
 impl StateMachine for Sum {
@@ -31,8 +31,8 @@ impl StateMachine for Sum {
         match command {
             b"panic" => panic!("as the test wants it"),
             b"hang" => {
-                let released = self.released.take().map(|released| released.recv());
-                assert_ne!(released, Some(Ok(())), "nothing is sent");
+                let release_rx = self.release_rx.take().map(|release_rx| release_rx.recv());
+                assert_ne!(release_rx, Some(Ok(())), "nothing is sent");
             }
             b"lag" => std::thread::sleep(Duration::from_millis(50)),
             number => {
@@ -81,7 +81,7 @@ impl Hosts {
     }
 
     pub async fn start_with(limits: net_quic::Limits) -> Self {
-        let mut all = Self {
+        let mut hosts = Self {
             dir: TestDir::formatted_separately(3),
             limits,
             addresses: BTreeMap::new(),
@@ -89,15 +89,15 @@ impl Hosts {
             replicas: BTreeMap::new(),
         };
         for id in 1..=3 {
-            all.start_host(id).await;
+            hosts.start_host(id).await;
         }
-        for host in all.hosts.values() {
-            host.set_addresses(all.addresses.clone());
+        for host in hosts.hosts.values() {
+            host.set_addresses(hosts.addresses.clone());
         }
-        all
+        hosts
     }
 
-    pub fn data(&self, id: u16) -> PathBuf {
+    pub fn data_dir(&self, id: u16) -> PathBuf {
         self.dir.data(NodeId(id))
     }
 
@@ -108,14 +108,14 @@ impl Hosts {
         let mut settings = HostSettings::new(self.dir.id(), node, identity, self.addresses.clone());
         let address = self.addresses.get(&node).copied();
         settings.listen = Some(address.unwrap_or_else(|| free_addresses(1)[0]));
-        settings.durability = Durability::fsync(self.data(id));
+        settings.durability = Durability::fsync(self.data_dir(id));
         settings.limits = self.limits.clone();
         let host = Host::start(settings).await.unwrap();
         self.addresses.insert(node, host.address());
         self.hosts.insert(id, host);
     }
 
-    pub async fn try_start(
+    pub async fn try_start_replica(
         &mut self,
         id: u16,
         settings: ReplicaSettings<Raft>,
@@ -136,21 +136,24 @@ impl Hosts {
         for group in groups {
             for id in 1..=3 {
                 let settings = ReplicaSettings::new(GroupId(group), INITIAL_MEMBERS);
-                self.try_start(id, settings).await.unwrap();
+                self.try_start_replica(id, settings).await.unwrap();
             }
         }
     }
 
     /// Starts groups without snapshots, whose applications hang on request until the result is
     /// dropped.
-    pub async fn start_hanging(&mut self, groups: RangeInclusive<u32>) -> Vec<mpsc::Sender<()>> {
-        let mut releases = Vec::new();
+    pub async fn start_blockable_groups(
+        &mut self,
+        groups: RangeInclusive<u32>,
+    ) -> Vec<mpsc::Sender<()>> {
+        let mut release_senders = Vec::new();
         for group in groups {
             for id in 1..=3 {
-                let (release, released) = mpsc::channel();
-                releases.push(release);
+                let (release_tx, release_rx) = mpsc::channel();
+                release_senders.push(release_tx);
                 let machine = Sum {
-                    released: Some(released),
+                    release_rx: Some(release_rx),
                     ..Sum::default()
                 };
                 let settings = ReplicaSettings::new(GroupId(group), INITIAL_MEMBERS);
@@ -159,7 +162,7 @@ impl Hosts {
                 self.replicas.insert((id, group), replica);
             }
         }
-        releases
+        release_senders
     }
 
     pub fn client(&self, role: Role) -> Client {
@@ -175,7 +178,7 @@ impl Hosts {
     }
 }
 
-pub async fn session(client: &Client, group: u32) -> Session {
+pub async fn open_session(client: &Client, group: u32) -> Session {
     client
         .group(GroupId(group))
         .session(WAIT_LIMIT)

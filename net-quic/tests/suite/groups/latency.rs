@@ -1,7 +1,7 @@
 //! The latency of healthy groups beside a group whose application hangs, panics or lags.
 //! `HOSTED_ROUNDS=9 cargo test -p net-quic --test suite groups::latency -- --nocapture` prints it.
 
-use super::hosts::{Hosts, SHORT_TIMEOUT, add, session};
+use super::hosts::{Hosts, SHORT_TIMEOUT, add, open_session};
 use futures_util::future::join_all;
 use net_quic::{Role, Session};
 use std::{
@@ -10,29 +10,31 @@ use std::{
     time::{Duration, Instant},
 };
 
-const HEALTHY: RangeInclusive<u32> = 1..=8;
+const HEALTHY_GROUPS: RangeInclusive<u32> = 1..=8;
 /// Requests per healthy group and round.
-const CALLS: u64 = 100;
+const CALLS_PER_ROUND: u64 = 100;
 /// The number of clients that keep calling the faulty group.
-const CALLERS: usize = 4;
+const FAULTY_GROUP_CALLERS: usize = 4;
 
 /// The commands for the faulty group. The round in which it is idle is the baseline.
-const COMMANDS: [Option<&str>; 4] = [None, Some("hang"), Some("panic"), Some("lag")];
+const FAULT_COMMANDS: [Option<&str>; 4] = [None, Some("hang"), Some("panic"), Some("lag")];
 
-/// The sorted latencies of one round over the healthy groups, whose counters start at `before`.
-async fn turn(sessions: &mut [Session], before: u64) -> Vec<Duration> {
-    let calls = async |session: &mut Session| {
-        let mut times = Vec::new();
-        for call in 1..=CALLS {
+/// The sorted latencies of one round over the healthy groups, whose counters start at `initial_sum`.
+async fn measure_round(sessions: &mut [Session], initial_sum: u64) -> Vec<Duration> {
+    let measure_session = async |session: &mut Session| {
+        let mut latencies = Vec::new();
+        for call in 1..=CALLS_PER_ROUND {
             let started_at = Instant::now();
-            assert_eq!(add(session, 1).await, before + call);
-            times.push(started_at.elapsed());
+            assert_eq!(add(session, 1).await, initial_sum + call);
+            latencies.push(started_at.elapsed());
         }
-        times
+        latencies
     };
-    let mut times = join_all(sessions.iter_mut().map(calls)).await.concat();
-    times.sort_unstable();
-    times
+    let mut latencies = join_all(sessions.iter_mut().map(measure_session))
+        .await
+        .concat();
+    latencies.sort_unstable();
+    latencies
 }
 
 /// Sends requests forever.
@@ -54,36 +56,44 @@ async fn call_forever(mut session: Session, command: Option<&'static str>) {
 async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags() {
     let rounds = env::var("HOSTED_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
     let mut hosts = Hosts::start().await;
-    hosts.start_hanging(HEALTHY).await;
+    hosts.start_blockable_groups(HEALTHY_GROUPS).await;
     let client = hosts.client(Role::Client);
-    let mut sessions = join_all(HEALTHY.map(|group| session(&client, group))).await;
-    let (mut group, mut completed) = (*HEALTHY.end(), 0);
-    let mut latencies_by_round = COMMANDS.map(|_| Vec::new());
+    let mut sessions = join_all(HEALTHY_GROUPS.map(|group| open_session(&client, group))).await;
+    let (mut group, mut completed_calls) = (*HEALTHY_GROUPS.end(), 0);
+    let mut latencies_by_round = FAULT_COMMANDS.map(|_| Vec::new());
     for _ in 0..rounds {
-        for (command, latencies_by_round) in COMMANDS.into_iter().zip(&mut latencies_by_round) {
+        for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(&mut latencies_by_round)
+        {
             group += 1;
-            let releases = hosts.start_hanging(group..=group).await;
-            let callers = join_all((0..CALLERS).map(|_| session(&client, group))).await;
+            let release_senders = hosts.start_blockable_groups(group..=group).await;
+            let callers =
+                join_all((0..FAULTY_GROUP_CALLERS).map(|_| open_session(&client, group))).await;
             let callers = callers
                 .into_iter()
                 .map(|session| call_forever(session, command));
-            let times = tokio::select! {
-                times = turn(&mut sessions, completed) => times,
+            let latencies = tokio::select! {
+                times = measure_round(&mut sessions, completed_calls) => times,
                 _ = join_all(callers) => unreachable!("they never return"),
             };
-            latencies_by_round.push([times[times.len() * 99 / 100], times[times.len() - 1]]);
-            completed += CALLS;
-            drop(releases);
+            latencies_by_round.push([
+                latencies[latencies.len() * 99 / 100],
+                latencies[latencies.len() - 1],
+            ]);
+            completed_calls += CALLS_PER_ROUND;
+            drop(release_senders);
             hosts.replicas.retain(|(_, other), _| *other != group);
         }
     }
-    for (command, latencies_by_round) in COMMANDS.into_iter().zip(latencies_by_round) {
-        let [p99, longest] = [0, 1].map(|figure| {
-            let mut samples: Vec<_> = latencies_by_round.iter().map(|turn| turn[figure]).collect();
+    for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(latencies_by_round) {
+        let [p99, max_latency] = [0, 1].map(|statistic_index| {
+            let mut samples: Vec<_> = latencies_by_round
+                .iter()
+                .map(|round| round[statistic_index])
+                .collect();
             samples.sort_unstable();
             samples[rounds / 2]
         });
         let other = command.unwrap_or("idle");
-        println!("{other}: p99 {p99:.1?}, longest {longest:.1?}; medians of {rounds} turns");
+        println!("{other}: p99 {p99:.1?}, longest {max_latency:.1?}; medians of {rounds} turns");
     }
 }

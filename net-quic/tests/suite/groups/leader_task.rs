@@ -18,10 +18,10 @@ use tokio::{task::JoinHandle, time::timeout};
 
 /// The tasks of one group that are running, by node and epoch.
 #[derive(Clone, Default)]
-struct Tasks(Arc<Mutex<BTreeSet<(NodeId, Epoch)>>>);
+struct RunningTasks(Arc<Mutex<BTreeSet<(NodeId, Epoch)>>>);
 
-/// Removes its task from `Tasks` when it is cancelled.
-struct Registration(Tasks, (NodeId, Epoch));
+/// Removes its task from `RunningTasks` when it is cancelled.
+struct Registration(RunningTasks, (NodeId, Epoch));
 
 impl Drop for Registration {
     fn drop(&mut self) {
@@ -29,7 +29,7 @@ impl Drop for Registration {
     }
 }
 
-impl Tasks {
+impl RunningTasks {
     fn spawn<A: LogProtocol>(&self, replica: &ReplicaNode<A>) -> JoinHandle<()> {
         let (tasks, node) = (self.clone(), replica.id());
         tokio::spawn(replica.while_leading(move |epoch| {
@@ -42,10 +42,10 @@ impl Tasks {
         }))
     }
 
-    /// Waits until exactly one task runs, in an epoch later than `after` that its node leads.
+    /// Waits until exactly one task runs, in an epoch later than `after_epoch` that its node leads.
     async fn wait_for_single_task<'a, A: LogProtocol>(
         &self,
-        after: Epoch,
+        after_epoch: Epoch,
         replica: impl Fn(NodeId) -> &'a ReplicaNode<A>,
     ) -> (NodeId, Epoch) {
         let active_node = Mutex::new(None);
@@ -56,7 +56,7 @@ impl Tasks {
             };
             *active_node.lock().unwrap() = Some((node, epoch));
             let leadership = replica(node).progress().leadership;
-            epoch > after && (leadership.leader, leadership.epoch) == (Some(node), epoch)
+            epoch > after_epoch && (leadership.leader, leadership.epoch) == (Some(node), epoch)
         })
         .await;
         active_node.into_inner().unwrap().unwrap()
@@ -67,14 +67,14 @@ impl Tasks {
 async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([1, 2]).await;
-    let tasks = [Tasks::default(), Tasks::default()];
+    let tasks = [RunningTasks::default(), RunningTasks::default()];
     let mut supervisors = Vec::new();
     for ((_, group), replica) in &hosts.replicas {
         supervisors.push((*group, tasks[*group as usize - 1].spawn(replica)));
     }
-    let first_group = |node: NodeId| &hosts.replicas[&(node.0, 1)];
+    let group_1_replica = |node: NodeId| &hosts.replicas[&(node.0, 1)];
     let (leader, epoch) = tasks[0]
-        .wait_for_single_task(Epoch::ZERO, first_group)
+        .wait_for_single_task(Epoch::ZERO, group_1_replica)
         .await;
 
     let operator = hosts.client(Role::Operator).group(GroupId(1));
@@ -88,16 +88,16 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
         {}
     };
     timeout(WAIT_LIMIT, transfer).await.unwrap();
-    tasks[0].wait_for_single_task(epoch, first_group).await;
+    tasks[0].wait_for_single_task(epoch, group_1_replica).await;
 
     hosts.replicas.retain(|(_, group), _| *group != 1);
     for (_, supervisor) in supervisors.into_iter().filter(|(group, _)| *group == 1) {
         timeout(WAIT_LIMIT, supervisor).await.unwrap().unwrap();
     }
     assert!(tasks[0].0.lock().unwrap().is_empty());
-    let second_group = |node: NodeId| &hosts.replicas[&(node.0, 2)];
+    let group_2_replica = |node: NodeId| &hosts.replicas[&(node.0, 2)];
     tasks[1]
-        .wait_for_single_task(Epoch::ZERO, second_group)
+        .wait_for_single_task(Epoch::ZERO, group_2_replica)
         .await;
 }
 
@@ -105,7 +105,7 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
 #[tokio::test]
 async fn a_task_starts_in_an_idle_multi_paxos_group() {
     let mut cluster = TestCluster::<MultiPaxos, _>::start(1, |_, _| Sum::default()).await;
-    let tasks = Tasks::default();
+    let tasks = RunningTasks::default();
     let supervisor = tasks.spawn(cluster.node(NodeId(1)));
     tasks
         .wait_for_single_task(Epoch::ZERO, |node| cluster.node(node))

@@ -1,8 +1,8 @@
 //! A host's status and metrics with a full disk, and with nodes that groups have removed.
 
 use super::{
-    hosts::{Hosts, Sum, add, session},
-    starts::{Alone, NODE},
+    hosts::{Hosts, Sum, add, open_session},
+    starts::{NODE, SingleHost},
 };
 use crate::cluster::{WAIT_LIMIT, retry_change, until};
 use bytes::Bytes;
@@ -21,19 +21,19 @@ use tokio::{
 };
 
 /// The full HTTP response of the monitoring server at `address`.
-async fn get(address: SocketAddr, path: &str) -> String {
+async fn http_get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let question = format!("GET {path} HTTP/1.1\r\nHost: node\r\n\r\n");
-    stream.write_all(question.as_bytes()).await.unwrap();
+    let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
     response
 }
 
 /// Removes a node from a recently active group, and makes the node notice.
-async fn remove(hosts: &Hosts, group: u32, node: u16) {
+async fn remove_member(hosts: &Hosts, group: u32, node: u16) {
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
-    add(&mut session(&client, group).await, 1).await;
+    add(&mut open_session(&client, group).await, 1).await;
     let (group, node) = (GroupId(group), NodeId(node));
     let operator = operator.group(group);
     retry_change(|remaining| operator.remove(node, remaining)).await;
@@ -45,8 +45,8 @@ async fn remove(hosts: &Hosts, group: u32, node: u16) {
 /// Operators see this in the list of nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_shows_that_its_disk_is_full() {
-    let single_host = Alone::new();
-    let host = single_host.host().await;
+    let single_host = SingleHost::new();
+    let host = single_host.start_host().await;
     let settings = ReplicaSettings::<Raft>::new(GroupId(7), [NODE]);
     let started = host.start_replica(settings, Limits::default(), Sum::default());
     let replica = started.await.unwrap();
@@ -59,7 +59,7 @@ async fn a_host_shows_that_its_disk_is_full() {
     let addresses = [(NODE, host.address())].into();
     let limits = net_quic::Limits::default();
     let operator = Client::connect(addresses, &identity, limits, None).unwrap();
-    let until_reported = async |is_full: bool| {
+    let wait_for_disk_full_flag = async |is_full: bool| {
         let field = format!("\"disk_full\":{is_full}");
         let reported = async {
             while !operator
@@ -72,14 +72,14 @@ async fn a_host_shows_that_its_disk_is_full() {
         let reported = timeout(WAIT_LIMIT, reported).await;
         assert!(reported.is_ok(), "it never shows {field}");
     };
-    until_reported(false).await;
-    single_host.files.fill(true);
+    wait_for_disk_full_flag(false).await;
+    single_host.files.set_full(true);
     let call = replica
         .handle()
         .call(ClientId(1), Sequence(0), Bytes::new());
-    until_reported(true).await;
-    single_host.files.fill(false);
-    until_reported(false).await;
+    wait_for_disk_full_flag(true).await;
+    single_host.files.set_full(false);
+    wait_for_disk_full_flag(false).await;
     let response = call.await;
     assert!(matches!(response, Answer::Done(_)), "{response:?}");
     replica.shutdown().await.unwrap();
@@ -90,10 +90,10 @@ async fn a_host_shows_that_its_disk_is_full() {
 #[tokio::test]
 async fn a_host_without_groups_shows_when_its_certificate_expires() {
     let hosts = Hosts::start().await;
-    let page = hosts.hosts[&1].metrics();
+    let metrics = hosts.hosts[&1].metrics();
     assert!(
-        page.contains("\nconsensus_certificate_expiry_timestamp_seconds "),
-        "{page}"
+        metrics.contains("\nconsensus_certificate_expiry_timestamp_seconds "),
+        "{metrics}"
     );
 }
 
@@ -103,10 +103,10 @@ async fn a_host_without_groups_shows_when_its_certificate_expires() {
 async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
-    add(&mut session(&hosts.client(Role::Client), 8).await, 1).await;
+    add(&mut open_session(&hosts.client(Role::Client), 8).await, 1).await;
     let host = &hosts.hosts[&2];
     let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
-    remove(&hosts, 7, 2).await;
+    remove_member(&hosts, 7, 2).await;
     let has_metric = |line: &str| host.metrics().contains(line);
     until("it knows no leader of group 7", || {
         has_metric("\nconsensus_leader_known{group=\"7\"} 0")
@@ -121,7 +121,7 @@ async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
 }
 
 async fn until_ready(address: SocketAddr) {
-    let probe = async || match get(address, "/readyz").await {
+    let probe = async || match http_get(address, "/readyz").await {
         response if response.starts_with("HTTP/1.1 200") => Ok(()),
         response => Err(response),
     };
@@ -132,8 +132,8 @@ async fn until_ready(address: SocketAddr) {
 /// continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() {
-    let single_host = Alone::new();
-    let host = single_host.host().await;
+    let single_host = SingleHost::new();
+    let host = single_host.start_host().await;
     let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
     let mut replicas = Vec::new();
     for group in [7, 8] {
@@ -148,7 +148,7 @@ async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() 
     }
     let has_ended = || std::net::TcpStream::connect(address).is_err();
     until("the host has stopped", has_ended).await;
-    single_host.host().await.shutdown().await;
+    single_host.start_host().await.shutdown().await;
 }
 
 /// Otherwise the alert for lost peers would never clear.
@@ -157,7 +157,7 @@ async fn an_initial_member_removed_from_all_groups_is_not_a_lost_peer() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
     for group in [7, 8] {
-        remove(&hosts, group, 3).await;
+        remove_member(&hosts, group, 3).await;
     }
     hosts.stop(3).await;
     let has_peer_metric = |peer| {

@@ -1,7 +1,7 @@
 //! The steps of docs/operating/membership.md for a host on a new machine, and of
 //! docs/operating/lost-disk.md for one whose disk is lost.
 
-use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, open_session};
 use crate::cluster::{CLUSTER, WAIT_LIMIT, in_virtual_time, retry_change, until};
 use consensus_core::{GroupId, NodeId, runtime::Management as _, service::replicated_log::Limits};
 use net_quic::{
@@ -16,9 +16,9 @@ use tokio::time::sleep;
 
 const GROUP: GroupId = GroupId(7);
 /// Virtual time in which a stopped host releases its port.
-const PORT_RELEASE: Duration = Duration::from_millis(100);
+const PORT_RELEASE_DELAY: Duration = Duration::from_millis(100);
 
-async fn start(
+async fn start_replica(
     cluster: &ClusterDir,
     host: &Host,
     settings: ReplicaSettings<Raft>,
@@ -38,7 +38,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             let settings = cluster.host_settings(node).unwrap();
             let host = cluster.start_host(settings).await.unwrap();
             for group in groups {
-                let replica = start(
+                let replica = start_replica(
                     &cluster,
                     &host,
                     ReplicaSettings::new(group, INITIAL_MEMBERS),
@@ -49,13 +49,13 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             hosts.insert(node, host);
         }
         let client = cluster.client().unwrap();
-        let mut readmitted = session(&client, GROUP.0).await;
-        assert_eq!(add(&mut readmitted, 1).await, 1);
-        let mut forgotten = Vec::new();
+        let mut readmitted_session = open_session(&client, GROUP.0).await;
+        assert_eq!(add(&mut readmitted_session, 1).await, 1);
+        let mut not_readmitted = Vec::new();
         for group in &groups[1..] {
-            let mut session = session(&client, group.0).await;
+            let mut session = open_session(&client, group.0).await;
             assert_eq!(add(&mut session, 1).await, 1);
-            forgotten.push(session);
+            not_readmitted.push(session);
         }
         // Wait for the record: a host that has never seen the old disk would accept the new one as the
         // initial member's.
@@ -73,13 +73,13 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let disk = node::init(&cluster.data(node_3), settings.cluster, node_3).unwrap();
         let new_member = || member(node_3, disk, cluster.address(NodeId(3)));
         let operator = |group| cluster.operator().unwrap().group(group);
-        let of_group = operator(GROUP);
-        retry_change(|remaining| of_group.readmit(new_member(), remaining)).await;
-        sleep(PORT_RELEASE).await;
+        let group_operator = operator(GROUP);
+        retry_change(|remaining| group_operator.readmit(new_member(), remaining)).await;
+        sleep(PORT_RELEASE_DELAY).await;
         let host = cluster.start_host(settings).await.unwrap();
         // The program starts as usual.
         for group in groups {
-            let replica = start(
+            let replica = start_replica(
                 &cluster,
                 &host,
                 ReplicaSettings::new(group, INITIAL_MEMBERS),
@@ -87,12 +87,12 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             .await;
             replicas.insert((node_3, group), replica);
         }
-        retry_change(|remaining| of_group.promote(node_3, remaining)).await;
+        retry_change(|remaining| group_operator.promote(node_3, remaining)).await;
 
         // The new disk connects before group 0 knows its members.
         replicas.retain(|(node, _), _| *node != node_1);
         hosts.remove(&node_1).unwrap().shutdown().await;
-        sleep(PORT_RELEASE).await;
+        sleep(PORT_RELEASE_DELAY).await;
         let settings = cluster.host_settings(node_1).unwrap();
         hosts.insert(node_1, cluster.start_host(settings).await.unwrap());
         for group in groups {
@@ -101,31 +101,31 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
                 until("the new disk is connected", is_connected).await;
             }
             let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
-            let replica = start(&cluster, &hosts[&node_1], settings).await;
+            let replica = start_replica(&cluster, &hosts[&node_1], settings).await;
             replicas.insert((node_1, group), replica);
         }
-        assert_eq!(add(&mut readmitted, 1).await, 2);
+        assert_eq!(add(&mut readmitted_session, 1).await, 2);
         for group in groups {
             let replica = replicas.remove(&(node_2, group)).unwrap();
             replica.shutdown().await.unwrap();
         }
-        assert_eq!(add(&mut readmitted, 1).await, 3);
-        for (mut forgotten, group) in forgotten.into_iter().zip(&groups[1..]) {
-            forgotten.patience = Duration::from_secs(2);
+        assert_eq!(add(&mut readmitted_session, 1).await, 3);
+        for (mut not_readmitted, group) in not_readmitted.into_iter().zip(&groups[1..]) {
+            not_readmitted.patience = Duration::from_secs(2);
             assert!(
-                forgotten.call("1").await.is_err(),
+                not_readmitted.call("1").await.is_err(),
                 "one node of three has decided in group {group}"
             );
 
             // Once the group readmits it, its vote counts there too.
             let settings = ReplicaSettings::new(*group, INITIAL_MEMBERS);
-            let replica = start(&cluster, &hosts[&node_2], settings).await;
+            let replica = start_replica(&cluster, &hosts[&node_2], settings).await;
             let operator = operator(*group);
             retry_change(|remaining| operator.readmit(new_member(), remaining)).await;
             retry_change(|remaining| operator.promote(node_3, remaining)).await;
             replica.shutdown().await.unwrap();
-            forgotten.patience = WAIT_LIMIT;
-            assert_eq!(&forgotten.repeat("1").await.unwrap()[..], b"2");
+            not_readmitted.patience = WAIT_LIMIT;
+            assert_eq!(&not_readmitted.repeat("1").await.unwrap()[..], b"2");
         }
         drop((replicas, hosts, host));
     });
@@ -154,7 +154,7 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
         let identity = ca.issue(Role::Operator).unwrap();
         let client =
             Client::connect(addresses.clone(), &identity, Default::default(), None).unwrap();
-        let mut session = session(&client, GROUP.0).await;
+        let mut session = open_session(&client, GROUP.0).await;
         assert_eq!(add(&mut session, 1).await, 1);
         let is_connected = |host: &Host| host.round_trips().contains_key(&node_3);
         until("they have met", || is_connected(&hosts[&node_1].1)).await;
@@ -163,7 +163,7 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
         drop(replica);
         host.shutdown().await;
         until("the loss is noticed", || !is_connected(&hosts[&node_1].1)).await;
-        sleep(PORT_RELEASE).await;
+        sleep(PORT_RELEASE_DELAY).await;
         hosts.insert(node_3, start(node_3).await);
         until("it is connected again", || is_connected(&hosts[&node_1].1)).await;
         assert_eq!(add(&mut session, 1).await, 2);
@@ -184,7 +184,7 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
 async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
     let mut hosts = Hosts::start().await;
     for id in [1, 2] {
-        let file = hosts.data(id).join("groups/met/founding");
+        let file = hosts.data_dir(id).join("groups/met/founding");
         until("it has met node 3", || {
             fs::read_to_string(&file).is_ok_and(|contents| contents.contains("disk 3"))
         })
@@ -198,17 +198,17 @@ async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
     hosts.start_host(1).await;
     // A wrong member list, which can be corrected while nothing has been written.
     let settings = ReplicaSettings::new(GROUP, [1, 3].map(NodeId));
-    hosts.try_start(1, settings).await.unwrap();
-    let mistaken = hosts.replicas.remove(&(1, GROUP.0)).unwrap();
-    mistaken.shutdown().await.unwrap();
+    hosts.try_start_replica(1, settings).await.unwrap();
+    let misconfigured_replica = hosts.replicas.remove(&(1, GROUP.0)).unwrap();
+    misconfigured_replica.shutdown().await.unwrap();
     for id in 1..=3 {
         if id > 1 {
             hosts.start_host(id).await;
         }
         let settings = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
-        hosts.try_start(id, settings).await.unwrap();
+        hosts.try_start_replica(id, settings).await.unwrap();
     }
-    let mut session = session(&hosts.client(Role::Client), GROUP.0).await;
+    let mut session = open_session(&hosts.client(Role::Client), GROUP.0).await;
     assert_eq!(add(&mut session, 1).await, 1);
     hosts.stop(2).await;
     assert_eq!(add(&mut session, 1).await, 2);
@@ -223,7 +223,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     for node in INITIAL_MEMBERS {
         let settings = cluster.host_settings(node).unwrap();
         let host = cluster.start_host(settings).await.unwrap();
-        let replica = start(
+        let replica = start_replica(
             &cluster,
             &host,
             ReplicaSettings::new(GROUP, INITIAL_MEMBERS),
@@ -231,7 +231,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
         .await;
         hosts.insert(node, (replica, host));
     }
-    let mut session = session(&cluster.client().unwrap(), GROUP.0).await;
+    let mut session = open_session(&cluster.client().unwrap(), GROUP.0).await;
     assert_eq!(add(&mut session, 1).await, 1);
     let operator = cluster.operator().unwrap().group(GROUP);
 
@@ -244,7 +244,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     node::init(&cluster.data(node), settings.cluster, node).unwrap();
     settings.listen = Some(address);
     let host = cluster.start_host(settings).await.unwrap();
-    let replica = start(
+    let replica = start_replica(
         &cluster,
         &host,
         ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
@@ -270,7 +270,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     })
     .await;
     let host = cluster.start_host(settings).await.unwrap();
-    let replica = start(
+    let replica = start_replica(
         &cluster,
         &host,
         ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
@@ -288,13 +288,13 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
 }
 
 /// Gives node 4 a blank disk, and adds it as a voter to all groups.
-async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
+async fn add_node_4(hosts: &mut Hosts, groups: [GroupId; 2]) {
     let node = NodeId(4);
     hosts.dir.format(node);
     hosts.start_host(4).await;
     for group in groups {
         let settings = ReplicaSettings::joining(group, INITIAL_MEMBERS);
-        hosts.try_start(4, settings).await.unwrap();
+        hosts.try_start_replica(4, settings).await.unwrap();
         let disk = hosts.replicas[&(4, group.0)].disk();
         let new_member = member(node, disk, hosts.addresses[&node]);
         let operator = hosts.client(Role::Operator).group(group);
@@ -306,43 +306,47 @@ async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
 /// The lagging host's log still lists the previous disk. If the host rejected the leader's
 /// messages, it would never learn of the new disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_new_one() {
+async fn a_host_that_missed_a_disk_replacement_follows_the_leader_on_the_new_disk() {
     let mut hosts = Hosts::start().await;
-    let (groups, four) = ([GroupId(0), GROUP], NodeId(4));
-    let names_its_disk = |hosts: &Hosts, group: GroupId| {
+    let (groups, node_4) = ([GroupId(0), GROUP], NodeId(4));
+    let knows_current_disk = |hosts: &Hosts, group: GroupId| {
         let members = hosts.replicas[&(1, group.0)].group();
-        let member_disk = members.and_then(|members| Some(members.member(four)?.disk));
+        let member_disk = members.and_then(|members| Some(members.member(node_4)?.disk));
         member_disk == Some(hosts.replicas[&(4, group.0)].disk())
     };
     hosts.start_groups(groups.map(|group| group.0)).await;
-    add_fourth(&mut hosts, groups).await;
+    add_node_4(&mut hosts, groups).await;
     for group in groups {
         until("node 1 knows the first disk", || {
-            names_its_disk(&hosts, group)
+            knows_current_disk(&hosts, group)
         })
         .await;
         // A quorum is three of four, so this node has to store and acknowledge the command.
-        let third = hosts.replicas.remove(&(3, group.0)).unwrap();
-        third.shutdown().await.unwrap();
-        add(&mut session(&hosts.client(Role::Client), group.0).await, 1).await;
+        let replica_3 = hosts.replicas.remove(&(3, group.0)).unwrap();
+        replica_3.shutdown().await.unwrap();
+        add(
+            &mut open_session(&hosts.client(Role::Client), group.0).await,
+            1,
+        )
+        .await;
         let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
-        hosts.try_start(3, settings).await.unwrap();
+        hosts.try_start_replica(3, settings).await.unwrap();
     }
     hosts.stop(1).await;
     let operator = hosts.client(Role::Operator);
     for group in groups {
         let operator = operator.group(group);
-        retry_change(|remaining| operator.remove(four, remaining)).await;
+        retry_change(|remaining| operator.remove(node_4, remaining)).await;
     }
     hosts.stop(4).await;
     let is_free = |address| UdpSocket::bind(address).is_ok();
-    until("the port is free", || is_free(hosts.addresses[&four])).await;
-    add_fourth(&mut hosts, groups).await;
+    until("the port is free", || is_free(hosts.addresses[&node_4])).await;
+    add_node_4(&mut hosts, groups).await;
     for group in groups {
         let operator = operator.group(group);
         // A busy machine may elect another leader meanwhile.
         let transfer = async {
-            while operator.transfer_leadership(Some(four), WAIT_LIMIT).await != Ok(four) {}
+            while operator.transfer_leadership(Some(node_4), WAIT_LIMIT).await != Ok(node_4) {}
         };
         tokio::time::timeout(WAIT_LIMIT, transfer).await.unwrap();
     }
@@ -351,7 +355,7 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
     hosts.start_host(1).await;
     for group in groups {
         let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
-        hosts.try_start(1, settings).await.unwrap();
-        until("node 1 has caught up", || names_its_disk(&hosts, group)).await;
+        hosts.try_start_replica(1, settings).await.unwrap();
+        until("node 1 has caught up", || knows_current_disk(&hosts, group)).await;
     }
 }

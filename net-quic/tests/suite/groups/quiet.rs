@@ -1,6 +1,6 @@
 //! A mostly idle group beside a busy one.
 
-use super::hosts::{Sum, add, session};
+use super::hosts::{Sum, add, open_session};
 use crate::cluster::until;
 use consensus_core::{
     GroupId, NodeId,
@@ -14,10 +14,10 @@ use net_quic::{
 use raft::Raft;
 
 const NODE: NodeId = NodeId(1);
-const QUIET: u32 = 1;
-const BUSY: u32 = 2;
+const QUIET_GROUP: u32 = 1;
+const BUSY_GROUP: u32 = 2;
 
-async fn start(host: &Host, group: u32, snapshot_bytes: usize) -> ReplicaNode<Raft> {
+async fn start_replica(host: &Host, group: u32, snapshot_bytes: usize) -> ReplicaNode<Raft> {
     let settings = ReplicaSettings::new(GroupId(group), [NODE]);
     let limits = Limits {
         snapshot_bytes,
@@ -30,7 +30,7 @@ async fn start(host: &Host, group: u32, snapshot_bytes: usize) -> ReplicaNode<Ra
 /// The groups share a log that is truncated only from the front, so a few entries without a
 /// snapshot would pin it forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quiet_group_does_not_keep_the_log_of_all() {
+async fn a_quiet_group_does_not_pin_the_shared_log() {
     let cluster = TestDir::formatted_separately(1);
     let dir = cluster.data(NODE);
     let settings = || {
@@ -47,23 +47,23 @@ async fn a_quiet_group_does_not_keep_the_log_of_all() {
     };
     let host = Host::start(settings()).await.unwrap();
     // A snapshot interval that the quiet group never reaches.
-    let quiet = start(&host, QUIET, 1 << 30).await;
-    let busy = start(&host, BUSY, 32 << 10).await;
+    let quiet_replica = start_replica(&host, QUIET_GROUP, 1 << 30).await;
+    let busy_replica = start_replica(&host, BUSY_GROUP, 32 << 10).await;
     let client = cluster.client().unwrap();
-    let mut quiet_session = session(&client, QUIET).await;
+    let mut quiet_session = open_session(&client, QUIET_GROUP).await;
     assert_eq!(add(&mut quiet_session, 7).await, 7);
 
-    let mut busy_session = session(&client, BUSY).await;
+    let mut busy_session = open_session(&client, BUSY_GROUP).await;
     for _ in 0..100 {
         busy_session.call(format!("{:04096}", 1)).await.unwrap();
     }
-    let segments = || wal::inspect(&dir).map_or(0, |log| log.segments.len());
-    until("the log is short", || (1..=4).contains(&segments())).await;
-    drop((quiet, busy));
+    let segment_count = || wal::inspect(&dir).map_or(0, |log| log.segments.len());
+    until("the log is short", || (1..=4).contains(&segment_count())).await;
+    drop((quiet_replica, busy_replica));
     host.shutdown().await;
 
     let host = Host::start(settings()).await.unwrap();
-    let _quiet = start(&host, QUIET, 1 << 30).await;
+    let _quiet_replica = start_replica(&host, QUIET_GROUP, 1 << 30).await;
     assert_eq!(add(&mut quiet_session, 1).await, 8, "nothing is lost");
     host.shutdown().await;
 }

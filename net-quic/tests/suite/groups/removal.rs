@@ -1,6 +1,6 @@
 //! Replicas that are removed and come back.
 
-use super::hosts::{Hosts, INITIAL_MEMBERS, SHORT_TIMEOUT, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, SHORT_TIMEOUT, add, open_session};
 use crate::cluster::{WAIT_LIMIT, in_virtual_time, retry_change, until};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{
@@ -19,8 +19,14 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         let mut hosts = Hosts::start().await;
         hosts.start_groups([7, 8]).await;
         let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
-        let (mut seven, mut eight) = (session(&client, 7).await, session(&client, 8).await);
-        assert_eq!((add(&mut seven, 1).await, add(&mut eight, 2).await), (1, 2));
+        let (mut session_7, mut session_8) = (
+            open_session(&client, 7).await,
+            open_session(&client, 8).await,
+        );
+        assert_eq!(
+            (add(&mut session_7, 1).await, add(&mut session_8, 2).await),
+            (1, 2)
+        );
 
         hosts.hosts[&3].remove(GROUP).await.unwrap();
         hosts.replicas.remove(&(3, 7));
@@ -31,14 +37,14 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
                 .all(|hosted| hosted.group != GROUP)
         );
         let restart = hosts
-            .try_start(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
+            .try_start_replica(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await;
         assert!(
             matches!(restart, Err(StartError::Removed { .. })),
             "{restart:?}"
         );
-        let joining = || ReplicaSettings::joining(GROUP, INITIAL_MEMBERS);
-        hosts.try_start(3, joining()).await.unwrap();
+        let join_settings = || ReplicaSettings::joining(GROUP, INITIAL_MEMBERS);
+        hosts.try_start_replica(3, join_settings()).await.unwrap();
         hosts
             .replicas
             .remove(&(2, 7))
@@ -46,21 +52,21 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
             .shutdown()
             .await
             .unwrap();
-        seven.patience = Duration::from_secs(2);
+        session_7.patience = Duration::from_secs(2);
         assert!(
-            seven.call("1").await.is_err(),
+            session_7.call("1").await.is_err(),
             "one node of three has decided"
         );
-        assert_eq!(add(&mut eight, 1).await, 3);
+        assert_eq!(add(&mut session_8, 1).await, 3);
 
         // The group adds it under its new identity, which differs from its disk ID.
         hosts
-            .try_start(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
+            .try_start_replica(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await
             .unwrap();
-        seven.patience = WAIT_LIMIT;
-        let decided = seven.repeat("1").await.unwrap();
-        assert_eq!(&decided[..], b"2");
+        session_7.patience = WAIT_LIMIT;
+        let response = session_7.repeat("1").await.unwrap();
+        assert_eq!(&response[..], b"2");
         let replica = &hosts.replicas[&(3, 7)];
         assert_ne!(replica.disk(), hosts.hosts[&3].disk());
         let new_member = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
@@ -74,21 +80,21 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
             .shutdown()
             .await
             .unwrap();
-        assert_eq!(add(&mut seven, 1).await, 3);
+        assert_eq!(add(&mut session_7, 1).await, 3);
 
         // The new replica keeps its identity across a restart, even for a peer that has missed the
         // change.
         hosts.stop(3).await;
         hosts.start_host(3).await;
-        hosts.try_start(3, joining()).await.unwrap();
+        hosts.try_start_replica(3, join_settings()).await.unwrap();
         hosts.start_groups([]).await;
-        assert_eq!(add(&mut seven, 1).await, 4);
+        assert_eq!(add(&mut session_7, 1).await, 4);
         hosts
-            .try_start(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
+            .try_start_replica(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await
             .unwrap();
         hosts.stop(1).await;
-        assert_eq!(add(&mut seven, 1).await, 5);
+        assert_eq!(add(&mut session_7, 1).await, 5);
     });
 }
 
@@ -97,19 +103,28 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
     let client = hosts.client(Role::Client);
-    assert_eq!(add(&mut session(&client, 7).await, 1).await, 1);
-    let snapshots = hosts.data(1).join("groups/7/snapshots");
-    assert!(snapshots.is_dir());
-    let limit = hosts.data(1).join("groups/7/sessions");
-    until("the limit of sessions is kept", || limit.exists()).await;
+    assert_eq!(add(&mut open_session(&client, 7).await, 1).await, 1);
+    let snapshot_dir = hosts.data_dir(1).join("groups/7/snapshots");
+    assert!(snapshot_dir.is_dir());
+    let session_limit_file = hosts.data_dir(1).join("groups/7/sessions");
+    until("the limit of sessions is kept", || {
+        session_limit_file.exists()
+    })
+    .await;
     for id in 1..=3 {
         hosts.hosts[&id].remove(GROUP).await.unwrap();
     }
-    assert!(!limit.exists(), "another group may have the number");
+    assert!(
+        !session_limit_file.exists(),
+        "another group may have the number"
+    );
     // No member is left that could add a replica.
     let as_initial_member = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
-    let rejected = hosts.try_start(1, as_initial_member).await.unwrap_err();
-    let reason = rejected.to_string();
+    let error = hosts
+        .try_start_replica(1, as_initial_member)
+        .await
+        .unwrap_err();
+    let reason = error.to_string();
     assert!(reason.contains("a new group ID"), "{reason}");
     hosts.stop(1).await;
     hosts.start_host(1).await;
@@ -117,6 +132,6 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     assert_eq!(remaining, [GroupId(8)]);
     let mut removed_session = client.group(GROUP).session(SHORT_TIMEOUT / 10).await;
     assert!(removed_session.as_mut().is_err(), "no node has it");
-    let first = hosts.hosts[&1].remove(GroupId(0)).await;
-    assert!(matches!(first, Err(StartError::Permanent { .. })));
+    let group_0_removal = hosts.hosts[&1].remove(GroupId(0)).await;
+    assert!(matches!(group_0_removal, Err(StartError::Permanent { .. })));
 }

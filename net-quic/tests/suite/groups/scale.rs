@@ -1,7 +1,7 @@
 //! The cost of a group.
 //! `HOSTED_GROUPS=1000 cargo test -p net-quic --test suite scale -- --nocapture` prints it.
 
-use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, open_session};
 use crate::cluster::in_virtual_time;
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
 use futures_util::{
@@ -20,7 +20,7 @@ use std::{
 };
 
 /// The memory of this process, in KiB.
-fn memory() -> u64 {
+fn resident_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
@@ -39,43 +39,43 @@ fn cpu_time() -> Duration {
     Duration::from_millis(10 * ticks.sum::<u64>())
 }
 
-async fn start_all(host: &Host, groups: u32) -> Result<Vec<ReplicaNode<Raft>>, StartError> {
+async fn start_all(host: &Host, group_count: u32) -> Result<Vec<ReplicaNode<Raft>>, StartError> {
     let start = |group| {
         let settings = ReplicaSettings::<Raft>::new(GroupId(group), INITIAL_MEMBERS);
         host.start_replica(settings, Limits::default(), Sum::default())
     };
-    try_join_all((1..=groups).map(start)).await
+    try_join_all((1..=group_count).map(start)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_that_start_together_all_serve() {
-    let requested = env::var("HOSTED_GROUPS").ok();
-    let groups: u32 = requested
+    let requested_groups = env::var("HOSTED_GROUPS").ok();
+    let group_count: u32 = requested_groups
         .as_ref()
-        .map_or(30, |groups| groups.parse().unwrap());
+        .map_or(30, |group_count| group_count.parse().unwrap());
     let hosts = Hosts::start().await;
-    let (before, started_at) = (memory(), Instant::now());
-    let [node_1, node_2, node_3] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], groups));
+    let (before, started_at) = (resident_kib(), Instant::now());
+    let [node_1, node_2, node_3] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], group_count));
     let replicas = tokio::try_join!(node_1, node_2, node_3).unwrap();
-    let started = started_at.elapsed();
+    let startup_time = started_at.elapsed();
     // Wait concurrently. Each wait queries its group, so sequential waits would wake them one by
     // one.
-    let all = replicas.0.iter().chain(&replicas.1).chain(&replicas.2);
-    let ready = join_all(all.map(|replica| replica.wait_until_ready())).await;
+    let all_replicas = replicas.0.iter().chain(&replicas.1).chain(&replicas.2);
+    let ready = join_all(all_replicas.map(|replica| replica.wait_until_ready())).await;
     assert!(ready.iter().all(Option::is_some));
     let ready = started_at.elapsed();
     // Other tests may have freed memory meanwhile.
-    let bytes_per_replica = memory().saturating_sub(before) / u64::from(3 * groups);
+    let kib_per_replica = resident_kib().saturating_sub(before) / u64::from(3 * group_count);
     println!(
-        "{groups} groups: started in {started:?}, led in {ready:?}, {bytes_per_replica} KiB a replica"
+        "{group_count} groups: started in {startup_time:?}, led in {ready:?}, {kib_per_replica} KiB a replica"
     );
     let client = hosts.client(Role::Client);
-    let served = (1..=groups).map(|group| {
+    let calls = (1..=group_count).map(|group| {
         let client = &client;
-        async move { add(&mut session(client, group).await, 1).await }
+        async move { add(&mut open_session(client, group).await, 1).await }
     });
-    let served = futures_util::stream::iter(served).buffer_unordered(50);
-    assert!(served.all(|sum| async move { sum == 1 }).await);
+    let calls = futures_util::stream::iter(calls).buffer_unordered(50);
+    assert!(calls.all(|sum| async move { sum == 1 }).await);
     println!("all have served after {:?}", started_at.elapsed());
     let leaders = replicas
         .0
@@ -88,13 +88,16 @@ async fn groups_that_start_together_all_serve() {
             .count()
     };
     println!("led by nodes 1, 2, 3: {:?}", [1, 2, 3].map(groups_led_by));
-    if requested.is_some() {
+    if requested_groups.is_some() {
         // The groups are quiescent by then.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let (before, started_at) = (cpu_time(), Instant::now());
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let used = (cpu_time() - before).div_duration_f64(started_at.elapsed()) / 3.0;
-        println!("idle: {:.1} % of a core for each node", 100.0 * used);
+        let cores_per_node = (cpu_time() - before).div_duration_f64(started_at.elapsed()) / 3.0;
+        println!(
+            "idle: {:.1} % of a core for each node",
+            100.0 * cores_per_node
+        );
     }
 }
 
@@ -107,16 +110,16 @@ fn idle_groups_quiesce_and_wake_on_request() {
         let client = hosts.client(Role::Client);
         let mut sessions = Vec::new();
         for group in 1..=IDLE_GROUPS {
-            sessions.push(session(&client, group).await);
+            sessions.push(open_session(&client, group).await);
             assert_eq!(add(&mut sessions[group as usize - 1], 1).await, 1);
         }
-        let sent = || {
+        let messages_sent = || {
             let hosts = hosts.hosts.values();
             let messages = hosts.map(|host| host.stats().count(Counter::SentControl));
             messages.sum::<u64>()
         };
         // An active group sends four messages per heartbeat interval, twenty times per second.
-        until_quiet(u64::from(IDLE_GROUPS) * 10 - 1, sent).await;
+        until_quiet(u64::from(IDLE_GROUPS) * 10 - 1, messages_sent).await;
         for session in &mut sessions {
             assert_eq!(add(session, 1).await, 2);
         }

@@ -1,6 +1,6 @@
 //! Session expiry on hosts.
 
-use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
+use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, open_session};
 use crate::cluster::{WAIT_LIMIT, until};
 use consensus_core::{GroupId, service::replicated_log::Limits};
 use net_quic::{Role, node::ReplicaSettings};
@@ -9,15 +9,18 @@ use raft::Raft;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pool_replaces_a_session_that_has_expired_while_it_was_idle() {
     let mut hosts = Hosts::start().await;
-    start(&mut hosts, 2).await;
+    start_group(&mut hosts, 2).await;
     let client = hosts.client(Role::Client);
     let pool = client.group(GroupId(1)).session_pool(WAIT_LIMIT);
     assert_eq!(&pool.call("1").await.unwrap()[..], b"1");
-    let _others = (session(&client, 1).await, session(&client, 1).await);
+    let _other_sessions = (
+        open_session(&client, 1).await,
+        open_session(&client, 1).await,
+    );
     assert_eq!(&pool.call("2").await.unwrap()[..], b"3");
 }
 
-async fn start(hosts: &mut Hosts, sessions_max: usize) {
+async fn start_group(hosts: &mut Hosts, sessions_max: usize) {
     for id in 1..=3 {
         let limits = Limits {
             sessions_max,
@@ -34,19 +37,19 @@ async fn start(hosts: &mut Hosts, sessions_max: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_keeps_the_limit_of_sessions_with_which_it_began() {
     let mut hosts = Hosts::start().await;
-    start(&mut hosts, 100).await;
+    start_group(&mut hosts, 100).await;
     let client = hosts.client(Role::Client);
-    let mut first = session(&client, 1).await;
-    assert_eq!(add(&mut first, 1).await, 1);
-    let _second = session(&client, 1).await;
-    let mut third = session(&client, 1).await;
+    let mut first_session = open_session(&client, 1).await;
+    assert_eq!(add(&mut first_session, 1).await, 1);
+    let _second_session = open_session(&client, 1).await;
+    let mut third_session = open_session(&client, 1).await;
     for id in 1..=3 {
-        let limit_file = hosts.data(id).join("groups/1/sessions");
+        let limit_file = hosts.data_dir(id).join("groups/1/sessions");
         until("the limit is kept", || limit_file.exists()).await;
         let replica = hosts.replicas.remove(&(id, 1)).unwrap();
         replica.shutdown().await.unwrap();
     }
-    start(&mut hosts, 2).await;
-    assert_eq!(add(&mut third, 1).await, 2);
-    assert_eq!(add(&mut first, 1).await, 3);
+    start_group(&mut hosts, 2).await;
+    assert_eq!(add(&mut third_session, 1).await, 2);
+    assert_eq!(add(&mut first_session, 1).await, 3);
 }

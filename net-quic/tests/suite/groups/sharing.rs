@@ -1,6 +1,6 @@
 //! One disk and one connection for all groups, and a restart.
 
-use super::hosts::{Hosts, add, session};
+use super::hosts::{Hosts, add, open_session};
 use crate::cluster::until;
 use consensus_core::GroupId;
 use net_quic::{Role, node::GroupState};
@@ -8,15 +8,15 @@ use std::{fs, time::Instant};
 use tokio::task::JoinSet;
 
 const GROUPS: u32 = 48;
-const CALLS: u64 = 40;
+const CALLS_PER_CLIENT: u64 = 40;
 
-/// The syncs per request across all disks, with `GROUPS` clients spread over `groups` groups whose
-/// IDs start at `first`.
-async fn syncs_a_call(hosts: &Hosts, first: u32, groups: u32) -> f64 {
+/// The syncs per request across all disks, with `GROUPS` clients spread over `group_count` groups whose
+/// IDs start at `first_group`.
+async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u32) -> f64 {
     let client = hosts.client(Role::Client);
     let mut sessions = Vec::new();
     for number in 0..GROUPS {
-        sessions.push(session(&client, first + number % groups).await);
+        sessions.push(open_session(&client, first_group + number % group_count).await);
     }
     let syncs = || {
         hosts
@@ -25,11 +25,11 @@ async fn syncs_a_call(hosts: &Hosts, first: u32, groups: u32) -> f64 {
             .map(|host| host.syncs().unwrap())
             .sum::<u64>()
     };
-    let (before, started_at) = (syncs(), Instant::now());
+    let (syncs_before, started_at) = (syncs(), Instant::now());
     let mut call_tasks = JoinSet::new();
     for mut session in sessions {
         call_tasks.spawn(async move {
-            for _ in 0..CALLS {
+            for _ in 0..CALLS_PER_CLIENT {
                 add(&mut session, 1).await;
             }
         });
@@ -37,10 +37,10 @@ async fn syncs_a_call(hosts: &Hosts, first: u32, groups: u32) -> f64 {
     while let Some(result) = call_tasks.join_next().await {
         result.unwrap();
     }
-    let calls = (u64::from(GROUPS) * CALLS) as f64;
-    let syncs = (syncs() - before) as f64 / calls;
+    let calls = (u64::from(GROUPS) * CALLS_PER_CLIENT) as f64;
+    let syncs = (syncs() - syncs_before) as f64 / calls;
     let rate = calls / started_at.elapsed().as_secs_f64();
-    println!("{groups} groups: {syncs:.3} syncs a call, {rate:.0} calls a second");
+    println!("{group_count} groups: {syncs:.3} syncs a call, {rate:.0} calls a second");
     syncs
 }
 
@@ -48,14 +48,14 @@ async fn syncs_a_call(hosts: &Hosts, first: u32, groups: u32) -> f64 {
 async fn groups_share_their_syncs_and_come_back_with_their_states() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=GROUPS + 1).await;
-    syncs_a_call(&hosts, GROUPS + 1, 1).await;
-    let with_many_groups = syncs_a_call(&hosts, 1, GROUPS).await;
+    measure_syncs_per_call(&hosts, GROUPS + 1, 1).await;
+    let syncs_per_call = measure_syncs_per_call(&hosts, 1, GROUPS).await;
     // Three nodes force each request to disk, so without sharing it would take three syncs. The
     // faster the disk, the fewer requests share one.
-    assert!(with_many_groups < 2.5, "{with_many_groups} syncs a call");
+    assert!(syncs_per_call < 2.5, "{syncs_per_call} syncs a call");
 
     let has_snapshot = |group| {
-        let entries = fs::read_dir(hosts.data(1).join(format!("groups/{group}/snapshots")));
+        let entries = fs::read_dir(hosts.data_dir(1).join(format!("groups/{group}/snapshots")));
         entries.is_ok_and(|mut entries| entries.next().is_some())
     };
     until("every group has kept a snapshot", || {
@@ -78,7 +78,10 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
     hosts.start_groups(1..=GROUPS).await;
     let client = hosts.client(Role::Client);
     for group in 1..=GROUPS {
-        assert_eq!(add(&mut session(&client, group).await, 0).await, CALLS);
+        assert_eq!(
+            add(&mut open_session(&client, group).await, 0).await,
+            CALLS_PER_CLIENT
+        );
     }
     let last_group = hosts.hosts[&1].groups().pop().unwrap();
     assert_eq!(
@@ -86,6 +89,6 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
         (GroupId(GROUPS + 1), GroupState::Stopped)
     );
     hosts.start_groups([GROUPS + 1]).await;
-    let sum = add(&mut session(&client, GROUPS + 1).await, 0).await;
-    assert_eq!(sum, u64::from(GROUPS) * CALLS);
+    let sum = add(&mut open_session(&client, GROUPS + 1).await, 0).await;
+    assert_eq!(sum, u64::from(GROUPS) * CALLS_PER_CLIENT);
 }

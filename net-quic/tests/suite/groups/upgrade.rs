@@ -20,7 +20,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     // Start single-group nodes in directories that hosts have opened, and later switch back.
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        let settings = settings(&hosts, id);
+        let settings = single_group_settings(&hosts, id);
         let started = node::start_replica(settings, Limits::default(), Sum::default());
         nodes.push(started.await.unwrap());
     }
@@ -42,12 +42,12 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
             Some(&INITIAL_MEMBERS[..])
         );
         let settings = ReplicaSettings::new(GroupId(0), INITIAL_MEMBERS);
-        hosts.try_start(id, settings).await.unwrap();
+        hosts.try_start_replica(id, settings).await.unwrap();
         assert_eq!(add(&mut session, 1).await, 1 + u64::from(id));
     }
     hosts.start_groups([1]).await;
-    let other = client.group(GroupId(1)).session(WAIT_LIMIT / 20).await;
-    let reason = other.unwrap_err().to_string();
+    let other_group_session = client.group(GroupId(1)).session(WAIT_LIMIT / 20).await;
+    let reason = other_group_session.unwrap_err().to_string();
     assert!(reason.contains("only one group"), "{reason}");
     until("it has records of that group", || {
         hosts.replicas[&(1, 1)].status().durable > Lsn::ZERO
@@ -55,22 +55,30 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     .await;
     // A single-group node would silently leave the other groups without a replica.
     hosts.stop(1).await;
-    let started = node::start_replica(settings(&hosts, 1), Limits::default(), Sum::default());
+    let started = node::start_replica(
+        single_group_settings(&hosts, 1),
+        Limits::default(),
+        Sum::default(),
+    );
     let reason = started.await.unwrap_err().to_string();
     assert!(
         reason.contains("1 more groups, the first of which is 1"),
         "{reason}"
     );
-    let rejected = || {
-        let survivor = Survivor::read::<Raft>(&hosts.data(1));
+    let assert_recovery_is_rejected = || {
+        let survivor = Survivor::read::<Raft>(&hosts.data_dir(1));
         let reason = survivor.unwrap_err().to_string();
         assert!(reason.contains("1 more groups"), "{reason}");
     };
-    rejected();
+    assert_recovery_is_rejected();
     // A copy without subdirectories.
-    fs::remove_dir_all(hosts.data(1).join("groups")).unwrap();
-    rejected();
-    let started = node::start_replica(settings(&hosts, 1), Limits::default(), Sum::default());
+    fs::remove_dir_all(hosts.data_dir(1).join("groups")).unwrap();
+    assert_recovery_is_rejected();
+    let started = node::start_replica(
+        single_group_settings(&hosts, 1),
+        Limits::default(),
+        Sum::default(),
+    );
     let reason = started.await.unwrap_err().to_string();
     assert!(reason.contains("groups/1/founding is missing"), "{reason}");
 }
@@ -89,10 +97,10 @@ async fn a_stopped_host_releases_its_address_though_its_replicas_are_kept() {
 }
 
 /// The settings of a single-group node.
-fn settings(hosts: &Hosts, id: u16) -> Settings<Raft> {
+fn single_group_settings(hosts: &Hosts, id: u16) -> Settings<Raft> {
     let identity = hosts.dir.authority().issue(Role::Node(NodeId(id))).unwrap();
     let addresses = hosts.addresses.clone();
     let mut settings = Settings::new(hosts.dir.id(), NodeId(id), identity, addresses);
-    settings.durability = Durability::fsync(hosts.data(id));
+    settings.durability = Durability::fsync(hosts.data_dir(id));
     settings
 }

@@ -12,7 +12,7 @@ use std::ops::{Deref, DerefMut};
 
 pub struct Cluster {
     inner: manual_cluster::Cluster<Paxos>,
-    tokens: u64,
+    last_token: u64,
 }
 
 impl Deref for Cluster {
@@ -30,13 +30,16 @@ impl DerefMut for Cluster {
 }
 
 pub fn cluster(count: u16) -> Cluster {
-    with(count, Options::default())
+    cluster_with(count, Options::default())
 }
 
-pub fn with(count: u16, options: Options) -> Cluster {
+pub fn cluster_with(count: u16, options: Options) -> Cluster {
     let mut inner = manual_cluster::Cluster::default();
     inner.bootstrap(count, &options);
-    Cluster { inner, tokens: 0 }
+    Cluster {
+        inner,
+        last_token: 0,
+    }
 }
 
 pub fn bytes(text: &str) -> Bytes {
@@ -94,8 +97,8 @@ pub fn accepted(round: u64, node: u16) -> Message {
 
 impl Cluster {
     pub fn propose_version(&mut self, node_id: u16, version: u64, value: &str) -> Token {
-        self.tokens += 1;
-        let token = Token(self.tokens);
+        self.last_token += 1;
+        let token = Token(self.last_token);
         let request = Request::Propose {
             token,
             instance: instance(version),
@@ -110,45 +113,45 @@ impl Cluster {
     }
 
     pub fn read(&mut self, node_id: u16) -> Token {
-        self.tokens += 1;
-        let token = Token(self.tokens);
+        self.last_token += 1;
+        let token = Token(self.last_token);
         let key = bytes("k");
         self.ask(node_id, Request::Read { token, key });
         token
     }
 
     /// Delivers a message that was never sent. The invariants are not checked from here on.
-    pub fn invent(&mut self, from: u16, to: u16, message: Message) {
+    pub fn inject_message(&mut self, from: u16, to: u16, message: Message) {
         self.invariants = None;
         self.receive(from, to, message);
     }
 
     /// Delivers the oldest message of this kind between the two.
     pub fn deliver(&mut self, from: u16, to: u16, kind: &str) -> Message {
-        let message = self.lose(from, to, kind);
+        let message = self.take_message(from, to, kind);
         self.receive(from, to, message.clone());
         message
     }
 
     /// Takes the oldest message of this kind out of the network.
-    pub fn lose(&mut self, from: u16, to: u16, kind: &str) -> Message {
-        let Some(position) = self.position(from, to, kind) else {
+    pub fn take_message(&mut self, from: u16, to: u16, kind: &str) -> Message {
+        let Some(position) = self.message_position(from, to, kind) else {
             panic!("no {kind} from {from} to {to} in {:#?}", self.network);
         };
         self.network.remove(position).2
     }
 
-    pub fn has(&self, from: u16, to: u16, kind: &str) -> bool {
-        self.position(from, to, kind).is_some()
+    pub fn has_message(&self, from: u16, to: u16, kind: &str) -> bool {
+        self.message_position(from, to, kind).is_some()
     }
 
-    fn position(&self, from: u16, to: u16, kind: &str) -> Option<usize> {
+    fn message_position(&self, from: u16, to: u16, kind: &str) -> Option<usize> {
         let mut messages = self.network.iter();
         messages.position(|(f, t, message)| (*f, *t, message.kind()) == (from, to, kind))
     }
 
     /// Fires the first pending timer of this kind. Returns false if there is none.
-    pub fn fire(&mut self, node_id: u16, kind: fn(u64) -> Timer) -> bool {
+    pub fn fire_timer(&mut self, node_id: u16, kind: fn(u64) -> Timer) -> bool {
         let pending = (1..100)
             .map(kind)
             .find(|timer| self[node_id].timers.contains_key(timer));
@@ -156,7 +159,7 @@ impl Cluster {
     }
 
     /// The event with which node `node_id` responded to `token`.
-    pub fn told(&self, node_id: u16, token: Token) -> Option<&Event> {
+    pub fn event_for(&self, node_id: u16, token: Token) -> Option<&Event> {
         let events = self.events.iter().filter(|(node, _)| *node == node_id);
         events.map(|(_, event)| event).find(|event| match event {
             Event::Chosen { token: t, .. } => *t == Some(token),
@@ -168,16 +171,16 @@ impl Cluster {
     }
 
     /// The value chosen, as reported to the proposal `token`.
-    pub fn chosen(&self, node_id: u16, token: Token) -> Option<&[u8]> {
-        match self.told(node_id, token)? {
+    pub fn chosen_value(&self, node_id: u16, token: Token) -> Option<&[u8]> {
+        match self.event_for(node_id, token)? {
             Event::Chosen { value, .. } => Some(value),
             _ => None,
         }
     }
 
     /// Version and value that the read `token` returned.
-    pub fn newest(&self, node_id: u16, token: Token) -> Option<(u64, &[u8])> {
-        match self.told(node_id, token)? {
+    pub fn read_result(&self, node_id: u16, token: Token) -> Option<(u64, &[u8])> {
+        match self.event_for(node_id, token)? {
             Event::Newest { version, value, .. } => Some((version.0, value)),
             _ => None,
         }

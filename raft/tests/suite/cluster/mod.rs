@@ -32,11 +32,11 @@ pub(crate) trait NodeExt: Sized {
         disk: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError>;
     /// Starts with these records on its disk, numbered from one.
-    fn with(config: Config, records: impl IntoIterator<Item = Record>) -> Self;
+    fn with_records(config: Config, records: impl IntoIterator<Item = Record>) -> Self;
     fn receive(&mut self, from: u16, message: Message);
     fn propose(&mut self, commands: Commands);
     /// Reports a completed snapshot up to `index`.
-    fn snapshot(&mut self, index: Index, epoch: Epoch) -> Manifest;
+    fn report_snapshot(&mut self, index: Index, epoch: Epoch) -> Manifest;
     /// Takes the messages sent since the last call.
     fn take_sent(&mut self) -> Vec<(NodeId, Message)>;
 }
@@ -51,7 +51,7 @@ impl NodeExt for Node {
         Ok(node)
     }
 
-    fn with(config: Config, records: impl IntoIterator<Item = Record>) -> Self {
+    fn with_records(config: Config, records: impl IntoIterator<Item = Record>) -> Self {
         Self::start(config, (1..).map(Lsn).zip(records)).expect("a legal disk")
     }
 
@@ -67,7 +67,7 @@ impl NodeExt for Node {
         })]);
     }
 
-    fn snapshot(&mut self, index: Index, epoch: Epoch) -> Manifest {
+    fn report_snapshot(&mut self, index: Index, epoch: Epoch) -> Manifest {
         let manifest = Manifest {
             id: SnapshotId(u128::from(index.0)),
             index,
@@ -93,7 +93,7 @@ pub(crate) struct Group(pub(crate) Vec<Node>);
 impl Group {
     /// A group of `voters` nodes that all know node 1 as their leader.
     pub(crate) fn with_leader(voters: u16) -> Self {
-        let start = |node| Node::with(config(node, voters), []);
+        let start = |node| Node::with_records(config(node, voters), []);
         let mut group = Self((1..=voters).map(start).collect());
         group.campaign(1);
         group.settle(|_, _| {});
@@ -104,23 +104,27 @@ impl Group {
         &mut self.0[usize::from(node) - 1]
     }
 
-    /// Delivers messages until none is in flight. `seen` is called with every message and its
+    /// Delivers messages until none is in flight. `on_message` is called with every message and its
     /// sender.
-    pub(crate) fn settle(&mut self, seen: impl FnMut(NodeId, &Message)) {
-        self.deliver(None, seen);
+    pub(crate) fn settle(&mut self, on_message: impl FnMut(NodeId, &Message)) {
+        self.deliver(None, on_message);
     }
 
-    /// Like [`Self::settle`], while node `down` receives nothing.
-    pub(crate) fn settle_without(&mut self, down: u16) {
-        self.deliver(Some(NodeId(down)), |_, _| {});
+    /// Like [`Self::settle`], while node `down_node` receives nothing.
+    pub(crate) fn settle_without(&mut self, down_node: u16) {
+        self.deliver(Some(NodeId(down_node)), |_, _| {});
     }
 
-    fn deliver(&mut self, down: Option<NodeId>, mut seen: impl FnMut(NodeId, &Message)) {
+    fn deliver(&mut self, down_node: Option<NodeId>, mut on_message: impl FnMut(NodeId, &Message)) {
         while self.0.iter().any(|node| !node.outbox.is_empty()) {
             let mut inboxes = vec![Vec::new(); self.0.len()];
             for (from, node) in (1..).map(NodeId).zip(&mut self.0) {
-                for (to, message) in node.outbox.drain(..).filter(|(to, _)| Some(*to) != down) {
-                    seen(from, &message);
+                for (to, message) in node
+                    .outbox
+                    .drain(..)
+                    .filter(|(to, _)| Some(*to) != down_node)
+                {
+                    on_message(from, &message);
                     inboxes[usize::from(to.0) - 1].push(Input::Receive { from, message });
                 }
             }

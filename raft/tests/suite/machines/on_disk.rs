@@ -15,17 +15,17 @@ struct DiskState {
 type Disks = Rc<RefCell<BTreeMap<NodeId, DiskState>>>;
 
 /// A store that commits three commands per transaction. A crash rolls back the open transaction.
-struct OnDisk {
+struct OnDiskStore {
     node: NodeId,
     disks: Disks,
-    open: DiskState,
+    working_state: DiskState,
     bug: Option<DiskBug>,
-    flush: Flush,
+    flush: FlushMode,
 }
 
 /// How the store implements `make_durable`.
 #[derive(Clone, Copy)]
-enum Flush {
+enum FlushMode {
     Unsupported,
     Immediately,
     /// Reports the last stored transaction, like a store that is flushed in the background.
@@ -37,9 +37,9 @@ enum Flush {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DiskBug {
     /// The applied index is stored one transaction after the state.
-    IndexApart,
+    IndexLagsState,
     /// The applied index is stored right after the state, but in a separate transaction.
-    IndexAfterwards,
+    IndexInSeparateTransaction,
     /// The result of an entry is that of the entry before.
     OlderResult,
     /// A restored state lacks the last word.
@@ -48,78 +48,81 @@ enum DiskBug {
     StaleRead,
 }
 
-impl OnDisk {
-    fn test(bug: Option<DiskBug>) -> MachineTest<Self> {
-        Self::test_with(bug, Flush::Unsupported)
+impl OnDiskStore {
+    fn machine_test(bug: Option<DiskBug>) -> MachineTest<Self> {
+        Self::machine_test_with(bug, FlushMode::Unsupported)
     }
 
-    fn test_with(bug: Option<DiskBug>, flush: Flush) -> MachineTest<Self> {
+    fn machine_test_with(bug: Option<DiskBug>, flush: FlushMode) -> MachineTest<Self> {
         let disks = move || {
             let disks = Disks::default();
             move |node| Self {
                 node,
-                open: disks.borrow().get(&node).cloned().unwrap_or_default(),
+                working_state: disks.borrow().get(&node).cloned().unwrap_or_default(),
                 disks: Rc::clone(&disks),
                 bug,
                 flush,
             }
         };
-        MachineTest::on_disk(disks, command)
-            .compare_by(|on_disk| format!("{:?}", on_disk.open.store))
+        MachineTest::on_disk(disks, random_command)
+            .compare_by(|on_disk| format!("{:?}", on_disk.working_state.store))
     }
 
-    fn store(&self) {
-        let is_apart = matches!(
+    fn commit_transaction(&self) {
+        let omits_index = matches!(
             self.bug,
-            Some(DiskBug::IndexApart | DiskBug::IndexAfterwards)
+            Some(DiskBug::IndexLagsState | DiskBug::IndexInSeparateTransaction)
         );
-        self.write(|saved| {
-            let before = saved.applied;
-            saved.clone_from(&self.open);
-            if is_apart {
-                saved.applied = before;
+        self.update_disk(|saved_state| {
+            let previous_applied = saved_state.applied;
+            saved_state.clone_from(&self.working_state);
+            if omits_index {
+                saved_state.applied = previous_applied;
             }
         });
         // The other bugs have few seeds, whose runs must not change.
-        if matches!(self.bug, None | Some(DiskBug::IndexAfterwards)) {
+        if matches!(self.bug, None | Some(DiskBug::IndexInSeparateTransaction)) {
             may_crash();
         }
-        if self.bug == Some(DiskBug::IndexAfterwards) {
-            self.write(|saved| saved.applied = self.open.applied);
+        if self.bug == Some(DiskBug::IndexInSeparateTransaction) {
+            self.update_disk(|saved_state| saved_state.applied = self.working_state.applied);
         }
     }
 
     /// Applies `change` as one transaction.
-    fn write(&self, change: impl FnOnce(&mut DiskState)) {
+    fn update_disk(&self, change: impl FnOnce(&mut DiskState)) {
         change(self.disks.borrow_mut().entry(self.node).or_default());
     }
 }
 
-impl StateMachine for OnDisk {
+impl StateMachine for OnDiskStore {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        assert!(index > self.open.applied, "entry {index} is applied again");
-        let result = self.open.store.apply(index, command);
-        self.open.applied = index;
-        self.open.results.insert(index, result.clone());
-        if self.open.results.len() > 3 {
-            self.open.results.pop_first();
+        assert!(
+            index > self.working_state.applied,
+            "entry {index} is applied again"
+        );
+        let result = self.working_state.store.apply(index, command);
+        self.working_state.applied = index;
+        self.working_state.results.insert(index, result.clone());
+        if self.working_state.results.len() > 3 {
+            self.working_state.results.pop_first();
         }
-        if self.open.store.writes.is_multiple_of(3) {
-            self.store();
+        if self.working_state.store.writes.is_multiple_of(3) {
+            self.commit_transaction();
         }
         result
     }
 
     fn applied(&self) -> Index {
-        self.open.applied
+        self.working_state.applied
     }
 
     fn make_durable(&mut self) -> Option<Index> {
         match self.flush {
-            Flush::Unsupported => return None,
-            Flush::Pretended => return Some(self.open.applied),
-            Flush::Immediately => self.store(),
-            Flush::Lagging => {}
+            FlushMode::Unsupported => return None,
+            FlushMode::Pretended => return Some(self.working_state.applied),
+            FlushMode::Immediately => self.commit_transaction(),
+            FlushMode::Lagging => {}
         }
         let disks = self.disks.borrow();
         Some(disks.get(&self.node).map_or(Index::ZERO, |s| s.applied))
@@ -130,27 +133,27 @@ impl StateMachine for OnDisk {
             Some(DiskBug::OlderResult) => index.previous(),
             _ => index,
         };
-        self.open.results.get(&index).cloned()
+        self.working_state.results.get(&index).cloned()
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
-        self.open.store.is_read(body)
+        self.working_state.store.is_read(body)
     }
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
         if self.bug == Some(DiskBug::StaleRead) {
             let disks = self.disks.borrow();
-            let saved = disks.get(&self.node).cloned().unwrap_or_default();
-            return saved.store.read(applied, query);
+            let saved_state = disks.get(&self.node).cloned().unwrap_or_default();
+            return saved_state.store.read(applied, query);
         }
-        self.open.store.read(applied, query)
+        self.working_state.store.read(applied, query)
     }
 
     type Snapshot = vec::IntoIter<Bytes>;
 
     fn snapshot(&self) -> Self::Snapshot {
-        let mut chunks = vec![self.open.applied.0.to_string().into()];
-        chunks.extend(self.open.store.snapshot());
+        let mut chunks = vec![self.working_state.applied.0.to_string().into()];
+        chunks.extend(self.working_state.store.snapshot());
         chunks.into_iter()
     }
 
@@ -159,67 +162,69 @@ impl StateMachine for OnDisk {
         let applied = str::from_utf8(&applied)
             .ok()
             .and_then(|text| text.parse().ok());
-        self.open.store.restore(chunks)?;
+        self.working_state.store.restore(chunks)?;
         if self.bug == Some(DiskBug::RestoreDropsAWord) {
-            self.open.store.words.pop_last();
+            self.working_state.store.words.pop_last();
         }
-        self.open.applied = Index(applied.ok_or("no index")?);
-        self.open.results.clear();
-        self.store();
+        self.working_state.applied = Index(applied.ok_or("no index")?);
+        self.working_state.results.clear();
+        self.commit_transaction();
         Ok(())
     }
 }
 
 #[test]
 fn a_state_on_disk_has_each_command_applied_once() {
-    let sum = OnDisk::test(None).hold::<Raft>(0..500);
+    let totals = OnDiskStore::machine_test(None).hold::<Raft>(0..500);
     println!(
         "{} events, {:?}, {:?}",
-        sum.events, sum.snapshots, sum.checks
+        totals.events, totals.snapshots, totals.checks
     );
-    assert!(sum.checks["replicas have the same state"] > 50_000);
-    assert!(sum.checks[CRASH] > 10);
+    assert!(totals.checks["replicas have the same state"] > 50_000);
+    assert!(totals.checks[CRASH_CHECK_NAME] > 10);
 }
 
 #[test]
 fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
-    for flush in [Flush::Immediately, Flush::Lagging] {
-        let sum = OnDisk::test_with(None, flush).hold::<Raft>(0..100);
-        println!("{:?}, {:?}", sum.snapshots, sum.checks);
-        let (stored, received) = sum.snapshots;
-        assert!(stored > 500 && received > 10, "{:?}", sum.snapshots);
+    for flush in [FlushMode::Immediately, FlushMode::Lagging] {
+        let totals = OnDiskStore::machine_test_with(None, flush).hold::<Raft>(0..100);
+        println!("{:?}, {:?}", totals.snapshots, totals.checks);
+        let (stored, received) = totals.snapshots;
+        assert!(stored > 500 && received > 10, "{:?}", totals.snapshots);
     }
 }
 
 #[test]
 fn a_state_that_is_less_durable_than_it_reports_is_found_within_fifty_seeds() {
-    let test = OnDisk::test_with(None, Flush::Pretended);
+    let test = OnDiskStore::machine_test_with(None, FlushMode::Pretended);
     let violation = (0..50).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = violation.expect("it survives 50 seeds");
     assert!(violation.detail.contains("was truncated"), "{violation}");
 }
 
-const CRASH: &str = "a state and its index survive a crash within `apply`";
+const CRASH_CHECK_NAME: &str = "a state and its index survive a crash within `apply`";
 
 /// This happens if the library that an integration test links is built without the call of
 /// `may_crash`.
 #[test]
-fn a_state_on_disk_that_no_crash_has_cut_short_is_not_checked_for_it() {
-    let outcome = MachineTest::on_disk(|| |_| Store::default(), command).run::<Raft>(1);
+fn the_crash_check_is_not_counted_without_a_may_crash_call() {
+    let outcome = MachineTest::on_disk(|| |_| Store::default(), random_command).run::<Raft>(1);
     assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
-    assert_eq!(outcome.checks[CRASH], 0);
+    assert_eq!(outcome.checks[CRASH_CHECK_NAME], 0);
 }
 
 #[test]
-fn a_state_on_disk_is_restored_from_each_snapshot_where_that_is_asked_for() {
-    let sum = OnDisk::test(None).with_copies().hold::<Raft>(0..100);
-    assert!(sum.checks["snapshots restore the state"] > 100);
+fn with_copies_restores_a_state_on_disk_from_each_snapshot() {
+    let totals = OnDiskStore::machine_test(None)
+        .with_copies()
+        .hold::<Raft>(0..100);
+    assert!(totals.checks["snapshots restore the state"] > 100);
 }
 
 /// No node need be sent a snapshot for it.
 #[test]
 fn a_state_on_disk_that_restores_too_little_is_found_within_five_seeds() {
-    let test = OnDisk::test(Some(DiskBug::RestoreDropsAWord)).with_copies();
+    let test = OnDiskStore::machine_test(Some(DiskBug::RestoreDropsAWord)).with_copies();
     let violation = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = violation.expect("it survives 5 seeds");
     assert_eq!(
@@ -230,7 +235,7 @@ fn a_state_on_disk_that_restores_too_little_is_found_within_five_seeds() {
 
 #[test]
 fn responses_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
-    let test = OnDisk::test(Some(DiskBug::StaleRead)).with_copies();
+    let test = OnDiskStore::machine_test(Some(DiskBug::StaleRead)).with_copies();
     let violation = (0..100).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = violation.expect("it survives 100 seeds");
     println!("{violation}");
@@ -241,7 +246,7 @@ fn responses_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
 /// again.
 #[test]
 fn a_state_stored_apart_from_its_index_is_found_within_five_seeds() {
-    let test = OnDisk::test(Some(DiskBug::IndexApart));
+    let test = OnDiskStore::machine_test(Some(DiskBug::IndexLagsState));
     let violation = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = violation.expect("it survives 5 seeds");
     println!("{violation}");
@@ -251,7 +256,7 @@ fn a_state_stored_apart_from_its_index_is_found_within_five_seeds() {
 /// Crashes between two commands never show it.
 #[test]
 fn an_index_stored_just_after_the_state_is_found_within_twenty_seeds() {
-    let test = OnDisk::test(Some(DiskBug::IndexAfterwards));
+    let test = OnDiskStore::machine_test(Some(DiskBug::IndexInSeparateTransaction));
     let violation = (0..20).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = violation.expect("it survives 20 seeds");
     println!("{violation}");
@@ -261,7 +266,7 @@ fn an_index_stored_just_after_the_state_is_found_within_twenty_seeds() {
 /// A client that retries its call after a crash would get another call's result.
 #[test]
 fn a_wrong_result_after_a_restart_is_found_within_five_seeds() {
-    let test = OnDisk::test(Some(DiskBug::OlderResult));
+    let test = OnDiskStore::machine_test(Some(DiskBug::OlderResult));
     let violation = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = violation.expect("it survives 5 seeds");
     println!("{violation}");

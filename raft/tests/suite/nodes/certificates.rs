@@ -11,12 +11,14 @@ fn nodes_and_clients_outlive_their_certificates() {
     in_virtual_time(async {
         let group = Group::new();
         let (dir, authority) = (group.dir.path(), group.dir.authority());
-        let valid = Duration::from_secs(10);
+        let validity = Duration::from_secs(10);
         for name in ["node-1", "node-2", "node-3", "client"] {
             let file = |extension: &str| dir.join(format!("{name}.{extension}"));
-            authority.renew(&file("pem"), &file("key"), valid).unwrap();
+            authority
+                .renew(&file("pem"), &file("key"), validity)
+                .unwrap();
         }
-        let expired_at = wall_clock() + valid + Duration::from_secs(1);
+        let expired_at = wall_clock() + validity + Duration::from_secs(1);
         // Without the CA key, an operator renews certificates elsewhere and copies them here.
         let (key, moved_key) = (dir.join("ca.key"), dir.join("away"));
         fs::rename(&key, &moved_key).unwrap();

@@ -10,7 +10,7 @@ use consensus_core::{
 use raft::{Options, Raft};
 use std::time::Duration;
 
-fn leader(nodes: &[Running<Raft>]) -> Option<usize> {
+fn agreed_leader_index(nodes: &[Running<Raft>]) -> Option<usize> {
     let id = nodes[0].status().leader?;
     let ids = (1..=nodes.len() as u16).map(NodeId);
     let agreed = nodes.iter().all(|node| node.status().leader == Some(id));
@@ -28,16 +28,19 @@ async fn rf19_a_lease_is_checked_after_the_call_is_dequeued() {
     };
     let nodes = runtime::cluster::<Raft>(3, &options, &runtime::Options::default());
     let mut nodes = nodes.expect("it starts");
-    while leader(&nodes).is_none() {
+    while agreed_leader_index(&nodes).is_none() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     // Some rounds of heartbeats, so that there is a lease.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let leader = leader(&nodes).expect("nobody disturbs it");
+    let leader = agreed_leader_index(&nodes).expect("nobody disturbs it");
     let leader = nodes.swap_remove(leader);
     let call = |sequence, body| leader.handle().call(ClientId(1), Sequence(sequence), body);
-    let opened = call(0, Bytes::new()).await;
-    assert!(matches!(opened, Answer::Done(_)), "{opened:?}");
+    let session_response = call(0, Bytes::new()).await;
+    assert!(
+        matches!(session_response, Answer::Done(_)),
+        "{session_response:?}"
+    );
     let get = || {
         kv::encode(&Operation::Get {
             key: Bytes::from_static(b"x"),
@@ -45,8 +48,8 @@ async fn rf19_a_lease_is_checked_after_the_call_is_dequeued() {
     };
     // No node is left to confirm the leader, so any response comes from the lease.
     drop(nodes);
-    let leased = call(1, get()).await;
-    assert!(matches!(leased, Answer::Done(_)), "{leased:?}");
+    let lease_read = call(1, get()).await;
+    assert!(matches!(lease_read, Answer::Done(_)), "{lease_read:?}");
 
     let stale_read = call(2, get());
     tokio::time::advance(Duration::from_millis(400)).await;

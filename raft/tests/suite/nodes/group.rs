@@ -71,13 +71,14 @@ impl Group {
         &self,
         id: u16,
         slots: &Slots,
-        tune: impl FnOnce(&mut Settings<Raft>),
+        configure: impl FnOnce(&mut Settings<Raft>),
     ) -> Result<ReplicaNode<Raft>, StartError> {
         let limits = Limits {
             snapshot_bytes: 32 << 10,
             ..Limits::default()
         };
-        self.start_machine(id, slots.clone(), limits, tune).await
+        self.start_machine(id, slots.clone(), limits, configure)
+            .await
     }
 
     pub(crate) async fn start_machine<S: StateMachine + Send + 'static>(
@@ -85,7 +86,7 @@ impl Group {
         id: u16,
         machine: S,
         limits: Limits,
-        tune: impl FnOnce(&mut Settings<Raft>),
+        configure: impl FnOnce(&mut Settings<Raft>),
     ) -> Result<ReplicaNode<Raft>, StartError> {
         // A port is released shortly after its node has stopped.
         let address = self.dir.address(NodeId(id));
@@ -100,7 +101,7 @@ impl Group {
                 ..wal::Options::default()
             },
         };
-        tune(&mut settings);
+        configure(&mut settings);
         node::start_replica(settings, limits, machine).await
     }
 
@@ -110,16 +111,16 @@ impl Group {
 
     /// The paths of a node's files whose names end in `suffix`.
     pub(crate) fn files(&self, id: u16, suffix: &str) -> Vec<PathBuf> {
-        let data = self.dir.data(NodeId(id));
+        let data_dir = self.dir.data(NodeId(id));
         let mut files = Vec::new();
-        for directory in [data.clone(), data.join("snapshots")] {
-            files.extend(ending_with(&directory, suffix));
+        for directory in [data_dir.clone(), data_dir.join("snapshots")] {
+            files.extend(files_with_suffix(&directory, suffix));
         }
         files
     }
 }
 
-fn ending_with(directory: &Path, suffix: &str) -> Vec<PathBuf> {
+fn files_with_suffix(directory: &Path, suffix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().flatten();
     entries
         .map(|entry| entry.path())

@@ -21,19 +21,25 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     let mut session = client.session_with(options).await.unwrap();
     session.call("a1").await.unwrap();
 
-    let (new, address) = (NodeId(4), free_addresses(1)[0]);
+    let (new_id, address) = (NodeId(4), free_addresses(1)[0]);
     let join = async || {
         let joining = group
             .dir
-            .join::<Raft, _>(new, address, slots[3].clone(), TIMEOUT);
+            .join::<Raft, _>(new_id, address, slots[3].clone(), TIMEOUT);
         joining.await.unwrap()
     };
     let node = join().await;
-    let votes = || {
+    let is_voter = || {
         let group = node.group();
-        group.is_some_and(|group| group.members.voters.iter().any(|voter| voter.node == new))
+        group.is_some_and(|group| {
+            group
+                .members
+                .voters
+                .iter()
+                .any(|voter| voter.node == new_id)
+        })
     };
-    until("the new node knows that it votes", votes).await;
+    until("the new node knows that it votes", is_voter).await;
     let contains = |text: &'static str| {
         let slots = slots[3].clone();
         move || slots.0.lock().unwrap().values().any(|value| value == text)
@@ -46,16 +52,17 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     until("it has the values written meanwhile", contains("b2")).await;
 
     let operator = group.dir.operator().unwrap();
-    let removed = until_known(TIMEOUT, |remaining| operator.remove(NodeId(1), remaining)).await;
+    let removal_result =
+        until_known(TIMEOUT, |remaining| operator.remove(NodeId(1), remaining)).await;
     assert!(
-        matches!(removed, Ok(_) | Err(ManageError::Impossible)),
-        "{removed:?}"
+        matches!(removal_result, Ok(_) | Err(ManageError::Impossible)),
+        "{removal_result:?}"
     );
-    let is_gone = || {
+    let is_node_1_removed = || {
         node.group()
             .is_some_and(|group| group.member(NodeId(1)).is_none())
     };
-    until("it is let go", is_gone).await;
+    until("it is let go", is_node_1_removed).await;
     drop(initial_members.remove(0));
     session.call("c3").await.unwrap();
     until("it has the values written since", contains("c3")).await;

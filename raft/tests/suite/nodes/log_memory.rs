@@ -17,14 +17,14 @@ async fn start(group: &Group, id: u16, slots: &Slots) -> ReplicaNode<Raft> {
     node.await.unwrap()
 }
 
-fn same(first: &Slots, other: &Slots) -> bool {
+fn states_are_equal(first: &Slots, other: &Slots) -> bool {
     *first.0.lock().unwrap() == *other.0.lock().unwrap()
 }
 
-async fn until_within(node: &ReplicaNode<Raft>, bytes: usize) {
+async fn until_log_memory_within(node: &ReplicaNode<Raft>, bytes_max: usize) {
     until("the log is within its limit", || {
         let log = node.status().log;
-        log.is_some_and(|log| log.last.0 > 70 && log.bytes <= bytes)
+        log.is_some_and(|log| log.last.0 > 70 && log.bytes <= bytes_max)
     })
     .await;
 }
@@ -33,27 +33,33 @@ async fn until_within(node: &ReplicaNode<Raft>, bytes: usize) {
 async fn evicted_entries_reach_a_late_follower_and_a_restarted_state_machine() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
-    let first = start(&group, 1, &slots[0]).await;
-    let second = start(&group, 2, &slots[1]).await;
-    first.set_log_memory(MIB);
-    second.set_log_memory(MIB);
+    let node_1 = start(&group, 1, &slots[0]).await;
+    let node_2 = start(&group, 2, &slots[1]).await;
+    node_1.set_log_memory(MIB);
+    node_2.set_log_memory(MIB);
     let mut session = group.session().await;
     // More than the default limit, which applies during a start. Every command has its own slot.
     for slot in 0..70 {
         session.call(vec![slot; MIB / 2]).await.unwrap();
     }
-    until_within(&first, MIB).await;
-    until_within(&second, MIB).await;
+    until_log_memory_within(&node_1, MIB).await;
+    until_log_memory_within(&node_2, MIB).await;
     let has_all = |slots: &Slots| slots.0.lock().unwrap().len() == 70;
     until("node 1 has applied everything", || has_all(&slots[0])).await;
 
-    let three = start(&group, 3, &slots[2]).await;
-    until("node 3 has caught up", || same(&slots[0], &slots[2])).await;
-    assert_eq!(three.snapshots().received, 0);
+    let node_3 = start(&group, 3, &slots[2]).await;
+    until("node 3 has caught up", || {
+        states_are_equal(&slots[0], &slots[2])
+    })
+    .await;
+    assert_eq!(node_3.snapshots().received, 0);
 
-    first.shutdown().await.unwrap();
-    let replayed = Slots::default();
-    let first = start(&group, 1, &replayed).await;
-    until("node 1 has replayed its log", || same(&replayed, &slots[2])).await;
-    until_within(&first, Eviction::BYTES_DEFAULT).await;
+    node_1.shutdown().await.unwrap();
+    let replayed_state = Slots::default();
+    let node_1 = start(&group, 1, &replayed_state).await;
+    until("node 1 has replayed its log", || {
+        states_are_equal(&replayed_state, &slots[2])
+    })
+    .await;
+    until_log_memory_within(&node_1, Eviction::BYTES_DEFAULT).await;
 }

@@ -21,8 +21,8 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
         let node = group.start_machine(id, KeyValue::default(), limits, |_| {});
         nodes.push(node.await.unwrap());
     }
-    let ready = nodes[0].wait_until_ready().await.expect("it runs");
-    let leader = ready.leadership.leader.expect("ready means led");
+    let progress = nodes[0].wait_until_ready().await.expect("it runs");
+    let leader = progress.leadership.leader.expect("ready means led");
     for node in &mut nodes {
         node.wait_until_ready().await.expect("it runs");
     }
@@ -42,8 +42,9 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
             match read.await {
                 Answer::Done(result) => {
                     let result = Outcome::decode(result).expect("an outcome");
-                    let newest = matches!(&result, Outcome::Value { value: v, .. } if *v == value);
-                    assert!(newest, "node {} shows {result:?}", node.id());
+                    let is_latest_value =
+                        matches!(&result, Outcome::Value { value: v, .. } if *v == value);
+                    assert!(is_latest_value, "node {} shows {result:?}", node.id());
                     follower_reads += u32::from(node.id() != leader);
                 }
                 // An election on a busy machine: retry with the next value.

@@ -16,13 +16,13 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-const CUSTOMER: ClientId = ClientId(77);
+const CLIENT_ID: ClientId = ClientId(77);
 
 /// Counts its commands, which reveals duplicates.
 #[derive(Default)]
-struct Count(u64);
+struct CommandCounter(u64);
 
-impl StateMachine for Count {
+impl StateMachine for CommandCounter {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         self.0 += 1;
         Bytes::copy_from_slice(&self.0.to_le_bytes())
@@ -52,32 +52,44 @@ impl StateMachine for Count {
 async fn start(cluster: &ClusterDir, count: usize) -> Vec<ReplicaNode<Raft>> {
     let mut nodes = Vec::new();
     for node in (1..).map(NodeId).take(count) {
-        nodes.push(cluster.start(node, Count::default()).await.unwrap());
+        nodes.push(
+            cluster
+                .start(node, CommandCounter::default())
+                .await
+                .unwrap(),
+        );
     }
     nodes
 }
 
 async fn call(client: &Client, sequence: u64, body: &'static [u8]) -> u64 {
-    let (until, body) = (Instant::now() + CALL_TIMEOUT, Bytes::from_static(body));
+    let (deadline, body) = (Instant::now() + CALL_TIMEOUT, Bytes::from_static(body));
     loop {
         let timeout = Duration::from_secs(5);
-        let called = client.call(CUSTOMER, Sequence(sequence), body.clone(), timeout);
-        match called.await {
+        let pending_call = client.call(CLIENT_ID, Sequence(sequence), body.clone(), timeout);
+        match pending_call.await {
             Ok(Answer::Done(result)) if sequence == 0 => return result.len() as u64,
             Ok(Answer::Done(result)) => return u64::from_le_bytes(result[..].try_into().unwrap()),
-            other => assert!(Instant::now() < until, "{other:?}"),
+            other => assert!(Instant::now() < deadline, "{other:?}"),
         }
     }
 }
 
 /// Retries the last call, whose response may have been lost, and then makes the next. Neither is
 /// executed twice.
-async fn assert_session_continues(cluster: &ClusterDir, size: usize, done: u64) {
-    let nodes = start(cluster, size).await;
+async fn assert_session_continues(cluster: &ClusterDir, node_count: usize, last_sequence: u64) {
+    let nodes = start(cluster, node_count).await;
     let client = cluster.client().unwrap();
-    assert_eq!(call(&client, done, b"add").await, done, "it is repeated");
-    assert_eq!(call(&client, done + 1, b"add").await, done + 1);
-    assert_eq!(call(&client, 1, b"read").await, done + 1);
+    assert_eq!(
+        call(&client, last_sequence, b"add").await,
+        last_sequence,
+        "it is repeated"
+    );
+    assert_eq!(
+        call(&client, last_sequence + 1, b"add").await,
+        last_sequence + 1
+    );
+    assert_eq!(call(&client, 1, b"read").await, last_sequence + 1);
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -87,18 +99,18 @@ async fn assert_session_continues(cluster: &ClusterDir, size: usize, done: u64) 
 fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() {
     in_virtual_time(async {
         let directory = TempDir::new().unwrap();
-        let places_before = free_addresses(3);
-        let old =
-            ClusterDir::open_or_create(&directory.path().join("old"), &places_before).unwrap();
-        let nodes = start(&old, 3).await;
-        let client = old.client().unwrap();
+        let old_addresses = free_addresses(3);
+        let old_cluster =
+            ClusterDir::open_or_create(&directory.path().join("old"), &old_addresses).unwrap();
+        let nodes = start(&old_cluster, 3).await;
+        let client = old_cluster.client().unwrap();
         call(&client, 0, b"").await;
         for number in 1..=20 {
             assert_eq!(call(&client, number, b"add").await, number);
         }
         // A backup by an operator, over the network.
-        let identity = old.identity(Role::Operator).unwrap();
-        let members = (1..).map(NodeId).zip(places_before).collect();
+        let identity = old_cluster.identity(Role::Operator).unwrap();
+        let members = (1..).map(NodeId).zip(old_addresses).collect();
         let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
         let file = directory.path().join("afar.backup");
         let backup = operator.backup(&file, &BackupOptions::default()).await;
@@ -111,44 +123,47 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
         );
 
         // Entries after the snapshot that this leaves behind.
-        let local = nodes[0]
+        let local_backup = nodes[0]
             .backup(&directory.path().join("local.backup"))
             .await
             .unwrap();
-        assert!(local.manifest().index >= Index(1));
+        assert!(local_backup.manifest().index >= Index(1));
         for number in 21..=30 {
             assert_eq!(call(&client, number, b"add").await, number);
         }
-        let running = Survivor::read::<Raft>(&old.data(NodeId(1)));
-        assert!(running.is_err(), "a node that runs is no survivor");
+        let read_while_running = Survivor::read::<Raft>(&old_cluster.data(NodeId(1)));
+        assert!(
+            read_while_running.is_err(),
+            "a node that runs is no survivor"
+        );
         for node in nodes {
             node.shutdown().await.unwrap();
         }
 
         let backup = Backup::verify(&file).unwrap();
-        for size in [1, 3, 5] {
-            let dir = directory.path().join(format!("restored-{size}"));
+        for node_count in [1, 3, 5] {
+            let dir = directory.path().join(format!("restored-{node_count}"));
             let cluster = recovery::create_cluster::<Raft>(
                 Source::Backup(&backup),
                 &dir,
-                &free_addresses(size),
+                &free_addresses(node_count),
                 RecoveryOptions::default(),
             )
             .unwrap();
-            assert_session_continues(&cluster, size, 20).await;
+            assert_session_continues(&cluster, node_count, 20).await;
             assert!(
                 recovery::create_cluster::<Raft>(
                     Source::Backup(&backup),
                     &dir,
-                    &free_addresses(size),
+                    &free_addresses(node_count),
                     RecoveryOptions::default()
                 )
                 .is_err()
             );
         }
 
-        let read = |node| Survivor::read::<Raft>(&old.data(NodeId(node))).unwrap();
-        let survivors = [read(1), read(2), read(3)];
+        let read_survivor = |node| Survivor::read::<Raft>(&old_cluster.data(NodeId(node))).unwrap();
+        let survivors = [read_survivor(1), read_survivor(2), read_survivor(3)];
         let best = Survivor::best(&survivors).unwrap();
         let dir = directory.path().join("recovered");
         let cluster = recovery::create_cluster::<Raft>(

@@ -19,8 +19,8 @@ use std::{
 struct HangingDisk(Arc<(Mutex<bool>, Condvar)>);
 
 impl HangingDisk {
-    fn hang(&self, hangs: bool) {
-        *self.0.0.lock().unwrap() = hangs;
+    fn set_hanging(&self, is_hanging: bool) {
+        *self.0.0.lock().unwrap() = is_hanging;
         self.0.1.notify_all();
     }
 }
@@ -28,8 +28,13 @@ impl HangingDisk {
 impl FileFaults for HangingDisk {
     fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
         if operation == FileOperation::Sync {
-            let hangs = self.0.0.lock().unwrap();
-            drop(self.0.1.wait_while(hangs, |hangs| *hangs).unwrap());
+            let is_hanging = self.0.0.lock().unwrap();
+            drop(
+                self.0
+                    .1
+                    .wait_while(is_hanging, |is_hanging| *is_hanging)
+                    .unwrap(),
+            );
         }
         Ok(())
     }
@@ -43,28 +48,37 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
     for (id, slots) in (1..).zip(&slots) {
         nodes.push(group.start(id, slots).await.unwrap());
     }
-    let ready = nodes[0].wait_until_ready().await.expect("it runs");
-    let first = ready.leadership.leader.expect("ready means led");
-    assert_eq!(ready.epoch, ready.leadership.epoch);
+    let ready_progress = nodes[0].wait_until_ready().await.expect("it runs");
+    let first_leader = ready_progress.leadership.leader.expect("ready means led");
+    assert_eq!(ready_progress.epoch, ready_progress.leadership.epoch);
 
     // Subscribe before the leader stops.
-    let node_index = nodes.iter().position(|node| node.id() != first).unwrap();
+    let node_index = nodes
+        .iter()
+        .position(|node| node.id() != first_leader)
+        .unwrap();
     let mut leaderships = nodes[node_index].leaderships();
-    let mut before = leaderships.next().await.expect("it runs");
-    let node_index = nodes.iter().position(|node| node.id() == first).unwrap();
+    let mut last_leadership = leaderships.next().await.expect("it runs");
+    let node_index = nodes
+        .iter()
+        .position(|node| node.id() == first_leader)
+        .unwrap();
     nodes.remove(node_index).shutdown().await.unwrap();
     loop {
         let next = tokio::time::timeout(TIMEOUT, leaderships.next()).await;
         let next = next.expect("an election in time").expect("it runs");
-        assert!(next.epoch >= before.epoch, "{next:?} after {before:?}");
-        before = next;
-        if next.leader.is_some_and(|leader| leader != first) {
+        assert!(
+            next.epoch >= last_leadership.epoch,
+            "{next:?} after {last_leadership:?}"
+        );
+        last_leadership = next;
+        if next.leader.is_some_and(|leader| leader != first_leader) {
             break;
         }
     }
-    assert!(before.epoch > ready.leadership.epoch);
-    let now = nodes[0].wait_until_ready().await.expect("it runs");
-    assert!(now.epoch >= before.epoch);
+    assert!(last_leadership.epoch > ready_progress.leadership.epoch);
+    let current_progress = nodes[0].wait_until_ready().await.expect("it runs");
+    assert!(current_progress.epoch >= last_leadership.epoch);
 
     drop(nodes);
     let stream_end = async { while leaderships.next().await.is_some() {} };
@@ -83,27 +97,27 @@ async fn a_node_whose_disk_hangs_reports_it() {
     let disk = HangingDisk::default();
     let first_node = group.start(1, &slots[0]).await.unwrap();
     let second_node = group.start(2, &slots[1]).await.unwrap();
-    let three = group.start_with(3, &slots[2], |settings| {
+    let third_node = group.start_with(3, &slots[2], |settings| {
         settings.files = Arc::new(disk.clone());
     });
-    let three = three.await.unwrap();
+    let third_node = third_node.await.unwrap();
     let mut session = group.session().await;
     session.call("before").await.unwrap();
-    three.wait_until_ready().await.expect("it runs");
+    third_node.wait_until_ready().await.expect("it runs");
 
-    disk.hang(true);
+    disk.set_hanging(true);
     // The others are a majority, and the node hears from them.
     for number in 0..10u8 {
         session.call(vec![number; 100]).await.unwrap();
     }
     let client = group.dir.client().unwrap();
     until("the status shows the pending writes", || {
-        let status = three.status();
+        let status = third_node.status();
         status.last > status.durable
     })
     .await;
     let text = client.inspect(NodeId(3), TIMEOUT).await.unwrap();
-    for word in [
+    for expected_field in [
         "\"role\":\"",
         "\"commit\":",
         "\"applied\":",
@@ -112,18 +126,21 @@ async fn a_node_whose_disk_hangs_reports_it() {
         "\"sync_ns\":",
         "\"disk_backlog\":",
     ] {
-        assert!(text.contains(word), "{word} is not in {text}");
+        assert!(
+            text.contains(expected_field),
+            "{expected_field} is not in {text}"
+        );
     }
-    disk.hang(false);
+    disk.set_hanging(false);
     until("it continues", || {
-        let status = three.status();
+        let status = third_node.status();
         status.last == status.durable
     })
     .await;
 
     let mut leader = None;
     until("a node leads", || {
-        let mut views = [&first_node, &second_node, &three]
+        let mut views = [&first_node, &second_node, &third_node]
             .into_iter()
             .filter_map(|node| node.status().log);
         leader = views.find(|view| view.role == LogRole::Leader);
@@ -151,29 +168,33 @@ async fn a_leader_whose_disk_hangs_steps_down() {
     }
     let mut session = group.session().await;
     session.call("before").await.unwrap();
-    let ready = nodes[0].wait_until_ready().await.expect("it runs");
-    let first = ready.leadership.leader.expect("ready means led");
-    let hung = nodes.iter().position(|node| node.id() == first).unwrap();
-    disks[hung].hang(true);
+    let ready_progress = nodes[0].wait_until_ready().await.expect("it runs");
+    let first_leader = ready_progress.leadership.leader.expect("ready means led");
+    let hung_index = nodes
+        .iter()
+        .position(|node| node.id() == first_leader)
+        .unwrap();
+    disks[hung_index].set_hanging(true);
     // Something must be written for a hung disk to show.
-    let written = session.call(vec![b'w'; 100]).await;
-    assert!(written.is_ok(), "{written:?}");
+    let write_result = session.call(vec![b'w'; 100]).await;
+    assert!(write_result.is_ok(), "{write_result:?}");
     let is_leader = |node_index: usize| {
         let view = nodes[node_index].status().log.expect("a log");
         view.role == LogRole::Leader
     };
     until("another leads", || {
-        !is_leader(hung) && (0..3).any(|node_index| node_index != hung && is_leader(node_index))
+        !is_leader(hung_index)
+            && (0..3).any(|node_index| node_index != hung_index && is_leader(node_index))
     })
     .await;
     for number in 0..10_u8 {
         session.call(vec![number; 100]).await.unwrap();
     }
-    assert!(!is_leader(hung), "it does not want it back");
-    disks[hung].hang(false);
+    assert!(!is_leader(hung_index), "it does not want it back");
+    disks[hung_index].set_hanging(false);
     until("it has caught up", || {
         let state = |node_index: usize| slots[node_index].0.lock().unwrap().clone();
-        state(hung) == state((hung + 1) % 3)
+        state(hung_index) == state((hung_index + 1) % 3)
     })
     .await;
     drop(disks);
@@ -193,29 +214,32 @@ async fn a_full_queue_is_rejected_and_has_room_again() {
         });
         nodes.push(node.await.unwrap());
     }
-    let ready = nodes[0].wait_until_ready().await.expect("it runs");
+    let ready_progress = nodes[0].wait_until_ready().await.expect("it runs");
     let leader = nodes
         .iter()
-        .find(|node| Some(node.id()) == ready.leadership.leader)
+        .find(|node| Some(node.id()) == ready_progress.leadership.leader)
         .expect("one of two");
     let handle = leader.handle();
     let client = ClientId(7);
-    let opened = handle.call(client, Sequence(0), bytes::Bytes::new()).await;
-    assert!(matches!(opened, Answer::Done(_)), "{opened:?}");
+    let session_response = handle.call(client, Sequence(0), bytes::Bytes::new()).await;
+    assert!(
+        matches!(session_response, Answer::Done(_)),
+        "{session_response:?}"
+    );
     // Submit from one task without yielding, faster than the service drains the queue.
     let calls: Vec<_> = (1..=2000u64)
         .map(|number| handle.call(client, Sequence(number), bytes::Bytes::from_static(b"x")))
         .collect();
-    let mut rejected = 0;
+    let mut rejected_count = 0;
     for call in calls {
         match call.await {
-            Answer::Refused(Refusal::Busy) => rejected += 1,
+            Answer::Refused(Refusal::Busy) => rejected_count += 1,
             Answer::Done(_) => {}
             other => panic!("{other:?}"),
         }
     }
-    assert!(rejected > 0, "two places took two thousand calls");
+    assert!(rejected_count > 0, "two places took two thousand calls");
     handle.room().await;
-    let done = handle.call(client, Sequence(2001), bytes::Bytes::from_static(b"y"));
-    assert!(matches!(done.await, Answer::Done(_)));
+    let final_call = handle.call(client, Sequence(2001), bytes::Bytes::from_static(b"y"));
+    assert!(matches!(final_call.await, Answer::Done(_)));
 }

@@ -5,12 +5,12 @@ use consensus_core::contract::replicated_log::Manifest;
 use std::{iter, time::Duration};
 
 /// Is durable up to `lag` commands before the last one.
-struct Lagging {
+struct LaggingMachine {
     applied: Index,
     lag: u64,
 }
 
-impl StateMachine for Lagging {
+impl StateMachine for LaggingMachine {
     fn apply(&mut self, index: Index, _: &[u8]) -> Bytes {
         self.applied = index;
         Bytes::new()
@@ -35,53 +35,57 @@ impl StateMachine for Lagging {
     }
 }
 
-impl Node<Lagging> {
+impl Node<LaggingMachine> {
     /// Has opened a session at index 1. Every command fills the snapshot interval.
-    fn lagging(lag: u64) -> Self {
+    fn with_lag(lag: u64) -> Self {
         let limits = Limits {
             snapshot_bytes: 100,
             snapshot_growth_percent: 100,
             ..Limits::default()
         };
         let applied = Index::ZERO;
-        let mut node = Self::with_machine(1, Lagging { applied, lag }, limits);
+        let mut node = Self::with_machine(1, LaggingMachine { applied, lag }, limits);
         node.call(0, Bytes::new());
-        let proposed = node.proposed();
-        node.committed(proposed);
+        let proposed = node.take_proposed();
+        node.commit(proposed);
         node
     }
 
     fn write(&mut self) -> Option<Manifest> {
         self.call(self.service.applied().0, vec![0; 100].into());
-        let proposed = self.proposed();
-        self.committed(proposed);
-        self.ordered()
+        let proposed = self.take_proposed();
+        self.commit(proposed);
+        self.take_snapshot_order()
     }
 
-    fn ordered(&mut self) -> Option<Manifest> {
-        self.out.snapshots.pop().map(|order| match order {
+    fn take_snapshot_order(&mut self) -> Option<Manifest> {
+        self.outbox.snapshots.pop().map(|order| match order {
             SnapshotOrder::Keep { manifest, .. } => manifest,
             other => panic!("{other:?}"),
         })
     }
 
     fn report(&mut self, report: SnapshotReport) -> Option<Manifest> {
-        self.service.snapshot(Time::ZERO, report, &mut self.out);
-        self.ordered()
+        self.service.snapshot(Time::ZERO, report, &mut self.outbox);
+        self.take_snapshot_order()
     }
 
-    fn follower_needs(&mut self, checkpoint: &Manifest, seconds: u64) -> Option<Manifest> {
+    fn request_snapshot_for_follower(
+        &mut self,
+        checkpoint: &Manifest,
+        seconds: u64,
+    ) -> Option<Manifest> {
         let (to, manifest) = (NodeId(2), Box::new(checkpoint.clone()));
         let now = Time::ZERO + Duration::from_secs(seconds);
         let event = Event::SendSnapshot { to, manifest };
-        self.service.event(now, event, &mut self.out);
-        self.ordered()
+        self.service.event(now, event, &mut self.outbox);
+        self.take_snapshot_order()
     }
 }
 
 #[test]
 fn a_checkpoint_waits_until_its_commands_are_durable() {
-    let mut node = Node::lagging(2);
+    let mut node = Node::with_lag(2);
     assert_eq!((node.write(), node.write()), (None, None));
     let checkpoint = node.write().expect("index 2 is durable");
     assert!(checkpoint.id.is_checkpoint() && checkpoint.index == Index(2));
@@ -89,44 +93,57 @@ fn a_checkpoint_waits_until_its_commands_are_durable() {
 
 #[test]
 fn a_follower_causes_one_full_snapshot_which_does_not_delay_later_checkpoints() {
-    let mut node = Node::lagging(0);
+    let mut node = Node::with_lag(0);
     let checkpoint = node.write().expect("one is due");
     assert_eq!(node.report(SnapshotReport::Kept(checkpoint.clone())), None);
-    let mut full = node.follower_needs(&checkpoint, 0).expect("it is ordered");
-    assert!(full.completes(&checkpoint));
-    assert_eq!(node.follower_needs(&checkpoint, 1), None);
-    full.size = 1 << 40;
-    assert_eq!(node.report(SnapshotReport::Kept(full)), None);
-    assert_eq!(node.follower_needs(&checkpoint, 2), None);
+    let mut full_snapshot = node
+        .request_snapshot_for_follower(&checkpoint, 0)
+        .expect("it is ordered");
+    assert!(full_snapshot.completes(&checkpoint));
+    assert_eq!(node.request_snapshot_for_follower(&checkpoint, 1), None);
+    full_snapshot.size = 1 << 40;
+    assert_eq!(node.report(SnapshotReport::Kept(full_snapshot)), None);
+    assert_eq!(node.request_snapshot_for_follower(&checkpoint, 2), None);
     assert!(node.write().is_some_and(|next| next.id.is_checkpoint()));
 }
 
 #[test]
 fn a_full_snapshot_that_failed_is_repeated_only_after_a_pause() {
-    let mut node = Node::lagging(0);
+    let mut node = Node::with_lag(0);
     let checkpoint = node.write().expect("one is due");
     node.report(SnapshotReport::Kept(checkpoint.clone()));
-    let full = node.follower_needs(&checkpoint, 0).expect("it is ordered");
-    assert_eq!(node.report(SnapshotReport::NotKept(full.id)), None);
-    assert_eq!(node.follower_needs(&checkpoint, 1), None);
-    assert_eq!(node.follower_needs(&checkpoint, 60), Some(full));
+    let full_snapshot = node
+        .request_snapshot_for_follower(&checkpoint, 0)
+        .expect("it is ordered");
+    assert_eq!(node.report(SnapshotReport::NotKept(full_snapshot.id)), None);
+    assert_eq!(node.request_snapshot_for_follower(&checkpoint, 1), None);
+    assert_eq!(
+        node.request_snapshot_for_follower(&checkpoint, 60),
+        Some(full_snapshot)
+    );
 }
 
 /// Regression test: the leader waited for a commit, which needed the follower.
 #[test]
 fn a_restarted_node_serves_a_follower_while_its_state_is_ahead_of_the_commit_index() {
-    let mut before = Node::lagging(0);
-    before.call(1, vec![0; 100].into());
-    let proposed = before.proposed();
-    before.committed(proposed);
-    let Some(SnapshotOrder::Keep { manifest, chunks }) = before.out.snapshots.pop() else {
+    let mut node_before_restart = Node::with_lag(0);
+    node_before_restart.call(1, vec![0; 100].into());
+    let proposed = node_before_restart.take_proposed();
+    node_before_restart.commit(proposed);
+    let Some(SnapshotOrder::Keep { manifest, chunks }) = node_before_restart.outbox.snapshots.pop()
+    else {
         panic!("a checkpoint is due");
     };
     let (applied, lag) = (Index(9), 0);
-    let mut node = Node::with_machine(1, Lagging { applied, lag }, Limits::default());
+    let mut node = Node::with_machine(1, LaggingMachine { applied, lag }, Limits::default());
     let checkpoint = manifest.clone();
     node.report(SnapshotReport::Opened { manifest, chunks });
-    let full = node.follower_needs(&checkpoint, 0).expect("it is ordered");
-    assert!(full.completes(&checkpoint));
-    assert!(!full.id.is_self_contained(), "it must not become a backup");
+    let full_snapshot = node
+        .request_snapshot_for_follower(&checkpoint, 0)
+        .expect("it is ordered");
+    assert!(full_snapshot.completes(&checkpoint));
+    assert!(
+        !full_snapshot.id.is_self_contained(),
+        "it must not become a backup"
+    );
 }

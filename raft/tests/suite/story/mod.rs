@@ -14,20 +14,20 @@ pub(crate) fn play(text: &str) -> Transcript {
 }
 
 /// A node's election timeout passes.
-pub(crate) fn timeout(node: char) -> String {
+pub(crate) fn election_timeout_steps(node: char) -> String {
     format!("tick Quiet at {node}\ntick Election at {node}\n")
 }
 
 /// The kinds of the messages sent, and the number of forced writes, while `line` was played.
 pub(crate) fn cost_of(transcript: &Transcript, line: &str) -> (Vec<&'static str>, usize) {
-    let (mut within, mut sent, mut forced) = (false, Vec::new(), 0);
+    let (mut is_in_step, mut sent_kinds, mut forced_writes) = (false, Vec::new(), 0);
     for event in &transcript.happenings {
         match &event.what {
-            What::Note(text) => within = text == line,
-            What::Sent { kind, .. } if within => sent.push(*kind),
-            What::Wrote { forced: true, .. } if within => forced += 1,
+            What::Note(text) => is_in_step = text == line,
+            What::Sent { kind, .. } if is_in_step => sent_kinds.push(*kind),
+            What::Wrote { forced: true, .. } if is_in_step => forced_writes += 1,
             _ => {}
         }
     }
-    (sent, forced)
+    (sent_kinds, forced_writes)
 }

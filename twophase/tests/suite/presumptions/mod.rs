@@ -5,8 +5,8 @@ use twophase::{Options, Presumption, TwoPhase};
 
 pub(crate) type Cluster = manual_cluster::Cluster<TwoPhase>;
 
-pub(crate) fn cluster(count: u16, options: &Options) -> Cluster {
-    Cluster::new(count, options)
+pub(crate) fn cluster(node_count: u16, options: &Options) -> Cluster {
+    Cluster::new(node_count, options)
 }
 
 pub(crate) fn options_for(presumption: Presumption) -> Options {
@@ -16,7 +16,7 @@ pub(crate) fn options_for(presumption: Presumption) -> Options {
     }
 }
 
-pub(crate) const ALL: [Presumption; 3] = [
+pub(crate) const ALL_PRESUMPTIONS: [Presumption; 3] = [
     Presumption::Abort,
     Presumption::Commit,
     Presumption::Nothing,

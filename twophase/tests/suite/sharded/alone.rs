@@ -21,30 +21,30 @@ pub(super) fn one_shard() -> ShardOptions {
 /// records wait too long considers its disk hung and steps down, and with it those of all other
 /// shards.
 #[test]
-fn a_long_state_never_holds_the_disk_for_long() {
-    const STATE: u64 = 32 << 20;
+fn a_large_state_is_written_in_bounded_batches() {
+    const STATE_BYTES: u64 = 32 << 20;
     let mut options = one_shard();
     // The state takes 256 entries, and the first snapshot has over half of them.
     options.compact_every = 160;
     options.group.keep_bytes = 0;
     let mut machine = Machine::start(&options, 1, Vec::new()).expect("an empty disk");
-    let run = machine.run();
-    let numbers = (0..STATE / 8).flat_map(u64::to_le_bytes);
+    let boot = machine.run_until_hosting();
+    let numbers = (0..STATE_BYTES / 8).flat_map(u64::to_le_bytes);
     let state: Bytes = numbers.collect::<Vec<u8>>().into();
     let checkpoint = atomic_commit::Request::Checkpoint {
         state: state.clone(),
     };
     machine.input(Input::Request(Request::Node {
         shard: NodeId(1),
-        run,
+        run: boot,
         request: checkpoint,
     }));
-    let mut crashes = Vec::new();
+    let mut crash_disks = Vec::new();
     let mut durable_before = Lsn::ZERO;
     for step in 0..600 {
         machine.step();
-        if machine.unsynced == 0 {
-            crashes.push(machine.crashed());
+        if machine.unsynced_bytes == 0 {
+            crash_disks.push(machine.durable_records());
         }
         if step == 400 {
             assert!(machine.protocol.status()[0].records > 0, "not written");
@@ -55,22 +55,24 @@ fn a_long_state_never_holds_the_disk_for_long() {
             machine.input(Input::Reclaim(durable_before));
         }
     }
-    let peak_unsynced = machine.unsynced_max;
+    let peak_unsynced = machine.unsynced_bytes_max;
     assert!(
         (1 << 20..=8 << 20).contains(&peak_unsynced),
         "{peak_unsynced} bytes at once"
     );
     let is_snapshot = |(_, record): &&(Lsn, Record)| record.kind() == "Snapshot";
-    let pieces = machine.disk.iter().filter(is_snapshot).count();
-    assert!(pieces > 30, "{pieces} pieces of snapshots");
+    let snapshot_parts = machine.disk.iter().filter(is_snapshot).count();
+    assert!(snapshot_parts > 30, "{snapshot_parts} pieces of snapshots");
 
-    let restored =
-        Machine::start(&options, 2, machine.crashed()).map(|mut restarted| restarted.restored());
+    let restored = Machine::start(&options, 2, machine.durable_records())
+        .map(|mut restarted| restarted.run_until_restored());
     assert!(restored == Ok(state), "another state");
     // In the middle of a snapshot, or between its last piece and the group's record.
-    for disk in crashes.into_iter().step_by(11) {
+    for disk in crash_disks.into_iter().step_by(11) {
         let restarted = Machine::start(&options, 2, disk);
-        restarted.expect("each prefix is a legal state").run();
+        restarted
+            .expect("each prefix is a legal state")
+            .run_until_hosting();
     }
 }
 
@@ -83,8 +85,8 @@ fn a_store_without_room_for_a_value_is_rejected() {
         options.store.read_bytes_max = read_bytes_max;
         Shards::config(&options, &members, NodeId(1)).map(|_| ())
     };
-    for none in [0, 64] {
-        let reason = check(none).expect_err("no room");
+    for too_small_limit in [0, 64] {
+        let reason = check(too_small_limit).expect_err("no room");
         assert!(reason.contains("read_bytes_max"), "{reason}");
     }
     assert_eq!(check(65), Ok(()));
@@ -98,13 +100,13 @@ fn a_machine_does_not_start_with_another_number_of_shards() {
         ..ShardOptions::default()
     };
     let mut machine = Machine::start(&options(3), 1, Vec::new()).expect("an empty disk");
-    machine.run();
+    machine.run_until_hosting();
     for shards in [1, 2, 4, 8] {
-        let rejected = Machine::start(&options(shards), 2, machine.crashed()).map(|_| ());
-        let reason = rejected.expect_err("other shards").reason;
+        let result = Machine::start(&options(shards), 2, machine.durable_records()).map(|_| ());
+        let reason = result.expect_err("other shards").reason;
         assert!(reason.contains("number of shards"), "{reason}");
     }
-    assert!(Machine::start(&options(3), 2, machine.crashed()).is_ok());
+    assert!(Machine::start(&options(3), 2, machine.durable_records()).is_ok());
 }
 
 /// Regression: the count of needed machines overflowed.

@@ -12,33 +12,33 @@ use consensus_core::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-pub(super) const DELAY: Duration = Duration::from_millis(1);
+pub(super) const MESSAGE_DELAY: Duration = Duration::from_millis(1);
 /// Short enough not to reorder events.
-const SYNC: Duration = Duration::from_micros(1);
+const SYNC_LATENCY: Duration = Duration::from_micros(1);
 
 /// Three machines with no faults except those that a test injects.
 pub(super) struct Cluster {
     pub(super) world: World<Shards>,
-    calls: u64,
+    call_count: u64,
     /// The client that makes the next call.
     pub(super) client: ClientId,
     pub(super) responses: BTreeMap<CallId, (Time, Outcome)>,
 }
 
 impl Cluster {
-    pub(super) fn new(seed: u64, options: ShardOptions, settle: Duration) -> Self {
-        Self::prepared(seed, options, settle, None)
+    pub(super) fn new(seed: u64, options: ShardOptions, settle_time: Duration) -> Self {
+        Self::with_quiescence_setup(seed, options, settle_time, None)
     }
 
     /// With `prepare`, hosts keep the promises of `Protocol::may_rest`, and it is called with each machine.
-    pub(super) fn prepared(
+    pub(super) fn with_quiescence_setup(
         seed: u64,
         options: ShardOptions,
-        settle: Duration,
+        settle_time: Duration,
         prepare: Option<fn(&mut Shards)>,
     ) -> Self {
         let members = Members::new((1..=3).map(NodeId)).expect("three machines");
-        let mut config = WorldConfig::constant(DELAY, SYNC);
+        let mut config = WorldConfig::constant(MESSAGE_DELAY, SYNC_LATENCY);
         // A link that has become shorter lets messages overtake.
         config.weather.ordered = false;
         let mut world = World::new(seed, members, options, config).expect("the options fit");
@@ -50,11 +50,11 @@ impl Cluster {
         }
         let mut cluster = Self {
             world,
-            calls: 0,
+            call_count: 0,
             client: ClientId(1),
             responses: BTreeMap::new(),
         };
-        cluster.pass(settle);
+        cluster.run_for(settle_time);
         cluster
     }
 
@@ -69,8 +69,8 @@ impl Cluster {
         }
     }
 
-    pub(super) fn pass(&mut self, time: Duration) {
-        let end = self.world.now() + time;
+    pub(super) fn run_for(&mut self, duration: Duration) {
+        let end = self.world.now() + duration;
         while self.world.next().is_some_and(|next| next <= end) {
             self.step();
         }
@@ -82,8 +82,8 @@ impl Cluster {
         sequence: u64,
         operation: &Operation,
     ) -> CallId {
-        self.calls += 1;
-        let id = CallId(self.calls);
+        self.call_count += 1;
+        let id = CallId(self.call_count);
         let call = Call {
             id,
             client: self.client,
@@ -98,9 +98,9 @@ impl Cluster {
 
     /// Steps until the call has a response.
     pub(super) fn await_response(&mut self, id: CallId) -> (Time, Outcome) {
-        let limit = self.world.now() + Duration::from_secs(20);
+        let deadline = self.world.now() + Duration::from_secs(20);
         while !self.responses.contains_key(&id) {
-            assert!(self.world.now() < limit, "no response in 20 s");
+            assert!(self.world.now() < deadline, "no response in 20 s");
             self.step();
         }
         self.responses[&id].clone()
@@ -111,7 +111,7 @@ impl Cluster {
         let (_, Outcome::Values { items }) = self.await_response(read) else {
             panic!("no values");
         };
-        let values = items.iter().map(|item| number(item.value.as_ref()));
+        let values = items.iter().map(|item| parse_balance(item.value.as_ref()));
         values.collect()
     }
 
@@ -131,13 +131,13 @@ impl Cluster {
     }
 }
 
-fn number(value: Option<&Bytes>) -> i64 {
+fn parse_balance(value: Option<&Bytes>) -> i64 {
     let text = value.map_or("0".into(), |value| String::from_utf8_lossy(value));
     text.parse().expect("accounts hold numbers")
 }
 
 /// A key of each shard.
-pub(super) fn keys() -> [Bytes; 3] {
+pub(super) fn one_key_per_shard() -> [Bytes; 3] {
     [1, 2, 3].map(|shard| {
         let keys = (0..).map(|number| Bytes::from(format!("key {number}")));
         let mut keys = keys.filter(|key| shard_of(key, 3) == NodeId(shard));
@@ -145,7 +145,7 @@ pub(super) fn keys() -> [Bytes; 3] {
     })
 }
 
-pub(super) fn add(changes: &[(&Bytes, i64)]) -> Operation {
+pub(super) fn add_operation(changes: &[(&Bytes, i64)]) -> Operation {
     let steps = changes.iter().map(|(key, amount)| Step::Add {
         key: (*key).clone(),
         amount: *amount,

@@ -3,7 +3,7 @@
 
 use super::{
     ShardOptions, Shards,
-    cluster::{Cluster, DELAY, add, keys},
+    cluster::{Cluster, MESSAGE_DELAY, add_operation, one_key_per_shard},
     seeds,
 };
 use bytes::Bytes;
@@ -23,7 +23,7 @@ struct Scan {
     cut_at: Time,
     /// Counts down to 1.
     shard: u16,
-    after: Option<Bytes>,
+    last_key: Option<Bytes>,
     items: BTreeMap<Bytes, Item>,
 }
 
@@ -35,17 +35,17 @@ struct ScanWorkload {
     scan: Option<Scan>,
     /// Client 0 waits for a cut or a page, and not for a closing read.
     is_scanning: bool,
-    scans: u64,
+    completed_scans: u64,
 }
 
 impl ScanWorkload {
-    fn give_up(&mut self, now: Time) {
+    fn abandon_scan(&mut self, now: Time) {
         self.scan = None;
         self.history
             .answered(0, now, &Answer::Refused(Refusal::Busy));
     }
 
-    fn complete(&mut self, mut scan: Scan) {
+    fn complete_scan(&mut self, mut scan: Scan) {
         let Ok(Operation::Read { keys }) = Operation::decode(self.closing().remove(0)) else {
             panic!("the workload closes with reads");
         };
@@ -58,7 +58,7 @@ impl ScanWorkload {
         assert_eq!(scan.items, BTreeMap::new(), "keys that were never written");
         self.history
             .answered(0, scan.cut_at, &Answer::Done(encode(&values)));
-        self.scans += 1;
+        self.completed_scans += 1;
     }
 }
 
@@ -75,7 +75,7 @@ impl Workload for ScanWorkload {
         encode(&Operation::Scan {
             cut: scan.cut,
             shard: NodeId(scan.shard),
-            after: scan.after.clone(),
+            after: scan.last_key.clone(),
             bytes: rng.below(400) as u32,
         })
     }
@@ -87,7 +87,7 @@ impl Workload for ScanWorkload {
         let Answer::Done(body) = response else {
             // The request for a page is retried.
             return if self.scan.is_none() {
-                self.give_up(now)
+                self.abandon_scan(now)
             };
         };
         match (Outcome::decode(body.clone()), self.scan.take()) {
@@ -96,20 +96,20 @@ impl Workload for ScanWorkload {
                     cut,
                     cut_at: now,
                     shard: shards as u16,
-                    after: None,
+                    last_key: None,
                     items: BTreeMap::new(),
                 });
             }
             (Ok(Outcome::Page { items }), Some(mut scan)) => {
-                scan.after = items.last().map(|(key, _)| key.clone());
+                scan.last_key = items.last().map(|(key, _)| key.clone());
                 scan.shard -= u16::from(items.is_empty());
                 scan.items.extend(items);
                 match scan.shard {
-                    0 => self.complete(scan),
+                    0 => self.complete_scan(scan),
                     _ => self.scan = Some(scan),
                 }
             }
-            (Ok(Outcome::Refused { .. }), _) => self.give_up(now),
+            (Ok(Outcome::Refused { .. }), _) => self.abandon_scan(now),
             (other, _) => panic!("no response to a cut or a scan: {other:?}"),
         }
     }
@@ -120,19 +120,19 @@ impl Workload for ScanWorkload {
 
     fn ask(&mut self, client: u32, now: Time, body: Bytes) {
         if client == 0 && std::mem::take(&mut self.is_scanning) {
-            self.give_up(now);
+            self.abandon_scan(now);
         }
         self.history.ask(client, now, body);
     }
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
         let mut checks = self.history.judge()?;
-        checks.push(("scans", self.scans));
+        checks.push(("scans", self.completed_scans));
         Ok(checks)
     }
 }
 
-fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
+fn run_seed(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
     let workload = Box::new(ScanWorkload::default());
     run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
 }
@@ -140,17 +140,17 @@ fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
 #[test]
 fn a_scan_finds_the_keys_of_one_moment_under_all_faults() {
     let seeds = Some(seeds()).filter(|requested| *requested != super::SEEDS);
-    let (seeds, mut sum) = (seeds.unwrap_or(0..30), sim::Outcome::default());
+    let (seeds, mut totals) = (seeds.unwrap_or(0..30), sim::Outcome::default());
     for seed in seeds.clone() {
-        let outcome = play(seed, &|_| {});
+        let outcome = run_seed(seed, &|_| {});
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
-        sum.add(&outcome);
+        totals.add(&outcome);
     }
-    println!("{:?}", sum.checks);
+    println!("{:?}", totals.checks);
     assert!(
-        sum.checks["scans"] >= seeds.count() as u64,
+        totals.checks["scans"] >= seeds.count() as u64,
         "{:?}",
-        sum.checks
+        totals.checks
     );
 }
 
@@ -160,7 +160,7 @@ fn a_cut_that_does_not_wait_for_transactions_is_found() {
     let plant = |options: &mut ShardOptions| {
         options.fault = Some(consensus_core::sharded::PlantedBug::CutDoesNotWait);
     };
-    let violation = (0..30).find_map(|seed| play(seed, &plant).violation);
+    let violation = (0..30).find_map(|seed| run_seed(seed, &plant).violation);
     let property = violation.map(|violation| violation.property);
     assert!(
         matches!(
@@ -171,7 +171,7 @@ fn a_cut_that_does_not_wait_for_transactions_is_found() {
     );
 }
 
-fn scan(cut: Transaction, shard: u16) -> Operation {
+fn scan_operation(cut: Transaction, shard: u16) -> Operation {
     Operation::Scan {
         cut,
         shard: NodeId(shard),
@@ -183,23 +183,23 @@ fn scan(cut: Transaction, shard: u16) -> Operation {
 #[test]
 fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-    let [first, second, _] = keys();
-    let cutting = cluster.call(0, 1, &Operation::Cut {});
-    cluster.pass(DELAY * 3);
+    let [first, second, _] = one_key_per_shard();
+    let cut_call = cluster.call(0, 1, &Operation::Cut {});
+    cluster.run_for(MESSAGE_DELAY * 3);
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment = cluster.call(1, 1, &add(&[(&first, 1), (&second, 1)]));
+    let payment = cluster.call(1, 1, &add_operation(&[(&first, 1), (&second, 1)]));
     let (responded_at, outcome) = cluster.await_response(payment);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     assert!(
-        responded_at.since(started_at) < DELAY * 30,
+        responded_at.since(started_at) < MESSAGE_DELAY * 30,
         "{:?}",
         responded_at.since(started_at)
     );
-    let (_, Outcome::Cut { cut, shards: 3 }) = cluster.await_response(cutting) else {
+    let (_, Outcome::Cut { cut, shards: 3 }) = cluster.await_response(cut_call) else {
         panic!("no cut of three shards");
     };
-    let page = cluster.call(0, 2, &scan(cut, 2));
+    let page = cluster.call(0, 2, &scan_operation(cut, 2));
     assert_eq!(
         cluster.await_response(page).1,
         Outcome::Page { items: Vec::new() }
@@ -207,7 +207,7 @@ fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
 
     let (host, _) = cluster.hosts()[&NodeId(2)];
     cluster.world.crash(host, None);
-    let page = cluster.call((host + 1) % 3, 3, &scan(cut, 2));
+    let page = cluster.call((host + 1) % 3, 3, &scan_operation(cut, 2));
     assert!(matches!(
         cluster.await_response(page).1,
         Outcome::Refused { .. }
@@ -233,13 +233,13 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
     let coordinator = shard_of(&[], 3);
     let (host, _) = cluster.hosts()[&coordinator];
     cluster.world.crash(host, None);
-    let other = keys()
+    let other = one_key_per_shard()
         .into_iter()
         .find(|key| shard_of(key, 3) != coordinator);
     let other = other.expect("there are three shards");
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment = cluster.call((host + 1) % 3, 1, &add(&[(&other, 1)]));
+    let payment = cluster.call((host + 1) % 3, 1, &add_operation(&[(&other, 1)]));
     let (responded_at, outcome) = cluster.await_response(payment);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     let (waited, timeout) = (responded_at.since(started_at), Limits::default().timeout);
@@ -248,22 +248,25 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
 
 /// Each retransmitted query would return the whole page.
 #[test]
-fn a_long_page_is_not_asked_for_again_while_it_may_be_in_flight() {
-    let messages = |delay| {
+fn a_large_page_is_not_requested_again_while_possibly_in_flight() {
+    let requests_sent_with_delay = |delay| {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-        let cutting = cluster.call(0, 1, &Operation::Cut {});
-        let (_, Outcome::Cut { cut, .. }) = cluster.await_response(cutting) else {
+        let cut_call = cluster.call(0, 1, &Operation::Cut {});
+        let (_, Outcome::Cut { cut, .. }) = cluster.await_response(cut_call) else {
             panic!("no cut");
         };
-        cluster.pass(Duration::from_secs(1));
+        cluster.run_for(Duration::from_secs(1));
         let (host, _) = cluster.hosts()[&NodeId(1)];
         let gateway = (host + 1) % 3;
         let [from, to] = [gateway, host].map(|node_index| NodeId(node_index as u16 + 1));
         cluster.world.distance(from, to, delay);
         let before = cluster.world.sent_of("Ask");
-        let page = cluster.call(gateway, 2, &scan(cut, 1));
+        let page = cluster.call(gateway, 2, &scan_operation(cut, 1));
         cluster.await_response(page);
         cluster.world.sent_of("Ask") - before
     };
-    assert_eq!(messages(DELAY * 500), messages(DELAY));
+    assert_eq!(
+        requests_sent_with_delay(MESSAGE_DELAY * 500),
+        requests_sent_with_delay(MESSAGE_DELAY)
+    );
 }

@@ -24,26 +24,26 @@ const SMALL_MEMORY_SEED: u64 = 10_016;
 
 /// The accounting of one machine's disk.
 #[derive(Default)]
-struct Disk {
-    written: usize,
+struct DiskAccounting {
+    written_bytes: usize,
     /// The size of each record that has not been deleted.
     retained: VecDeque<(Lsn, usize)>,
     /// The pending reclaim request.
-    reclaim: Option<Lsn>,
+    pending_reclaim: Option<Lsn>,
 }
 
-impl Disk {
-    fn length(&self) -> usize {
+impl DiskAccounting {
+    fn retained_bytes(&self) -> usize {
         self.retained.iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
 struct Load {
     cluster: Cluster,
-    disks: [Disk; 3],
+    disks: [DiskAccounting; 3],
     sequence: u64,
     /// The bytes of all operations that the client has sent.
-    sent: usize,
+    sent_bytes: usize,
     values: BTreeMap<Bytes, Bytes>,
 }
 
@@ -69,7 +69,7 @@ impl Load {
             cluster: Cluster::new(seed, options, Duration::from_secs(2)),
             disks: Default::default(),
             sequence: 0,
-            sent: 0,
+            sent_bytes: 0,
             values: BTreeMap::new(),
         }
     }
@@ -82,13 +82,13 @@ impl Load {
         };
         let node_index = (0..3).find(is_up).expect("a machine is up");
         self.sequence += 1;
-        self.sent += encode(operation).len();
+        self.sent_bytes += encode(operation).len();
         let call = self.cluster.call(node_index, self.sequence, operation);
         self.cluster.await_response(call).1
     }
 
     /// Writes each key of these shards once. Calls `check` after each write.
-    fn round(&mut self, shards: &[u16], mut check: impl FnMut(&Self)) {
+    fn write_all_keys(&mut self, shards: &[u16], mut check: impl FnMut(&Self)) {
         for number in 0..KEYS_PER_SHARD {
             for shard in shards {
                 let keys = (0..).map(|salt| Bytes::from(format!("{number}/{salt}")));
@@ -99,30 +99,30 @@ impl Load {
                 let steps = vec![Step::Put { key, value }];
                 let outcome = self.call(&Operation::Transact { steps });
                 assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-                (0..3).for_each(|node_index| self.account(node_index));
+                (0..3).for_each(|node_index| self.update_disk_accounting(node_index));
                 check(self);
             }
         }
     }
 
     /// Counts a machine's new records, and repeats a reclaim request until it is fulfilled.
-    fn account(&mut self, node_index: usize) {
+    fn update_disk_accounting(&mut self, node_index: usize) {
         let (world, disk) = (&mut self.cluster.world, &mut self.disks[node_index]);
         let records = || world.records(NodeId(node_index as u16 + 1));
-        let counted = disk.retained.back().map(|(lsn, _)| *lsn);
-        for (lsn, record, _) in records().filter(|(lsn, ..)| Some(*lsn) > counted) {
+        let last_counted_lsn = disk.retained.back().map(|(lsn, _)| *lsn);
+        for (lsn, record, _) in records().filter(|(lsn, ..)| Some(*lsn) > last_counted_lsn) {
             let mut bytes = Vec::new();
             record.encode(&mut bytes);
-            disk.written += bytes.len();
+            disk.written_bytes += bytes.len();
             disk.retained.push_back((lsn, bytes.len()));
         }
-        let first = records().next().map_or(Lsn::ZERO, |(lsn, ..)| lsn);
-        disk.retained.retain(|(lsn, _)| *lsn >= first);
-        disk.reclaim.take_if(|before| *before <= first);
-        if disk.reclaim.is_none() && disk.length() > LOG_BYTES {
-            disk.reclaim = counted;
+        let first_lsn = records().next().map_or(Lsn::ZERO, |(lsn, ..)| lsn);
+        disk.retained.retain(|(lsn, _)| *lsn >= first_lsn);
+        disk.pending_reclaim.take_if(|before| *before <= first_lsn);
+        if disk.pending_reclaim.is_none() && disk.retained_bytes() > LOG_BYTES {
+            disk.pending_reclaim = last_counted_lsn;
         }
-        if let Some(before) = disk.reclaim {
+        if let Some(before) = disk.pending_reclaim {
             let input = Input::Reclaim(before);
             world
                 .input(node_index, input)
@@ -132,13 +132,18 @@ impl Load {
 
     /// The worst machine's bytes written per byte of operations.
     fn amplification(&self) -> f64 {
-        let written = self.disks.iter().map(|disk| disk.written).max();
-        written.unwrap_or(0) as f64 / self.sent as f64
+        let written_bytes = self.disks.iter().map(|disk| disk.written_bytes).max();
+        written_bytes.unwrap_or(0) as f64 / self.sent_bytes as f64
     }
 
     /// The worst machine's log length, as a multiple of the state's size.
-    fn length(&self) -> f64 {
-        self.disks.iter().map(Disk::length).max().unwrap_or(0) as f64 / STATE_BYTES as f64
+    fn log_to_state_ratio(&self) -> f64 {
+        self.disks
+            .iter()
+            .map(DiskAccounting::retained_bytes)
+            .max()
+            .unwrap_or(0) as f64
+            / STATE_BYTES as f64
     }
 
     fn assert_values(&mut self) {
@@ -161,17 +166,23 @@ fn the_state_is_written_once_per_checkpoint() {
     assert_written_once(Load::with_background_checkpoints(), 5.5);
 }
 
-fn assert_written_once(mut load: Load, length_max: f64) {
-    load.round(&[1, 2, 3], |_| {});
-    let loaded = load.amplification();
-    assert!(loaded < 1.1, "{loaded} while every write adds a key");
+fn assert_written_once(mut load: Load, log_ratio_max: f64) {
+    load.write_all_keys(&[1, 2, 3], |_| {});
+    let initial_amplification = load.amplification();
+    assert!(
+        initial_amplification < 1.1,
+        "{initial_amplification} while every write adds a key"
+    );
     for _ in 0..7 {
-        load.round(&[1, 2, 3], |load| {
-            let (amplification, length) = (load.amplification(), load.length());
+        load.write_all_keys(&[1, 2, 3], |load| {
+            let (amplification, log_ratio) = (load.amplification(), load.log_to_state_ratio());
             assert!(amplification < 1.8, "{amplification} bytes per byte");
             // Two checkpoints and the commits between them take 3.5, and Raft releases records in
             // steps of 64 entries.
-            assert!(length < length_max, "the log is {length} times the state");
+            assert!(
+                log_ratio < log_ratio_max,
+                "the log is {log_ratio} times the state"
+            );
         });
     }
 }
@@ -179,12 +190,12 @@ fn assert_written_once(mut load: Load, length_max: f64) {
 #[test]
 fn a_quiet_shard_is_rewritten_rarely_but_does_not_pin_the_log() {
     let mut load = Load::new(1);
-    load.round(&[1, 2, 3], |_| {});
+    load.write_all_keys(&[1, 2, 3], |_| {});
     for _ in 0..20 {
-        load.round(&[1], |load| {
-            let (amplification, length) = (load.amplification(), load.length());
+        load.write_all_keys(&[1], |load| {
+            let (amplification, log_ratio) = (load.amplification(), load.log_to_state_ratio());
             assert!(amplification < 2.2, "{amplification} bytes per byte");
-            assert!(length < 6.0, "the log is {length} times the state");
+            assert!(log_ratio < 6.0, "the log is {log_ratio} times the state");
         });
     }
     load.assert_values();
@@ -195,9 +206,9 @@ fn a_quiet_shard_is_rewritten_rarely_but_does_not_pin_the_log() {
 #[test]
 fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
     let mut load = Load::new(SMALL_MEMORY_SEED);
-    load.round(&[1, 2, 3], |_| {});
+    load.write_all_keys(&[1, 2, 3], |_| {});
     load.cluster.world.crash(2, None);
-    (0..2).for_each(|_| load.round(&[1, 2, 3], |_| {}));
+    (0..2).for_each(|_| load.write_all_keys(&[1, 2, 3], |_| {}));
 
     let machine = load.cluster.world.protocol(NodeId(1)).cloned();
     let mut machine = machine.expect("it is up");
@@ -206,11 +217,11 @@ fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
     assert!(evicted.len() == 3 && evicted.iter().all(|bytes| *bytes > STATE_BYTES / 3));
 
     load.cluster.world.start(2).expect("its disk is intact");
-    load.cluster.pass(Duration::from_secs(5));
+    load.cluster.run_for(Duration::from_secs(5));
     assert!(load.cluster.world.sent_of("Snapshot") >= 3);
     // Machine 2 misses the next writes, so only machine 3 can succeed machine 1.
     load.cluster.world.crash(1, None);
-    let steps = super::cluster::keys()
+    let steps = super::cluster::one_key_per_shard()
         .map(|key| Step::Delete { key })
         .into();
     load.call(&Operation::Transact { steps });
@@ -249,11 +260,11 @@ fn the_leader_of_a_large_shard_may_pause_for_longer() {
             load.call(&Operation::Transact { steps });
         }
         let cluster = &mut load.cluster;
-        cluster.pass(Duration::from_millis(100));
+        cluster.run_for(Duration::from_millis(100));
         cluster.world.crash(cluster.hosts()[&NodeId(1)].0, None);
-        cluster.pass(Duration::from_millis(320));
+        cluster.run_for(Duration::from_millis(320));
         let is_replaced = cluster.hosts().contains_key(&NodeId(1));
-        cluster.pass(Duration::from_secs(2));
+        cluster.run_for(Duration::from_secs(2));
         assert_eq!(cluster.hosts().len(), 3, "a failed leader is replaced");
         !is_replaced
     };
@@ -294,7 +305,7 @@ fn commits_do_not_wait_for_a_checkpoint() {
 #[test]
 fn a_host_may_fail_during_a_background_checkpoint() {
     let mut load = Load::with_background_checkpoints();
-    let [journal, ..] = super::cluster::keys();
+    let [journal, ..] = super::cluster::one_key_per_shard();
     let keys = (0_u32..).map(|number| Bytes::copy_from_slice(&number.to_le_bytes()));
     let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1)).take(8);
     let mut expected = Vec::new();
@@ -313,12 +324,12 @@ fn a_host_may_fail_during_a_background_checkpoint() {
         if number % 67 == 66 {
             let (node_index, _) = load.cluster.hosts()[&NodeId(1)];
             load.cluster.world.crash(node_index, None);
-            load.cluster.pass(Duration::from_secs(2));
+            load.cluster.run_for(Duration::from_secs(2));
             load.cluster
                 .world
                 .start(node_index)
                 .expect("its disk is intact");
-            load.cluster.pass(Duration::from_secs(1));
+            load.cluster.run_for(Duration::from_secs(1));
         }
     }
     load.values.insert(journal, expected.into());

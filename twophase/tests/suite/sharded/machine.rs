@@ -17,7 +17,7 @@ type Timer = <Shards as Protocol>::Timer;
 pub(super) struct MachineOutput {
     pub(super) messages: Vec<(NodeId, Message)>,
     pub(super) events: Vec<Event>,
-    released: Lsn,
+    released_before: Lsn,
 }
 
 impl Outlet<Message, Event> for MachineOutput {
@@ -28,7 +28,7 @@ impl Outlet<Message, Event> for MachineOutput {
         self.events.push(event);
     }
     fn release(&mut self, before: Lsn) {
-        self.released = before;
+        self.released_before = before;
     }
 }
 
@@ -42,8 +42,8 @@ pub(super) struct Machine {
     timers: BTreeMap<Timer, Time>,
     pub(super) disk: Vec<(Lsn, Record)>,
     /// The bytes written since the disk's last report, and their peak.
-    pub(super) unsynced: usize,
-    pub(super) unsynced_max: usize,
+    pub(super) unsynced_bytes: usize,
+    pub(super) unsynced_bytes_max: usize,
 }
 
 impl Machine {
@@ -66,18 +66,18 @@ impl Machine {
     ) -> Result<Self, RecoverError> {
         let members = Members::new((1..=count).map(NodeId)).expect("distinct machines");
         let config = Shards::config(options, &members, node).expect("the options fit");
-        let last = disk.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn);
+        let last_lsn = disk.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn);
         let mut machine = Self {
             node,
             protocol: Shards::recover(config, Boot(boot), disk.iter().cloned())?,
-            effects: Effects::new(last),
-            gate: Gate::new(last),
+            effects: Effects::new(last_lsn),
+            gate: Gate::new(last_lsn),
             output: MachineOutput::default(),
             now: Time::ZERO,
             timers: BTreeMap::new(),
             disk,
-            unsynced: 0,
-            unsynced_max: 0,
+            unsynced_bytes: 0,
+            unsynced_bytes_max: 0,
         };
         machine.input(Input::Start);
         Ok(machine)
@@ -87,16 +87,16 @@ impl Machine {
         self.protocol.handle(self.now, input, &mut self.effects);
         self.protocol.flush(self.now, &mut self.effects);
         self.gate.admit(&mut self.effects, &mut self.output);
-        let (last, _, records) = self.effects.take_records();
-        let first = last.0 + 1 - records.len() as u64;
+        let (last_lsn, _, records) = self.effects.take_records();
+        let first = last_lsn.0 + 1 - records.len() as u64;
         for (lsn, record) in (first..).zip(records) {
             let mut bytes = Vec::new();
             record.encode(&mut bytes);
-            self.unsynced += bytes.len();
+            self.unsynced_bytes += bytes.len();
             let record = Record::decode(bytes.into()).expect("it was just encoded");
             self.disk.push((Lsn(lsn), record));
         }
-        self.unsynced_max = self.unsynced_max.max(self.unsynced);
+        self.unsynced_bytes_max = self.unsynced_bytes_max.max(self.unsynced_bytes);
         for (timer, range) in self.effects.take_timers() {
             match range {
                 // Staggered, so that machines do not campaign simultaneously.
@@ -112,23 +112,24 @@ impl Machine {
 
     /// Lets the disk catch up. Returns whether it was behind.
     pub(super) fn sync(&mut self) -> bool {
-        let last = self.effects.last();
-        let is_behind = last > self.gate.durable();
+        let last_lsn = self.effects.last();
+        let is_behind = last_lsn > self.gate.durable();
         if is_behind {
-            self.unsynced = 0;
-            self.gate.open(last, &mut self.effects, &mut self.output);
-            self.input(Input::Durable(last));
+            self.unsynced_bytes = 0;
+            self.gate
+                .open(last_lsn, &mut self.effects, &mut self.output);
+            self.input(Input::Durable(last_lsn));
         }
         is_behind
     }
 
     /// When the next timer expires.
-    pub(super) fn next(&self) -> Time {
+    pub(super) fn next_deadline(&self) -> Time {
         self.timers.values().min().copied().unwrap_or(Time::MAX)
     }
 
     /// Lets the next timer expire.
-    pub(super) fn expire(&mut self) {
+    pub(super) fn fire_next_timer(&mut self) {
         let next = self.timers.iter().min_by_key(|(_, deadline)| **deadline);
         let (timer, deadline) = next
             .map(|(timer, deadline)| (*timer, *deadline))
@@ -144,12 +145,12 @@ impl Machine {
             let (from, message) = self.output.messages.remove(0);
             self.input(Input::Receive { from, message });
         } else if !self.sync() {
-            self.expire();
+            self.fire_next_timer();
         }
     }
 
     /// Steps until an event responds to the query.
-    fn until<T>(&mut self, description: &str, extract: impl Fn(&Event) -> Option<T>) -> T {
+    fn step_until<T>(&mut self, description: &str, extract: impl Fn(&Event) -> Option<T>) -> T {
         for _ in 0..10_000 {
             if let Some(value) = mem::take(&mut self.output.events).iter().find_map(&extract) {
                 return value;
@@ -159,15 +160,15 @@ impl Machine {
         panic!("never {description}");
     }
 
-    pub(super) fn run(&mut self) -> Boot {
-        self.until("hosted", |event| match event {
+    pub(super) fn run_until_hosting(&mut self) -> Boot {
+        self.step_until("hosted", |event| match event {
             Event::Hosting { run, .. } => *run,
             _ => None,
         })
     }
 
-    pub(super) fn restored(&mut self) -> Bytes {
-        self.until("restored", |event| match event {
+    pub(super) fn run_until_restored(&mut self) -> Bytes {
+        self.step_until("restored", |event| match event {
             Event::Node {
                 event: atomic_commit::Event::Restore { state },
                 ..
@@ -177,8 +178,8 @@ impl Machine {
     }
 
     /// The records that would survive a crash now.
-    pub(super) fn crashed(&self) -> Vec<(Lsn, Record)> {
-        let durable = self.output.released..=self.gate.durable();
+    pub(super) fn durable_records(&self) -> Vec<(Lsn, Record)> {
+        let durable = self.output.released_before..=self.gate.durable();
         let records = self.disk.iter();
         let retained = records.filter(|(lsn, _)| durable.contains(lsn));
         retained.cloned().collect()

@@ -3,7 +3,7 @@
 
 use super::{
     ShardOptions, Shards,
-    cluster::{Cluster, DELAY, add, keys},
+    cluster::{Cluster, MESSAGE_DELAY, add_operation, one_key_per_shard},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -22,41 +22,41 @@ fn cluster_with_spread_leaders(options: &ShardOptions) -> (Cluster, [usize; 3]) 
         let cluster = Cluster::new(seed, options.clone(), Duration::from_secs(2));
         let hosts = cluster.hosts();
         let node_indexes: Vec<usize> = hosts.values().map(|(node_index, _)| *node_index).collect();
-        if let [first, second, third] = node_indexes[..]
-            && first != second
-            && second != third
-            && third != first
+        if let [first_leader, second_leader, third_leader] = node_indexes[..]
+            && first_leader != second_leader
+            && second_leader != third_leader
+            && third_leader != first_leader
         {
-            return (cluster, [first, second, third]);
+            return (cluster, [first_leader, second_leader, third_leader]);
         }
     }
     unreachable!("some seed spreads the leaders")
 }
 
-const fn node(node_index: usize) -> NodeId {
+const fn node_id(node_index: usize) -> NodeId {
     NodeId(node_index as u16 + 1)
 }
 
 /// A read whose query reaches one shard before a transfer, and the other after it.
 fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
-    let (mut cluster, [first, second, reader]) = cluster_with_spread_leaders(options);
-    let [from, to, _] = keys();
-    let payment = cluster.call(first, 1, &add(&[(&from, 10), (&to, 10)]));
+    let (mut cluster, [first_leader, second_leader, reader]) = cluster_with_spread_leaders(options);
+    let [from, to, _] = one_key_per_shard();
+    let payment = cluster.call(first_leader, 1, &add_operation(&[(&from, 10), (&to, 10)]));
     cluster.await_response(payment);
-    cluster.pass(DELAY * 50);
+    cluster.run_for(MESSAGE_DELAY * 50);
     cluster
         .world
-        .distance(node(reader), node(second), SLOW_LINK_DELAY);
+        .distance(node_id(reader), node_id(second_leader), SLOW_LINK_DELAY);
     let keys = vec![from.clone(), to.clone()];
     let read = cluster.call(reader, 1, &Operation::Read { keys });
-    cluster.pass(DELAY * 5);
-    let moved = cluster.call(first, 2, &add(&[(&from, -3), (&to, 3)]));
-    cluster.await_response(moved);
+    cluster.run_for(MESSAGE_DELAY * 5);
+    let transfer_call = cluster.call(first_leader, 2, &add_operation(&[(&from, -3), (&to, 3)]));
+    cluster.await_response(transfer_call);
     cluster.read_values(read)
 }
 
 #[test]
-fn a_read_around_a_transfer_sees_all_of_it() {
+fn a_read_concurrent_with_a_transfer_sees_the_whole_transfer() {
     assert_eq!(read_around_a_transfer(&ShardOptions::default()), [7, 13]);
 }
 
@@ -64,9 +64,9 @@ fn a_read_around_a_transfer_sees_all_of_it() {
 /// versions.
 #[test]
 fn a_read_completes_while_others_write_without_a_pause() {
-    let (mut cluster, [first, second, reader]) =
+    let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
-    let keys = keys();
+    let keys = one_key_per_shard();
     let read = cluster.call(
         reader,
         1,
@@ -74,25 +74,26 @@ fn a_read_completes_while_others_write_without_a_pause() {
             keys: keys.to_vec(),
         },
     );
-    let limit = cluster.world.now() + Duration::from_secs(1);
+    let deadline = cluster.world.now() + Duration::from_secs(1);
     let mut writers: Vec<_> = (0..12)
         .map(|number| {
             (
                 ClientId(10 + number),
-                [first, second][number as usize % 2],
+                [first_leader, second_leader][number as usize % 2],
                 0,
                 None,
             )
         })
         .collect();
     while !cluster.responses.contains_key(&read) {
-        assert!(cluster.world.now() < limit, "the read starves");
+        assert!(cluster.world.now() < deadline, "the read starves");
         for (client, node_index, sequence, call) in &mut writers {
             if call.is_none_or(|call| cluster.responses.contains_key(&call)) {
                 *sequence += 1;
                 cluster.client = *client;
-                let changed = &keys[*sequence as usize % 3];
-                *call = Some(cluster.call(*node_index, *sequence, &add(&[(changed, 1)])));
+                let changed_key = &keys[*sequence as usize % 3];
+                *call =
+                    Some(cluster.call(*node_index, *sequence, &add_operation(&[(changed_key, 1)])));
             }
         }
         cluster.step();
@@ -103,7 +104,7 @@ fn a_read_completes_while_others_write_without_a_pause() {
 #[test]
 fn a_value_that_no_client_could_read_is_rejected() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-    let [key, ..] = keys();
+    let [key, ..] = one_key_per_shard();
     let append = |value: Bytes| Operation::Transact {
         steps: vec![Step::Append {
             key: key.clone(),
@@ -111,15 +112,15 @@ fn a_value_that_no_client_could_read_is_rejected() {
         }],
     };
     let largest_value = vec![b'x'; (7 << 20) - 64];
-    let written = cluster.call(0, 1, &append(largest_value.into()));
+    let write_call = cluster.call(0, 1, &append(largest_value.into()));
     assert!(matches!(
-        cluster.await_response(written).1,
+        cluster.await_response(write_call).1,
         Outcome::Committed { .. }
     ));
-    let rejected = cluster.call(0, 2, &append("y".into()));
+    let oversized_call = cluster.call(0, 2, &append("y".into()));
     let reason = refusal::TOO_LARGE.into();
     assert_eq!(
-        cluster.await_response(rejected).1,
+        cluster.await_response(oversized_call).1,
         Outcome::Refused { reason }
     );
     let read = cluster.call(1, 3, &Operation::Read { keys: vec![key] });
@@ -134,7 +135,7 @@ fn a_value_that_no_client_could_read_is_rejected() {
 
 /// A transport drops longer messages, and the read would be tried again until its time is up.
 #[test]
-fn a_read_that_no_message_has_room_for_is_rejected() {
+fn a_read_that_exceeds_the_message_limit_is_rejected() {
     let options = Shards::within(ShardOptions::default(), 1 << 20);
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
     let keys = (0..).map(|number| Bytes::from(format!("long {number}")));
@@ -146,8 +147,8 @@ fn a_read_that_no_message_has_room_for_is_rejected() {
     };
     for (sequence, key) in (1..).zip(&keys) {
         let steps = vec![put(key, 100_000)];
-        let written = cluster.call(0, sequence, &Operation::Transact { steps });
-        let (_, outcome) = cluster.await_response(written);
+        let write_call = cluster.call(0, sequence, &Operation::Transact { steps });
+        let (_, outcome) = cluster.await_response(write_call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     }
     let mut read = |count: usize| {
@@ -159,10 +160,10 @@ fn a_read_that_no_message_has_room_for_is_rejected() {
     let reason = refusal::TOO_LONG.into();
     assert_eq!(read(10), Outcome::Refused { reason });
     let steps = vec![put(&keys[0], 950_000)];
-    let written = cluster.call(0, 21, &Operation::Transact { steps });
+    let write_call = cluster.call(0, 21, &Operation::Transact { steps });
     let reason = refusal::TOO_LARGE.into();
     assert_eq!(
-        cluster.await_response(written).1,
+        cluster.await_response(write_call).1,
         Outcome::Refused { reason }
     );
 }
@@ -182,25 +183,25 @@ fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
     assert!(leaders(&cluster).iter().all(Option::is_some));
     // Each of the others shares one of its two shards with it.
     cluster.world.crash(2, None);
-    cluster.pass(Duration::from_secs(5));
+    cluster.run_for(Duration::from_secs(5));
     assert_eq!(leaders(&cluster), [None, None]);
 }
 
 /// Queries are retransmitted before the first response can arrive.
 #[test]
 fn a_long_link_delays_a_read_and_does_not_prevent_it() {
-    let (mut cluster, [first, second, reader]) =
+    let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
-    let [from, to, _] = keys();
-    let payment = cluster.call(first, 1, &add(&[(&from, 1), (&to, 2)]));
+    let [from, to, _] = one_key_per_shard();
+    let payment = cluster.call(first_leader, 1, &add_operation(&[(&from, 1), (&to, 2)]));
     cluster.await_response(payment);
-    for node_index in [first, second] {
+    for node_index in [first_leader, second_leader] {
         cluster
             .world
-            .distance(node(reader), node(node_index), SLOW_LINK_DELAY * 2);
+            .distance(node_id(reader), node_id(node_index), SLOW_LINK_DELAY * 2);
         cluster
             .world
-            .distance(node(node_index), node(reader), SLOW_LINK_DELAY * 2);
+            .distance(node_id(node_index), node_id(reader), SLOW_LINK_DELAY * 2);
     }
     let keys = vec![from, to];
     let read = cluster.call(reader, 1, &Operation::Read { keys });
@@ -210,22 +211,23 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
 /// The client's machine retransmits before the first response can arrive.
 #[test]
 fn a_write_without_a_session_is_executed_once_over_a_long_link() {
-    let (mut cluster, [first, _, caller]) = cluster_with_spread_leaders(&ShardOptions::default());
+    let (mut cluster, [first_leader, _, caller]) =
+        cluster_with_spread_leaders(&ShardOptions::default());
     cluster
         .world
-        .distance(node(caller), node(first), SLOW_LINK_DELAY * 3);
+        .distance(node_id(caller), node_id(first_leader), SLOW_LINK_DELAY * 3);
     cluster
         .world
-        .distance(node(first), node(caller), SLOW_LINK_DELAY * 3);
-    let [key, ..] = keys();
+        .distance(node_id(first_leader), node_id(caller), SLOW_LINK_DELAY * 3);
+    let [key, ..] = one_key_per_shard();
     cluster.client = ClientId(0);
     for total in [10, 20] {
-        let added = cluster.call(caller, 1, &add(&[(&key, 10)]));
-        let (_, outcome) = cluster.await_response(added);
+        let add_call = cluster.call(caller, 1, &add_operation(&[(&key, 10)]));
+        let (_, outcome) = cluster.await_response(add_call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-        cluster.pass(Duration::from_secs(2));
+        cluster.run_for(Duration::from_secs(2));
         let keys = vec![key.clone()];
-        let read = cluster.call(first, 1, &Operation::Read { keys });
+        let read = cluster.call(first_leader, 1, &Operation::Read { keys });
         assert_eq!(cluster.read_values(read), [total]);
     }
 }
@@ -233,15 +235,16 @@ fn a_write_without_a_session_is_executed_once_over_a_long_link() {
 /// The leaders of two shards do not reach each other, in one direction or in both, and the third machine reaches both.
 /// `cuts`: from which of the two to which.
 fn transact_around_a_cut(cuts: &[(usize, usize)]) {
-    let (mut cluster, [first, second, _]) = cluster_with_spread_leaders(&ShardOptions::default());
+    let (mut cluster, [first_leader, second_leader, _]) =
+        cluster_with_spread_leaders(&ShardOptions::default());
     let leaders = cluster.hosts();
-    let remote_nodes = [first, second].map(node);
+    let remote_nodes = [first_leader, second_leader].map(node_id);
     for (from, to) in cuts {
         cluster.world.cut(remote_nodes[*from], remote_nodes[*to]);
     }
-    cluster.pass(Duration::from_secs(1));
-    let [key, other, _] = keys();
-    let operation = add(&[(&key, 1), (&other, 1)]);
+    cluster.run_for(Duration::from_secs(1));
+    let [key, other_key, _] = one_key_per_shard();
+    let operation = add_operation(&[(&key, 1), (&other_key, 1)]);
     let latency_of = |cluster: &mut Cluster, node_index, sequence| {
         let started_at = cluster.world.now();
         let call = cluster.call(node_index, sequence, &operation);
@@ -249,35 +252,35 @@ fn transact_around_a_cut(cuts: &[(usize, usize)]) {
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         ended_at.since(started_at)
     };
-    let cold_latency = latency_of(&mut cluster, first, 1);
+    let cold_latency = latency_of(&mut cluster, first_leader, 1);
     assert!(
         cold_latency < Duration::from_secs(2),
         "took {cold_latency:?}"
     );
     for sequence in 2..10 {
-        let node_index = [first, second][sequence as usize % 2];
+        let node_index = [first_leader, second_leader][sequence as usize % 2];
         let warm_latency = latency_of(&mut cluster, node_index, sequence);
         assert!(
-            warm_latency < DELAY * 30,
+            warm_latency < MESSAGE_DELAY * 30,
             "took {warm_latency:?} by the known way"
         );
-        cluster.pass(Duration::from_millis(sequence * 100));
+        cluster.run_for(Duration::from_millis(sequence * 100));
     }
     assert_eq!(cluster.hosts(), leaders, "no election did it");
     for (from, to) in cuts {
         cluster.world.mend(remote_nodes[*from], remote_nodes[*to]);
     }
-    cluster.pass(Duration::from_secs(1));
-    latency_of(&mut cluster, first, 10);
-    cluster.pass(Duration::from_secs(11));
+    cluster.run_for(Duration::from_secs(1));
+    latency_of(&mut cluster, first_leader, 10);
+    cluster.run_for(Duration::from_secs(11));
     let request_count = cluster.world.sent_of("Ask");
-    latency_of(&mut cluster, second, 11);
+    latency_of(&mut cluster, second_leader, 11);
     let request_count = cluster.world.sent_of("Ask") - request_count;
     assert_eq!(request_count, 1, "relays are no longer needed");
 }
 
 #[test]
-fn leaders_that_do_not_reach_each_other_continue_by_way_of_a_third_machine() {
+fn disconnected_leaders_relay_through_a_third_machine() {
     transact_around_a_cut(&[(0, 1), (1, 0)]);
 }
 
@@ -290,34 +293,35 @@ fn a_link_that_is_cut_in_one_direction_is_bypassed_too() {
 /// Two transactions on the first two shards, each of which reads the key that the other writes. The
 /// third shard coordinates both, and their requests reach the two shards in opposite order. Returns
 /// how many committed.
-fn write_skew(options: &ShardOptions) -> usize {
-    let (mut cluster, [first, second, third]) = cluster_with_spread_leaders(options);
-    let [key, other, _] = keys();
+fn commits_under_write_skew(options: &ShardOptions) -> usize {
+    let (mut cluster, [first_leader, second_leader, third_leader]) =
+        cluster_with_spread_leaders(options);
+    let [key, other_key, _] = one_key_per_shard();
     // A key that was never written has the version that a read returns.
-    let keys = vec![key.clone(), other.clone()];
-    let read = cluster.call(third, 1, &Operation::Read { keys });
+    let keys = vec![key.clone(), other_key.clone()];
+    let read = cluster.call(third_leader, 1, &Operation::Read { keys });
     let (_, Outcome::Values { items }) = cluster.await_response(read) else {
         panic!("no values");
     };
-    let mut coordinated = (0..)
+    let mut third_shard_keys = (0..)
         .map(|number| Bytes::from(format!("coordinated {number}")))
         .filter(|key| shard_of(key, 3) == NodeId(3));
-    let mut transact = |expected: usize| {
-        let keys = [&key, &other];
+    let mut transact = |read_key_index: usize| {
+        let keys = [&key, &other_key];
         let add = |key| Step::Add { key, amount: 1 };
         Operation::Transact {
             steps: vec![
-                add(coordinated.next().expect("the third shard has keys")),
+                add(third_shard_keys.next().expect("the third shard has keys")),
                 Step::Expect {
-                    key: keys[expected].clone(),
-                    version: items[expected].version,
+                    key: keys[read_key_index].clone(),
+                    version: items[read_key_index].version,
                 },
-                add(keys[1 - expected].clone()),
+                add(keys[1 - read_key_index].clone()),
             ],
         }
     };
-    let calls = [(0, second), (1, first)].map(|(expected, slow_node)| {
-        for node_index in [first, second] {
+    let calls = [(0, second_leader), (1, first_leader)].map(|(read_key_index, slow_node)| {
+        for node_index in [first_leader, second_leader] {
             let extra_delay = if node_index == slow_node {
                 SLOW_LINK_DELAY
             } else {
@@ -325,21 +329,21 @@ fn write_skew(options: &ShardOptions) -> usize {
             };
             cluster
                 .world
-                .distance(node(third), node(node_index), extra_delay);
+                .distance(node_id(third_leader), node_id(node_index), extra_delay);
         }
-        cluster.client = ClientId(2 + expected as u128);
-        let call = cluster.call(third, 1, &transact(expected));
-        cluster.pass(DELAY * 3);
+        cluster.client = ClientId(2 + read_key_index as u128);
+        let call = cluster.call(third_leader, 1, &transact(read_key_index));
+        cluster.run_for(MESSAGE_DELAY * 3);
         call
     });
     let outcomes = calls.map(|call| cluster.await_response(call).1);
-    let committed = |outcome: &&Outcome| matches!(outcome, Outcome::Committed { .. });
-    outcomes.iter().filter(committed).count()
+    let is_committed = |outcome: &&Outcome| matches!(outcome, Outcome::Committed { .. });
+    outcomes.iter().filter(is_committed).count()
 }
 
 #[test]
 fn two_transactions_do_not_both_miss_each_others_writes() {
-    assert!(write_skew(&ShardOptions::default()) < 2);
+    assert!(commits_under_write_skew(&ShardOptions::default()) < 2);
 }
 
 #[cfg(feature = "faults")]
@@ -362,7 +366,10 @@ mod planted {
 
     #[test]
     fn a_shard_that_is_only_read_and_unlocks_early_is_found() {
-        assert_eq!(write_skew(&with_bug(PlantedBug::ReadersUnlockEarly)), 2);
+        assert_eq!(
+            commits_under_write_skew(&with_bug(PlantedBug::ReadersUnlockEarly)),
+            2
+        );
     }
 }
 
@@ -376,11 +383,19 @@ fn transactions_in_opposite_orders_commit_under_every_lock_policy() {
     ] {
         let mut options = ShardOptions::default();
         options.store.policy = policy;
-        let (mut cluster, [first, second, _]) = cluster_with_spread_leaders(&options);
-        let [one, other, _] = keys();
-        let forward = cluster.call(first, 1, &add(&[(&one, 1), (&other, 1)]));
+        let (mut cluster, [first_leader, second_leader, _]) = cluster_with_spread_leaders(&options);
+        let [key, other_key, _] = one_key_per_shard();
+        let forward = cluster.call(
+            first_leader,
+            1,
+            &add_operation(&[(&key, 1), (&other_key, 1)]),
+        );
         cluster.client = ClientId(2);
-        let backward = cluster.call(second, 1, &add(&[(&other, 1), (&one, 1)]));
+        let backward = cluster.call(
+            second_leader,
+            1,
+            &add_operation(&[(&other_key, 1), (&key, 1)]),
+        );
         for call in [forward, backward] {
             let (_, outcome) = cluster.await_response(call);
             assert!(

@@ -13,7 +13,7 @@ mod slow_link;
 mod snapshot_membership;
 mod survivor;
 
-use cluster::{Cluster, DELAY, add, keys};
+use cluster::{Cluster, MESSAGE_DELAY, add_operation, one_key_per_shard};
 use consensus_core::{
     NodeId, Protocol as _,
     fault::FaultKind,
@@ -30,7 +30,7 @@ use twophase::TwoPhase;
 type Shards = Sharded<Raft, TwoPhase>;
 type ShardOptions = Options<Raft, TwoPhase>;
 
-fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
+fn run_seed(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
     let workload = Box::new(ListAppend::default());
     run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
 }
@@ -54,38 +54,41 @@ fn seeds() -> Range<u64> {
 /// progress of a healed majority, although all other machines stay away forever.
 #[test]
 fn every_seed_is_strictly_serializable() {
-    let mut sum = sim::Outcome::default();
+    let mut totals = sim::Outcome::default();
     for seed in seeds().chain(REGRESSION_SEEDS) {
-        let outcome = play(seed, &|_| {});
+        let outcome = run_seed(seed, &|_| {});
         let violation = &outcome.violation;
         assert!(
             violation.is_none(),
             "seed {seed}: {violation:?}\n{}",
             outcome.drawn
         );
-        sum.add(&outcome);
+        totals.add(&outcome);
     }
     println!(
         "{} operations, {} of them unknown, {:?}, {:?}",
-        sum.operations, sum.unknown, sum.faults, sum.checks
+        totals.operations, totals.unknown, totals.faults, totals.checks
     );
     // A few named seeds need not have every fault.
     let expected = [FaultKind::Kill, FaultKind::Isolate, FaultKind::Powerloss];
     for kind in expected.into_iter().filter(|_| seeds().count() >= 100) {
-        assert!(sum.faults.contains_key(&kind), "{kind} was never injected");
+        assert!(
+            totals.faults.contains_key(&kind),
+            "{kind} was never injected"
+        );
     }
 }
 
 /// In these seeds a log keeps only a few entries in memory.
 #[test]
 fn shards_read_evicted_entries_back_under_faults() {
-    let mut sum = sim::Outcome::default();
+    let mut totals = sim::Outcome::default();
     for seed in (10_000..10_040).filter(|seed| seed % 4 < 2) {
-        let outcome = play(seed, &|_| {});
+        let outcome = run_seed(seed, &|_| {});
         assert_eq!(outcome.violation, None, "seed {seed}");
-        sum.add(&outcome);
+        totals.add(&outcome);
     }
-    let reads = sum.checks.get("evicted entries are on disk");
+    let reads = totals.checks.get("evicted entries are on disk");
     assert!(reads > Some(&100), "{reads:?} reads");
 }
 
@@ -118,71 +121,71 @@ fn machines_may_be_readmitted_under_faults() {
 /// A transfer over three shards, during which one machine fails permanently after `steps` steps,
 /// with its unsynced records lost or kept. Returns how long shards had no host, and how long
 /// transactions stayed in doubt after that. `None` if the transfer finished first.
-fn dies_after(
+fn transfer_with_crash_after(
     steps: usize,
     victim: usize,
     keep: Keep,
     options: ShardOptions,
 ) -> Option<(Duration, Duration)> {
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
-    let keys = keys();
+    let keys = one_key_per_shard();
     let read = Operation::Read {
         keys: keys.to_vec(),
     };
     let payment = cluster.call(
         0,
         1,
-        &add(&[(&keys[0], 10), (&keys[1], 10), (&keys[2], 10)]),
+        &add_operation(&[(&keys[0], 10), (&keys[1], 10), (&keys[2], 10)]),
     );
     cluster.await_response(payment);
-    cluster.pass(Duration::from_millis(200));
-    let transfer = add(&[(&keys[0], -3), (&keys[1], 2), (&keys[2], 1)]);
+    cluster.run_for(Duration::from_millis(200));
+    let transfer = add_operation(&[(&keys[0], -3), (&keys[1], 2), (&keys[2], 1)]);
     let started_at = cluster.world.now();
-    let mut moved = cluster.call(0, 2, &transfer);
+    let mut transfer_call = cluster.call(0, 2, &transfer);
     for _ in 0..steps {
         cluster.step();
     }
-    if cluster.world.now().since(started_at) > DELAY * 15 {
+    if cluster.world.now().since(started_at) > MESSAGE_DELAY * 15 {
         return None;
     }
-    let died = cluster.world.now();
+    let crashed_at = cluster.world.now();
     cluster.world.crash(victim, Some(keep));
-    if victim == 0 && !cluster.responses.contains_key(&moved) {
+    if victim == 0 && !cluster.responses.contains_key(&transfer_call) {
         // The machine that the client called has crashed, so the client retries on another.
-        moved = cluster.call(1, 2, &transfer);
+        transfer_call = cluster.call(1, 2, &transfer);
     }
-    let limit = died + Duration::from_secs(5);
+    let deadline = crashed_at + Duration::from_secs(5);
     let survivor = (victim + 1) % 3;
-    let (mut elected, mut early) = (None, None);
+    let (mut elected_at, mut early_read) = (None, None);
     // The repeated transfer is in doubt for a while as well, like any other; the failure is not the
     // cause.
     let mut interrupted = BTreeSet::new();
     loop {
         let hosts = cluster.hosts();
         let mut in_doubt = hosts.values().flat_map(|(_, in_doubt)| in_doubt);
-        if elected.is_none() {
+        if elected_at.is_none() {
             interrupted.extend(in_doubt.clone().copied());
         }
         if hosts.len() == 3 {
-            if elected.is_none() {
-                elected = Some(cluster.world.now());
+            if elected_at.is_none() {
+                elected_at = Some(cluster.world.now());
                 // Read while shards may still be in doubt.
-                early = Some(cluster.call(survivor, 3, &read));
+                early_read = Some(cluster.call(survivor, 3, &read));
             }
             if !in_doubt.any(|transaction| interrupted.contains(transaction)) {
                 break;
             }
         }
-        assert!(cluster.world.now() < limit, "still in doubt: {hosts:?}");
+        assert!(cluster.world.now() < deadline, "still in doubt: {hosts:?}");
         cluster.step();
     }
-    let free = cluster.world.now();
-    let (_, outcome) = cluster.await_response(moved);
+    let resolved_at = cluster.world.now();
+    let (_, outcome) = cluster.await_response(transfer_call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-    if let Some(early) = early {
-        let balances = cluster.read_values(early);
-        let is_whole = balances == [10, 10, 10] || balances == [7, 12, 11];
-        assert!(is_whole, "half a transfer was read: {balances:?}");
+    if let Some(early_read) = early_read {
+        let balances = cluster.read_values(early_read);
+        let is_atomic = balances == [10, 10, 10] || balances == [7, 12, 11];
+        assert!(is_atomic, "half a transfer was read: {balances:?}");
     }
     let read_call = cluster.call(survivor, 4, &read);
     assert_eq!(
@@ -190,8 +193,8 @@ fn dies_after(
         [7, 12, 11],
         "moved once, and whole"
     );
-    let elected = elected.unwrap_or(died);
-    Some((elected.since(died), free.since(elected)))
+    let elected_at = elected_at.unwrap_or(crashed_at);
+    Some((elected_at.since(crashed_at), resolved_at.since(elected_at)))
 }
 
 /// A machine that fails at any step never blocks a transaction, breaks it, or causes it to be
@@ -199,32 +202,36 @@ fn dies_after(
 /// outcome.
 #[test]
 fn any_machine_may_die_at_any_step() {
-    let (mut deaths, mut longest) = (0, (Duration::ZERO, Duration::ZERO));
+    let (mut crashes, mut longest) = (0, (Duration::ZERO, Duration::ZERO));
     for victim in 0..3 {
         for keep in [Keep::Synced, Keep::All] {
             for steps in 0.. {
-                let Some((elected, free)) =
-                    dies_after(steps, victim, keep, ShardOptions::default())
+                let Some((election_time, in_doubt_time)) =
+                    transfer_with_crash_after(steps, victim, keep, ShardOptions::default())
                 else {
                     break;
                 };
-                deaths += 1;
-                longest = (longest.0.max(elected), longest.1.max(free));
+                crashes += 1;
+                longest = (longest.0.max(election_time), longest.1.max(in_doubt_time));
             }
         }
     }
     println!(
-        "{deaths} deaths; no host for {:?}, then in doubt for {:?}",
+        "{crashes} deaths; no host for {:?}, then in doubt for {:?}",
         longest.0, longest.1
     );
-    assert!(deaths > 300, "only {deaths} deaths");
-    assert!(longest.1 <= DELAY * 12, "in doubt for {:?}", longest.1);
+    assert!(crashes > 300, "only {crashes} deaths");
+    assert!(
+        longest.1 <= MESSAGE_DELAY * 12,
+        "in doubt for {:?}",
+        longest.1
+    );
 }
 
 /// Few copies of a long write are sent, because they would fill a slow link.
 #[test]
-fn a_long_write_is_delayed_by_a_crash_no_more_than_a_short_one() {
-    let [key, ..] = keys();
+fn a_crash_delays_a_large_write_no_more_than_a_small_write() {
+    let [key, ..] = one_key_per_shard();
     let latency_of = |bytes| {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
         let (host, _) = cluster.hosts()[&NodeId(1)];
@@ -239,8 +246,11 @@ fn a_long_write_is_delayed_by_a_crash_no_more_than_a_short_one() {
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         responded_at.since(started_at)
     };
-    let (short, long) = (latency_of(1), latency_of(400_000));
-    assert!(long <= short + DELAY * 10, "{long:?}, and not {short:?}");
+    let (small_write_latency, large_write_latency) = (latency_of(1), latency_of(400_000));
+    assert!(
+        large_write_latency <= small_write_latency + MESSAGE_DELAY * 10,
+        "{large_write_latency:?}, and not {small_write_latency:?}"
+    );
 }
 
 #[cfg(feature = "faults")]
@@ -253,7 +263,7 @@ mod planted {
 
     fn assert_bug_found(name: &str, plant: &dyn Fn(&mut ShardOptions)) {
         let violation =
-            (0..SEEDS).find_map(|seed| Some((seed, play(seed, plant).violation?.property)));
+            (0..SEEDS).find_map(|seed| Some((seed, run_seed(seed, plant).violation?.property)));
         println!("{name}: {violation:?}");
         assert!(violation.is_some(), "{name} survived {SEEDS} seeds");
     }
@@ -268,7 +278,7 @@ mod planted {
                 fault: Some(PlantedBug::LocksNotRetaken),
                 ..ShardOptions::default()
             };
-            dies_after(steps, victim, Keep::All, options);
+            transfer_with_crash_after(steps, victim, Keep::All, options);
         }
     }
 

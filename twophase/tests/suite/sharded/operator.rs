@@ -11,14 +11,17 @@ fn options() -> RunOptions<'static, Shards> {
         .with_operator(OperatorTasks::All)
 }
 
-fn is_found(with_bug: fn() -> RunOptions<'static, Shards>) -> bool {
+fn is_bug_found(with_bug: fn() -> RunOptions<'static, Shards>) -> bool {
     (0..1_000).any(|seed| simulate(seed, with_bug()).outcome.violation.is_some())
 }
 
 #[test]
 fn any_history_of_members_and_disks_is_strictly_serializable() {
-    let done = simulate_seeds(0..40, |_| options()).operated;
-    assert!(done.readmitted > 5 && done.removed > 0, "{done:?}");
+    let operator_counts = simulate_seeds(0..40, |_| options()).operated;
+    assert!(
+        operator_counts.readmitted > 5 && operator_counts.removed > 0,
+        "{operator_counts:?}"
+    );
 }
 
 /// One shard promoted such a machine before the others had caught up, and peers then rejected it.
@@ -30,7 +33,7 @@ fn a_machine_that_is_readmitted_without_a_disk_id_catches_up() {
 /// A machine that was down cannot tell that a peer was readmitted since, and rejects its disk.
 #[test]
 fn a_claim_without_the_indexes_of_the_shards_is_found() {
-    assert!(is_found(
+    assert!(is_bug_found(
         || options().with_driver_bug(DriverBug::ClaimWithoutIndexes)
     ));
 }
@@ -38,7 +41,7 @@ fn a_claim_without_the_indexes_of_the_shards_is_found() {
 #[cfg(feature = "faults")]
 #[test]
 fn a_snapshot_with_the_appended_membership_is_found() {
-    assert!(is_found(
+    assert!(is_bug_found(
         || options().with_preparation(Shards::send_appended_membership)
     ));
 }

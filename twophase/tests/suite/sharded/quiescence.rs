@@ -2,7 +2,7 @@
 
 use super::{
     ListAppend, ShardOptions, Shards,
-    cluster::{Cluster, DELAY, add, keys},
+    cluster::{Cluster, MESSAGE_DELAY, add_operation, one_key_per_shard},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -23,7 +23,7 @@ use std::{collections::BTreeSet, time::Duration};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The activity of three machines with three shards in ten minutes without requests.
-fn idle(prepare: Option<fn(&mut Shards)>) -> Idle {
+fn measure_idle(prepare: Option<fn(&mut Shards)>) -> Idle {
     let laboratory = Laboratory::<ShardOptions> {
         settle: MINUTE,
         ..Laboratory::default()
@@ -34,7 +34,10 @@ fn idle(prepare: Option<fn(&mut Shards)>) -> Idle {
 
 #[test]
 fn idle_shards_cost_next_to_nothing() {
-    let (awake, quiescent) = (idle(None), idle(Some(|machine| machine.may_rest(10))));
+    let (awake, quiescent) = (
+        measure_idle(None),
+        measure_idle(Some(|machine| machine.may_rest(10))),
+    );
     println!("in ten minutes awake {awake:?}, resting {quiescent:?}");
     assert!(
         awake.messages > 120_000 && awake.records > 1_200,
@@ -44,8 +47,8 @@ fn idle_shards_cost_next_to_nothing() {
         quiescent.messages <= 300 && quiescent.timers <= 300,
         "{quiescent:?}"
     );
-    let others = (quiescent.records, quiescent.leader_changes);
-    assert_eq!(others, (0, 0), "{quiescent:?}");
+    let records_and_leader_changes = (quiescent.records, quiescent.leader_changes);
+    assert_eq!(records_and_leader_changes, (0, 0), "{quiescent:?}");
 }
 
 #[test]
@@ -72,16 +75,20 @@ fn quiescent_shards_serve_although_a_machine_is_lost() {
     for victim in 0..3 {
         let options = ShardOptions::default();
         let allow_quiescence: fn(&mut Shards) = |machine| machine.may_rest(2);
-        let mut cluster =
-            Cluster::prepared(1, options, Duration::from_secs(10), Some(allow_quiescence));
+        let mut cluster = Cluster::with_quiescence_setup(
+            1,
+            options,
+            Duration::from_secs(10),
+            Some(allow_quiescence),
+        );
         let before = cluster.world.counts();
-        cluster.pass(Duration::from_secs(10));
+        cluster.run_for(Duration::from_secs(10));
         assert_eq!(cluster.world.counts().since(before).messages, 0);
         cluster.world.crash(victim, None);
-        let keys = keys();
+        let keys = one_key_per_shard();
         let changes = keys.each_ref().map(|key| (key, 1));
         let started_at = cluster.world.now();
-        let call = cluster.call((victim + 1) % 3, 1, &add(&changes));
+        let call = cluster.call((victim + 1) % 3, 1, &add_operation(&changes));
         let (responded_at, outcome) = cluster.await_response(call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         let elapsed = responded_at.since(started_at);
@@ -101,7 +108,7 @@ fn a_machine_that_is_asked_hands_its_shards_over() {
         .input(node_index, hand_over)
         .expect("every property holds");
     // An election timeout is many times longer.
-    cluster.pass(DELAY * 30);
+    cluster.run_for(MESSAGE_DELAY * 30);
     let hosts = cluster.hosts();
     assert!(
         hosts.len() == 3 && hosts.values().all(|(host, _)| *host != node_index),
@@ -112,25 +119,25 @@ fn a_machine_that_is_asked_hands_its_shards_over() {
 /// A machine waits for half a second at its stop, and the group of a shard for an election timeout.
 #[test]
 fn no_shard_is_handed_to_a_machine_that_is_down() {
-    for down in [1, 2] {
+    for down_index in [1, 2] {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-        cluster.world.crash(down, None);
-        for node_index in [0, 3 - down] {
+        cluster.world.crash(down_index, None);
+        for node_index in [0, 3 - down_index] {
             // Wait until the leaders know that the machine is down.
-            cluster.pass(Duration::from_secs(5));
+            cluster.run_for(Duration::from_secs(5));
             let hand_over = Input::Request(Request::HandOver);
             let world = &mut cluster.world;
             world
                 .input(node_index, hand_over)
                 .expect("every property holds");
-            cluster.pass(DELAY * 30);
+            cluster.run_for(MESSAGE_DELAY * 30);
             let hosts = cluster.hosts();
             assert!(
                 hosts.len() == 3
                     && hosts
                         .values()
-                        .all(|(host, _)| *host == 3 - down - node_index),
-                "{down} is down and {node_index} has asked: {hosts:?}"
+                        .all(|(host, _)| *host == 3 - down_index - node_index),
+                "{down_index} is down and {node_index} has asked: {hosts:?}"
             );
         }
     }
@@ -146,7 +153,7 @@ fn machines_that_stop_in_turn_leave_no_machine_with_all_shards() {
         world
             .input(node_index, hand_over)
             .expect("every property holds");
-        cluster.pass(DELAY * 30);
+        cluster.run_for(MESSAGE_DELAY * 30);
     }
     let hosts = cluster.hosts();
     let machines: BTreeSet<_> = hosts.values().map(|(host, _)| *host).collect();
@@ -166,11 +173,11 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
         let was_requested = requests.contains(&Request::HandOver);
         (was_requested, std::mem::take(&mut out.answers))
     };
-    let rejected = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
+    let rejection = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
     let without_shards = request_transfer(&mut service, 1, None);
     assert_eq!(
         without_shards,
-        (false, rejected(1, Refusal::NotLeader(None)))
+        (false, rejection(1, Refusal::NotLeader(None)))
     );
     let hosting = Event::Hosting {
         shard: NodeId(2),
@@ -180,9 +187,13 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
     let leader = Some(NodeId(3));
     let mut body = Vec::new();
     NodeId(3).put(&mut body);
-    let done = vec![(CallId(2), Answer::Done(Bytes::from(body)))];
+    let success_response = vec![(CallId(2), Answer::Done(Bytes::from(body)))];
     let hand_over = request_transfer(&mut service, 2, Some(Event::HandedOver { leader }));
-    assert_eq!(hand_over, (true, done));
-    let failed = request_transfer(&mut service, 3, Some(Event::HandedOver { leader: None }));
-    assert_eq!(failed, (true, rejected(3, Refusal::TransferFailed)));
+    assert_eq!(hand_over, (true, success_response));
+    let failed_transfer =
+        request_transfer(&mut service, 3, Some(Event::HandedOver { leader: None }));
+    assert_eq!(
+        failed_transfer,
+        (true, rejection(3, Refusal::TransferFailed))
+    );
 }

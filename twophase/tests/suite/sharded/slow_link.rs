@@ -15,9 +15,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 const SHARD: NodeId = NodeId(1);
 /// The one-way latency.
-const DELAY: Duration = Duration::from_millis(1);
+const LINK_DELAY: Duration = Duration::from_millis(1);
 /// Transmission time of a byte on the slow link: 1 Mbit/s.
-const BYTE: Duration = Duration::from_micros(8);
+const TIME_PER_BYTE: Duration = Duration::from_micros(8);
 
 /// Three machines with one shard. Snapshot chunks use slow links, and all other messages overtake
 /// them, as in a real transport.
@@ -27,9 +27,9 @@ struct Network {
     now: Time,
     /// By arrival: from, to, and the message.
     in_flight: BTreeMap<(Time, usize), (NodeId, NodeId, Message)>,
-    sent: usize,
+    sent_count: usize,
     /// When each slow link becomes idle.
-    free: BTreeMap<(NodeId, NodeId), Time>,
+    link_idle_at: BTreeMap<(NodeId, NodeId), Time>,
     /// The parts of snapshots that were sent: where each begins, and its length.
     parts: Vec<(u64, usize)>,
     /// Whether the second part is dropped.
@@ -49,8 +49,8 @@ impl Network {
     }
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
-        self.sent += 1;
-        let mut leaves = self.now;
+        self.sent_count += 1;
+        let mut departs_at = self.now;
         if let sharded::Message::Replica {
             message: replicated::Message::Snapshot { at, part, .. },
             ..
@@ -58,9 +58,9 @@ impl Network {
         {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
-            let free = self.free.entry((from, to)).or_default();
-            *free = leaves.max(*free) + BYTE * bytes.len() as u32;
-            leaves = *free;
+            let link_idle_at = self.link_idle_at.entry((from, to)).or_default();
+            *link_idle_at = departs_at.max(*link_idle_at) + TIME_PER_BYTE * bytes.len() as u32;
+            departs_at = *link_idle_at;
             if !part.is_empty() {
                 self.parts.push((*at, part.len()));
                 if self.is_lossy && self.parts.len() == 2 {
@@ -68,9 +68,14 @@ impl Network {
                 }
             }
         }
-        let arrives_at = if from == to { leaves } else { leaves + DELAY };
+        let arrives_at = if from == to {
+            departs_at
+        } else {
+            departs_at + LINK_DELAY
+        };
         let envelope = (from, to, message);
-        self.in_flight.insert((arrives_at, self.sent), envelope);
+        self.in_flight
+            .insert((arrives_at, self.sent_count), envelope);
     }
 
     /// Lets the next message arrive, or the next timer expire.
@@ -86,10 +91,10 @@ impl Network {
         let timers = self
             .machines
             .iter()
-            .map(|(node, machine)| (machine.next(), *node));
-        let (expires, node) = timers.min().expect("a machine runs");
+            .map(|(node, machine)| (machine.next_deadline(), *node));
+        let (next_deadline, node) = timers.min().expect("a machine runs");
         let arrives_at = self.in_flight.first_key_value().map(|((time, _), _)| *time);
-        if arrives_at.is_some_and(|time| time <= expires)
+        if arrives_at.is_some_and(|time| time <= next_deadline)
             && let Some(((time, _), (from, to, message))) = self.in_flight.pop_first()
         {
             self.now = time;
@@ -98,14 +103,14 @@ impl Network {
                 machine.input(Input::Receive { from, message });
             }
         } else {
-            self.now = expires;
+            self.now = next_deadline;
             let machine = self.machines.get_mut(&node).expect("it runs");
-            machine.now = expires;
-            machine.expire();
+            machine.now = next_deadline;
+            machine.fire_next_timer();
         }
     }
 
-    fn pass(&mut self, span: Duration) {
+    fn run_for(&mut self, span: Duration) {
         let end = self.now + span;
         while self.now < end {
             self.step();
@@ -113,9 +118,9 @@ impl Network {
     }
 
     /// Has the shard write a state of `bytes` bytes, wherever it is hosted.
-    fn write(&mut self, bytes: usize) {
+    fn write_checkpoint(&mut self, bytes: usize) {
         let hosted = self.machines.values_mut().find_map(|machine| {
-            let runs = machine
+            let boots = machine
                 .output
                 .events
                 .iter()
@@ -123,7 +128,7 @@ impl Network {
                     Event::Hosting { run, .. } => Some(*run),
                     _ => None,
                 });
-            Some((runs.last()??, machine))
+            Some((boots.last()??, machine))
         });
         let (run, machine) = hosted.expect("one hosts");
         machine.input(Input::Request(Request::Node {
@@ -138,26 +143,29 @@ impl Network {
 
 /// Sends a snapshot of 2 MB to a machine without data. Returns the parts that were sent.
 fn catch_up(is_lossy: bool) -> Vec<(u64, usize)> {
-    const STATE: usize = 2_000_000;
+    const STATE_BYTES: usize = 2_000_000;
     let mut network = Network {
         is_lossy,
         ..Network::default()
     };
     network.start(1);
     network.start(2);
-    network.pass(Duration::from_secs(2));
-    network.write(STATE);
-    network.pass(Duration::from_secs(2));
+    network.run_for(Duration::from_secs(2));
+    network.write_checkpoint(STATE_BYTES);
+    network.run_for(Duration::from_secs(2));
     network.start(3);
     let has_caught_up =
         |network: &Network| network.machines[&NodeId(3)].protocol.status()[0].records > 0;
-    let limit = network.now + BYTE * STATE as u32 * 3 / 2;
+    let deadline = network.now + TIME_PER_BYTE * STATE_BYTES as u32 * 3 / 2;
     while !has_caught_up(&network) {
-        assert!(network.now < limit, "too late: {:?}", network.parts);
+        assert!(network.now < deadline, "too late: {:?}", network.parts);
         network.step();
     }
     let bytes: usize = network.parts.iter().map(|(_, bytes)| bytes).sum();
-    assert!(bytes < STATE * 5 / 4, "{bytes} bytes for {STATE}");
+    assert!(
+        bytes < STATE_BYTES * 5 / 4,
+        "{bytes} bytes for {STATE_BYTES}"
+    );
     network.parts
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     ShardOptions,
-    cluster::{Cluster, keys},
+    cluster::{Cluster, one_key_per_shard},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -35,22 +35,22 @@ fn one_disk_may_hold_half_a_transaction_that_it_can_neither_complete_nor_undo() 
         options.store.checkpoint_every,
     ) = (4, 4, 4);
     let mut cluster = Cluster::new(1, options, 5 * SECOND);
-    let [a, b, _] = keys();
+    let [a, b, _] = one_key_per_shard();
     let hosts = cluster.hosts();
-    let [first, second] = [1, 2].map(|shard| hosts[&NodeId(shard)].0);
-    assert_ne!(first, second, "the leaders are spread");
-    let survivor = 3 - first - second;
+    let [first_leader, second_leader] = [1, 2].map(|shard| hosts[&NodeId(shard)].0);
+    assert_ne!(first_leader, second_leader, "the leaders are spread");
+    let survivor = 3 - first_leader - second_leader;
     let id = |node_index: usize| NodeId(node_index as u16 + 1);
     commit(
         &mut cluster,
         1,
         &[(&a, "old value of a"), (&b, "old value of b")],
     );
-    cluster.pass(SECOND);
+    cluster.run_for(SECOND);
 
     // From now on only the second shard's leader cannot reach the survivor. Every shard keeps its
     // majority.
-    cluster.world.cut(id(second), id(survivor));
+    cluster.world.cut(id(second_leader), id(survivor));
     commit(
         &mut cluster,
         2,
@@ -61,15 +61,15 @@ fn one_disk_may_hold_half_a_transaction_that_it_can_neither_complete_nor_undo() 
     }
     // The log is truncated, as whenever it has grown long. A driver repeats this request until the
     // idle shards have taken snapshots too.
-    let (last, ..) = cluster
+    let (last_lsn, ..) = cluster
         .world
         .records(id(survivor))
         .last()
         .expect("it has written");
     for _ in 0..4 {
-        let reclaimed = cluster.world.input(survivor, Input::Reclaim(last));
+        let reclaimed = cluster.world.input(survivor, Input::Reclaim(last_lsn));
         assert_eq!(reclaimed, Ok(true));
-        cluster.pass(SECOND);
+        cluster.run_for(SECOND);
     }
 
     let mut disk = Vec::new();

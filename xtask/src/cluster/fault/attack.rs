@@ -21,7 +21,7 @@ use std::{
 use tokio::{net::UdpSocket, task::JoinSet, time::sleep};
 
 /// Pause between one attacker's attempts.
-const PAUSE: Duration = Duration::from_millis(10);
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between the bytes of a slow attacker.
 const BYTE_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of concurrent slow connections.
@@ -29,7 +29,7 @@ const SLOW_CONNECTIONS: usize = 32;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The transport counters in which the node records this attack.
-fn counters(fault: &Fault) -> &'static [Counter] {
+fn rejection_counters(fault: &Fault) -> &'static [Counter] {
     match fault {
         Fault::Badcert(_, BadCertificate::WrongId) => &[Counter::IdentityMismatch],
         Fault::Badcert(_, BadCertificate::WrongCluster) => &[Counter::WrongCluster],
@@ -52,7 +52,7 @@ fn counters(fault: &Fault) -> &'static [Counter] {
 pub(super) struct Attack {
     node: NodeId,
     fault: Fault,
-    tries: Arc<AtomicU64>,
+    attempts: Arc<AtomicU64>,
     rejected_before: u64,
     _attackers: JoinSet<()>,
 }
@@ -61,9 +61,9 @@ pub(super) struct Attack {
 #[derive(Clone)]
 struct Attacker {
     address: SocketAddr,
-    to: (ClusterId, NodeId),
+    target: (ClusterId, NodeId),
     identity: Identity,
-    tries: Arc<AtomicU64>,
+    attempts: Arc<AtomicU64>,
 }
 
 impl Attack {
@@ -73,15 +73,15 @@ impl Attack {
     /// If the node does not respond to an operator, or a certificate cannot be issued.
     pub(super) async fn begin(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<Self> {
         let authority = nodes.authority()?;
-        let identity = identity(fault, node, &authority)?;
+        let identity = attacker_identity(fault, node, &authority)?;
         let cluster = identity.name().cluster;
         let attacker = Attacker {
             address: nodes.address(node).context("a node has an address")?,
-            to: (cluster, node),
+            target: (cluster, node),
             identity,
-            tries: Arc::default(),
+            attempts: Arc::default(),
         };
-        let rejected_before = rejected(fault, node, nodes).await?;
+        let rejected_before = rejection_count(fault, node, nodes).await?;
         let mut attackers = JoinSet::new();
         match fault {
             Fault::Badcert(_, reason) => {
@@ -89,7 +89,7 @@ impl Attack {
             }
             Fault::Garbage(_) => {
                 attackers.spawn(attacker.clone().send_garbage());
-                attackers.spawn(noise(attacker.address));
+                attackers.spawn(send_random_packets(attacker.address));
             }
             _ => {
                 for number in 0..SLOW_CONNECTIONS {
@@ -100,7 +100,7 @@ impl Attack {
         Ok(Self {
             node,
             fault: fault.clone(),
-            tries: attacker.tries,
+            attempts: attacker.attempts,
             rejected_before,
             _attackers: attackers,
         })
@@ -111,15 +111,18 @@ impl Attack {
     /// # Errors
     /// If the node has rejected none of them.
     pub(super) async fn end(self, nodes: &Nodes) -> anyhow::Result<String> {
-        let tries = self.tries.load(Relaxed);
-        if !nodes.alive().contains(&self.node) {
-            return Ok(format!("{tries} tries; the node does not run any more"));
+        let attempts = self.attempts.load(Relaxed);
+        if !nodes.running_nodes().contains(&self.node) {
+            return Ok(format!("{attempts} tries; the node does not run any more"));
         }
-        let now = rejected(&self.fault, self.node, nodes).await?;
-        let rejected = now.saturating_sub(self.rejected_before);
-        let names: Vec<_> = counters(&self.fault).iter().map(|c| c.name()).collect();
+        let rejected_total = rejection_count(&self.fault, self.node, nodes).await?;
+        let rejected = rejected_total.saturating_sub(self.rejected_before);
+        let names: Vec<_> = rejection_counters(&self.fault)
+            .iter()
+            .map(|c| c.name())
+            .collect();
         let summary = format!(
-            "{tries} tries at node {}, which counts {rejected} more as {}",
+            "{attempts} tries at node {}, which counts {rejected} more as {}",
             self.node,
             names.join(" or ")
         );
@@ -132,18 +135,22 @@ impl Attack {
 }
 
 /// The number of attackers that the node has rejected so far.
-async fn rejected(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<u64> {
+async fn rejection_count(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<u64> {
     let inspection = nodes.inspect(node).await;
     let inspection =
         inspection.ok_or_else(|| anyhow!("node {node} does not respond to an operator"))?;
-    let relevant = counters(fault).iter();
+    let relevant = rejection_counters(fault).iter();
     Ok(relevant
         .map(|counter| inspection.transport(counter.name()))
         .sum())
 }
 
 /// The attackers' certificate: valid, unless the fault is a bad certificate.
-fn identity(fault: &Fault, node: NodeId, authority: &ClusterCa) -> anyhow::Result<Identity> {
+fn attacker_identity(
+    fault: &Fault,
+    node: NodeId,
+    authority: &ClusterCa,
+) -> anyhow::Result<Identity> {
     let peer = Role::Node(NodeId(if node.0 == 1 { 2 } else { 1 }));
     let now = SystemTime::now();
     let trust = vec![authority.certificate().clone()];
@@ -164,16 +171,16 @@ fn identity(fault: &Fault, node: NodeId, authority: &ClusterCa) -> anyhow::Resul
 
 impl Attacker {
     async fn dial(&self, alpn: &[u8]) -> Result<Raw, HostileError> {
-        self.tries.fetch_add(1, Relaxed);
+        self.attempts.fetch_add(1, Relaxed);
         let config = hostile::config(&self.identity, true, alpn, None)?;
-        hostile::dial(hostile::socket()?, self.address, self.to, config).await
+        hostile::dial(hostile::socket()?, self.address, self.target, config).await
     }
 
     /// Connects with a bad certificate, or with a valid one and a false hello.
     async fn send_bad_identity(self, reason: BadCertificate) {
         let valid_hello = match self.identity.name().role {
-            Role::Node(NodeId(node)) => Hello::of(self.to.0, node, 1),
-            _ => Hello::of(self.to.0, 0, 1),
+            Role::Node(NodeId(node)) => Hello::of(self.target.0, node, 1),
+            _ => Hello::of(self.target.0, 0, 1),
         };
         let hello = match reason {
             BadCertificate::WrongId => Hello {
@@ -187,41 +194,41 @@ impl Attacker {
             BadCertificate::Untrusted | BadCertificate::Expired => valid_hello,
         };
         loop {
-            if let Ok(dialled) = self.dial(PEER).await {
-                let _streams = dialled.begin(&hello.frame()).await;
-                dialled.connection.closed().await;
+            if let Ok(raw_connection) = self.dial(PEER).await {
+                let _streams = raw_connection.begin(&hello.frame()).await;
+                raw_connection.connection.closed().await;
             }
-            sleep(PAUSE).await;
+            sleep(ATTEMPT_INTERVAL).await;
         }
     }
 
     /// Sends invalid bytes: in place of a hello, and after one.
     async fn send_garbage(self) {
-        let hello = Hello::of(self.to.0, 0, 0).frame();
-        let after = |bytes: &[u8]| [&hello[..], bytes].concat();
+        let hello = Hello::of(self.target.0, 0, 0).frame();
+        let after_hello = |bytes: &[u8]| [&hello[..], bytes].concat();
         let payloads = [
             frame(b"GET / HTTP/1.1\r\n\r\nHost: localhost\r\n"),
             vec![0xff; 64],
-            after(&[0xff, 0xff, 0xff, 0x7f]),
-            after(&frame(&[0xee; 100])),
-            after(&[0; 4]),
+            after_hello(&[0xff, 0xff, 0xff, 0x7f]),
+            after_hello(&frame(&[0xee; 100])),
+            after_hello(&[0; 4]),
         ];
         for payload in payloads.iter().cycle() {
-            if let Ok(dialled) = self.dial(CLIENT).await {
-                let _streams = dialled.begin(payload).await;
-                dialled.connection.closed().await;
+            if let Ok(raw_connection) = self.dial(CLIENT).await {
+                let _streams = raw_connection.begin(payload).await;
+                raw_connection.connection.closed().await;
             }
-            sleep(PAUSE).await;
+            sleep(ATTEMPT_INTERVAL).await;
         }
     }
 
     /// Sends one byte at long intervals: of a hello, or of a frame after one.
     async fn send_slowly(self, sends_hello: bool) {
-        let hello = Hello::of(self.to.0, 0, 0).frame();
-        let first = if sends_hello { &hello[..] } else { &hello[..1] };
+        let hello = Hello::of(self.target.0, 0, 0).frame();
+        let initial_bytes = if sends_hello { &hello[..] } else { &hello[..1] };
         loop {
-            if let Ok(dialled) = self.dial(CLIENT).await
-                && let Ok((mut send, _recv)) = dialled.begin(first).await
+            if let Ok(raw_connection) = self.dial(CLIENT).await
+                && let Ok((mut send, _recv)) = raw_connection.begin(initial_bytes).await
             {
                 let length = 200_u32.to_le_bytes();
                 let rest = if sends_hello { &length } else { &hello[1..] };
@@ -232,13 +239,13 @@ impl Attacker {
                     }
                 }
             }
-            sleep(PAUSE).await;
+            sleep(ATTEMPT_INTERVAL).await;
         }
     }
 }
 
 /// Sends packets that are not QUIC.
-async fn noise(address: SocketAddr) {
+async fn send_random_packets(address: SocketAddr) {
     let Ok(socket) = UdpSocket::bind(("127.0.0.1", 0)).await else {
         return;
     };
@@ -267,7 +274,7 @@ mod tests {
         ] {
             let spec: consensus_core::fault::FaultSpec = text.parse().expect("a fault");
             assert_eq!(spec.fault.family(), FaultFamily::Peer);
-            assert_eq!(counters(&spec.fault)[0].name(), name);
+            assert_eq!(rejection_counters(&spec.fault)[0].name(), name);
         }
     }
 }

@@ -63,32 +63,32 @@ pub(crate) struct Cuts {
 
 impl Cuts {
     /// A fault begins. Returns the commands for the nodes.
-    pub(crate) fn begin(&mut self, fault: usize, cut: Cut) -> Vec<(NodeId, String)> {
-        let before = self.all();
-        self.active.insert(fault, cut);
-        difference(&before, &self.all())
+    pub(crate) fn begin(&mut self, fault_index: usize, cut: Cut) -> Vec<(NodeId, String)> {
+        let before = self.all_cut_links();
+        self.active.insert(fault_index, cut);
+        transition_commands(&before, &self.all_cut_links())
     }
 
     /// A fault ends. Returns the commands for the nodes.
-    pub(crate) fn end(&mut self, fault: usize) -> Vec<(NodeId, String)> {
-        let before = self.all();
-        self.active.remove(&fault);
-        difference(&before, &self.all())
+    pub(crate) fn end(&mut self, fault_index: usize) -> Vec<(NodeId, String)> {
+        let before = self.all_cut_links();
+        self.active.remove(&fault_index);
+        transition_commands(&before, &self.all_cut_links())
     }
 
     /// The commands for a node that has just started without any cuts.
-    pub(crate) fn at(&self, node: NodeId) -> Vec<(NodeId, String)> {
-        let mut commands = difference(&Cut::new(), &self.all());
+    pub(crate) fn commands_for(&self, node: NodeId) -> Vec<(NodeId, String)> {
+        let mut commands = transition_commands(&Cut::new(), &self.all_cut_links());
         commands.retain(|(endpoint, _)| *endpoint == node);
         commands
     }
 
-    fn all(&self) -> Cut {
+    fn all_cut_links(&self) -> Cut {
         self.active.values().flatten().copied().collect()
     }
 }
 
-fn difference(before: &Cut, after: &Cut) -> Vec<(NodeId, String)> {
+fn transition_commands(before: &Cut, after: &Cut) -> Vec<(NodeId, String)> {
     let mut commands = Vec::new();
     // `heal` affects both directions, so a direction that must stay cut is cut again below.
     let mut healed = SortedSet::new();
@@ -149,7 +149,7 @@ mod tests {
         let mut cuts = Cuts::default();
         cuts.begin(0, between(NodeId(1), NodeId(2)));
         assert_eq!(
-            format_commands(&cuts.at(NodeId(2))),
+            format_commands(&cuts.commands_for(NodeId(2))),
             ["2: cut 1 out", "2: cut 1 in"]
         );
     }

@@ -10,7 +10,7 @@ use consensus_core::{
 use std::path::Path;
 
 /// The command for the node.
-pub(super) fn command(spec: &FaultSpec) -> String {
+pub(super) fn injection_command(spec: &FaultSpec) -> String {
     let nth = match spec.when {
         When::Nth(n) => n,
         When::At(_) | When::Start => 1,
@@ -29,50 +29,51 @@ pub(super) fn command(spec: &FaultSpec) -> String {
 impl FaultInjector {
     pub(super) async fn inject_disk_faults(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         spec: &FaultSpec,
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let command = command(spec);
+        let command = injection_command(spec);
         if matches!(spec.fault, Fault::Eio(_)) {
-            self.failing.extend(targets.iter().copied());
+            self.expected_exits.extend(targets.iter().copied());
         }
         if spec.fault.family() == FaultFamily::Disk {
             for node in targets {
-                nodes.disk(*node, &command).await?;
+                nodes.send_disk_command(*node, &command).await?;
             }
             return Ok(());
         }
         if let Some(target) = spec.fault.target() {
-            self.killed_as.killed(target, targets);
+            self.killed_targets.record_kill(target, targets);
         }
         // Arm all nodes before waiting: in a power loss they fail together.
-        let running = nodes.alive();
+        let running = nodes.running_nodes();
         let targets = targets.iter().copied().filter(|n| running.contains(n));
         let targets: Vec<_> = targets.collect();
-        nodes.keep_counters(&targets).await;
+        nodes.save_counters(&targets).await;
         self.record_full_disks(&targets, nodes).await;
         for node in &targets {
-            self.slowing.retain(|(_, slowed), _| slowed != node);
-            nodes.disk(*node, &command).await?;
+            self.throttled_processes
+                .retain(|(_, slowed), _| slowed != node);
+            nodes.send_disk_command(*node, &command).await?;
         }
         let is_for_all = spec.fault.target().is_none();
-        let hit = nodes.await_crashes(&targets, is_for_all).await?;
+        let crashed_in_write = nodes.await_crashes(&targets, is_for_all).await?;
         for node in targets {
-            let idle = format!("node {node} had nothing to write, and was killed");
-            match hit.contains(&node) {
-                true => self.note(
-                    fault,
+            let idle_note = format!("node {node} had nothing to write, and was killed");
+            match crashed_in_write.contains(&node) {
+                true => self.add_note(
+                    fault_index,
                     &format!("node {node} was ended in the middle of a write"),
                 ),
                 // With many nodes, some are idle.
-                false if is_for_all => self.note(fault, &idle),
-                false => self.record_missed(fault, &idle),
+                false if is_for_all => self.add_note(fault_index, &idle_note),
+                false => self.record_missed(fault_index, &idle_note),
             }
         }
-        if is_for_all && hit.is_empty() {
-            self.record_missed(fault, "no node had anything to write");
+        if is_for_all && crashed_in_write.is_empty() {
+            self.record_missed(fault_index, "no node had anything to write");
         }
         Ok(())
     }
@@ -80,7 +81,7 @@ impl FaultInjector {
     /// Clears a disk fault. If it is still pending, reports that it never took effect.
     async fn clear_disk_fault(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         spec: &FaultSpec,
         node: NodeId,
         nodes: &mut Nodes,
@@ -92,8 +93,10 @@ impl FaultInjector {
             // The fault killed the process, and a new one is running.
             _ => return Ok(()),
         };
-        if nodes.disk(node, clear_command).await? && !self.full.contains(&(fault, node)) {
-            self.record_missed(fault, &format!("node {node} {miss_reason}"));
+        if nodes.send_disk_command(node, clear_command).await?
+            && !self.full_disks.contains(&(fault_index, node))
+        {
+            self.record_missed(fault_index, &format!("node {node} {miss_reason}"));
         }
         Ok(())
     }
@@ -101,16 +104,19 @@ impl FaultInjector {
     /// Records which disks became full. Only the processes know, and those in `exiting` are about to
     /// exit.
     pub(super) async fn record_full_disks(&mut self, exiting: &[NodeId], nodes: &mut Nodes) {
-        let (alive, stopped) = (nodes.alive(), nodes.stopped());
-        for (fault, targets) in self.active_faults() {
-            if !matches!(self.faults()[fault].fault, Fault::Enospc(_)) {
+        let (alive, stopped) = (nodes.running_nodes(), nodes.paused_nodes());
+        for (fault_index, targets) in self.active_faults() {
+            if !matches!(self.faults()[fault_index].fault, Fault::Enospc(_)) {
                 continue;
             }
             let can_respond = |node: &&NodeId| alive.contains(node) && !stopped.contains(node);
             let to_query = targets.iter().filter(|node| exiting.contains(node));
             for node in to_query.filter(can_respond) {
-                if matches!(nodes.disk(*node, "well enospc").await, Ok(false)) {
-                    self.full.insert((fault, *node));
+                if matches!(
+                    nodes.send_disk_command(*node, "well enospc").await,
+                    Ok(false)
+                ) {
+                    self.full_disks.insert((fault_index, *node));
                 }
             }
         }
@@ -118,31 +124,34 @@ impl FaultInjector {
 
     /// Reports a disk-full fault as missed if another fault killed the process before it reported a
     /// full disk.
-    fn check_was_full(&mut self, fault: usize, node: NodeId) {
-        if !self.full.contains(&(fault, node)) {
+    fn check_was_full(&mut self, fault_index: usize, node: NodeId) {
+        if !self.full_disks.contains(&(fault_index, node)) {
             let reason = format!("node {node} exited before it reported a full disk");
-            self.record_missed(fault, &reason);
+            self.record_missed(fault_index, &reason);
         }
     }
 
     /// Ends a disk fault.
     pub(super) async fn clear_disk_faults(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         spec: &FaultSpec,
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let mut cleared = Vec::new();
+        let mut to_restart = Vec::new();
         for node in targets {
             nodes.reap();
-            match nodes.alive().contains(node) {
-                true => self.clear_disk_fault(fault, spec, *node, nodes).await?,
+            match nodes.running_nodes().contains(node) {
+                true => {
+                    self.clear_disk_fault(fault_index, spec, *node, nodes)
+                        .await?
+                }
                 false
                     if matches!(spec.fault, Fault::Enospc(_))
                         && nodes.crash_log(*node).is_none() =>
                 {
-                    self.check_was_full(fault, *node);
+                    self.check_was_full(fault_index, *node);
                 }
                 // A full or slow disk must not kill a node. If it did, that is reported at the end
                 // of the run.
@@ -151,36 +160,36 @@ impl FaultInjector {
                 false
                     if matches!(spec.fault, Fault::Eio(_)) && nodes.crash_log(*node).is_none() =>
                 {
-                    self.record_missed(fault, &format!("node {node} was stopped before"));
+                    self.record_missed(fault_index, &format!("node {node} was stopped before"));
                 }
-                false => cleared.push(*node),
+                false => to_restart.push(*node),
             }
         }
-        self.restart(&cleared, nodes).await
+        self.restart(&to_restart, nodes).await
     }
 
     /// Stops nodes, corrupts their logs, and checks that each refuses to start.
-    pub(super) async fn damage(
+    pub(super) async fn damage_logs(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         spec: &FaultSpec,
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         for node in targets {
-            if nodes.alive().contains(node) {
+            if nodes.running_nodes().contains(node) {
                 self.record_full_disks(&[*node], nodes).await;
                 // A clean stop seals the log. Otherwise damage in the last record could not be distinguished
                 // from an incomplete write.
-                nodes.halt(*node).await?;
+                nodes.stop_node(*node).await?;
             }
             if let Some(target) = spec.fault.target() {
-                self.killed_as.killed(target, targets);
+                self.killed_targets.record_kill(target, targets);
             }
-            let done = tamper(&spec.fault, self, &nodes.data(*node))?;
-            self.damaged.insert(*node);
-            let stderr = refusal(*node, nodes).await?;
-            self.note(fault, &format!("{done}; {stderr}"));
+            let damage_description = tamper(&spec.fault, self, &nodes.data_dir(*node))?;
+            self.damaged_nodes.insert(*node);
+            let stderr = expect_startup_rejection(*node, nodes).await?;
+            self.add_note(fault_index, &format!("{damage_description}; {stderr}"));
         }
         Ok(())
     }
@@ -190,46 +199,54 @@ impl FaultInjector {
     ///
     /// # Errors
     /// If a check fails.
-    pub(crate) async fn settle(&mut self, nodes: &mut Nodes) -> anyhow::Result<()> {
+    pub(crate) async fn verify_after_run(&mut self, nodes: &mut Nodes) -> anyhow::Result<()> {
         nodes.reap();
         // A paused process could not respond.
-        resume(&nodes.stopped(), nodes).await?;
+        resume(&nodes.paused_nodes(), nodes).await?;
         // Record the state now: checking one fault may restart a node, whose new process knows
         // nothing of the other faults.
-        let (running, crashed) = (nodes.alive(), nodes.crashed().clone());
+        let (running, crashed) = (nodes.running_nodes(), nodes.crashed().clone());
         let specs: Vec<_> = self.schedule.faults.iter().cloned().enumerate().collect();
         // End all faults first, so that they are not injected again into restarted nodes.
-        let mut affected = self.end_all();
-        for (fault, spec) in specs {
-            let raised = self.end_attacks(fault, nodes).await;
-            raised.with_context(|| format!("--fault '{spec}'"))?;
-            for node in affected.remove(&fault).unwrap_or_default() {
+        let mut affected = self.take_active_targets();
+        for (fault_index, spec) in specs {
+            let attack_result = self.end_attacks(fault_index, nodes).await;
+            attack_result.with_context(|| format!("--fault '{spec}'"))?;
+            for node in affected.remove(&fault_index).unwrap_or_default() {
                 let crash_log = crashed.get(&node);
-                let broken =
+                let error_message =
                     |description: &str| format!("--fault '{spec}': node {node} {description}");
                 match spec.fault {
                     Fault::Eio(_) | Fault::Enospc(_) if running.contains(&node) => {
-                        self.clear_disk_fault(fault, &spec, node, nodes).await?;
+                        self.clear_disk_fault(fault_index, &spec, node, nodes)
+                            .await?;
                     }
                     Fault::Eio(_) if crash_log.is_none() => {
-                        self.record_missed(fault, &format!("node {node} was stopped before"));
+                        self.record_missed(fault_index, &format!("node {node} was stopped before"));
                     }
                     Fault::Eio(_) => {
                         let stderr = crash_log.map_or("is gone", String::as_str);
                         let restarted = self.restart(&[node], nodes).await;
-                        restarted.with_context(|| broken("did not recover from it"))?;
-                        self.note(fault, &format!("{stderr}; intact after a restart"));
+                        restarted.with_context(|| error_message("did not recover from it"))?;
+                        self.add_note(fault_index, &format!("{stderr}; intact after a restart"));
                     }
-                    Fault::Enospc(_) if crash_log.is_some() && !self.failing.contains(&node) => {
-                        bail!(broken("stopped, but should have kept running"));
+                    Fault::Enospc(_)
+                        if crash_log.is_some() && !self.expected_exits.contains(&node) =>
+                    {
+                        bail!(error_message("stopped, but should have kept running"));
                     }
-                    Fault::Enospc(_) if crash_log.is_none() => self.check_was_full(fault, node),
+                    Fault::Enospc(_) if crash_log.is_none() => {
+                        self.check_was_full(fault_index, node)
+                    }
                     Fault::Torn(_) | Fault::Lost(_) | Fault::Powerloss
-                        if !nodes.alive().contains(&node) =>
+                        if !nodes.running_nodes().contains(&node) =>
                     {
                         let restarted = self.restart(&[node], nodes).await;
-                        restarted.with_context(|| broken("did not recover from it"))?;
-                        self.note(fault, &format!("node {node} is intact after a restart"));
+                        restarted.with_context(|| error_message("did not recover from it"))?;
+                        self.add_note(
+                            fault_index,
+                            &format!("node {node} is intact after a restart"),
+                        );
                     }
                     _ => {}
                 }
@@ -244,11 +261,14 @@ impl FaultInjector {
 ///
 /// # Errors
 /// If it starts although it may have lost its promises, or exits for another reason.
-pub(super) async fn refusal(node: NodeId, nodes: &mut Nodes) -> anyhow::Result<String> {
+pub(super) async fn expect_startup_rejection(
+    node: NodeId,
+    nodes: &mut Nodes,
+) -> anyhow::Result<String> {
     let Err(error) = nodes.restart(node).await else {
         bail!("node {node} has started on a damaged disk");
     };
-    let reason = startup_error(&error.to_string(), &nodes.data(node)).map(str::to_owned);
+    let reason = startup_error(&error.to_string(), &nodes.data_dir(node)).map(str::to_owned);
     match reason {
         Some(reason) => Ok(format!("node {node} refuses to start: {reason}")),
         None => Err(error.context(format!(
@@ -257,16 +277,16 @@ pub(super) async fn refusal(node: NodeId, nodes: &mut Nodes) -> anyhow::Result<S
     }
 }
 
-/// Extracts a node's error about the log in `data` from the description of its exit. `None` if it
+/// Extracts a node's error about the log in `data_dir` from the description of its exit. `None` if it
 /// exited for another reason, such as a panic or a port in use.
-fn startup_error<'a>(message: &'a str, data: &Path) -> Option<&'a str> {
+fn startup_error<'a>(message: &'a str, data_dir: &Path) -> Option<&'a str> {
     let (exit_description, stderr) = message.split_once("; it said: ")?;
     // Warnings may precede the error.
     let (_, reason) = stderr.rsplit_once("error: ")?;
-    let data = data.display().to_string();
+    let data_dir = data_dir.display().to_string();
     // The error must name the data directory or a file in it, not the configuration file next to
     // it.
-    let mut path_suffixes = stderr.split(&data).skip(1);
+    let mut path_suffixes = stderr.split(&data_dir).skip(1);
     let mentions_data_dir = path_suffixes.any(|rest| rest.starts_with(['/', ' ', ':', ',']));
     let is_refusal = exit_description.ends_with(&format!("ended with status {REFUSED}"));
     (is_refusal && mentions_data_dir).then_some(reason)
@@ -288,14 +308,14 @@ mod tests {
             ("powerloss@1s", "lost"),
         ] {
             let spec: FaultSpec = text.parse().expect("it is a fault");
-            assert_eq!(command(&spec), expected);
+            assert_eq!(injection_command(&spec), expected);
         }
     }
 
     /// Regression test: a node that panicked or hung on the damage counted as having detected it.
     #[test]
-    fn a_node_rejects_its_disk_with_status_2_and_an_error_about_it() {
-        let data = Path::new("/runs/raft-1/data-2");
+    fn a_disk_rejection_needs_status_2_and_an_error_naming_the_data_directory() {
+        let data_dir = Path::new("/runs/raft-1/data-2");
         let damaged = "/runs/raft-1/data-2/0001.wal is damaged at byte 512: it ends early";
         let panicked = "thread 'main' panicked at wal.rs:7 / error: /runs/raft-1/data-2/0001.wal";
         for (message, reason) in [
@@ -318,7 +338,7 @@ mod tests {
             ),
             ("ended with status 2".to_owned(), None),
         ] {
-            assert_eq!(startup_error(&format!("node 2 {message}"), data), reason, "{message}");
+            assert_eq!(startup_error(&format!("node 2 {message}"), data_dir), reason, "{message}");
         }
     }
 }

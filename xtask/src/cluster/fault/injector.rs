@@ -31,9 +31,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Timeout for an operator command, which takes far less on loopback.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A slowed process runs for one time slice of this length, and is paused for the following ones.
-pub(super) const SLICE: Duration = Duration::from_millis(5);
+pub(super) const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// The faults of one run.
 pub(crate) struct FaultInjector {
@@ -42,22 +42,22 @@ pub(crate) struct FaultInjector {
     pub(super) catalogue: Catalogue,
     pub(super) nodes: u16,
     /// The measurement time.
-    measured: Duration,
+    measured_time: Duration,
     pub(super) links: Links,
-    pub(super) killed_as: KilledTargets,
+    pub(super) killed_targets: KilledTargets,
     pub(super) cuts: Cuts,
     /// The targets of each active fault, to be healed when it ends.
-    affected: SortedMap<usize, Vec<NodeId>>,
+    active_targets: SortedMap<usize, Vec<NodeId>>,
     /// Faults that were configured and did not happen.
     pub(super) missed: Vec<String>,
     /// Nodes whose log can no longer be opened.
-    pub(super) damaged: SortedSet<NodeId>,
+    pub(super) damaged_nodes: SortedSet<NodeId>,
     /// Nodes that are expected to exit because of a failing disk.
-    pub(super) failing: SortedSet<NodeId>,
+    pub(super) expected_exits: SortedSet<NodeId>,
     /// Disks that became full, by fault and node, recorded before their process was stopped.
-    pub(super) full: SortedSet<(usize, NodeId)>,
+    pub(super) full_disks: SortedSet<(usize, NodeId)>,
     /// Slowed processes, by fault and node.
-    pub(super) slowing: SortedMap<(usize, NodeId), ThrottledProcess>,
+    pub(super) throttled_processes: SortedMap<(usize, NodeId), ThrottledProcess>,
     attacks: SortedMap<usize, Vec<Attack>>,
     reports: SortedMap<usize, FaultReport>,
 }
@@ -69,17 +69,17 @@ impl FaultInjector {
             schedule: plan.faults.clone(),
             algorithm: plan.name.clone(),
             catalogue,
-            nodes: plan.processes(),
-            measured: plan.window.measured,
+            nodes: plan.process_count(),
+            measured_time: plan.window.measured,
             links,
-            killed_as: KilledTargets::default(),
+            killed_targets: KilledTargets::default(),
             cuts: Cuts::default(),
-            affected: SortedMap::new(),
+            active_targets: SortedMap::new(),
             missed: Vec::new(),
-            damaged: SortedSet::new(),
-            failing: SortedSet::new(),
-            full: SortedSet::new(),
-            slowing: SortedMap::new(),
+            damaged_nodes: SortedSet::new(),
+            expected_exits: SortedSet::new(),
+            full_disks: SortedSet::new(),
+            throttled_processes: SortedMap::new(),
             attacks: SortedMap::new(),
             reports: SortedMap::new(),
         }
@@ -98,7 +98,8 @@ impl FaultInjector {
     /// An error for a node that exited although no fault should have killed it.
     pub(crate) fn unexpected_exit(&self, nodes: &Nodes) -> Option<anyhow::Error> {
         let mut crashed = nodes.crashed().iter();
-        let (_, exit_description) = crashed.find(|(node, _)| !self.failing.contains(node))?;
+        let (_, exit_description) =
+            crashed.find(|(node, _)| !self.expected_exits.contains(node))?;
         Some(anyhow!("{exit_description}"))
     }
 
@@ -114,7 +115,9 @@ impl FaultInjector {
         preferred_node: Option<NodeId>,
     ) -> anyhow::Result<Vec<NodeId>> {
         let spec = &self.schedule.faults[fault];
-        let targets = self.resolve(&spec.fault, nodes, preferred_node).await;
+        let targets = self
+            .resolve_targets(&spec.fault, nodes, preferred_node)
+            .await;
         targets.with_context(|| format!("--fault '{spec}'"))
     }
 
@@ -123,29 +126,32 @@ impl FaultInjector {
     ///
     /// # Errors
     /// If the fault cannot be injected, which invalidates the run.
-    pub(crate) async fn act(
+    pub(crate) async fn apply_event(
         &mut self,
-        moment: FaultEvent,
+        event: FaultEvent,
         now: Duration,
         targets: Vec<NodeId>,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let spec = self.schedule.faults[moment.fault].clone();
-        let done = match moment.edge {
-            Edge::Inject => self.inject(moment.fault, &spec, now, targets, nodes).await,
-            Edge::Heal => self.heal(moment.fault, &spec, nodes).await,
+        let spec = self.schedule.faults[event.fault_index].clone();
+        let result = match event.edge {
+            Edge::Inject => {
+                self.inject(event.fault_index, &spec, now, targets, nodes)
+                    .await
+            }
+            Edge::Heal => self.heal(event.fault_index, &spec, nodes).await,
         };
-        done.with_context(|| format!("--fault '{spec}'"))
+        result.with_context(|| format!("--fault '{spec}'"))
     }
 
     /// Whether `now`, the time since measurement began, is after its end.
-    pub(crate) fn is_late(&self, now: Duration) -> bool {
-        now >= self.measured
+    pub(crate) fn is_after_measurement(&self, now: Duration) -> bool {
+        now >= self.measured_time
     }
 
     /// Records that a fault had no effect.
     pub(super) fn record_missed(&mut self, fault: usize, reason: &str) {
-        self.note(fault, &format!("it was never injected: {reason}"));
+        self.add_note(fault, &format!("it was never injected: {reason}"));
         let spec = &self.schedule.faults[fault];
         let missed = format!("--fault '{spec}' was never injected: {reason}");
         self.missed.push(missed);
@@ -176,7 +182,7 @@ impl FaultInjector {
             let gap = outages.away(*fault);
             let mut report = report.clone();
             let ms = |span: Duration| span.as_secs_f64() * 1000.0;
-            let of_site = |site| {
+            let site_outages = |site| {
                 [Kind::Write, Kind::Read].map(|kind| {
                     let traffic = Traffic::new(site, kind);
                     let mut outage = Outage::default();
@@ -187,15 +193,15 @@ impl FaultInjector {
                 })
             };
             report.outage_ms = gap.map(|gap| ms(gap.lasted));
-            report.recovery = recoveries.of(*fault, gap);
+            report.recovery = recoveries.for_fault(*fault, gap);
             report.in_doubt = recoveries.in_doubt(*fault);
             report.served_ms = outages.served_earlier(*fault).map(ms);
             report.nodes_ms = outages.nodes_recovered(*fault).map(ms);
-            [report.writes, report.reads] = of_site(None);
+            [report.writes, report.reads] = site_outages(None);
             for (index, site) in sites.iter().enumerate() {
                 let mut outage = SiteOutage::default();
                 outage.name.clone_from(&site.name);
-                [outage.writes, outage.reads] = of_site(Some(index));
+                [outage.writes, outage.reads] = site_outages(Some(index));
                 report.sites.push(outage);
             }
             report
@@ -204,12 +210,12 @@ impl FaultInjector {
     }
 
     /// Descriptions of the faults that never took effect. If there are any, the run is invalid.
-    pub(crate) fn missed(&self) -> &[String] {
+    pub(crate) fn missed_faults(&self) -> &[String] {
         &self.missed
     }
 
     /// Adds a text to the report of a fault.
-    pub(super) fn note(&mut self, fault: usize, description: &str) {
+    pub(super) fn add_note(&mut self, fault: usize, description: &str) {
         crate::output::eshowln!("--fault '{}': {description}", self.schedule.faults[fault]);
         let Some(report) = self.reports.get_mut(&fault) else {
             return;
@@ -221,13 +227,13 @@ impl FaultInjector {
     }
 
     /// Forgets all active faults, and returns their targets.
-    pub(super) fn end_all(&mut self) -> SortedMap<usize, Vec<NodeId>> {
-        std::mem::take(&mut self.affected)
+    pub(super) fn take_active_targets(&mut self) -> SortedMap<usize, Vec<NodeId>> {
+        std::mem::take(&mut self.active_targets)
     }
 
     /// The active faults with their targets, in the order in which they began.
     pub(super) fn active_faults(&self) -> Vec<(usize, Vec<NodeId>)> {
-        let active = self.affected.iter();
+        let active = self.active_targets.iter();
         let mut active: Vec<_> = active.map(|(f, targets)| (*f, targets.clone())).collect();
         let injected_at = |fault: &usize| self.reports.get(fault).map_or(0.0, |report| report.at_s);
         active.sort_by(|(a, _), (b, _)| injected_at(a).total_cmp(&injected_at(b)));
@@ -235,9 +241,9 @@ impl FaultInjector {
     }
 
     /// Whether the targets return to service at this moment, and so need to catch up.
-    pub(crate) fn brings_back(&self, moment: FaultEvent) -> bool {
-        let fault = &self.schedule.faults[moment.fault].fault;
-        match moment.edge {
+    pub(crate) fn returns_targets_to_service(&self, event: FaultEvent) -> bool {
+        let fault = &self.schedule.faults[event.fault_index].fault;
+        match event.edge {
             Edge::Heal => matches!(
                 fault,
                 Fault::Kill(_)
@@ -258,9 +264,9 @@ impl FaultInjector {
         targets: Vec<NodeId>,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let is_late = self.is_late(now);
+        let is_late = self.is_after_measurement(now);
         let targets = if is_late { Vec::new() } else { targets };
-        self.affected.insert(fault, targets.clone());
+        self.active_targets.insert(fault, targets.clone());
         let mut report = spec_report(spec, now);
         if let [node] = targets[..] {
             report.node = Some(node.0);
@@ -283,13 +289,13 @@ impl FaultInjector {
             }
             FaultFamily::Link => self.degrade_links(kind, nodes).await,
             FaultFamily::Partition => {
-                let commands = self.cut(fault, kind, &targets);
+                let commands = self.begin_partition(fault, kind, &targets);
                 send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
                 self.inject_disk_faults(fault, spec, &targets, nodes).await
             }
-            FaultFamily::Damage => self.damage(fault, spec, &targets, nodes).await,
+            FaultFamily::Damage => self.damage_logs(fault, spec, &targets, nodes).await,
             FaultFamily::Peer => {
                 for node in targets {
                     let attack = Attack::begin(kind, node, nodes).await?;
@@ -308,17 +314,21 @@ impl FaultInjector {
         spec: &FaultSpec,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let affected = self.affected.remove(&fault).unwrap_or_default();
+        let active_targets = self.active_targets.remove(&fault).unwrap_or_default();
         let kind = &spec.fault;
         match kind.family() {
-            FaultFamily::Process => self.heal_processes(fault, kind, &affected, nodes).await,
+            FaultFamily::Process => {
+                self.heal_processes(fault, kind, &active_targets, nodes)
+                    .await
+            }
             FaultFamily::Link => self.restore_links(kind, nodes).await,
             FaultFamily::Partition => {
                 let commands = self.cuts.end(fault);
                 send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.clear_disk_faults(fault, spec, &affected, nodes).await
+                self.clear_disk_faults(fault, spec, &active_targets, nodes)
+                    .await
             }
             FaultFamily::Peer => self.end_attacks(fault, nodes).await,
             // These changes are permanent.
@@ -330,7 +340,7 @@ impl FaultInjector {
     pub(super) async fn end_attacks(&mut self, fault: usize, nodes: &Nodes) -> anyhow::Result<()> {
         for attack in self.attacks.remove(&fault).unwrap_or_default() {
             let summary = attack.end(nodes).await?;
-            self.note(fault, &summary);
+            self.add_note(fault, &summary);
         }
         Ok(())
     }
@@ -339,18 +349,19 @@ impl FaultInjector {
     /// damaged log must refuse to start.
     pub(super) async fn restart(
         &mut self,
-        dead: &[NodeId],
+        targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         nodes.reap();
         let (mut down, mut running) = (Vec::new(), Vec::new());
-        for node in dead {
-            if self.damaged.contains(node) {
-                disk::refusal(*node, nodes).await?;
+        for node in targets {
+            if self.damaged_nodes.contains(node) {
+                disk::expect_startup_rejection(*node, nodes).await?;
                 continue;
             }
-            self.slowing.retain(|(_, slowed), _| slowed != node);
-            match nodes.alive().contains(node) {
+            self.throttled_processes
+                .retain(|(_, slowed), _| slowed != node);
+            match nodes.running_nodes().contains(node) {
                 true => running.push(*node),
                 false => down.push(*node),
             }
@@ -358,7 +369,7 @@ impl FaultInjector {
         self.start_together(&down, nodes).await?;
         for node in running {
             self.record_full_disks(&[node], nodes).await;
-            nodes.halt(node).await?;
+            nodes.stop_node(node).await?;
             self.start_together(&[node], nodes).await?;
         }
         Ok(())
@@ -373,31 +384,35 @@ impl FaultInjector {
         }
         while let Some(listening) = starts.next().await {
             let node = nodes.admit(listening?).await?;
-            self.resume_faults(node, nodes).await?;
+            self.reapply_active_faults(node, nodes).await?;
         }
         Ok(())
     }
 
     /// Injects the active faults into a node that has just started.
-    pub(super) async fn resume_faults(
+    pub(super) async fn reapply_active_faults(
         &mut self,
         node: NodeId,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let links = self.qualities().map(|command| (node, command));
-        let links: Vec<_> = links.chain(self.cuts.at(node)).collect();
-        send_link_commands(nodes, &links).await?;
+        let link_commands = self.active_link_commands().map(|command| (node, command));
+        let link_commands: Vec<_> = link_commands.chain(self.cuts.commands_for(node)).collect();
+        send_link_commands(nodes, &link_commands).await?;
         for (fault, targets) in self.active_faults() {
             if !targets.contains(&node) {
                 continue;
             }
             let spec = self.schedule.faults[fault].clone();
             match spec.fault {
-                Fault::Slow(_, times) => self.slow_down(fault, node, times, nodes),
+                Fault::Slow(_, slowdown_factor) => {
+                    self.slow_down(fault, node, slowdown_factor, nodes)
+                }
                 // This fault has already taken effect and killed the process.
                 Fault::Eio(_) if nodes.crash_log(node).is_some() => {}
                 _ if spec.fault.family() == FaultFamily::Disk => {
-                    nodes.disk(node, &disk::command(&spec)).await?;
+                    nodes
+                        .send_disk_command(node, &disk::injection_command(&spec))
+                        .await?;
                 }
                 _ => {}
             }
@@ -406,7 +421,7 @@ impl FaultInjector {
     }
 
     /// The current targets of a fault.
-    async fn resolve(
+    async fn resolve_targets(
         &self,
         fault: &Fault,
         nodes: &Nodes,
@@ -419,29 +434,29 @@ impl FaultInjector {
             return Ok(vec![*node]);
         }
         if let Fault::Restart(target) | Fault::Readmit(target) = fault
-            && let dead = self.killed_as.restart(*target)
-            && !dead.is_empty()
+            && let killed_nodes = self.killed_targets.nodes_to_restart(*target)
+            && !killed_nodes.is_empty()
         {
-            return Ok(dead);
+            return Ok(killed_nodes);
         }
         // A target such as `leader` may have been killed before its disk is damaged.
         if fault.family() == FaultFamily::Damage
-            && let dead = self.killed_as.restart(target)
-            && !dead.is_empty()
+            && let killed_nodes = self.killed_targets.nodes_to_restart(target)
+            && !killed_nodes.is_empty()
         {
-            return Ok(dead);
+            return Ok(killed_nodes);
         }
         let other = match fault {
             Fault::Cut(_, other) => Some(*other),
             _ => None,
         };
         let roles = Roles {
-            nodes: self.nodes,
-            alive: nodes.alive(),
+            node_count: self.nodes,
+            alive: nodes.running_nodes(),
             leader: match preferred_node {
                 Some(preferred_node) => Some(preferred_node),
-                None if is_named(target) && other.is_none_or(is_named) => None,
-                None => elected(nodes).await,
+                None if is_fixed_node(target) && other.is_none_or(is_fixed_node) => None,
+                None => wait_for_leader(nodes).await,
             },
         };
         let resolve = |target| roles.resolve(target).map_err(anyhow::Error::msg);
@@ -457,7 +472,7 @@ impl FaultInjector {
 }
 
 /// Whether the target is the same whichever node leads.
-const fn is_named(target: Target) -> bool {
+const fn is_fixed_node(target: Target) -> bool {
     matches!(target, Target::Node(_))
 }
 
@@ -471,14 +486,14 @@ fn needs_process(fault: &Fault) -> bool {
 }
 
 /// The current leader or coordinator. Waits for an election in progress.
-async fn elected(nodes: &Nodes) -> Option<NodeId> {
-    let until = Instant::now() + TIMEOUT + nodes.slack();
+async fn wait_for_leader(nodes: &Nodes) -> Option<NodeId> {
+    let deadline = Instant::now() + COMMAND_TIMEOUT + nodes.slack();
     loop {
         let leader = nodes.leader().await;
-        if leader.is_some() || Instant::now() >= until {
+        if leader.is_some() || Instant::now() >= deadline {
             return leader;
         }
-        sleep(SLICE).await;
+        sleep(TIME_SLICE).await;
     }
 }
 
@@ -486,13 +501,13 @@ async fn elected(nodes: &Nodes) -> Option<NodeId> {
 pub(super) fn spec_report(spec: &FaultSpec, now: Duration) -> FaultReport {
     let mut report = FaultReport::default();
     report.kind = spec.fault.kind().word().to_owned();
-    report.target = target(&spec.fault);
+    report.target = format_target(&spec.fault);
     report.at_s = now.as_secs_f64();
     report
 }
 
 /// The target in a specification, as text.
-fn target(fault: &Fault) -> String {
+fn format_target(fault: &Fault) -> String {
     match fault {
         Fault::Cut(a, b) => format!("{a}-{b}"),
         other => other
@@ -504,23 +519,24 @@ fn target(fault: &Fault) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::plan::plans, flags::ClusterFlags};
+    use crate::{cluster::plan::build_plans, flags::ClusterFlags};
     use bench::algorithms::Shipped;
     use tokio::process::Command;
 
     /// A change to many groups can outlast the clients, and delays the next fault.
     #[tokio::test]
     async fn fault_scheduled_after_the_window_is_missed() {
-        let flags = ClusterFlags::of("--duration 2 --fault kill:1@1s").expect("these are flags");
-        let plans = plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
+        let flags =
+            ClusterFlags::parse_line("--duration 2 --fault kill:1@1s").expect("these are flags");
+        let plans = build_plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
         let catalogue = Catalogue::of::<Shipped>();
         let mut injector = FaultInjector::new(&plans[0], Links::default(), catalogue);
-        let mut nodes = Nodes::of(Command::new("true"), Duration::ZERO);
+        let mut nodes = Nodes::with_single_process(Command::new("true"), Duration::ZERO);
         let (inject, late_time) = (injector.events()[0], Duration::from_millis(2_001));
-        let injection = injector.act(inject, late_time, vec![NodeId(1)], &mut nodes);
+        let injection = injector.apply_event(inject, late_time, vec![NodeId(1)], &mut nodes);
         injection.await.expect("there is nothing to do");
-        assert_eq!(nodes.alive(), [NodeId(1)]);
-        let missed = injector.missed();
+        assert_eq!(nodes.running_nodes(), [NodeId(1)]);
+        let missed = injector.missed_faults();
         assert!(
             missed[0].contains("kill:1@1s' was never injected: "),
             "{missed:?}"

@@ -2,7 +2,7 @@
 
 use super::{
     cuts::{self, Direction},
-    injector::{FaultInjector, SLICE, TIMEOUT},
+    injector::{COMMAND_TIMEOUT, FaultInjector, TIME_SLICE},
 };
 use crate::cluster::nodes::Nodes;
 use anyhow::{Context as _, anyhow};
@@ -20,9 +20,9 @@ impl FaultInjector {
         fault: &Fault,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let (property, value) = quality(fault)?;
-        let all = (1..=self.nodes).map(|node| (NodeId(node), format!("{property} {value}")));
-        send_link_commands(nodes, &all.collect::<Vec<_>>()).await
+        let (property, value) = link_property(fault)?;
+        let commands = (1..=self.nodes).map(|node| (NodeId(node), format!("{property} {value}")));
+        send_link_commands(nodes, &commands.collect::<Vec<_>>()).await
     }
 
     /// Restores a link property to the value of `--link`, or of another active fault.
@@ -31,27 +31,28 @@ impl FaultInjector {
         fault: &Fault,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let (property, _) = quality(fault)?;
-        let mut commands = self.as_before(property);
+        let (property, _) = link_property(fault)?;
+        let mut commands = self.baseline_link_commands(property);
         for reapplied in self
-            .qualities()
+            .active_link_commands()
             .filter(|reapplied| reapplied.starts_with(property))
         {
-            let all = (1..=self.nodes).map(NodeId);
-            commands.extend(all.map(|node| (node, reapplied.clone())));
+            let node_ids = (1..=self.nodes).map(NodeId);
+            commands.extend(node_ids.map(|node| (node, reapplied.clone())));
         }
         send_link_commands(nodes, &commands).await
     }
 
     /// The commands of the active link faults, oldest first.
-    pub(super) fn qualities(&self) -> impl Iterator<Item = String> {
+    pub(super) fn active_link_commands(&self) -> impl Iterator<Item = String> {
         let active = self.active_faults().into_iter();
-        let active = active.filter_map(|(fault, _)| quality(&self.faults()[fault].fault).ok());
+        let active =
+            active.filter_map(|(fault, _)| link_property(&self.faults()[fault].fault).ok());
         active.map(|(property, value)| format!("{property} {value}"))
     }
 
     /// The commands that begin a partition.
-    pub(super) fn cut(
+    pub(super) fn begin_partition(
         &mut self,
         fault: usize,
         kind: &Fault,
@@ -81,20 +82,20 @@ impl FaultInjector {
     }
 
     /// The commands that restore one link property to the value of `--link`.
-    fn as_before(&self, property: &str) -> Vec<(NodeId, String)> {
-        let perfect = match property {
+    fn baseline_link_commands(&self, property: &str) -> Vec<(NodeId, String)> {
+        let reset_command = match property {
             "delay" => "delay 0ms±0ms".to_owned(),
-            share => format!("{share} 0%"),
+            rate_property => format!("{rate_property} 0%"),
         };
         (1..=self.nodes)
             .map(NodeId)
             .flat_map(|node| {
-                let to_reapply = self.links.of(node).iter();
+                let to_reapply = self.links.commands_for(node).iter();
                 let to_reapply = to_reapply.filter(|command| {
                     command.starts_with(property)
                         || (property == "delay" && command.starts_with("jitter"))
                 });
-                std::iter::once(perfect.clone())
+                std::iter::once(reset_command.clone())
                     .chain(to_reapply.cloned())
                     .map(move |command| (node, command))
             })
@@ -103,12 +104,12 @@ impl FaultInjector {
 }
 
 /// The link property that a fault changes, and its new value.
-fn quality(fault: &Fault) -> anyhow::Result<(&'static str, String)> {
-    let share = |Rate(millionths): Rate| format!("{}%", f64::from(millionths) / 10_000.0);
+fn link_property(fault: &Fault) -> anyhow::Result<(&'static str, String)> {
+    let format_percent = |Rate(millionths): Rate| format!("{}%", f64::from(millionths) / 10_000.0);
     match *fault {
-        Fault::Drop(rate) => Ok(("loss", share(rate))),
-        Fault::Dup(rate) => Ok(("dup", share(rate))),
-        Fault::Reorder(rate) => Ok(("reorder", share(rate))),
+        Fault::Drop(rate) => Ok(("loss", format_percent(rate))),
+        Fault::Dup(rate) => Ok(("dup", format_percent(rate))),
+        Fault::Reorder(rate) => Ok(("reorder", format_percent(rate))),
         Fault::Delay { mean, jitter } => Ok((
             "delay",
             format!("{}us±{}us", mean.as_micros(), jitter.as_micros()),
@@ -123,9 +124,9 @@ pub(super) async fn send_link_commands(
     nodes: &mut Nodes,
     commands: &[(NodeId, String)],
 ) -> anyhow::Result<()> {
-    let alive = nodes.alive();
+    let alive = nodes.running_nodes();
     for (node, command) in commands.iter().filter(|(node, _)| alive.contains(node)) {
-        if nodes.postpone(*node, command) {
+        if nodes.queue_if_paused(*node, command) {
             continue;
         }
         send_link_command(nodes, *node, command)
@@ -139,14 +140,14 @@ pub(super) async fn send_link_commands(
 /// notices only when the new process resets one, which fails the call. Link commands are
 /// idempotent.
 async fn send_link_command(nodes: &Nodes, node: NodeId, command: &str) -> Result<(), CallError> {
-    let until = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
     loop {
-        let remaining = until.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(Instant::now());
         match nodes.operator().link(node, command, remaining).await {
             Err(CallError::Disconnected(_) | CallError::Unreachable { .. })
-                if Instant::now() < until =>
+                if Instant::now() < deadline =>
             {
-                sleep(SLICE).await;
+                sleep(TIME_SLICE).await;
             }
             result => return result,
         }

@@ -15,7 +15,7 @@ use consensus_core::{
 use std::time::{Duration, Instant};
 
 /// Timeout for one step.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl FaultInjector {
     pub(super) async fn change_members(
@@ -28,56 +28,56 @@ impl FaultInjector {
         for node in targets {
             let started_at = Instant::now();
             let detail = match kind {
-                Fault::Add(_) => self.add(*node, nodes).await,
+                Fault::Add(_) => self.add_member(*node, nodes).await,
                 Fault::Readmit(_) => self.readmit(*node, nodes).await,
                 Fault::Remove(_) => {
-                    change(nodes, &Change::Remove(*node)).await?;
+                    apply_change(nodes, &Change::Remove(*node)).await?;
                     let removed_after = started_at.elapsed();
-                    if nodes.alive().contains(node) {
+                    if nodes.running_nodes().contains(node) {
                         self.record_full_disks(&[*node], nodes).await;
-                        nodes.halt(*node).await?;
+                        nodes.stop_node(*node).await?;
                     }
                     Ok(format!(
                         "node {node} was removed after {}, and stopped",
-                        ms(removed_after)
+                        format_ms(removed_after)
                     ))
                 }
-                _ => transfer(kind, *node, nodes).await,
+                _ => transfer_leadership(kind, *node, nodes).await,
             }?;
-            self.note(
+            self.add_note(
                 fault,
-                &format!("{detail} after {}", ms(started_at.elapsed())),
+                &format!("{detail} after {}", format_ms(started_at.elapsed())),
             );
         }
         Ok(())
     }
 
-    async fn add(&mut self, node: NodeId, nodes: &mut Nodes) -> anyhow::Result<String> {
+    async fn add_member(&mut self, node: NodeId, nodes: &mut Nodes) -> anyhow::Result<String> {
         let member = nodes.join(node).await?;
         self.nodes = self.nodes.max(node.0);
-        self.resume_faults(node, nodes).await?;
-        change(nodes, &Change::Add(member)).await?;
-        change(nodes, &Change::Promote(node)).await?;
+        self.reapply_active_faults(node, nodes).await?;
+        apply_change(nodes, &Change::Add(member)).await?;
+        apply_change(nodes, &Change::Promote(node)).await?;
         Ok(format!("node {node} votes"))
     }
 
     async fn readmit(&mut self, node: NodeId, nodes: &mut Nodes) -> anyhow::Result<String> {
-        let member = nodes.renew(node)?;
-        let index = change(nodes, &Change::Readmit(member)).await?;
+        let member = nodes.replace_disk(node)?;
+        let index = apply_change(nodes, &Change::Readmit(member)).await?;
         nodes.rejoin(node, index).await?;
-        self.resume_faults(node, nodes).await?;
-        self.damaged.remove(&node);
-        change(nodes, &Change::Promote(node)).await?;
+        self.reapply_active_faults(node, nodes).await?;
+        self.damaged_nodes.remove(&node);
+        apply_change(nodes, &Change::Promote(node)).await?;
         Ok(format!("node {node} votes again"))
     }
 }
 
-async fn change(nodes: &Nodes, change: &Change) -> anyhow::Result<Index> {
-    in_each(nodes.operator(), &nodes.groups()?, change, TIMEOUT).await
+async fn apply_change(nodes: &Nodes, change: &Change) -> anyhow::Result<Index> {
+    in_each(nodes.operator(), &nodes.groups()?, change, STEP_TIMEOUT).await
 }
 
 /// Transfers leadership: to the best placed node when the target is the leader, otherwise to `node`.
-async fn transfer(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<String> {
+async fn transfer_leadership(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<String> {
     let to = match kind {
         Fault::Transfer(Target::Leader | Target::Coordinator) => None,
         _ => Some(node),
@@ -86,7 +86,7 @@ async fn transfer(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<S
     for group in &groups {
         let group = nodes.operator().group(*group);
         // Do not retry: a failed transfer is a valid result.
-        let response = group.manage(Manage::Transfer(to), TIMEOUT).await;
+        let response = group.manage(Manage::Transfer(to), STEP_TIMEOUT).await;
         match ManageError::decode::<NodeId>(response) {
             Ok(leader) => new_leaders.push(leader),
             Err(ManageError::TransferFailed) => {}
@@ -96,13 +96,13 @@ async fn transfer(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<S
     Ok(match (&new_leaders[..], groups.len()) {
         ([], _) => "leadership stayed where it was".to_owned(),
         ([leader], 1) => format!("node {leader} leads"),
-        (moved, all) => format!(
-            "leadership was handed over in {} of {all} groups",
+        (moved, group_count) => format!(
+            "leadership was handed over in {} of {group_count} groups",
             moved.len()
         ),
     })
 }
 
-fn ms(time: Duration) -> String {
+fn format_ms(time: Duration) -> String {
     format!("{:.1} ms", time.as_secs_f64() * 1000.0)
 }

@@ -1,7 +1,7 @@
 //! Process faults: kill, restart, pause and slow down.
 
 use super::{
-    injector::{FaultInjector, SLICE},
+    injector::{FaultInjector, TIME_SLICE},
     links::send_link_commands,
 };
 use crate::cluster::nodes::Nodes;
@@ -13,25 +13,26 @@ use tokio::{task::JoinHandle, time::sleep};
 impl FaultInjector {
     pub(super) async fn inject_process_fault(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         kind: &Fault,
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         match kind {
             Fault::Kill(target) => {
-                self.killed_as.killed(*target, targets);
+                self.killed_targets.record_kill(*target, targets);
                 self.record_full_disks(targets, nodes).await;
                 for node in targets {
-                    self.slowing.retain(|(_, slowed), _| slowed != node);
+                    self.throttled_processes
+                        .retain(|(_, slowed), _| slowed != node);
                     nodes.kill(*node).await?;
                 }
             }
             Fault::Restart(_) => self.restart(targets, nodes).await?,
             Fault::Pause(_) => nodes.pause(targets).await?,
-            Fault::Slow(_, times) => {
+            Fault::Slow(_, slowdown_factor) => {
                 for node in targets {
-                    self.slow_down(fault, *node, *times, nodes);
+                    self.slow_down(fault_index, *node, *slowdown_factor, nodes);
                 }
             }
             other => return Err(anyhow!("{} is not a process fault", other.kind())),
@@ -40,17 +41,23 @@ impl FaultInjector {
     }
 
     /// Slows down a node's current process.
-    pub(super) fn slow_down(&mut self, fault: usize, node: NodeId, times: u32, nodes: &Nodes) {
+    pub(super) fn slow_down(
+        &mut self,
+        fault_index: usize,
+        node: NodeId,
+        slowdown_factor: u32,
+        nodes: &Nodes,
+    ) {
         let throttled = nodes
             .pid(node)
-            .map(|pid| ThrottledProcess::begin(pid, times));
-        self.slowing
-            .extend(throttled.map(|throttled| ((fault, node), throttled)));
+            .map(|pid| ThrottledProcess::begin(pid, slowdown_factor));
+        self.throttled_processes
+            .extend(throttled.map(|throttled| ((fault_index, node), throttled)));
     }
 
     pub(super) async fn heal_processes(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         kind: &Fault,
         targets: &[NodeId],
         nodes: &mut Nodes,
@@ -59,13 +66,15 @@ impl FaultInjector {
             Fault::Kill(_) => self.restart(targets, nodes).await?,
             Fault::Pause(_) => {
                 // Another fault may have killed a target meanwhile.
-                let running = nodes.alive();
+                let running = nodes.running_nodes();
                 let targets = targets.iter().copied();
                 let targets: Vec<_> = targets.filter(|node| running.contains(node)).collect();
                 resume(&targets, nodes).await?;
             }
             // Dropping them lets the processes continue.
-            _ => self.slowing.retain(|(slowed_by, _), _| *slowed_by != fault),
+            _ => self
+                .throttled_processes
+                .retain(|(slowed_by, _), _| *slowed_by != fault_index),
         }
         Ok(())
     }
@@ -73,12 +82,12 @@ impl FaultInjector {
 
 /// Resumes paused processes, and sends them the link commands that they missed.
 pub(super) async fn resume(targets: &[NodeId], nodes: &mut Nodes) -> anyhow::Result<()> {
-    let mut missed = Vec::new();
+    let mut missed_commands = Vec::new();
     for node in targets {
         let commands = nodes.resume(*node)?.into_iter();
-        missed.extend(commands.map(|command| (*node, command)));
+        missed_commands.extend(commands.map(|command| (*node, command)));
     }
-    send_link_commands(nodes, &missed).await
+    send_link_commands(nodes, &missed_commands).await
 }
 
 /// A process that runs only one slice in several. Dropping this lets it run normally.
@@ -88,14 +97,14 @@ pub(super) struct ThrottledProcess {
 }
 
 impl ThrottledProcess {
-    fn begin(pid: u32, times: u32) -> Self {
+    fn begin(pid: u32, slowdown_factor: u32) -> Self {
         let task = tokio::spawn(async move {
             loop {
-                signal(pid, Signal::STOP);
-                let rest = SLICE * times.saturating_sub(1);
-                sleep(rest).await;
-                signal(pid, Signal::CONT);
-                sleep(SLICE).await;
+                send_signal(pid, Signal::STOP);
+                let pause_duration = TIME_SLICE * slowdown_factor.saturating_sub(1);
+                sleep(pause_duration).await;
+                send_signal(pid, Signal::CONT);
+                sleep(TIME_SLICE).await;
             }
         });
         Self { pid, task }
@@ -105,12 +114,12 @@ impl ThrottledProcess {
 impl Drop for ThrottledProcess {
     fn drop(&mut self) {
         self.task.abort();
-        signal(self.pid, Signal::CONT);
+        send_signal(self.pid, Signal::CONT);
     }
 }
 
 /// Signals a process that may be gone.
-fn signal(pid: u32, signal: Signal) {
+fn send_signal(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid)
         .ok()
         .and_then(rustix::process::Pid::from_raw);

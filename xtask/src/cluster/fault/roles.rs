@@ -6,7 +6,7 @@ use consensus_core::{NodeId, fault::Target, sorted::SortedMap};
 #[derive(Clone, Debug)]
 pub(crate) struct Roles {
     /// Number of nodes, including those that are down.
-    pub(crate) nodes: u16,
+    pub(crate) node_count: u16,
     /// Running nodes.
     pub(crate) alive: Vec<NodeId>,
     /// The leader or coordinator, as the nodes report.
@@ -31,7 +31,7 @@ impl Roles {
                 .find(|node| Some(**node) != self.leader)
                 .map(|node| vec![*node])
                 .ok_or_else(|| "no other node runs".to_owned()),
-            Target::Majority => Ok((1..=self.nodes / 2 + 1).map(NodeId).collect()),
+            Target::Majority => Ok((1..=self.node_count / 2 + 1).map(NodeId).collect()),
         }
     }
 }
@@ -42,13 +42,13 @@ pub(crate) struct KilledTargets(SortedMap<Target, Vec<NodeId>>);
 
 impl KilledTargets {
     /// Records that `nodes` were killed as `target`.
-    pub(crate) fn killed(&mut self, target: Target, nodes: &[NodeId]) {
+    pub(crate) fn record_kill(&mut self, target: Target, nodes: &[NodeId]) {
         self.0.insert(target, nodes.to_vec());
     }
 
     /// The nodes that a restart of `target` applies to. A role resolves to the node that was killed
     /// in that role.
-    pub(crate) fn restart(&self, target: Target) -> Vec<NodeId> {
+    pub(crate) fn nodes_to_restart(&self, target: Target) -> Vec<NodeId> {
         match target {
             Target::Node(node) => vec![node],
             role => self.0.get(&role).cloned().unwrap_or_default(),
@@ -62,7 +62,7 @@ mod tests {
 
     fn roles(leader: Option<u16>) -> Roles {
         Roles {
-            nodes: 5,
+            node_count: 5,
             alive: vec![NodeId(1), NodeId(2), NodeId(4)],
             leader: leader.map(NodeId),
         }
@@ -91,9 +91,12 @@ mod tests {
     #[test]
     fn restart_by_role_finds_the_node_killed_in_that_role() {
         let mut targets = KilledTargets::default();
-        targets.killed(Target::Leader, &[NodeId(3)]);
-        assert_eq!(targets.restart(Target::Leader), [NodeId(3)]);
-        assert_eq!(targets.restart(Target::Node(NodeId(2))), [NodeId(2)]);
-        assert!(targets.restart(Target::Follower).is_empty());
+        targets.record_kill(Target::Leader, &[NodeId(3)]);
+        assert_eq!(targets.nodes_to_restart(Target::Leader), [NodeId(3)]);
+        assert_eq!(
+            targets.nodes_to_restart(Target::Node(NodeId(2))),
+            [NodeId(2)]
+        );
+        assert!(targets.nodes_to_restart(Target::Follower).is_empty());
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct FaultEvent {
     /// Whether the fault begins or ends.
     pub(crate) edge: Edge,
     /// Index of the fault, in the order in which they were given.
-    pub(crate) fault: usize,
+    pub(crate) fault_index: usize,
 }
 
 impl FaultEvent {
@@ -47,16 +47,20 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Reads the faults of a run of `nodes` nodes that measures for `measured`.
+    /// Reads the faults of a run of `nodes` nodes that measures for `measured_time`.
     ///
     /// # Errors
     /// A refusal if a fault is invalid, names a node that does not exist, would never take effect,
     /// or is not supported on real processes.
-    pub(crate) fn new(texts: &[String], nodes: u16, measured: Duration) -> anyhow::Result<Self> {
+    pub(crate) fn new(
+        texts: &[String],
+        nodes: u16,
+        measured_time: Duration,
+    ) -> anyhow::Result<Self> {
         let mut schedule = Self::default();
         let mut known_nodes = nodes;
         for (fault, text) in texts.iter().enumerate() {
-            let spec: FaultSpec = text.parse().map_err(|error| unreadable(text, &error))?;
+            let spec: FaultSpec = text.parse().map_err(|error| parse_error(text, &error))?;
             if let Fault::Add(Target::Node(NodeId(new))) = spec.fault {
                 if new != known_nodes + 1 {
                     return Err(refusal(format!(
@@ -66,8 +70,8 @@ impl Schedule {
                 }
                 known_nodes = new;
             }
-            fits(&spec, known_nodes, measured)
-                .and_then(|()| possible(&spec.fault))
+            check_targets_and_time(&spec, known_nodes, measured_time)
+                .and_then(|()| check_supported(&spec.fault))
                 .map_err(|cause| {
                     refusal(format!("--fault '{text}' cannot be injected: {cause}"))
                 })?;
@@ -75,19 +79,19 @@ impl Schedule {
             schedule.events.push(FaultEvent {
                 at: offset,
                 edge: Edge::Inject,
-                fault,
+                fault_index: fault,
             });
             if let Some(duration) = spec.lasting {
                 schedule.events.push(FaultEvent {
                     at: offset + duration,
                     edge: Edge::Heal,
-                    fault,
+                    fault_index: fault,
                 });
             }
             schedule.faults.push(spec);
         }
         schedule.events.sort_unstable();
-        schedule.others_follow_damage()?;
+        schedule.check_readmits_follow_damage()?;
         Ok(schedule)
     }
 
@@ -106,13 +110,13 @@ impl Schedule {
     }
 
     /// Whether any fault needs emulated links.
-    pub(crate) fn need_links(&self) -> bool {
+    pub(crate) fn needs_emulated_links(&self) -> bool {
         let families = [FaultFamily::Link, FaultFamily::Partition];
         self.first_of(&families).is_some()
     }
 
     /// The highest ID of a node that is added; zero if none is.
-    pub(crate) fn last_added(&self) -> u16 {
+    pub(crate) fn highest_added_node(&self) -> u16 {
         let added = self.faults.iter().map(|spec| match spec.fault {
             Fault::Add(Target::Node(NodeId(node))) => node,
             _ => 0,
@@ -121,7 +125,7 @@ impl Schedule {
     }
 
     /// Whether any killed node is restarted.
-    pub(crate) fn restart_nodes(&self) -> bool {
+    pub(crate) fn restarts_nodes(&self) -> bool {
         self.faults.iter().any(|spec| match spec.fault {
             Fault::Restart(_) => true,
             Fault::Kill(_) => spec.lasting.is_some(),
@@ -130,22 +134,22 @@ impl Schedule {
     }
 
     /// Whether any node has to inject faults into its own disk.
-    pub(crate) fn break_disks(&self) -> bool {
+    pub(crate) fn has_disk_faults(&self) -> bool {
         let families = [FaultFamily::Disk, FaultFamily::Crash];
         self.first_of(&families).is_some()
     }
 
     /// Whether any fault breaks or damages a disk, so that nodes need one.
-    pub(crate) fn need_disks(&self) -> bool {
-        self.break_disks() || self.first_of(&[FaultFamily::Damage]).is_some()
+    pub(crate) fn needs_disks(&self) -> bool {
+        self.has_disk_faults() || self.first_of(&[FaultFamily::Damage]).is_some()
     }
 
     /// A member can be readmitted only when its disk was damaged before.
-    fn others_follow_damage(&self) -> anyhow::Result<()> {
+    fn check_readmits_follow_damage(&self) -> anyhow::Result<()> {
         let mut damaged: SortedSet<Option<Target>> = SortedSet::new();
-        let injections = self.events.iter().filter(|moment| moment.is_injection());
-        for moment in injections {
-            let spec = &self.faults[moment.fault];
+        let injections = self.events.iter().filter(|event| event.is_injection());
+        for event in injections {
+            let spec = &self.faults[event.fault_index];
             match &spec.fault {
                 fault if fault.family() == FaultFamily::Damage => {
                     damaged.insert(fault.target());
@@ -163,7 +167,7 @@ impl Schedule {
     }
 }
 
-fn unreadable(text: &str, error: &FaultError) -> anyhow::Error {
+fn parse_error(text: &str, error: &FaultError) -> anyhow::Error {
     let kind_names = FaultKind::ALL.iter().map(|kind| kind.word());
     let suggestion = match error {
         FaultError::UnknownKind(word) => meant(word, kind_names),
@@ -181,12 +185,16 @@ fn start_offset(trigger: When) -> Duration {
 }
 
 /// Checks that the fault's nodes exist and that its time is within the run.
-fn fits(spec: &FaultSpec, nodes: u16, measured: Duration) -> Result<(), String> {
-    let both = match spec.fault {
+fn check_targets_and_time(
+    spec: &FaultSpec,
+    nodes: u16,
+    measured_time: Duration,
+) -> Result<(), String> {
+    let targets = match spec.fault {
         Fault::Cut(a, b) => [Some(a), Some(b)],
         _ => [spec.fault.target(), None],
     };
-    for target in both.into_iter().flatten() {
+    for target in targets.into_iter().flatten() {
         match target {
             Target::Node(NodeId(node)) if node > nodes => {
                 return Err(format!("there are {nodes} nodes, numbered from 1"));
@@ -197,10 +205,10 @@ fn fits(spec: &FaultSpec, nodes: u16, measured: Duration) -> Result<(), String> 
             _ => {}
         }
     }
-    if start_offset(spec.when) >= measured {
+    if start_offset(spec.when) >= measured_time {
         return Err(format!(
             "it would begin after the {} s that are measured",
-            measured.as_secs_f64()
+            measured_time.as_secs_f64()
         ));
     }
     Ok(())
@@ -208,7 +216,7 @@ fn fits(spec: &FaultSpec, nodes: u16, measured: Duration) -> Result<(), String> 
 
 /// Checks that this machine can inject the fault into real processes. The error names the missing
 /// capability.
-fn possible(fault: &Fault) -> Result<(), String> {
+fn check_supported(fault: &Fault) -> Result<(), String> {
     match fault.family() {
         FaultFamily::Clock => Err(format!(
             "it needs a clock of the node's own, which real processes here do not have; `cargo xtask sim --faults {}` does it",
@@ -243,16 +251,16 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_chronological_and_healing_comes_first() {
+    fn events_are_chronological_and_healing_comes_first() {
         let schedule = schedule(&["isolate:2@3s+2s", "kill:leader@1s", "isolate:2@5s"])
             .expect("all can be done");
-        let moments: Vec<_> = schedule
+        let events: Vec<_> = schedule
             .events
             .iter()
-            .map(|moment| (moment.at.as_secs(), moment.edge, moment.fault))
+            .map(|event| (event.at.as_secs(), event.edge, event.fault_index))
             .collect();
         assert_eq!(
-            moments,
+            events,
             [
                 (1, Edge::Inject, 1),
                 (3, Edge::Inject, 0),
@@ -288,7 +296,7 @@ mod tests {
     #[test]
     fn joining_node_can_be_faulted_and_removed() {
         let schedule = schedule(&["add:4@1s", "kill:4@2s", "remove:4@3s"]).expect("it can be done");
-        assert_eq!(schedule.last_added(), 4);
+        assert_eq!(schedule.highest_added_node(), 4);
     }
 
     #[test]

@@ -14,10 +14,10 @@ use std::{
 };
 
 /// The unit in which a disk writes.
-const BLOCK: u64 = 512;
+const BLOCK_BYTES: u64 = 512;
 /// Name prefixes of the records that hold a node's term, promise, vote or decision, in any
 /// protocol.
-const HARD_STATES: [&str; 6] = [
+const HARD_STATE_PREFIXES: [&str; 6] = [
     "HardState",
     "Promised",
     "Decided",
@@ -36,8 +36,8 @@ pub(super) fn tamper(
     dir: &Path,
 ) -> anyhow::Result<String> {
     match fault {
-        Fault::Rot(_, part) => rot(*part, injector, dir),
-        Fault::Misdirect(_) => misdirect(dir),
+        Fault::Rot(_, part) => flip_bit(*part, injector, dir),
+        Fault::Misdirect(_) => misdirect_write(dir),
         Fault::Wipe(_) => {
             fs::remove_dir_all(dir).with_context(|| format!("removing {}", dir.display()))?;
             fs::create_dir(dir).with_context(|| format!("making {}", dir.display()))?;
@@ -64,7 +64,7 @@ fn sealed_records(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
     }
 }
 
-fn rot(part: Part, injector: &FaultInjector, dir: &Path) -> anyhow::Result<String> {
+fn flip_bit(part: Part, injector: &FaultInjector, dir: &Path) -> anyhow::Result<String> {
     let records = sealed_records(dir)?;
     let location = match part {
         Part::Head => records.first(),
@@ -73,7 +73,7 @@ fn rot(part: Part, injector: &FaultInjector, dir: &Path) -> anyhow::Result<Strin
         Part::HardState => newest_hard_state(injector, &records)?,
     };
     let location = location.ok_or_else(|| anyhow!("no sealed record of {part:?} in the log"))?;
-    let file = open(&location.file)?;
+    let file = open_read_write(&location.file)?;
     let offset = location.offset + location.bytes / 2;
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset)?;
@@ -82,42 +82,42 @@ fn rot(part: Part, injector: &FaultInjector, dir: &Path) -> anyhow::Result<Strin
     file.sync_all()?;
     Ok(format!(
         "byte {offset} of {} was flipped, in record {} of {} sealed ones",
-        name(&location.file),
+        file_name(&location.file),
         location.lsn,
         records.len()
     ))
 }
 
 /// A misdirected write: the block of one record overwrites that of a later one.
-fn misdirect(dir: &Path) -> anyhow::Result<String> {
-    let block = |location: &RecordPlace| location.offset / BLOCK * BLOCK;
+fn misdirect_write(dir: &Path) -> anyhow::Result<String> {
+    let block_offset = |location: &RecordPlace| location.offset / BLOCK_BYTES * BLOCK_BYTES;
     let records = sealed_records(dir)?;
     let mut pairs = records.windows(2).skip(records.len() / 2);
     let (from, to) = pairs
         .find_map(|pair| match pair {
-            [a, b] if a.file == b.file && block(a) != block(b) => Some((a, b)),
+            [a, b] if a.file == b.file && block_offset(a) != block_offset(b) => Some((a, b)),
             _ => None,
         })
         .ok_or_else(|| anyhow!("no two records in blocks of their own"))?;
-    let file = open(&from.file)?;
-    let mut bytes = [0; BLOCK as usize];
-    file.read_exact_at(&mut bytes, block(from))?;
-    file.write_all_at(&bytes, block(to))?;
+    let file = open_read_write(&from.file)?;
+    let mut bytes = [0; BLOCK_BYTES as usize];
+    file.read_exact_at(&mut bytes, block_offset(from))?;
+    file.write_all_at(&bytes, block_offset(to))?;
     file.sync_all()?;
     Ok(format!(
         "the block at byte {} of {} was written over the one at byte {}",
-        block(from),
-        name(&from.file),
-        block(to)
+        block_offset(from),
+        file_name(&from.file),
+        block_offset(to)
     ))
 }
 
-fn open(file: &Path) -> anyhow::Result<File> {
+fn open_read_write(file: &Path) -> anyhow::Result<File> {
     let opened = File::options().read(true).write(true).open(file);
     opened.with_context(|| format!("opening {}", file.display()))
 }
 
-fn name(file: &Path) -> String {
+fn file_name(file: &Path) -> String {
     file.file_name()
         .unwrap_or_default()
         .to_string_lossy()
@@ -130,11 +130,14 @@ fn newest_hard_state<'a>(
 ) -> anyhow::Result<Option<&'a RecordPlace>> {
     for location in records.iter().rev() {
         let mut bytes = vec![0; usize::try_from(location.bytes)?];
-        open(&location.file)?.read_exact_at(&mut bytes, location.offset)?;
+        open_read_write(&location.file)?.read_exact_at(&mut bytes, location.offset)?;
         let text = injector
             .catalogue
-            .record(&injector.algorithm, Bytes::from(bytes))?;
-        if HARD_STATES.iter().any(|prefix| text.starts_with(prefix)) {
+            .format_record(&injector.algorithm, Bytes::from(bytes))?;
+        if HARD_STATE_PREFIXES
+            .iter()
+            .any(|prefix| text.starts_with(prefix))
+        {
             return Ok(Some(location));
         }
     }

@@ -26,7 +26,7 @@ pub(crate) struct Spec {
     /// The address on which its nodes listen and are reached.
     pub(crate) address: IpAddr,
     /// The destination for ssh; the address when not given.
-    pub(crate) ssh: String,
+    pub(crate) ssh_destination: String,
     /// Path of this program there; it is copied when not given.
     pub(crate) program: Option<String>,
     /// The directory in which nodes keep their data.
@@ -62,30 +62,30 @@ fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
 }
 
 /// A function that resolves names.
-type Resolve = fn(&str) -> io::Result<Vec<IpAddr>>;
+type Resolver = fn(&str) -> io::Result<Vec<IpAddr>>;
 
-fn parse(text: &str, resolve: Resolve) -> Result<Vec<Spec>, String> {
+fn parse(text: &str, resolve: Resolver) -> Result<Vec<Spec>, String> {
     let mut hosts = Vec::new();
-    for (number, line) in text.lines().enumerate() {
+    for (line_index, line) in text.lines().enumerate() {
         let line = line.split('#').next().unwrap_or_default();
         let mut words = line.split_whitespace();
         if let Some(address) = words.next() {
-            let host = host(address, words, resolve);
-            hosts.push(host.map_err(|error| format!("line {}: {error}", number + 1))?);
+            let host = parse_host(address, words, resolve);
+            hosts.push(host.map_err(|error| format!("line {}: {error}", line_index + 1))?);
         }
     }
-    reachable(hosts)
+    check_reachability(hosts)
 }
 
-fn parse_list(list: &str, resolve: Resolve) -> Result<Vec<Spec>, String> {
+fn parse_list(list: &str, resolve: Resolver) -> Result<Vec<Spec>, String> {
     let names = list.split(',').map(str::trim);
     let names = names.filter(|name| !name.is_empty());
-    let hosts = names.map(|name| host(name, std::iter::empty(), resolve));
-    reachable(hosts.collect::<Result<_, _>>()?)
+    let hosts = names.map(|name| parse_host(name, std::iter::empty(), resolve));
+    check_reachability(hosts.collect::<Result<_, _>>()?)
 }
 
 /// Checks that each of these machines can reach the others.
-fn reachable(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
+fn check_reachability(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
     if hosts.is_empty() {
         return Err("it names no host".to_owned());
     }
@@ -96,33 +96,33 @@ fn reachable(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
         return Err(format!(
             "`{}` is {} here, where {} cannot reach it: write its address in the network, and ssh={} if that is \
              its name",
-            loopback.name, loopback.address, other.name, loopback.ssh
+            loopback.name, loopback.address, other.name, loopback.ssh_destination
         ));
     }
     Ok(hosts)
 }
 
-fn host<'a>(
+fn parse_host<'a>(
     name: &str,
     words: impl Iterator<Item = &'a str>,
-    resolve: Resolve,
+    resolve: Resolver,
 ) -> Result<Spec, String> {
     let mut spec = Spec {
         name: name.to_owned(),
-        address: listens(name, resolve)?,
-        ssh: name.to_owned(),
+        address: parse_listen_address(name, resolve)?,
+        ssh_destination: name.to_owned(),
         program: None,
         directory: DEFAULT_DIRECTORY.to_owned(),
     };
-    let mut keys = Vec::new();
+    let mut seen_keys = Vec::new();
     for word in words {
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
         let value = value.trim_matches('"');
-        if keys.contains(&key) {
+        if seen_keys.contains(&key) {
             return Err(format!("`{word}`: {key}= is given twice"));
         }
-        keys.push(key);
-        if !value.chars().all(is_plain) || value.is_empty() {
+        seen_keys.push(key);
+        if !value.chars().all(is_shell_safe) || value.is_empty() {
             return Err(format!(
                 "`{word}`: a value may contain only letters, digits and ._/@:+-"
             ));
@@ -131,7 +131,7 @@ fn host<'a>(
             "ssh" if value.starts_with('-') => {
                 return Err(format!("`{word}` is not an ssh destination"));
             }
-            "ssh" => spec.ssh = value.to_owned(),
+            "ssh" => spec.ssh_destination = value.to_owned(),
             "program" => spec.program = Some(value.to_owned()),
             "folder" => spec.directory = value.to_owned(),
             _ => return Err(format!("`{word}` is not one of ssh=, program=, folder=")),
@@ -141,10 +141,10 @@ fn host<'a>(
 }
 
 /// Reads the address or host name at the beginning of a line.
-fn listens(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
+fn parse_listen_address(text: &str, resolve: Resolver) -> Result<IpAddr, String> {
     let address = match text.parse() {
         Ok(address) => address,
-        Err(_) => look_up(text, resolve)?,
+        Err(_) => resolve_host_name(text, resolve)?,
     };
     if address.is_unspecified() || address.is_multicast() {
         return Err(format!(
@@ -154,7 +154,7 @@ fn listens(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
     Ok(address)
 }
 
-fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
+fn resolve_host_name(text: &str, resolve: Resolver) -> Result<IpAddr, String> {
     // Recognize common mistakes.
     if let Ok(with_port) = text.parse::<SocketAddr>() {
         let ip = with_port.ip();
@@ -163,7 +163,7 @@ fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
     if let Some((_, host)) = text.split_once('@') {
         return Err(format!("`{text}` is for ssh: write {host} ssh={text}"));
     }
-    let is_part = |part: &str| {
+    let is_valid_label = |part: &str| {
         let mut letters = part.chars();
         !part.is_empty()
             && !part.starts_with('-')
@@ -173,7 +173,7 @@ fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
     let name = text.strip_suffix('.').unwrap_or(text);
     // A mistyped address is not a host name.
     let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    if !name.split('.').all(is_part) || name.rsplit('.').next().is_some_and(is_number) {
+    if !name.split('.').all(is_valid_label) || name.rsplit('.').next().is_some_and(is_number) {
         return Err(format!(
             "`{text}` is neither an IP address nor a host name, such as 10.0.0.1 or db1.example.org"
         ));
@@ -185,12 +185,12 @@ fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
         )
     })?;
     // Prefer IPv4, as for a node's listen address.
-    let first = resolved.into_iter().min_by_key(IpAddr::is_ipv6);
-    first.ok_or_else(|| format!("`{text}` has no address"))
+    let preferred_address = resolved.into_iter().min_by_key(IpAddr::is_ipv6);
+    preferred_address.ok_or_else(|| format!("`{text}` has no address"))
 }
 
 /// Characters that a shell does not interpret.
-fn is_plain(character: char) -> bool {
+fn is_shell_safe(character: char) -> bool {
     character.is_ascii_alphanumeric() || "._/@:+-".contains(character)
 }
 
@@ -200,7 +200,7 @@ mod tests {
     use std::net::{Ipv4Addr, Ipv6Addr};
 
     /// Resolves some names.
-    fn names(name: &str) -> io::Result<Vec<IpAddr>> {
+    fn fake_resolver(name: &str) -> io::Result<Vec<IpAddr>> {
         match name {
             "db1" => Ok(vec![
                 Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1).into(),
@@ -215,13 +215,19 @@ mod tests {
     #[test]
     fn line_is_an_address_with_optional_overrides() {
         let text = "# mine\n10.0.0.1\n\n10.0.0.2 ssh=me@db2 folder=/data # fast\n";
-        let hosts = parse(text, names).expect("it is good");
+        let hosts = parse(text, fake_resolver).expect("it is good");
         assert_eq!(
-            (hosts[0].ssh.as_str(), hosts[0].directory.as_str()),
+            (
+                hosts[0].ssh_destination.as_str(),
+                hosts[0].directory.as_str()
+            ),
             ("10.0.0.1", DEFAULT_DIRECTORY)
         );
         assert_eq!(
-            (hosts[1].ssh.as_str(), hosts[1].directory.as_str()),
+            (
+                hosts[1].ssh_destination.as_str(),
+                hosts[1].directory.as_str()
+            ),
             ("me@db2", "/data")
         );
         assert_eq!(hosts[1].program, None);
@@ -230,12 +236,14 @@ mod tests {
     #[test]
     fn host_names_are_resolved_but_passed_to_ssh_unchanged() {
         for hosts in [
-            parse("db1\ndb2.example.org", names),
-            parse_list("db1, db2.example.org,", names),
+            parse("db1\ndb2.example.org", fake_resolver),
+            parse_list("db1, db2.example.org,", fake_resolver),
         ] {
             let hosts = hosts.expect("both are known");
-            let parsed = hosts.iter().map(|spec| (spec.address, &spec.ssh[..]));
-            let db = |last| IpAddr::from([10, 0, 0, last]);
+            let parsed = hosts
+                .iter()
+                .map(|spec| (spec.address, &spec.ssh_destination[..]));
+            let db = |last_octet| IpAddr::from([10, 0, 0, last_octet]);
             assert!(parsed.eq([(db(1), "db1"), (db(2), "db2.example.org")]));
         }
     }
@@ -261,7 +269,7 @@ mod tests {
                 "`folder=/c`: folder= is given twice",
             ),
         ] {
-            let reason = parse(text, names).expect_err(text);
+            let reason = parse(text, fake_resolver).expect_err(text);
             assert!(reason.contains(expected), "{text}: {reason}");
         }
     }

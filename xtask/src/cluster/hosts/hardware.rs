@@ -11,17 +11,17 @@ pub(super) async fn describe(shell: &Shell, name: String) -> Machine {
             .await;
         output.ok().filter(|output| !output.is_empty())
     };
-    let number = async |script: &str| query(script).await?.trim().parse::<u64>().ok();
+    let query_number = async |script: &str| query(script).await?.trim().parse::<u64>().ok();
     let mut machine = Machine::default();
     machine.name = name;
     machine.cpu = match query("sort -u /proc/cpuinfo").await {
         Some(cpuinfo) => cpu_in(&cpuinfo),
         None => query("sysctl -n machdep.cpu.brand_string").await,
     };
-    machine.cores = number("nproc || sysctl -n hw.ncpu").await;
-    machine.memory_bytes = match number("grep MemTotal /proc/meminfo | tr -cd 0-9").await {
+    machine.cores = query_number("nproc || sysctl -n hw.ncpu").await;
+    machine.memory_bytes = match query_number("grep MemTotal /proc/meminfo | tr -cd 0-9").await {
         Some(kibibytes) => kibibytes.checked_mul(1024),
-        None => number("sysctl -n hw.memsize").await,
+        None => query_number("sysctl -n hw.memsize").await,
     };
     machine.kernel = query("uname -sr").await;
     machine
@@ -30,14 +30,14 @@ pub(super) async fn describe(shell: &Shell, name: String) -> Machine {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::{
-        super::{OpenShells, ssh::tests::stand_in},
+        super::{OpenShells, ssh::tests::fake_ssh},
         *,
     };
 
     #[tokio::test]
     async fn hardware_is_read_from_the_host_or_stays_unknown() {
         let shells = OpenShells::default();
-        let shell = Shell::open(&stand_in("exec sh -c \"$2\""), &shells).await;
+        let shell = Shell::open(&fake_ssh("exec sh -c \"$2\""), &shells).await;
         let shell = shell.expect("there is a shell");
         shell.enqueue_script("nproc() { echo 96; }");
         let machine = describe(&shell, "db1".to_owned()).await;

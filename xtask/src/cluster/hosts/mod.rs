@@ -15,7 +15,7 @@ pub(crate) use shell::OpenShells;
 pub(crate) use ssh::{Session, open_log, read_line};
 
 use crate::{
-    cluster::{directory::is_memory, fault::Schedule, program},
+    cluster::{directory::is_memory_fs_type, fault::Schedule, program},
     exit_status::refusal,
     proc::{self, Usage},
 };
@@ -49,10 +49,10 @@ pub(crate) struct Host {
     ssh: Ssh,
     shell: Shell,
     /// The operating system and the architecture, as `uname -sm` prints them.
-    system: String,
+    platform: String,
     machine: Machine,
     /// This command's directory on the machine. It is removed when the shell exits.
-    base: String,
+    base_dir: String,
     program: String,
     /// Whether the first node there responded to UDP from this machine.
     pub(super) first_probe_succeeded: OnceLock<bool>,
@@ -74,17 +74,17 @@ impl Hosts {
         for spec in specs {
             let host = Host::open(spec, &ssh, shells).await.map_err(|error| {
                 let reason = crate::exit_status::one_line(&error);
-                refusal(format!("host {}: {reason}", spec.ssh))
+                refusal(format!("host {}: {reason}", spec.ssh_destination))
             })?;
-            crate::output::eshowln!("host {}: ready in {}", spec.ssh, host.base);
-            crate::output::eshowln!("host {}: {}", spec.ssh, host.machine);
+            crate::output::eshowln!("host {}: ready in {}", spec.ssh_destination, host.base_dir);
+            crate::output::eshowln!("host {}: {}", spec.ssh_destination, host.machine);
             hosts.push(Arc::new(host));
         }
         Ok(Self(hosts))
     }
 
     /// Whether nodes run on this machine.
-    pub(crate) fn is_here(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -94,27 +94,30 @@ impl Hosts {
     }
 
     /// A node's machine; `None` if it runs locally.
-    pub(crate) fn of(&self, node: NodeId) -> Option<&Arc<Host>> {
+    pub(crate) fn host_of(&self, node: NodeId) -> Option<&Arc<Host>> {
         let node_index = usize::from(node.0).saturating_sub(1);
         self.0.get(node_index % self.0.len().max(1))
     }
 
     /// The first machine on which nodes keep their files in memory, and the directory there.
-    pub(crate) async fn in_memory(&self) -> Option<(&str, &str)> {
+    pub(crate) async fn find_in_memory_directory(&self) -> Option<(&str, &str)> {
         for host in &self.0 {
             if host.is_in_memory().await {
-                return Some((host.spec.ssh.as_str(), host.spec.directory.as_str()));
+                return Some((
+                    host.spec.ssh_destination.as_str(),
+                    host.spec.directory.as_str(),
+                ));
             }
         }
         None
     }
 
     /// Kills the nodes of one cluster on all machines, and removes their directories.
-    pub(crate) fn forget(&self, name: &str) {
+    pub(crate) fn remove_cluster(&self, cluster_name: &str) {
         for host in &self.0 {
-            let directory = host.directory(name);
+            let directory = host.cluster_directory(cluster_name);
             host.shell
-                .enqueue_script(&clear(&directory, &format!("{directory}/*.pid")));
+                .enqueue_script(&cleanup_script(&directory, &format!("{directory}/*.pid")));
         }
     }
 
@@ -129,16 +132,20 @@ impl Hosts {
 
     /// # Errors
     /// A refusal when a fault can only be injected on this machine.
-    pub(crate) fn allow(specs: &[Spec], faults: &Schedule) -> anyhow::Result<()> {
+    pub(crate) fn validate_faults(specs: &[Spec], faults: &Schedule) -> anyhow::Result<()> {
         // Malicious peers send from 127.0.0.1, which reaches no other machine.
         let is_local = |spec: &Spec| spec.address.is_ipv4() && spec.address.is_loopback();
-        let reaches_all = specs.iter().all(is_local);
-        let local = |fault: &Fault| {
+        let all_on_loopback = specs.iter().all(is_local);
+        let needs_local_nodes = |fault: &Fault| {
             fault.family() == FaultFamily::Damage
-                || (fault.family() == FaultFamily::Peer && !reaches_all)
+                || (fault.family() == FaultFamily::Peer && !all_on_loopback)
                 || matches!(fault, Fault::Slow(..) | Fault::Add(_) | Fault::Readmit(_))
         };
-        match faults.faults.iter().find(|spec| local(&spec.fault)) {
+        match faults
+            .faults
+            .iter()
+            .find(|spec| needs_local_nodes(&spec.fault))
+        {
             Some(spec) if !specs.is_empty() => Err(refusal(format!(
                 "--fault '{spec}' needs the nodes on this machine; leave --hosts out"
             ))),
@@ -149,44 +156,44 @@ impl Hosts {
 
 impl Host {
     async fn open(spec: &Spec, ssh: &[String], shells: &OpenShells) -> anyhow::Result<Self> {
-        let ssh = Ssh::new(ssh, &spec.ssh);
+        let ssh = Ssh::new(ssh, &spec.ssh_destination);
         let shell = Shell::open(&ssh, shells).await;
         let shell = shell.context("cannot be reached by ssh")?;
-        let system = shell.run_script("uname -sm").await?.trim().to_owned();
+        let platform = shell.run_script("uname -sm").await?.trim().to_owned();
         let directory = &spec.directory;
         let mkdir_script =
             format!("umask 077; mkdir -p {directory} && mktemp -d {directory}/xtask-XXXXXX");
-        let created = shell.run_script(&mkdir_script).await;
-        let base = created
+        let mkdir_result = shell.run_script(&mkdir_script).await;
+        let base_dir = mkdir_result
             .with_context(|| {
                 format!("cannot create a directory in {directory}; choose another with folder=PATH")
             })?
             .trim()
             .to_owned();
         // From here on the shell cleans up, whatever ends the connection.
-        let clear = clear(&base, &format!("{base}/*/*.pid"));
-        let clean = format!("trap '{clear}' EXIT; trap exit HUP INT TERM PIPE");
-        shell.run_script(&clean).await?;
+        let cleanup = cleanup_script(&base_dir, &format!("{base_dir}/*/*.pid"));
+        let trap_script = format!("trap '{cleanup}' EXIT; trap exit HUP INT TERM PIPE");
+        shell.run_script(&trap_script).await?;
         let mut host = Self {
-            program: format!("{base}/program"),
+            program: format!("{base_dir}/program"),
             spec: spec.clone(),
             machine: hardware::describe(&shell, spec.address.to_string()).await,
             ssh,
             shell,
-            system,
-            base,
+            platform,
+            base_dir,
             first_probe_succeeded: OnceLock::new(),
         };
-        host.prepare().await?;
+        host.ensure_program().await?;
         Ok(host)
     }
 
     /// Makes sure that there is a program to run nodes with.
-    async fn prepare(&mut self) -> anyhow::Result<()> {
+    async fn ensure_program(&mut self) -> anyhow::Result<()> {
         match &self.spec.program {
             None => self.copy_program().await,
             Some(program) => {
-                let probe = self.try_out(program).await;
+                let probe = self.probe_program(program).await;
                 probe.with_context(|| {
                     format!(
                         "{program} does not run there; leave program= out to have this one copied"
@@ -200,28 +207,28 @@ impl Host {
 
     /// # Errors
     /// The machine's error output if the program does not run.
-    async fn try_out(&self, program: &str) -> anyhow::Result<()> {
+    async fn probe_program(&self, program: &str) -> anyhow::Result<()> {
         let probe_command = format!("{program} node --help > /dev/null");
         self.shell.run_script(&probe_command).await.map(drop)
     }
 
     async fn copy_program(&self) -> anyhow::Result<()> {
-        let system = &self.system;
+        let platform = &self.platform;
         let local_platform = std::process::Command::new("uname").arg("-sm").output()?;
         let local_platform = String::from_utf8_lossy(&local_platform.stdout)
             .trim()
             .to_owned();
-        if local_platform != *system {
+        if local_platform != *platform {
             bail!(
-                "it is {system}, and this program is for {local_platform}; build one for it and name it with program=PATH"
+                "it is {platform}, and this program is for {local_platform}; build one for it and name it with program=PATH"
             );
         }
         let program = fs::read(program::path()?).context("reading this program")?;
-        let to = &self.program;
-        let copied = self.ssh.upload_program(&program, to).await;
-        copied.context("this program could not be copied there")?;
+        let remote_path = &self.program;
+        let upload_result = self.ssh.upload_program(&program, remote_path).await;
+        upload_result.context("this program could not be copied there")?;
         // The machine's libraries may be older, or its file system mounted `noexec`.
-        let probe = self.try_out(to).await;
+        let probe = self.probe_program(remote_path).await;
         probe.with_context(|| {
             format!(
                 "a copy of this program does not run in {}; build one for that machine and name it with program=PATH, \
@@ -233,9 +240,9 @@ impl Host {
 
     /// Whether the machine reports that the nodes' directory is in memory.
     async fn is_in_memory(&self) -> bool {
-        let script = format!("stat -f -c %t {}", self.base);
-        let system = self.shell.run_script(&script).await.unwrap_or_default();
-        u64::from_str_radix(system.trim(), 16).is_ok_and(is_memory)
+        let script = format!("stat -f -c %t {}", self.base_dir);
+        let platform = self.shell.run_script(&script).await.unwrap_or_default();
+        u64::from_str_radix(platform.trim(), 16).is_ok_and(is_memory_fs_type)
     }
 
     /// The address at which nodes listen there.
@@ -244,28 +251,28 @@ impl Host {
     }
 
     /// The directory of one cluster there.
-    pub(crate) fn directory(&self, name: &str) -> String {
-        format!("{}/{name}", self.base)
+    pub(crate) fn cluster_directory(&self, cluster_name: &str) -> String {
+        format!("{}/{cluster_name}", self.base_dir)
     }
 
-    /// Sends text files from `from` to a cluster's directory. Each is written under a temporary
+    /// Sends text files from `local_dir` to a cluster's directory. Each is written under a temporary
     /// name first, because nodes share some of them and a starting node may be reading.
     ///
     /// # Errors
     /// When one cannot be read here or written there.
-    pub(crate) async fn send(
+    pub(crate) async fn upload_files(
         &self,
-        name: &str,
-        from: &Path,
+        cluster_name: &str,
+        local_dir: &Path,
         files: &[String],
     ) -> anyhow::Result<()> {
-        let directory = self.directory(name);
+        let directory = self.cluster_directory(cluster_name);
         let mut script = format!("umask 077; mkdir -p {directory}");
         for file in files {
-            let text = fs::read_to_string(from.join(file))?;
-            let end = format!("end-of-{:x}", rand::random::<u64>());
+            let text = fs::read_to_string(local_dir.join(file))?;
+            let heredoc_delimiter = format!("end-of-{:x}", rand::random::<u64>());
             script.push_str(&format!(
-                " && cat > {directory}/{file}.new <<'{end}'\n{}\n{end}\nmv -f {directory}/{file}.new {directory}/{file}",
+                " && cat > {directory}/{file}.new <<'{heredoc_delimiter}'\n{}\n{heredoc_delimiter}\nmv -f {directory}/{file}.new {directory}/{file}",
                 text.trim_end()
             ));
         }
@@ -276,8 +283,8 @@ impl Host {
     ///
     /// # Errors
     /// The node's error.
-    pub(crate) async fn format(&self, name: &str, node: NodeId) -> anyhow::Result<()> {
-        let (program, directory) = (&self.program, self.directory(name));
+    pub(crate) async fn format_disk(&self, cluster_name: &str, node: NodeId) -> anyhow::Result<()> {
+        let (program, directory) = (&self.program, self.cluster_directory(cluster_name));
         let format_command =
             format!("{program} node --config {directory}/node-{node}.toml --format");
         self.shell.run_script(&format_command).await.map(drop)
@@ -287,17 +294,17 @@ impl Host {
     ///
     /// # Errors
     /// If the machine cannot be reached.
-    pub(crate) async fn node(
+    pub(crate) async fn start_node(
         &self,
-        name: &str,
+        cluster_name: &str,
         node: NodeId,
         log: &Path,
     ) -> anyhow::Result<Session> {
-        let (program, directory) = (&self.program, self.directory(name));
-        let run = format!(
+        let (program, directory) = (&self.program, self.cluster_directory(cluster_name));
+        let script = format!(
             "echo $$ > {directory}/node-{node}.pid; exec {program} node --config {directory}/node-{node}.toml"
         );
-        self.ssh.start(&run, Some(log)).await
+        self.ssh.start(&script, Some(log)).await
     }
 
     /// Starts the load generator of a site there. Its process ID goes into a file, so that it is
@@ -305,10 +312,15 @@ impl Host {
     ///
     /// # Errors
     /// If the machine cannot be reached, or the generator's binary results would be corrupted.
-    pub(crate) async fn load_generator(&self, name: &str, site: usize) -> anyhow::Result<Session> {
-        let (program, directory) = (&self.program, self.directory(name));
-        let run = format!("echo $$ > {directory}/load-{site}.pid; exec {program} load {directory}");
-        let session = self.ssh.start(&run, None).await?;
+    pub(crate) async fn start_load_generator(
+        &self,
+        cluster_name: &str,
+        site: usize,
+    ) -> anyhow::Result<Session> {
+        let (program, directory) = (&self.program, self.cluster_directory(cluster_name));
+        let script =
+            format!("echo $$ > {directory}/load-{site}.pid; exec {program} load {directory}");
+        let session = self.ssh.start(&script, None).await?;
         session.require_binary("connect without a terminal, or run the clients on this machine")?;
         Ok(session)
     }
@@ -335,7 +347,7 @@ impl Host {
     /// # Errors
     /// If the process is gone, or the system does not report them.
     pub(crate) async fn usage(&self, pid: u32) -> anyhow::Result<Usage> {
-        if !self.system.starts_with("Linux") {
+        if !self.platform.starts_with("Linux") {
             let time = self
                 .shell
                 .run_script(&format!("ps -o time= -p {pid}"))
@@ -350,16 +362,16 @@ impl Host {
             .shell
             .run_script(&format!("cat /proc/{pid}/status"))
             .await?;
-        Ok(proc::parsed(&stat, &status)?)
+        Ok(proc::parse_proc(&stat, &status)?)
     }
 }
 
-/// A script without quotes that kills the nodes whose process IDs are in `files`, and removes their
+/// A script without quotes that kills the nodes whose process IDs are in `pid_files`, and removes their
 /// directory. Most nodes exit when their connection closes, but a paused one does not notice. A
 /// process ID may have been reused, so the script checks that the command line names the directory.
-fn clear(directory: &str, files: &str) -> String {
+fn cleanup_script(directory: &str, pid_files: &str) -> String {
     format!(
-        "for f in {files}; do p=$(cat $f) && \
+        "for f in {pid_files}; do p=$(cat $f) && \
          {{ cat /proc/$p/cmdline || ps -ww -o args= -p $p; }} | grep -qF {directory} && kill -9 $p; \
          done 2>/dev/null; rm -rf {directory}"
     )
@@ -376,9 +388,9 @@ mod tests {
         for fault in ["badcert:2/expired@1s", "garbage:2@1s", "rot:2@1s"] {
             let faults = Schedule::new(&[fault.to_owned()], 3, Duration::from_secs(5));
             let faults = faults.expect(fault);
-            let error = Hosts::allow(&specs, &faults).expect_err(fault);
+            let error = Hosts::validate_faults(&specs, &faults).expect_err(fault);
             assert!(error.to_string().contains("leave --hosts out"), "{error}");
-            Hosts::allow(&[], &faults).expect("the nodes are here");
+            Hosts::validate_faults(&[], &faults).expect("the nodes are here");
         }
     }
 }

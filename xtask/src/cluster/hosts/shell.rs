@@ -15,9 +15,9 @@ use tokio::{
 
 /// On a terminal `sh` would be interactive and print prompts. `+i` prevents that in dash, and a
 /// standard error that is no terminal in bash.
-const START: &str = "if test -t 0; then exec sh +i -s 2>/dev/null; fi; exec sh -s";
+const START_SCRIPT: &str = "if test -t 0; then exec sh +i -s 2>/dev/null; fi; exec sh -s";
 /// Time limit for one script.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a shell may take to clean up after its input closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -30,7 +30,7 @@ struct Request {
 /// A handle to the shell. Dropping it closes the shell's input, upon which the shell cleans up.
 #[derive(Debug)]
 pub(super) struct Shell {
-    orders: mpsc::UnboundedSender<Request>,
+    request_tx: mpsc::UnboundedSender<Request>,
 }
 
 /// All shells that were opened, until they have cleaned up. Includes those whose owner was dropped by a Ctrl-C.
@@ -38,15 +38,15 @@ pub(super) struct Shell {
 pub(crate) struct OpenShells(Arc<Mutex<JoinSet<()>>>);
 
 impl OpenShells {
-    fn serve(&self, connection: Connection, inbox: mpsc::UnboundedReceiver<Request>) {
-        self.lock().spawn(connection.serve(inbox));
+    fn serve(&self, connection: Connection, request_rx: mpsc::UnboundedReceiver<Request>) {
+        self.lock().spawn(connection.serve(request_rx));
     }
 
     /// Waits until every shell has exited, for at most [`CLOSE_TIMEOUT`].
     pub(crate) async fn wait_for_exit(self) {
         let mut tasks = std::mem::take(&mut *self.lock());
-        let all = async { while tasks.join_next().await.is_some() {} };
-        if timeout(CLOSE_TIMEOUT, all).await.is_err() {
+        let join_all = async { while tasks.join_next().await.is_some() {} };
+        if timeout(CLOSE_TIMEOUT, join_all).await.is_err() {
             crate::output::eshowln!(
                 "warning: a host did not respond within {} s; directories named xtask-* may be left there",
                 CLOSE_TIMEOUT.as_secs()
@@ -65,13 +65,13 @@ impl Shell {
     /// # Errors
     /// If the machine cannot be reached.
     pub(super) async fn open(ssh: &Ssh, shells: &OpenShells) -> anyhow::Result<Self> {
-        let (orders, inbox) = mpsc::unbounded_channel();
+        let (request_tx, request_rx) = mpsc::unbounded_channel();
         let connection = Connection {
-            session: ssh.start(START, None).await?,
+            session: ssh.start(START_SCRIPT, None).await?,
             status_marker: format!("done-{:x}", rand::random::<u64>()),
         };
-        shells.serve(connection, inbox);
-        Ok(Self { orders })
+        shells.serve(connection, request_rx);
+        Ok(Self { request_tx })
     }
 
     /// Executes a script, and returns its output.
@@ -81,7 +81,7 @@ impl Shell {
     pub(super) async fn run_script(&self, script: &str) -> anyhow::Result<String> {
         let (reply, receiver) = oneshot::channel();
         // If the shell has ended, the receiver below reports that.
-        let _ = self.orders.send(Request {
+        let _ = self.request_tx.send(Request {
             script: script.to_owned(),
             reply: Some(reply),
         });
@@ -93,7 +93,7 @@ impl Shell {
 
     /// Executes a script after all earlier ones, without waiting.
     pub(super) fn enqueue_script(&self, script: &str) {
-        let _ = self.orders.send(Request {
+        let _ = self.request_tx.send(Request {
             script: script.to_owned(),
             reply: None,
         });
@@ -107,22 +107,22 @@ struct Connection {
 }
 
 impl Connection {
-    async fn serve(mut self, mut inbox: mpsc::UnboundedReceiver<Request>) {
-        while let Some(order) = inbox.recv().await {
-            let done = match timeout(TIMEOUT, self.execute(&order.script)).await {
-                Ok(done) => done,
+    async fn serve(mut self, mut request_rx: mpsc::UnboundedReceiver<Request>) {
+        while let Some(request) = request_rx.recv().await {
+            let result = match timeout(SCRIPT_TIMEOUT, self.execute(&request.script)).await {
+                Ok(result) => result,
                 // Later output would be mistaken for that of the next script.
-                Err(_) => Err(anyhow!("no response within {} s", TIMEOUT.as_secs())),
+                Err(_) => Err(anyhow!("no response within {} s", SCRIPT_TIMEOUT.as_secs())),
             };
-            match (done, order.reply) {
-                (Ok(done), Some(reply)) => {
-                    let _ = reply.send(done);
+            match (result, request.reply) {
+                (Ok(result), Some(reply)) => {
+                    let _ = reply.send(result);
                 }
                 (Ok(_), None) => {}
                 // The connection is lost. Callers that still wait notice it because their senders are dropped.
-                (Err(lost), reply) => {
+                (Err(error), reply) => {
                     if let Some(reply) = reply {
-                        let _ = reply.send(Err(lost));
+                        let _ = reply.send(Err(error));
                     }
                     return;
                 }
@@ -141,7 +141,7 @@ impl Connection {
             "{{ {script}\n}} </dev/null 2>&1\n_status=$?\necho\necho {end_marker} $_status\n"
         );
         if self.session.stdin.write_all(text.as_bytes()).await.is_err() {
-            return Err(self.lost().await);
+            return Err(self.disconnect_error().await);
         }
         let mut output = Vec::new();
         while let Some(line) = read_line(&mut self.session.stdout).await {
@@ -154,23 +154,23 @@ impl Connection {
             }
             output.push(line.trim_end_matches(['\r', '\n']).to_owned());
         }
-        Err(self.lost().await)
+        Err(self.disconnect_error().await)
     }
 
     /// Why the connection ended: the error output of ssh.
-    async fn lost(&mut self) -> anyhow::Error {
+    async fn disconnect_error(&mut self) -> anyhow::Error {
         connection_lost(&self.session.stderr.tail().await)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::ssh::tests::stand_in, *};
+    use super::{super::ssh::tests::fake_ssh, *};
 
-    const PLAIN: &str = "exec sh -c \"$2\"";
+    const PLAIN_SSH_SCRIPT: &str = "exec sh -c \"$2\"";
 
-    async fn shell(ssh: &str, shells: &OpenShells) -> Shell {
-        Shell::open(&stand_in(ssh), shells)
+    async fn open_shell(ssh: &str, shells: &OpenShells) -> Shell {
+        Shell::open(&fake_ssh(ssh), shells)
             .await
             .expect("there is a shell")
     }
@@ -179,7 +179,7 @@ mod tests {
     async fn scripts_run_in_order_and_return_their_output() {
         // The shells end with it.
         let shells = OpenShells::default();
-        let shell = shell(PLAIN, &shells).await;
+        let shell = open_shell(PLAIN_SSH_SCRIPT, &shells).await;
         shell.enqueue_script("x=7");
         assert_eq!(
             shell
@@ -201,7 +201,7 @@ mod tests {
     async fn lost_shell_reports_the_reason() {
         // The shells end with it.
         let shells = OpenShells::default();
-        let shell = shell(PLAIN, &shells).await;
+        let shell = open_shell(PLAIN_SSH_SCRIPT, &shells).await;
         let error = shell
             .run_script("echo refused >&3; exit 3")
             .await
@@ -218,21 +218,21 @@ mod tests {
     #[tokio::test]
     async fn a_shell_on_a_terminal_prints_no_prompts_and_exits() {
         let shells = OpenShells::default();
-        let shell = shell(super::super::ssh::tests::TERMINAL, &shells).await;
+        let shell = open_shell(super::super::ssh::tests::TERMINAL_SSH_SCRIPT, &shells).await;
         let text = shell.run_script("cat <<E\none\ntwo\nE").await;
         assert_eq!(text.expect("it works"), "one\ntwo");
         drop(shell);
         let mut tasks = std::mem::take(&mut *shells.lock());
-        let exited = timeout(TIMEOUT, tasks.join_next()).await;
+        let exited = timeout(SCRIPT_TIMEOUT, tasks.join_next()).await;
         assert!(matches!(exited, Ok(Some(Ok(())))), "{exited:?}");
     }
 
     #[tokio::test]
     async fn waiting_for_shells_includes_their_cleanup() {
-        let temporary = tempfile::tempdir().expect("a temporary directory");
-        let file = temporary.path().join("shell");
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let file = temp_dir.path().join("shell");
         let shells = OpenShells::default();
-        let shell = shell(PLAIN, &shells).await;
+        let shell = open_shell(PLAIN_SSH_SCRIPT, &shells).await;
         let trap = format!("trap 'echo bye > {}' EXIT", file.display());
         shell.run_script(&trap).await.expect("it works");
         drop(shell);

@@ -28,13 +28,13 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for the rest of the error output. A background process of ssh may keep the pipe open.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pauses between attempts at a server that drops connections, in milliseconds.
-const RETRY_PAUSES: [u64; 7] = [50, 100, 200, 500, 1000, 2000, 4000];
+const RETRY_DELAYS_MS: [u64; 7] = [50, 100, 200, 500, 1000, 2000, 4000];
 /// Lines of output that an error message quotes.
 const TAIL_LINES: usize = 4;
 
 /// No prompts, and an unresponsive machine is noticed within 15 seconds. The last two options
 /// override settings in `~/.ssh/config` that are meant for interactive logins.
-const OPTIONS: [&str; 6] = [
+const SSH_OPTIONS: [&str; 6] = [
     "BatchMode=yes",
     "ConnectTimeout=10",
     "ServerAliveInterval=5",
@@ -44,7 +44,8 @@ const OPTIONS: [&str; 6] = [
 ];
 
 /// A terminal would echo the input, limit its line length, and turn LF into CRLF.
-const RAW_TERMINAL: &str = "if test -t 0; then stty raw -echo -iexten; export NO_COLOR=1; fi";
+const RAW_TERMINAL_SCRIPT: &str =
+    "if test -t 0; then stty raw -echo -iexten; export NO_COLOR=1; fi";
 
 /// The ssh command for one machine.
 #[derive(Clone, Debug)]
@@ -69,7 +70,7 @@ pub(crate) struct Session {
 }
 
 /// Why a script did not start.
-enum Failure {
+enum StartFailure {
     /// The server dropped the connection before the login, as `MaxStartups` makes it do at random.
     Dropped,
     /// A shared connection has reached the server's `MaxSessions`.
@@ -77,10 +78,10 @@ enum Failure {
     Permanent,
 }
 
-impl Failure {
+impl StartFailure {
     /// Classifies the error output of ssh, whose exit status is 255 for all of its own errors.
-    fn of(errors: &str) -> Self {
-        let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| errors.contains(phrase));
+    fn classify(stderr: &str) -> Self {
+        let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| stderr.contains(phrase));
         if mentions(&["Session open refused", "open failed: administratively"]) {
             Self::SessionsExhausted
         } else if mentions(&["_exchange_identification", "Connection reset by"]) {
@@ -105,32 +106,40 @@ impl Ssh {
     /// # Errors
     /// If the script does not start, with the last output of ssh.
     pub(super) async fn start(&self, script: &str, log: Option<&Path>) -> anyhow::Result<Session> {
-        let (mut pauses, mut may_share) = (RETRY_PAUSES.into_iter(), true);
+        let (mut retry_delays, mut may_share_connection) = (RETRY_DELAYS_MS.into_iter(), true);
         loop {
-            let output = match self.attempt(script, log, may_share).await? {
+            let output = match self.try_start(script, log, may_share_connection).await? {
                 Ok(session) => return Ok(session),
                 Err(output) => output,
             };
-            match (Failure::of(&output), pauses.next()) {
-                (Failure::Dropped, Some(pause)) => sleep(Duration::from_millis(pause)).await,
-                (Failure::SessionsExhausted, _) if may_share => may_share = false,
+            match (StartFailure::classify(&output), retry_delays.next()) {
+                (StartFailure::Dropped, Some(delay_ms)) => {
+                    sleep(Duration::from_millis(delay_ms)).await
+                }
+                (StartFailure::SessionsExhausted, _) if may_share_connection => {
+                    may_share_connection = false
+                }
                 _ => return Err(connection_lost(&output)),
             }
         }
     }
 
-    /// Writes `program` to the executable file `to`.
+    /// Writes `program` to the executable file `remote_path`.
     ///
     /// # Errors
     /// If the file is not known to be complete.
-    pub(super) async fn upload_program(&self, program: &[u8], to: &str) -> anyhow::Result<()> {
+    pub(super) async fn upload_program(
+        &self,
+        program: &[u8],
+        remote_path: &str,
+    ) -> anyhow::Result<()> {
         // The end of the input does not pass through a terminal, and may discard buffered bytes on
         // the way. So the receiver counts the bytes, and the input stays open until it confirms.
         let size = program.len();
-        let receive = format!(
-            "head -c {size} > {to} && test $(wc -c < {to}) -eq {size} && chmod 700 {to} && echo ok"
+        let receive_script = format!(
+            "head -c {size} > {remote_path} && test $(wc -c < {remote_path}) -eq {size} && chmod 700 {remote_path} && echo ok"
         );
-        let mut session = self.start(&receive, None).await?;
+        let mut session = self.start(&receive_script, None).await?;
         session.require_binary("install this program there and name it with program=PATH")?;
         // A write fails if the receiver has failed, whose output explains more.
         let _ = session.stdin.write_all(program).await;
@@ -146,18 +155,18 @@ impl Ssh {
     }
 
     /// The inner error is the output of an ssh that has exited.
-    async fn attempt(
+    async fn try_start(
         &self,
         script: &str,
         log: Option<&Path>,
-        may_share: bool,
+        may_share_connection: bool,
     ) -> anyhow::Result<Result<Session, String>> {
         let marker = format!("started-{:x}", rand::random::<u64>());
         // The first `echo` ends a banner that lacks its last newline.
-        let script = format!("{RAW_TERMINAL}; echo; echo {marker} $$; {script}");
-        let mut command = self.command(&script, may_share)?;
-        let logged = log.map(|log| ErrorOutput::to_file(&mut command, log));
-        let logged = logged.transpose()?;
+        let script = format!("{RAW_TERMINAL_SCRIPT}; echo; echo {marker} $$; {script}");
+        let mut command = self.command(&script, may_share_connection)?;
+        let logged_stderr = log.map(|log| ErrorOutput::to_file(&mut command, log));
+        let logged_stderr = logged_stderr.transpose()?;
         let mut process = command.spawn().with_context(|| {
             let program = &self.args[0];
             format!("`{program}` cannot be run; install it, or name another with --ssh")
@@ -165,12 +174,12 @@ impl Ssh {
         let stdin = process.stdin.take().context("standard input is piped")?;
         let stdout = process.stdout.take().context("standard output is piped")?;
         let mut stdout = BufReader::new(stdout);
-        let mut stderr = match logged {
-            Some(logged) => logged,
+        let mut stderr = match logged_stderr {
+            Some(logged_stderr) => logged_stderr,
             None => ErrorOutput::drain(process.stderr.take().context("standard error is piped")?),
         };
         let mut banner = String::new();
-        let marked = async {
+        let wait_for_marker = async {
             while let Some(line) = read_line(&mut stdout).await {
                 match line.strip_prefix(&marker).map(|pid| pid.trim().parse()) {
                     Some(Ok(pid)) => return Some((pid, !line.ends_with("\r\n"))),
@@ -179,7 +188,7 @@ impl Ssh {
             }
             None
         };
-        match timeout(START_TIMEOUT, marked).await {
+        match timeout(START_TIMEOUT, wait_for_marker).await {
             Ok(Some((pid, is_binary_safe))) => Ok(Ok(Session {
                 process,
                 stdin,
@@ -201,18 +210,18 @@ impl Ssh {
         }
     }
 
-    fn command(&self, script: &str, may_share: bool) -> anyhow::Result<Command> {
+    fn command(&self, script: &str, may_share_connection: bool) -> anyhow::Result<Command> {
         let Some((program, args)) = self.args.split_first() else {
             return Err(refusal("--ssh names no program"));
         };
         let mut command = Command::new(program);
         command.args(args).arg("-T");
-        command.args(OPTIONS.into_iter().flat_map(|option| ["-o", option]));
-        if !may_share {
+        command.args(SSH_OPTIONS.into_iter().flat_map(|option| ["-o", option]));
+        if !may_share_connection {
             command.args(["-S", "none"]);
         }
         command
-            .args([&self.destination, &in_sh(script)])
+            .args([&self.destination, &quote_for_sh(script)])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -293,10 +302,10 @@ pub(crate) fn open_log(log: &Path) -> anyhow::Result<File> {
 }
 
 /// Reads a line with its line ending, in any encoding. `None` at the end of the output.
-pub(crate) async fn read_line(from: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
+pub(crate) async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
     let mut line = Vec::new();
-    let read = from.read_until(b'\n', &mut line).await.ok()?;
-    (read > 0).then(|| String::from_utf8_lossy(&line).into_owned())
+    let bytes_read = reader.read_until(b'\n', &mut line).await.ok()?;
+    (bytes_read > 0).then(|| String::from_utf8_lossy(&line).into_owned())
 }
 
 /// The last lines of `text` that are not blank, each ending in LF.
@@ -320,7 +329,7 @@ pub(super) fn connection_lost(output: &str) -> anyhow::Error {
 
 /// Quotes a script so that every login shell passes it to `sh` unchanged. The syntax of csh and fish
 /// differs, but their single quotes are the same except for the characters that are excluded here.
-fn in_sh(script: &str) -> String {
+fn quote_for_sh(script: &str) -> String {
     assert!(!script.contains(['\'', '!', '\\', '\n']), "{script}");
     format!("exec sh -c '{script}'")
 }
@@ -332,17 +341,17 @@ pub(super) mod tests {
 
     /// Runs the command on a pseudo-terminal, with `script` of util-linux.
     #[cfg(target_os = "linux")]
-    pub(in crate::cluster::hosts) const TERMINAL: &str =
+    pub(in crate::cluster::hosts) const TERMINAL_SSH_SCRIPT: &str =
         "SHELL=/bin/sh exec script -qec \"$2\" /dev/null";
 
     /// A local script in place of ssh. It finds all arguments in `$all`, and the command in `$2`.
-    pub(in crate::cluster::hosts) fn stand_in(script: &str) -> Ssh {
+    pub(in crate::cluster::hosts) fn fake_ssh(script: &str) -> Ssh {
         let script = format!("all=$*; while [ $# -gt 2 ]; do shift; done\n{script}");
         Ssh::new(&["sh", "-c", &script, "ssh"].map(str::to_owned), "host")
     }
 
     /// Sends every byte value through the connection and back, in a line too long for a terminal.
-    async fn assert_clean(ssh: &Ssh) {
+    async fn assert_binary_safe(ssh: &Ssh) {
         let sent: Vec<u8> = [b'x'; 5000].into_iter().chain(0..=255).collect();
         let script = format!("echo $$; exec head -c {}", sent.len());
         let mut session = ssh.start(&script, None).await.expect("it starts");
@@ -359,27 +368,27 @@ pub(super) mod tests {
     async fn banners_are_skipped() {
         // More than a pipe holds, Latin-1, the command itself, and no final newline.
         let banner = r#"seq 20000 >&2; printf 'Gr\374ezi\r\n4711\n%s\nLast login' "$2""#;
-        assert_clean(&stand_in(&format!("{banner}; exec sh -c \"$2\""))).await;
+        assert_binary_safe(&fake_ssh(&format!("{banner}; exec sh -c \"$2\""))).await;
     }
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_terminal_is_made_transparent() {
-        let ssh = stand_in(TERMINAL);
-        assert_clean(&ssh).await;
+        let ssh = fake_ssh(TERMINAL_SSH_SCRIPT);
+        assert_binary_safe(&ssh).await;
         let directory = tempfile::tempdir().expect("a directory");
-        let to = directory.path().join("program");
+        let remote_path = directory.path().join("program");
         let program: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
-        let uploaded = ssh.upload_program(&program, to.to_str().expect("it is text"));
+        let uploaded = ssh.upload_program(&program, remote_path.to_str().expect("it is text"));
         uploaded.await.expect("it arrives");
-        assert!(fs::read(to).expect("it is there") == program);
+        assert!(fs::read(remote_path).expect("it is there") == program);
     }
 
     #[tokio::test]
     async fn every_installed_login_shell_passes_the_script_on() {
         for shell in ["sh", "bash", "zsh", "csh", "tcsh", "fish"] {
             match Command::new(shell).args(["-c", "exit"]).status().await {
-                Ok(_) => assert_clean(&stand_in(&format!("exec {shell} -c \"$2\""))).await,
+                Ok(_) => assert_binary_safe(&fake_ssh(&format!("exec {shell} -c \"$2\""))).await,
                 Err(_) => crate::output::showln!("skipped: {shell} is not installed"),
             }
         }
@@ -387,7 +396,7 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn crlf_that_cannot_be_turned_off_is_tolerated_except_in_binary_data() {
-        let ssh = stand_in(r#"sh -c "$2" | while read -r line; do printf '%s\r\n' "$line"; done"#);
+        let ssh = fake_ssh(r#"sh -c "$2" | while read -r line; do printf '%s\r\n' "$line"; done"#);
         let session = ssh.start("true", None).await.expect("it starts");
         assert!(session.require_binary("").is_err());
     }
@@ -395,31 +404,39 @@ pub(super) mod tests {
     #[tokio::test]
     async fn the_limits_of_a_server_are_retried_and_other_errors_are_not() {
         let directory = tempfile::tempdir().expect("a directory");
-        let [count, log] = ["count", "log"].map(|name| directory.path().join(name));
-        let dropped = "kex_exchange_identification: read: Connection reset by peer";
-        let full =
+        let [attempts_file, log] = ["count", "log"].map(|name| directory.path().join(name));
+        let dropped_error = "kex_exchange_identification: read: Connection reset by peer";
+        let sessions_exhausted_error =
             "mux_client_request_session: session request failed: Session open refused by peer";
-        for (fails_while, error, attempts, starts) in [
-            ("[ $n -le 2 ]", dropped, 3, true),
-            ("[ \"${all#*-S none}\" = \"$all\" ]", full, 2, true),
-            ("true", full, 2, false),
+        for (fails_while, error, attempts, should_start) in [
+            ("[ $n -le 2 ]", dropped_error, 3, true),
+            (
+                "[ \"${all#*-S none}\" = \"$all\" ]",
+                sessions_exhausted_error,
+                2,
+                true,
+            ),
+            ("true", sessions_exhausted_error, 2, false),
             ("true", "Permission denied (publickey).", 1, false),
         ] {
-            let ssh = stand_in(&format!(
+            let ssh = fake_ssh(&format!(
                 "echo >> '{0}'; n=$(wc -l < '{0}')
                  if {fails_while}; then echo '{error}' >&2; exit 255; fi; exec sh -c \"$2\"",
-                count.display()
+                attempts_file.display()
             ));
             for log in [None, Some(log.as_path())] {
-                fs::write(&count, "").expect("the test directory is writable");
+                fs::write(&attempts_file, "").expect("the test directory is writable");
                 match ssh.start("true", log).await {
-                    Ok(_) => assert!(starts, "{error}"),
-                    Err(failed) => {
-                        assert!(!starts && failed.to_string().contains(error), "{failed}")
+                    Ok(_) => assert!(should_start, "{error}"),
+                    Err(start_error) => {
+                        assert!(
+                            !should_start && start_error.to_string().contains(error),
+                            "{start_error}"
+                        )
                     }
                 }
                 assert_eq!(
-                    fs::read(&count).expect("it is there").len(),
+                    fs::read(&attempts_file).expect("it is there").len(),
                     attempts,
                     "{error}"
                 );
@@ -429,7 +446,7 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn a_login_shell_that_rejects_commands_is_quoted() {
-        let ssh = stand_in("echo This account is not available.; exit 1");
+        let ssh = fake_ssh("echo This account is not available.; exit 1");
         let error = ssh.start("true", None).await.err().expect("it fails");
         assert!(error.to_string().contains("not available"), "{error}");
     }

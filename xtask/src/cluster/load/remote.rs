@@ -37,8 +37,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-const READY: &str = "ready\n";
-const START: &str = "start\n";
+const READY_LINE: &str = "ready\n";
+const START_LINE: &str = "start\n";
 /// Time limit for opening the clients' sessions, in addition to the slack of the links.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for the summary after the run, in addition to the clients' timeout.
@@ -83,7 +83,7 @@ impl Generators {
     ) -> anyhow::Result<Self> {
         let mut generators = Vec::new();
         for (index, site) in plan.sites.iter().enumerate() {
-            let (host, cluster, directory) = nodes.location(site.nearest());
+            let (host, cluster, directory) = nodes.location(site.nearest_node());
             let host = host.context("the nodes run on this machine")?;
             let mut generator =
                 Generator::spawn(&site.name, index, host, cluster, directory).await?;
@@ -103,7 +103,7 @@ impl Generators {
         for generator in &mut generators {
             let line = generator.receive(READY_TIMEOUT + nodes.slack()).await?;
             ensure!(
-                line == READY,
+                line == READY_LINE,
                 "the load generator at {} printed {line:?}",
                 generator.site
             );
@@ -117,7 +117,7 @@ impl Generators {
     /// When a generator has failed.
     pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
         for generator in &mut self.0 {
-            generator.send(START).await?;
+            generator.send(START_LINE).await?;
         }
         Ok(())
     }
@@ -134,10 +134,13 @@ impl Generators {
             let context = || format!("reading the results of the clients at {}", generator.site);
             let summary: Summary = serde_json::from_str(&line).with_context(context)?;
             let mut journal = Vec::new();
-            let mut rest = generator.session.stdout.take(summary.journal_bytes);
-            let received = rest.read_to_end(&mut journal).await.with_context(context)?;
+            let mut journal_reader = generator.session.stdout.take(summary.journal_bytes);
+            let received_bytes = journal_reader
+                .read_to_end(&mut journal)
+                .await
+                .with_context(context)?;
             ensure!(
-                received as u64 == summary.journal_bytes,
+                received_bytes as u64 == summary.journal_bytes,
                 "{}: they are incomplete",
                 context()
             );
@@ -167,8 +170,8 @@ impl Generator {
             authority,
         } = Files::of(Role::Client, Path::new(""));
         let files = [certificate, key, authority].map(|file| file.display().to_string());
-        host.send(cluster, directory, &files).await?;
-        let session = host.load_generator(cluster, index).await;
+        host.upload_files(cluster, directory, &files).await?;
+        let session = host.start_load_generator(cluster, index).await;
         Ok(Self {
             site: site.to_owned(),
             session: session.with_context(|| format!("starting the load generator at {site}"))?,
@@ -192,10 +195,10 @@ impl Generator {
     }
 
     async fn failure(&mut self, exit_description: &str) -> anyhow::Error {
-        let errors = self.session.stderr.tail().await;
-        let last = errors.lines().last().unwrap_or("it printed no error");
+        let stderr = self.session.stderr.tail().await;
+        let last_line = stderr.lines().last().unwrap_or("it printed no error");
         anyhow!(
-            "the load generator at {} {exit_description}: {last}",
+            "the load generator at {} {exit_description}: {last_line}",
             self.site
         )
     }
@@ -223,8 +226,11 @@ pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
     load.records = load.records.with_journal();
     let load = Arc::new(load);
     let clients = runtime.block_on(clients_at(&load, site))?;
-    write_output(&[READY.as_bytes()])?;
-    ensure!(read_line()? == START, "the parent did not start the load");
+    write_output(&[READY_LINE.as_bytes()])?;
+    ensure!(
+        read_line()? == START_LINE,
+        "the parent did not start the load"
+    );
     std::thread::spawn(|| {
         // The parent sends nothing more, so this returns when it has gone.
         let _ = read_line();

@@ -64,7 +64,7 @@ struct WindowFields {
 
 impl LoadSpec {
     /// The load of a plan, on nodes whose links have this slack.
-    pub(crate) fn of(plan: &Plan, contract: Contract, slack: Duration) -> Self {
+    pub(crate) fn from_plan(plan: &Plan, contract: Contract, slack: Duration) -> Self {
         let mut options = LoadOptions::default();
         options.backoff = crate::variant::backs_off(&plan.options);
         options.round_trip = slack / link::SLACK_ROUND_TRIPS;
@@ -76,7 +76,7 @@ impl LoadSpec {
             window: plan.window,
             // On shards, a transaction has this many keys.
             nodes: plan.shards.and(plan.participants).unwrap_or(plan.nodes),
-            processes: plan.processes(),
+            processes: plan.process_count(),
             groups: plan.groups,
             shards: plan.shards,
             clients: plan.clients,
@@ -84,7 +84,7 @@ impl LoadSpec {
             rate: plan.rate,
             slack,
             faults: plan.faults.faults.len(),
-            check: plan.check,
+            check: plan.checks_history,
         }
     }
 
@@ -96,20 +96,24 @@ impl LoadSpec {
         &self,
         connect: impl Fn(Option<&LinkControl>) -> anyhow::Result<Client>,
     ) -> anyhow::Result<Load<Connections>> {
-        let lines = |clients: u32, link: Option<&LinkControl>| -> anyhow::Result<Vec<_>> {
-            let count = clients.div_ceil(CLIENTS_PER_CONNECTION);
-            (0..count).map(|_| connect(link)).collect()
-        };
+        let open_connections =
+            |clients: u32, link: Option<&LinkControl>| -> anyhow::Result<Vec<_>> {
+                let count = clients.div_ceil(CLIENTS_PER_CONNECTION);
+                (0..count).map(|_| connect(link)).collect()
+            };
         let groups = match self.shards {
             Some(shards) => Groups::of_shards(shards, self.processes),
             None => Groups::new(self.groups, self.processes),
         };
-        let nearest: Vec<_> = self.sites.iter().map(Site::nearest).collect();
-        let groups = groups.with_sites(&nearest, self.clients);
-        let mut caller = Connections::new(&lines(self.clients, None)?, &groups.ids());
+        let nearest_nodes: Vec<_> = self.sites.iter().map(Site::nearest_node).collect();
+        let groups = groups.with_sites(&nearest_nodes, self.clients);
+        let mut caller = Connections::new(&open_connections(self.clients, None)?, &groups.ids());
         for site in &self.sites {
             let clients = self.clients.div_ceil(self.sites.len() as u32);
-            caller.add_site(&lines(clients, site.link()?.as_ref())?, &groups.ids());
+            caller.add_site(
+                &open_connections(clients, site.link()?.as_ref())?,
+                &groups.ids(),
+            );
         }
         let records = RecordShards::new(self.window, self.check, cores() as usize);
         Ok(Load {

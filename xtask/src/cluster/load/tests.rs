@@ -25,9 +25,9 @@ use tokio::time::Instant;
 /// A simulated node's reaction to every call.
 #[derive(Clone, Copy)]
 enum Behaviour {
-    Answer,
+    Respond,
     /// Responds with bytes that are not a valid result.
-    Noise,
+    Malformed,
     /// Serves reads of accounts.
     Accounts,
     /// Like `Accounts`, but the accounts with this number are locked.
@@ -37,29 +37,29 @@ enum Behaviour {
     /// Stores the written values.
     Store,
     /// Acknowledges every write, and stores none.
-    Forget,
+    DropWrites,
     Slow,
     /// Responds after one second.
     VerySlow,
-    Silence,
-    Refuse(Refusal),
-    Gone,
+    Silent,
+    Reject(Refusal),
+    Unreachable,
 }
 
 /// The newest value of each key, and how many writes there were.
-type Stored = Mutex<(BTreeMap<Bytes, (u64, Bytes)>, u64)>;
+type StoreState = Mutex<(BTreeMap<Bytes, (u64, Bytes)>, u64)>;
 
 /// The number of operations in flight, its peak, and the shortest timeout that any had.
 #[derive(Default)]
 struct InFlightStats {
     in_flight: usize,
     peak: usize,
-    shortest: Option<Duration>,
+    shortest_timeout: Option<Duration>,
 }
 
-struct Nodes(Vec<Behaviour>, Stored, Mutex<InFlightStats>);
+struct FakeNodes(Vec<Behaviour>, StoreState, Mutex<InFlightStats>);
 
-impl Nodes {
+impl FakeNodes {
     /// Executes an operation. Versions count all writes.
     fn execute(&self, body: Bytes, stores_writes: bool) -> kv::Outcome {
         let (stored, writes) = &mut *self.1.lock().expect("the lock is not poisoned");
@@ -87,7 +87,7 @@ impl Nodes {
     }
 }
 
-impl Caller for Nodes {
+impl Caller for FakeNodes {
     async fn call(
         &self,
         replica: Replica,
@@ -97,19 +97,19 @@ impl Caller for Nodes {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         match self.0[usize::from(replica.node.0) - 1] {
-            behaviour @ (Behaviour::Answer | Behaviour::Slow | Behaviour::VerySlow) => {
-                let ms = match behaviour {
+            behaviour @ (Behaviour::Respond | Behaviour::Slow | Behaviour::VerySlow) => {
+                let delay_ms = match behaviour {
                     Behaviour::VerySlow => 1_000,
                     Behaviour::Slow => 20,
                     _ => 1,
                 };
-                tokio::time::sleep(Duration::from_millis(ms)).await;
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 Ok(Answer::Done(kv::encode(&kv::Outcome::Written {
                     position: 1,
                     version: Version(1),
                 })))
             }
-            Behaviour::Noise => {
+            Behaviour::Malformed => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 Ok(Answer::Done(Bytes::from_static(b"\xff")))
             }
@@ -143,16 +143,16 @@ impl Caller for Nodes {
                 };
                 Ok(Answer::Done(kv::encode(&aborted)))
             }
-            behaviour @ (Behaviour::Store | Behaviour::Forget) => {
+            behaviour @ (Behaviour::Store | Behaviour::DropWrites) => {
                 let stats = || self.2.lock().expect("the lock is not poisoned");
                 {
                     let mut stats = stats();
                     stats.in_flight += 1;
                     stats.peak = stats.peak.max(stats.in_flight);
-                    stats.shortest = Some(
+                    stats.shortest_timeout = Some(
                         stats
-                            .shortest
-                            .map_or(timeout, |shortest| shortest.min(timeout)),
+                            .shortest_timeout
+                            .map_or(timeout, |shortest_timeout| shortest_timeout.min(timeout)),
                     );
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -160,12 +160,12 @@ impl Caller for Nodes {
                 let outcome = self.execute(body, matches!(behaviour, Behaviour::Store));
                 Ok(Answer::Done(kv::encode(&outcome)))
             }
-            Behaviour::Silence => {
+            Behaviour::Silent => {
                 tokio::time::sleep(timeout).await;
                 Err(CallError::Timeout)
             }
-            Behaviour::Refuse(refusal) => Ok(Answer::Refused(refusal)),
-            Behaviour::Gone => Err(CallError::Unreachable {
+            Behaviour::Reject(refusal) => Ok(Answer::Refused(refusal)),
+            Behaviour::Unreachable => Err(CallError::Unreachable {
                 node: replica.node,
                 reason: "gone".to_owned(),
             }),
@@ -173,7 +173,7 @@ impl Caller for Nodes {
     }
 }
 
-fn load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc<Load<Nodes>> {
+fn new_load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc<Load<FakeNodes>> {
     let window = Window {
         warmup: Duration::from_millis(20),
         measured: Duration::from_millis(200),
@@ -188,7 +188,7 @@ fn load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc<Loa
         slack: Duration::ZERO,
         nodes: u16::try_from(nodes.len()).expect("a few"),
         groups: Groups::new(1, u16::try_from(nodes.len()).expect("a few")),
-        caller: Nodes(nodes, Stored::default(), Mutex::default()),
+        caller: FakeNodes(nodes, StoreState::default(), Mutex::default()),
         records: RecordShards::new(window, true, 2),
         outages: Arc::new(Outages::new(0, 1)),
         refusals: Refusals::default(),
@@ -197,12 +197,12 @@ fn load(contract: Contract, nodes: Vec<Behaviour>, rate: Option<f64>) -> Arc<Loa
     })
 }
 
-async fn run(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, NodeId) {
-    let mut load = load(Contract::Register, nodes, rate);
+async fn run_load(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, NodeId) {
+    let mut load = new_load(Contract::Register, nodes, rate);
     if rate.is_some() {
         // A thread paces the load in real time, and the machine may be busy.
-        let ours = Arc::get_mut(&mut load).expect("it is ours");
-        ours.window.timeout = Duration::from_secs(10);
+        let load_mut = Arc::get_mut(&mut load).expect("it is ours");
+        load_mut.window.timeout = Duration::from_secs(10);
     }
     let clients = clients(&load).await.expect("the workload is good");
     start(&load, clients)
@@ -217,7 +217,7 @@ async fn run(nodes: Vec<Behaviour>, rate: Option<f64>) -> (ClientRecords, NodeId
 
 #[tokio::test(start_paused = true)]
 async fn every_operation_is_recorded_and_in_the_history() {
-    let (records, _) = run(vec![Behaviour::Answer], None).await;
+    let (records, _) = run_load(vec![Behaviour::Respond], None).await;
     let measured = records.recorder().measured();
     assert!(measured.counts.done > 0);
     assert_eq!(measured.lost, 0);
@@ -228,10 +228,10 @@ async fn every_operation_is_recorded_and_in_the_history() {
 
 #[tokio::test(start_paused = true)]
 async fn malformed_responses_fail_the_check() {
-    let (records, _) = run(vec![Behaviour::Answer], None).await;
+    let (records, _) = run_load(vec![Behaviour::Respond], None).await;
     assert_eq!(records.unreadable(), None);
-    let (records, _) = run(vec![Behaviour::Noise], None).await;
-    let check = verify::judge(&records, None).expect("it was asked for");
+    let (records, _) = run_load(vec![Behaviour::Malformed], None).await;
+    let check = verify::check_linearizable(&records, None).expect("it was asked for");
     assert!(check.is_broken(), "{check:?}");
     assert!(check.detail.contains("are not results"), "{check:?}");
 }
@@ -239,20 +239,20 @@ async fn malformed_responses_fail_the_check() {
 /// The clients only write, so the loss shows only in the reads after the load.
 #[tokio::test(start_paused = true)]
 async fn acknowledged_writes_that_are_lost_do_not_pass_the_check() {
-    for (behaviour, is_safe) in [(Behaviour::Store, true), (Behaviour::Forget, false)] {
-        let load = load(Contract::Register, vec![behaviour], None);
+    for (behaviour, is_safe) in [(Behaviour::Store, true), (Behaviour::DropWrites, false)] {
+        let load = new_load(Contract::Register, vec![behaviour], None);
         let clients = clients(&load).await.expect("the workload is good");
-        let running = start(&load, clients).expect("it can be run");
-        running.join_all().await;
-        let written = load.records.written().len();
+        let client_tasks = start(&load, clients).expect("it can be run");
+        client_tasks.join_all().await;
+        let written_key_count = load.records.written().len();
         let unread = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
         assert_eq!(unread.expect("the workload is good"), None);
         let load = Arc::into_inner(load).expect("every client has ended");
         let records = load.records.close();
         let entries = records.history().expect("it was asked for").iter();
         let reads = entries.filter(|entry| matches!(entry.operation, kv::Operation::Get { .. }));
-        assert_eq!(reads.count(), written);
-        let check = verify::judge(&records, None).expect("it was asked for");
+        assert_eq!(reads.count(), written_key_count);
+        let check = verify::check_linearizable(&records, None).expect("it was asked for");
         assert_eq!(
             (check.ok, check.is_broken()),
             (is_safe, !is_safe),
@@ -263,9 +263,9 @@ async fn acknowledged_writes_that_are_lost_do_not_pass_the_check() {
 
 #[tokio::test]
 async fn keys_that_cannot_be_read_after_the_load_are_counted() {
-    let load = load(
+    let load = new_load(
         Contract::Register,
-        vec![Behaviour::Refuse(Refusal::Busy)],
+        vec![Behaviour::Reject(Refusal::Busy)],
         None,
     );
     let unread = async || {
@@ -283,24 +283,25 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
     assert_eq!(unread().await.as_deref(), Some("2 of 2 keys"));
     let load = Arc::into_inner(load).expect("every client has ended");
     let reason = "unchecked: 2 of 2 keys could not be read".to_owned();
-    let check = verify::judge(&load.records.close(), Some(reason)).expect("it was asked for");
+    let check =
+        verify::check_linearizable(&load.records.close(), Some(reason)).expect("it was asked for");
     assert!(!check.ok && !check.is_broken(), "{check:?}");
 }
 
 /// Regression test: with all reads in flight, large values timed out; with few, many keys took
 /// minutes on long links.
 #[tokio::test(start_paused = true)]
-async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
+async fn readback_concurrency_follows_client_count_unless_values_are_large() {
     let second = Duration::from_secs(1);
     for (payload, clients, timeout, max_in_flight, attempt_timeout) in [
         (1_000_000, 4, second, 1, 2 * second),
         (16, 4, second, 128, 2 * second),
         (16, 300, 20 * second, 300, 5 * second),
     ] {
-        let mut load = load(Contract::ReplicatedLog, vec![Behaviour::Store], None);
-        let ours = Arc::get_mut(&mut load).expect("it is ours");
-        (ours.workload.payload, ours.clients) = (payload, clients);
-        ours.window.timeout = timeout;
+        let mut load = new_load(Contract::ReplicatedLog, vec![Behaviour::Store], None);
+        let load_mut = Arc::get_mut(&mut load).expect("it is ours");
+        (load_mut.workload.payload, load_mut.clients) = (payload, clients);
+        load_mut.window.timeout = timeout;
         let mut client = load.client(1).expect("the workload is good");
         for key in 0..if max_in_flight == 1 { 4 } else { 400 } {
             let write = client.write_to(key).operation;
@@ -316,26 +317,29 @@ async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
             "{payload} bytes, {clients} clients"
         );
         assert!(
-            stats.shortest >= Some(attempt_timeout),
+            stats.shortest_timeout >= Some(attempt_timeout),
             "{:?}",
-            stats.shortest
+            stats.shortest_timeout
         );
     }
 }
 
 /// Regression test: the failure was certain after seconds, but took three minutes per algorithm.
 #[tokio::test(start_paused = true)]
-async fn more_keys_than_can_be_written_in_time_end_a_run_early() {
-    for (keys, is_enough) in [(40_000, true), (100_000_000, false)] {
-        let mut load = load(Contract::Register, vec![Behaviour::VerySlow], None);
-        let ours = Arc::get_mut(&mut load).expect("it is ours");
-        ours.workload.keys = keys;
+async fn fill_fails_early_if_keys_cannot_be_written_in_time() {
+    for (keys, fits_in_time) in [(40_000, true), (100_000_000, false)] {
+        let mut load = new_load(Contract::Register, vec![Behaviour::VerySlow], None);
+        let load_mut = Arc::get_mut(&mut load).expect("it is ours");
+        load_mut.workload.keys = keys;
         let started_at = Instant::now();
-        let filled = fill(&load, |_| {}).await;
+        let fill_result = fill(&load, |_| {}).await;
         // This is virtual time.
         let is_early = started_at.elapsed() < Duration::from_secs(30);
-        assert_eq!((filled.is_ok(), is_early), (is_enough, !is_enough));
-        if let Err(error) = filled {
+        assert_eq!(
+            (fill_result.is_ok(), is_early),
+            (fits_in_time, !fits_in_time)
+        );
+        if let Err(error) = fill_result {
             assert!(error.to_string().contains("fewer --keys"), "{error}");
         }
     }
@@ -344,7 +348,7 @@ async fn more_keys_than_can_be_written_in_time_end_a_run_early() {
 /// The reads after the load show the order of the changes, but not when each took effect.
 #[tokio::test]
 async fn transactions_without_concurrent_reads_are_unchecked() {
-    let mut load = load(Contract::AtomicCommit, vec![Behaviour::Accounts], None);
+    let mut load = new_load(Contract::AtomicCommit, vec![Behaviour::Accounts], None);
     Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(2, 1);
     assert_eq!(unobserved(&load), None, "nothing was changed");
     let change = load.client(1).expect("the workload is good").write_to(7);
@@ -367,17 +371,20 @@ async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
     let timeout = Duration::from_secs(10);
     for (behaviour, unread) in [
         (
-            Behaviour::Silence,
+            Behaviour::Silent,
             Some("the accounts of 400 of 400 numbers"),
         ),
-        (Behaviour::Gone, Some("the accounts of 400 of 400 numbers")),
+        (
+            Behaviour::Unreachable,
+            Some("the accounts of 400 of 400 numbers"),
+        ),
         (
             Behaviour::Locked(7),
             Some("the accounts of 1 of 400 numbers"),
         ),
         (Behaviour::Accounts, None),
     ] {
-        let mut load = load(Contract::AtomicCommit, vec![behaviour; 3], None);
+        let mut load = new_load(Contract::AtomicCommit, vec![behaviour; 3], None);
         Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(4, 3);
         let mut client = load.client(1).expect("the workload is good");
         for number in 0..400 {
@@ -401,39 +408,45 @@ async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
 /// A coordinator gives up a transfer before its client does, when the client has a long timeout.
 #[tokio::test(start_paused = true)]
 async fn transfers_that_are_aborted_because_a_node_is_silent_do_not_end_an_outage() {
-    for (reason, is_over) in [("timeout: node 2 has not voted", false), ("locked", true)] {
-        let mut load = load(Contract::AtomicCommit, vec![Behaviour::Abort(reason)], None);
+    for (reason, ends_outage) in [("timeout: node 2 has not voted", false), ("locked", true)] {
+        let mut load = new_load(Contract::AtomicCommit, vec![Behaviour::Abort(reason)], None);
         let outages = Outages::new(1, 1);
         outages.begins(0, Duration::from_millis(10));
         outages.done(0, Duration::from_millis(11), Duration::from_millis(12));
         outages.struck(0, Duration::from_millis(20));
         Arc::get_mut(&mut load).expect("it is ours").outages = Arc::new(outages);
         let clients = clients(&load).await.expect("the workload is good");
-        let running = start(&load, clients).expect("it can be run");
-        running.join_all().await;
-        assert_eq!(load.outages.away(0).is_some(), is_over, "{reason}");
+        let client_tasks = start(&load, clients).expect("it can be run");
+        client_tasks.join_all().await;
+        assert_eq!(load.outages.away(0).is_some(), ends_outage, "{reason}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
-    let load = load(Contract::AtomicCommit, vec![Behaviour::Silence], None);
+    let load = new_load(Contract::AtomicCommit, vec![Behaviour::Silent], None);
     let clients = clients(&load).await.expect("the workload is good");
-    let running = start(&load, clients).expect("it can be run");
-    running.join_all().await;
+    let client_tasks = start(&load, clients).expect("it can be run");
+    client_tasks.join_all().await;
     let load = Arc::into_inner(load).expect("every client has ended");
     let records = load.records.close();
     let transfers = records.transfers();
-    let open = transfers.accounts.values().map(|(_, open)| open);
+    let unknown_counts = transfers
+        .accounts
+        .values()
+        .map(|(_, unknown_counts)| unknown_counts);
     assert!(transfers.open > 0);
-    assert_eq!((transfers.done, open.sum()), (0, transfers.open));
+    assert_eq!((transfers.done, unknown_counts.sum()), (0, transfers.open));
 }
 
 #[tokio::test(start_paused = true)]
 async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
-    let not_leader = Behaviour::Refuse(Refusal::NotLeader(Some(NodeId(3))));
-    let (records, preferred) =
-        run(vec![not_leader, Behaviour::Gone, Behaviour::Answer], None).await;
+    let not_leader = Behaviour::Reject(Refusal::NotLeader(Some(NodeId(3))));
+    let (records, preferred) = run_load(
+        vec![not_leader, Behaviour::Unreachable, Behaviour::Respond],
+        None,
+    )
+    .await;
     let measured = records.recorder().measured();
     assert_eq!(preferred, NodeId(3));
     assert_eq!((measured.counts.failed, measured.counts.timeouts), (0, 0));
@@ -442,7 +455,7 @@ async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_node_costs_each_client_one_unknown_operation() {
-    let (records, preferred) = run(vec![Behaviour::Silence, Behaviour::Answer], None).await;
+    let (records, preferred) = run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
     let history = records.history().expect("it was asked for");
     let unknown = history
         .iter()
@@ -455,7 +468,7 @@ async fn a_silent_node_costs_each_client_one_unknown_operation() {
 
 #[tokio::test(start_paused = true)]
 async fn operation_that_is_always_rejected_fails_and_is_not_in_the_history() {
-    let (records, _) = run(vec![Behaviour::Refuse(Refusal::Busy)], None).await;
+    let (records, _) = run_load(vec![Behaviour::Reject(Refusal::Busy)], None).await;
     let measured = records.recorder().measured();
     assert!(measured.counts.failed > 0);
     assert_eq!((measured.counts.done, measured.counts.timeouts), (0, 0));
@@ -464,7 +477,7 @@ async fn operation_that_is_always_rejected_fails_and_is_not_in_the_history() {
 
 #[tokio::test]
 async fn an_open_loop_drains_and_loses_nothing() {
-    let (records, _) = run(vec![Behaviour::Answer], Some(500.0)).await;
+    let (records, _) = run_load(vec![Behaviour::Respond], Some(500.0)).await;
     let measured = records.recorder().measured();
     assert_eq!(measured.lost, 0);
     // 100 are expected in the window; six standard deviations of a Poisson count are 60.
@@ -474,7 +487,7 @@ async fn an_open_loop_drains_and_loses_nothing() {
 #[tokio::test]
 async fn an_open_loop_counts_the_wait_for_a_free_client() {
     // Four clients that need 20 ms each can serve 200 operations per second, but 300 are requested.
-    let (records, _) = run(vec![Behaviour::Slow], Some(300.0)).await;
+    let (records, _) = run_load(vec![Behaviour::Slow], Some(300.0)).await;
     let measured = records.recorder().measured();
     assert_eq!(measured.lost, 0);
     assert!(
@@ -487,14 +500,14 @@ async fn an_open_loop_counts_the_wait_for_a_free_client() {
 #[tokio::test]
 async fn an_open_loop_that_is_far_too_fast_for_its_clients_ends() {
     for (rate, keeps_up) in [(300.0, true), (1e9, false)] {
-        let mut load = load(Contract::Register, vec![Behaviour::Slow], Some(rate));
+        let mut load = new_load(Contract::Register, vec![Behaviour::Slow], Some(rate));
         Arc::get_mut(&mut load).expect("it is ours").backlog = Backlog::of(1_000);
         let clients = clients(&load).await.expect("the workload is good");
-        let running = start(&load, clients).expect("it can be run");
-        running.join_all().await;
-        let checked = load.backlog.check();
-        assert_eq!(checked.is_ok(), keeps_up, "{checked:?}");
-        if let Err(error) = checked {
+        let client_tasks = start(&load, clients).expect("it can be run");
+        client_tasks.join_all().await;
+        let backlog_result = load.backlog.check();
+        assert_eq!(backlog_result.is_ok(), keeps_up, "{backlog_result:?}");
+        if let Err(error) = backlog_result {
             assert!(error.to_string().contains("a lower --rate"), "{error}");
         }
     }
@@ -509,6 +522,6 @@ fn transfers_carry_the_payload_in_a_run_of_reads() {
         ..Workload::default()
     };
     let client = LoadClient::new(0, Contract::AtomicCommit, 3, None, &workload);
-    let question = client.expect("the workload is good").question();
-    assert!(question.body.len() > 4096, "{} bytes", question.body.len());
+    let request = client.expect("the workload is good").question();
+    assert!(request.body.len() > 4096, "{} bytes", request.body.len());
 }

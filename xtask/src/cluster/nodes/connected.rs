@@ -20,13 +20,13 @@ impl Nodes {
     ///
     /// # Errors
     /// Names the nodes that are not.
-    pub(crate) async fn connected(&mut self, plan: &Plan) -> anyhow::Result<()> {
-        let until = Instant::now() + CONNECT_TIMEOUT + self.slack;
+    pub(crate) async fn wait_until_connected(&mut self, plan: &Plan) -> anyhow::Result<()> {
+        let deadline = Instant::now() + CONNECT_TIMEOUT + self.slack;
         while let Some(disconnection) = self.describe_disconnection(plan).await {
             if let Some(unexpected_exit) = self.unexpected_exit() {
                 return Err(unexpected_exit);
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 bail!("{disconnection}");
             }
             sleep(POLL_INTERVAL).await;
@@ -35,7 +35,7 @@ impl Nodes {
     }
 
     /// Reports nodes that are disconnected at the end of a run, unless faults explain it.
-    pub(crate) async fn lost_each_other(&self, plan: &Plan) -> Option<String> {
+    pub(crate) async fn unexpected_disconnection(&self, plan: &Plan) -> Option<String> {
         match plan.faults.faults.is_empty() {
             true => {
                 let disconnection = self.describe_disconnection(plan).await?;
@@ -47,25 +47,25 @@ impl Nodes {
 
     async fn describe_disconnection(&self, plan: &Plan) -> Option<String> {
         // The nodes of a baseline work alone.
-        if self.hosts.is_here() || Baseline::named(&plan.name).is_some() {
+        if self.hosts.is_local() || Baseline::named(&plan.name).is_some() {
             return None;
         }
-        let (nodes, mut connections) = (self.alive(), BTreeMap::new());
+        let (nodes, mut connections) = (self.running_nodes(), BTreeMap::new());
         for node in &nodes {
             let inspection = self.inspect(*node).await;
-            let connected = inspection.and_then(|inspection| inspection.connected);
-            connections.extend(connected.map(|connected| (*node, connected)));
+            let connected_peers = inspection.and_then(|inspection| inspection.connected);
+            connections.extend(connected_peers.map(|connected_peers| (*node, connected_peers)));
         }
-        let (node, others) = most_disconnected(&nodes, &connections)?;
+        let (node, disconnected_peers) = most_disconnected(&nodes, &connections)?;
         let describe = |node: NodeId| match self.address(node) {
             Some(address) => format!("node {node} at {}", address.ip()),
             None => format!("node {node}"),
         };
-        let others: Vec<_> = others.into_iter().map(describe).collect();
+        let disconnected_peers: Vec<_> = disconnected_peers.into_iter().map(describe).collect();
         Some(format!(
             "{} is not connected to {}: look for a firewall that drops UDP between them, or a missing route",
             describe(node),
-            others.join(" and ")
+            disconnected_peers.join(" and ")
         ))
     }
 }
@@ -77,17 +77,18 @@ fn most_disconnected(
     connections: &BTreeMap<NodeId, Vec<u16>>,
 ) -> Option<(NodeId, Vec<NodeId>)> {
     let is_disconnected = |node: &NodeId, other: &NodeId| {
-        let connected = connections.get(node);
-        connected.is_some_and(|connected| !connected.contains(&other.0))
+        let connected_peers = connections.get(node);
+        connected_peers.is_some_and(|connected_peers| !connected_peers.contains(&other.0))
     };
     let missing_peers = nodes.iter().map(|node| {
-        let others = nodes.iter().filter(|other| *other != node);
-        let others =
-            others.filter(|other| is_disconnected(node, other) || is_disconnected(other, node));
-        (*node, others.copied().collect::<Vec<_>>())
+        let disconnected_peers = nodes.iter().filter(|other| *other != node);
+        let disconnected_peers = disconnected_peers
+            .filter(|other| is_disconnected(node, other) || is_disconnected(other, node));
+        (*node, disconnected_peers.copied().collect::<Vec<_>>())
     });
-    let most_isolated = missing_peers.max_by_key(|(_, others)| others.len());
-    most_isolated.filter(|(_, others)| !others.is_empty())
+    let most_isolated =
+        missing_peers.max_by_key(|(_, disconnected_peers)| disconnected_peers.len());
+    most_isolated.filter(|(_, disconnected_peers)| !disconnected_peers.is_empty())
 }
 
 #[cfg(test)]
@@ -99,7 +100,8 @@ mod tests {
         let nodes = [1, 2, 3].map(NodeId);
         let find_isolated = |connections: &[(u16, &[u16])]| {
             let lists = connections.iter();
-            let lists = lists.map(|(node, connected)| (NodeId(*node), connected.to_vec()));
+            let lists =
+                lists.map(|(node, connected_peers)| (NodeId(*node), connected_peers.to_vec()));
             let connections: BTreeMap<_, _> = lists.collect();
             most_disconnected(&nodes, &connections)
         };
@@ -107,9 +109,12 @@ mod tests {
             find_isolated(&[(1, &[2, 3]), (2, &[1, 3]), (3, &[1, 2])]),
             None
         );
-        let first = Some((NodeId(1), vec![NodeId(2), NodeId(3)]));
-        assert_eq!(find_isolated(&[(1, &[]), (2, &[3]), (3, &[2])]), first);
-        assert_eq!(find_isolated(&[(2, &[3]), (3, &[2])]), first);
+        let node_1_isolated = Some((NodeId(1), vec![NodeId(2), NodeId(3)]));
+        assert_eq!(
+            find_isolated(&[(1, &[]), (2, &[3]), (3, &[2])]),
+            node_1_isolated
+        );
+        assert_eq!(find_isolated(&[(2, &[3]), (3, &[2])]), node_1_isolated);
         // An unknown connection does not count as missing.
         assert_eq!(find_isolated(&[(2, &[1, 3])]), None);
     }

@@ -14,7 +14,7 @@ use tokio::{
 /// Timeout for measuring one node.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of pings per node. The fastest counts, to filter out CPU delays.
-const PINGS: usize = 3;
+const PING_COUNT: usize = 3;
 /// The round-trip time to assume if no node responds. Hardly any path on Earth is longer.
 const FALLBACK_RTT: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The round-trip times known for one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Distance {
+struct NodeRtts {
     /// The round trip from this machine to the node.
     client_rtt: Duration,
     /// The longest round trip that the node reports to a peer.
@@ -36,16 +36,16 @@ struct Distance {
     is_connecting: bool,
 }
 
-impl Distance {
-    /// Updates from the status of a node that has `others` peers.
-    fn learn(&mut self, status: &str, others: usize) {
+impl NodeRtts {
+    /// Updates from the status of a node that has `peer_count` peers.
+    fn update_from_status(&mut self, status: &str, peer_count: usize) {
         // A baseline has no peers.
-        self.is_complete |= others == 0;
-        let status: Measured = serde_json::from_str(status).unwrap_or_default();
+        self.is_complete |= peer_count == 0;
+        let status: RttStatus = serde_json::from_str(status).unwrap_or_default();
         let Some(round_trips) = status.round_trips_us else {
             return;
         };
-        self.is_complete = round_trips.len() >= others;
+        self.is_complete = round_trips.len() >= peer_count;
         self.is_connecting = !self.is_complete;
         let peer_rtt = round_trips.values().copied().max();
         self.peer_rtt = peer_rtt.map_or(self.peer_rtt, Duration::from_micros);
@@ -54,105 +54,114 @@ impl Distance {
 
 /// The round-trip times in a node's status. A node with several groups does not report them.
 #[derive(Deserialize, Default)]
-struct Measured {
+struct RttStatus {
     round_trips_us: Option<BTreeMap<String, u64>>,
 }
 
-/// Polls the nodes that were not yet connected to all `others`. A nearby node responds to every
+/// Polls the nodes that were not yet connected to all `peer_count`. A nearby node responds to every
 /// ping before it has connected to a distant one.
 async fn poll_until_connected(
-    measured: &mut [(NodeId, Distance)],
-    others: usize,
+    measurements: &mut [(NodeId, NodeRtts)],
+    peer_count: usize,
     timeout: Duration,
     fetch_status: impl AsyncFn(NodeId, Duration) -> Option<String>,
 ) {
-    let until = Instant::now() + timeout;
-    while measured.iter().any(|(_, distance)| distance.is_connecting) {
-        for (node, distance) in measured.iter_mut().filter(|(_, node)| node.is_connecting) {
-            let remaining = until.saturating_duration_since(Instant::now());
+    let deadline = Instant::now() + timeout;
+    while measurements
+        .iter()
+        .any(|(_, distance)| distance.is_connecting)
+    {
+        for (node, distance) in measurements
+            .iter_mut()
+            .filter(|(_, node)| node.is_connecting)
+        {
+            let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
                 return;
             }
             if let Some(status) = fetch_status(*node, remaining).await {
-                distance.learn(&status, others);
+                distance.update_from_status(&status, peer_count);
             }
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The longest round trip to or between `nodes` nodes, and whether it is partly an estimate.
-fn longest(distances: &[Distance], nodes: usize) -> (Duration, bool) {
+/// The longest round trip to or between `node_count` nodes, and whether it is partly an estimate.
+fn longest_rtt(distances: &[NodeRtts], node_count: usize) -> (Duration, bool) {
     let mut client_rtts: Vec<_> = distances.iter().map(|node| node.client_rtt).collect();
     client_rtts.sort_unstable();
-    if client_rtts.len() < nodes {
+    if client_rtts.len() < node_count {
         // Assume that an unresponsive node is as far away as the farthest.
-        client_rtts.resize(nodes, client_rtts.last().copied().unwrap_or(FALLBACK_RTT));
+        client_rtts.resize(
+            node_count,
+            client_rtts.last().copied().unwrap_or(FALLBACK_RTT),
+        );
     }
     // The direct path between two nodes is rarely longer than the one through this machine.
-    let detour: Duration = client_rtts.iter().rev().take(2).sum();
+    let detour_rtt: Duration = client_rtts.iter().rev().take(2).sum();
     let peer_rtt = distances.iter().map(|node| node.peer_rtt).max();
-    let longest_known = peer_rtt.unwrap_or_default().max(detour);
-    let is_known = distances.len() == nodes && distances.iter().all(|node| node.is_complete);
+    let longest_known = peer_rtt.unwrap_or_default().max(detour_rtt);
+    let is_known = distances.len() == node_count && distances.iter().all(|node| node.is_complete);
     match is_known {
         true => (longest_known, false),
         // It is hardly ever twice as long.
-        false => (longest_known.max(2 * detour), true),
+        false => (longest_known.max(2 * detour_rtt), true),
     }
 }
 
 impl Nodes {
     /// Measures the round-trip times, and extends the timeouts accordingly.
-    pub(super) async fn measure_distances(&mut self) {
+    pub(super) async fn measure_rtts(&mut self) {
         let mut requests = JoinSet::new();
-        let nodes = self.alive();
-        let count = nodes.len() - 1;
+        let nodes = self.running_nodes();
+        let peer_count = nodes.len() - 1;
         for node in nodes {
             let operator = Arc::clone(self.operator());
             requests.spawn(timeout(PING_TIMEOUT, async move {
                 // The first response includes a handshake.
                 operator.inspect(node, PING_TIMEOUT).await.ok()?;
-                let mut distance = Distance {
+                let mut distance = NodeRtts {
                     client_rtt: PING_TIMEOUT,
-                    ..Distance::default()
+                    ..NodeRtts::default()
                 };
-                for _ in 0..PINGS {
+                for _ in 0..PING_COUNT {
                     let sent_at = Instant::now();
                     let status = operator.inspect(node, PING_TIMEOUT).await.ok()?;
                     distance.client_rtt = distance.client_rtt.min(sent_at.elapsed());
-                    distance.learn(&status, count);
+                    distance.update_from_status(&status, peer_count);
                 }
                 Some((node, distance))
             }));
         }
         let responses = requests.join_all().await.into_iter();
-        let mut measured: Vec<_> = responses
+        let mut measurements: Vec<_> = responses
             .filter_map(|response| response.ok().flatten())
             .collect();
-        let distances = |measured: &[(NodeId, Distance)]| -> Vec<_> {
-            measured.iter().map(|(_, distance)| *distance).collect()
+        let distances = |measurements: &[(NodeId, NodeRtts)]| -> Vec<_> {
+            measurements.iter().map(|(_, distance)| *distance).collect()
         };
         // The estimate for the missing round trips bounds the wait for them.
-        let time_limit = CONNECT_TIMEOUT + longest(&distances(&measured), count + 1).0;
+        let time_limit = CONNECT_TIMEOUT + longest_rtt(&distances(&measurements), peer_count + 1).0;
         let operator = self.operator();
         poll_until_connected(
-            &mut measured,
-            count,
+            &mut measurements,
+            peer_count,
             time_limit,
             async |node, time_limit| operator.inspect(node, time_limit).await.ok(),
         )
         .await;
-        let measured = distances(&measured);
-        let client_rtts = measured.iter().map(|node| node.client_rtt);
+        let measurements = distances(&measurements);
+        let client_rtts = measurements.iter().map(|node| node.client_rtt);
         self.max_client_rtt = client_rtts.max().unwrap_or(FALLBACK_RTT);
-        let (longest, is_assumed) = longest(&measured, count + 1);
+        let (max_rtt, is_assumed) = longest_rtt(&measurements, peer_count + 1);
         if is_assumed {
             crate::output::eshowln!(
                 "not every node reports its round-trip times; timeouts assume {} ms",
-                longest.as_millis().max(1)
+                max_rtt.as_millis().max(1)
             );
         }
-        self.slack = self.slack.max(link::slack(longest));
+        self.slack = self.slack.max(link::slack(max_rtt));
     }
 }
 
@@ -162,16 +171,16 @@ mod tests {
     use std::sync::Mutex;
 
     #[test]
-    fn the_longest_way_counts_whether_clients_or_nodes_have_measured_it() {
+    fn longest_rtt_covers_client_and_peer_measurements() {
         let ms = Duration::from_millis;
         let nodes = |distances: [(u64, u64); 3]| {
-            let measured = distances.map(|(client_rtt, peer_rtt)| Distance {
+            let measurements = distances.map(|(client_rtt, peer_rtt)| NodeRtts {
                 client_rtt: ms(client_rtt),
                 peer_rtt: ms(peer_rtt),
                 is_complete: true,
                 is_connecting: false,
             });
-            longest(&measured, 3).0
+            longest_rtt(&measurements, 3).0
         };
         assert_eq!(nodes([(1, 0), (280, 0), (1, 0)]), ms(281));
         assert_eq!(nodes([(1, 600), (280, 600), (1, 1)]), ms(600));
@@ -180,53 +189,62 @@ mod tests {
     /// Regression test: the node responded before it had connected to a distant peer, so twice the
     /// distance was assumed.
     #[tokio::test]
-    async fn a_node_that_is_not_connected_yet_is_asked_again() {
-        let early = r#"{"node": 1, "round_trips_us": {"2": 90}}"#;
+    async fn connecting_node_is_polled_again() {
+        let early_status = r#"{"node": 1, "round_trips_us": {"2": 90}}"#;
         let later_status = r#"{"node": 1, "round_trips_us": {"2": 90, "3": 1500}}"#;
-        let (mut near, mut host) = (Distance::default(), Distance::default());
-        near.learn(early, 2);
-        host.learn(r#"{"node": 2, "groups": []}"#, 2);
-        let mut measured = [(NodeId(1), near), (NodeId(2), host)];
-        let responses = Mutex::new(vec![later_status, early]);
+        let (mut near, mut host) = (NodeRtts::default(), NodeRtts::default());
+        near.update_from_status(early_status, 2);
+        host.update_from_status(r#"{"node": 2, "groups": []}"#, 2);
+        let mut measurements = [(NodeId(1), near), (NodeId(2), host)];
+        let responses = Mutex::new(vec![later_status, early_status]);
         let fetch_status = async |node: NodeId, _: Duration| {
             assert_eq!(node, NodeId(1), "the other one never tells");
             let response = responses.lock().expect("the lock is not poisoned").pop();
             response.map(str::to_owned)
         };
-        poll_until_connected(&mut measured, 2, Duration::from_secs(3600), fetch_status).await;
-        let [(_, near), (_, host)] = measured;
+        poll_until_connected(
+            &mut measurements,
+            2,
+            Duration::from_secs(3600),
+            fetch_status,
+        )
+        .await;
+        let [(_, near), (_, host)] = measurements;
         assert!(near.is_complete && !host.is_complete);
         assert_eq!(near.peer_rtt, Duration::from_micros(1500));
     }
 
     #[test]
-    fn of_a_node_that_runs_alone_nothing_is_unknown() {
-        let mut single_node = Distance {
+    fn single_node_needs_no_rtt_estimate() {
+        let mut single_node = NodeRtts {
             client_rtt: Duration::from_millis(40),
-            ..Distance::default()
+            ..NodeRtts::default()
         };
-        single_node.learn(r#"{"leader": 1}"#, 0);
-        assert_eq!(longest(&[single_node], 1), (single_node.client_rtt, false));
+        single_node.update_from_status(r#"{"leader": 1}"#, 0);
+        assert_eq!(
+            longest_rtt(&[single_node], 1),
+            (single_node.client_rtt, false)
+        );
     }
 
     /// Nodes with several groups do not report round trips, and a node may not respond at all.
     #[test]
-    fn an_unknown_distance_is_not_taken_for_zero() {
+    fn unknown_rtt_is_not_treated_as_zero() {
         let ms = Duration::from_millis;
-        let near = Distance {
+        let near = NodeRtts {
             client_rtt: ms(40),
             peer_rtt: ms(90),
             is_complete: true,
             is_connecting: false,
         };
-        assert_eq!(longest(&[near; 3], 3), (ms(90), false));
-        let silent_about_others = Distance {
+        assert_eq!(longest_rtt(&[near; 3], 3), (ms(90), false));
+        let without_peer_rtts = NodeRtts {
             peer_rtt: ms(0),
             is_complete: false,
             ..near
         };
-        assert_eq!(longest(&[silent_about_others; 3], 3), (ms(160), true));
-        assert_eq!(longest(&[near], 3), (ms(160), true));
-        assert_eq!(longest(&[], 3), (4 * FALLBACK_RTT, true));
+        assert_eq!(longest_rtt(&[without_peer_rtts; 3], 3), (ms(160), true));
+        assert_eq!(longest_rtt(&[near], 3), (ms(160), true));
+        assert_eq!(longest_rtt(&[], 3), (4 * FALLBACK_RTT, true));
     }
 }

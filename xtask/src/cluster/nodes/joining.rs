@@ -1,7 +1,7 @@
 //! Adds nodes to a running group: new ones, and those that have lost their disk.
 
 use super::Nodes;
-use crate::{certs::Files, cluster::node_file::data, node::config::Joins};
+use crate::{certs::Files, cluster::node_file::data_dir, node::config::Joins};
 use consensus_core::{Index, NodeId, contract::replicated_log::Member};
 use net_quic::Role;
 use std::net::Ipv4Addr;
@@ -12,11 +12,11 @@ impl Nodes {
     /// # Errors
     /// When it runs already, or does not start.
     pub(crate) async fn join(&mut self, node: NodeId) -> anyhow::Result<Member> {
-        let mut config = self.config(NodeId(1))?;
+        let mut config = self.read_config(NodeId(1))?;
         config.node = node.0;
         config.joins = Joins::New;
         config.listen = (Ipv4Addr::LOCALHOST, 0).into();
-        config.data = data(self.directory.path(), node);
+        config.data = data_dir(self.directory.path(), node);
         config.identity = Files::of(Role::Node(node), self.directory.path()).into();
         if let Some(link) = &mut config.link {
             link.seed = link.seed.wrapping_add(node.0.into());
@@ -32,8 +32,8 @@ impl Nodes {
     ///
     /// # Errors
     /// When its old directory cannot be renamed.
-    pub(crate) fn renew(&self, node: NodeId) -> anyhow::Result<Member> {
-        let config = self.config(node)?;
+    pub(crate) fn replace_disk(&self, node: NodeId) -> anyhow::Result<Member> {
+        let config = self.read_config(node)?;
         let disk = crate::node::renew(&config)?;
         Ok(net_quic::member(node, disk, self.addresses[&node]))
     }
@@ -43,7 +43,7 @@ impl Nodes {
     /// # Errors
     /// When it does not start.
     pub(crate) async fn rejoin(&mut self, node: NodeId, index: Index) -> anyhow::Result<()> {
-        let mut config = self.config(node)?;
+        let mut config = self.read_config(node)?;
         config.joins = config.readmitted(index);
         if !config.lists_others()
             && let Some(supervisor) = &mut config.supervisor

@@ -32,15 +32,15 @@ impl Nodes {
     }
 
     async fn probe(&self, node: NodeId, address: SocketAddr) -> anyhow::Result<()> {
-        let Some(host) = self.hosts.of(node) else {
+        let Some(host) = self.hosts.host_of(node) else {
             return Ok(());
         };
         // Do not spend the whole time limit in every run on a host that never responded.
-        let limit = match host.first_probe_succeeded.get() {
+        let time_limit = match host.first_probe_succeeded.get() {
             Some(false) => PROBE_TIMEOUT / 10,
             _ => PROBE_TIMEOUT,
         };
-        let is_responsive = responds(address, limit + self.slack)
+        let is_responsive = responds(address, time_limit + self.slack)
             .await
             .with_context(|| {
                 format!(
@@ -58,22 +58,22 @@ impl Nodes {
     }
 }
 
-/// Whether a QUIC endpoint at `address` responds within `limit`.
+/// Whether a QUIC endpoint at `address` responds within `time_limit`.
 ///
 /// The probe has a reserved version, to which an endpoint responds with the versions that it
 /// supports (RFC 9000, section 6). That needs neither certificates nor a protocol that is ready, so
 /// their failures are not blamed on the network.
-async fn responds(address: SocketAddr, limit: Duration) -> io::Result<bool> {
-    let local: IpAddr = match address {
+async fn responds(address: SocketAddr, time_limit: Duration) -> io::Result<bool> {
+    let local_ip: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((local, 0)).await?;
+    let socket = UdpSocket::bind((local_ip, 0)).await?;
     // A long header, the version and a connection ID of 8 bytes, padded to the minimum size.
     let mut probe = [0; 1200];
     probe[..6].copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);
     let mut response = [0; 1200];
-    for _ in 0..limit.as_millis() / PROBE_INTERVAL.as_millis() {
+    for _ in 0..time_limit.as_millis() / PROBE_INTERVAL.as_millis() {
         socket.send_to(&probe, address).await?;
         if let Ok(received) = timeout(PROBE_INTERVAL, socket.recv_from(&mut response)).await
             && received?.1.port() == address.port()
@@ -91,21 +91,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_port_that_drops_datagrams_is_diagnosed_within_fifteen_seconds() {
-        let silent = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let (address, start) = (silent.local_addr().expect("it is bound"), Instant::now());
+        let silent_socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+        let (address, start) = (
+            silent_socket.local_addr().expect("it is bound"),
+            Instant::now(),
+        );
         assert!(!responds(address, PROBE_TIMEOUT).await.expect("it is sent"));
         assert!(start.elapsed() < Duration::from_secs(15));
     }
 
     #[tokio::test]
     async fn a_lost_probe_is_repeated() {
-        let lossy = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let address = lossy.local_addr().expect("it is bound");
+        let lossy_socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+        let address = lossy_socket.local_addr().expect("it is bound");
         tokio::spawn(async move {
             let mut buffer = [0; 1200];
-            lossy.recv_from(&mut buffer).await?;
-            let (_, sender) = lossy.recv_from(&mut buffer).await?;
-            lossy.send_to(b"versions", sender).await
+            lossy_socket.recv_from(&mut buffer).await?;
+            let (_, sender) = lossy_socket.recv_from(&mut buffer).await?;
+            lossy_socket.send_to(b"versions", sender).await
         });
         assert!(responds(address, PROBE_TIMEOUT).await.expect("it is sent"));
     }

@@ -2,7 +2,7 @@ use super::*;
 use crate::flags::{Arguments, Command};
 use clap::Parser as _;
 
-fn flags(line: &str) -> ClusterFlags {
+fn parse_flags(line: &str) -> ClusterFlags {
     let args = ["xtask", "cluster"]
         .into_iter()
         .chain(line.split_whitespace());
@@ -12,9 +12,9 @@ fn flags(line: &str) -> ClusterFlags {
     }
 }
 
-fn names(line: &str) -> Vec<String> {
-    let plans = plans(
-        &flags(line),
+fn plan_names(line: &str) -> Vec<String> {
+    let plans = build_plans(
+        &parse_flags(line),
         &["a", "b"],
         &[("echo", Durability::Memory)],
         &[],
@@ -30,15 +30,15 @@ fn names(line: &str) -> Vec<String> {
 #[test]
 fn repetitions_are_interleaved_and_baselines_come_last() {
     assert_eq!(
-        names("--repeat 2"),
+        plan_names("--repeat 2"),
         ["a0", "b0", "echo0", "a1", "b1", "echo1"]
     );
 }
 
 #[test]
-fn each_number_of_clients_is_measured_in_turn_and_the_baselines_with_the_largest() {
+fn client_counts_are_swept_and_baselines_use_the_largest() {
     let baselines = [("echo", Durability::Memory)];
-    let plans = |line: &str| plans(&flags(line), &["a", "b"], &baselines, &[], 7);
+    let plans = |line: &str| build_plans(&parse_flags(line), &["a", "b"], &baselines, &[], 7);
     let titles = |line: &str| -> Vec<_> {
         let plans = plans(line).expect("it can be run").into_iter();
         plans.map(|plan| (plan.title(), plan.clients)).collect()
@@ -55,35 +55,41 @@ fn each_number_of_clients_is_measured_in_turn_and_the_baselines_with_the_largest
     let expected = ["a", "b", "echo"].map(|title| (title.to_owned(), 8));
     assert_eq!(titles("--clients 8"), expected);
     assert_eq!(titles("--clients 8 --rate 100")[0].0, "a, 100 /s");
-    for open in ["--rate 100", "--search 10ms"] {
-        assert!(plans(&format!("--clients 8,1 {open}")).is_err(), "{open}");
-        assert!(plans(&format!("--clients 8 {open}")).is_ok(), "{open}");
+    for open_loop_flag in ["--rate 100", "--search 10ms"] {
+        assert!(
+            plans(&format!("--clients 8,1 {open_loop_flag}")).is_err(),
+            "{open_loop_flag}"
+        );
+        assert!(
+            plans(&format!("--clients 8 {open_loop_flag}")).is_ok(),
+            "{open_loop_flag}"
+        );
     }
 }
 
 #[test]
 fn fault_enables_the_check_and_does_not_apply_to_baselines() {
-    let plans = plans(
-        &flags("--fault kill:1@1s --link delay=1ms"),
+    let plans = build_plans(
+        &parse_flags("--fault kill:1@1s --link delay=1ms"),
         &["a"],
         &[("echo", Durability::Memory)],
         &[],
         7,
     )
     .expect("it can be run");
-    assert!(plans[0].check && !plans[1].check);
-    assert!(plans[1].faults.events.is_empty() && plans[1].link.is_none());
+    assert!(plans[0].checks_history && !plans[1].checks_history);
+    assert!(plans[1].faults.events.is_empty() && plans[1].link_spec.is_none());
     assert_eq!((plans[0].nodes, plans[1].nodes), (3, 1));
 }
 
 #[test]
 fn node_without_durable_state_is_not_restarted() {
     for fault in ["kill:1@1s+1s", "kill:1@1s --fault restart:1@2s"] {
-        let flags = flags(&format!("--durability memory --fault {fault}"));
-        assert!(plans(&flags, &["a"], &[], &[], 7).is_err(), "{fault}");
+        let flags = parse_flags(&format!("--durability memory --fault {fault}"));
+        assert!(build_plans(&flags, &["a"], &[], &[], 7).is_err(), "{fault}");
     }
-    let flags = flags("--durability memory --fault kill:1@1s");
-    assert!(plans(&flags, &["a"], &[], &[], 7).is_ok());
+    let flags = parse_flags("--durability memory --fault kill:1@1s");
+    assert!(build_plans(&flags, &["a"], &[], &[], 7).is_ok());
 }
 
 #[test]
@@ -93,7 +99,7 @@ fn the_default_client_timeout_grows_with_link_delay() {
         ("--link delay=300ms", 7_000),
         ("--link delay=300ms --timeout 500", 500),
     ] {
-        let plans = plans(&flags(line), &["a"], &[], &[], 7).expect("it can be run");
+        let plans = build_plans(&parse_flags(line), &["a"], &[], &[], 7).expect("it can be run");
         assert_eq!(plans[0].window.timeout, Duration::from_millis(timeout));
         // Slack is measured when the nodes run on other machines.
         let with_slack = plans[0].with_slack(Duration::from_secs(9)).window.timeout;
@@ -107,8 +113,8 @@ fn the_default_client_timeout_grows_with_link_delay() {
 
 #[test]
 fn election_timeout_applies_only_to_algorithms_with_elections() {
-    let flags = flags("--election-timeout 2s");
-    let plans = |names: &[&'static str]| plans(&flags, names, &[], &[], 7);
+    let flags = parse_flags("--election-timeout 2s");
+    let plans = |names: &[&'static str]| build_plans(&flags, names, &[], &[], 7);
     let both = plans(&["paxos", "raft"]).expect("raft elects");
     let timeouts: Vec<_> = both.iter().map(|plan| plan.election_timeout).collect();
     assert_eq!(timeouts, [None, Some(Duration::from_secs(2))]);
@@ -124,35 +130,53 @@ fn groups_apply_to_replicated_logs_and_not_to_baselines() {
         "raft" => Contract::ReplicatedLog,
         _ => Contract::Register,
     };
-    let chosen = |line: &str, names: &[&'static str]| that_split(&flags(line), names, contract);
+    let select_algorithms = |line: &str, names: &[&'static str]| {
+        splittable_algorithms(&parse_flags(line), names, contract)
+    };
     let both = ["paxos", "raft"];
-    assert_eq!(chosen("", &both).expect("one group"), both);
-    assert_eq!(chosen("--groups 8", &both).expect("all"), ["raft"]);
-    let error = chosen("--groups 8 --algorithm paxos,raft", &both);
+    assert_eq!(select_algorithms("", &both).expect("one group"), both);
+    assert_eq!(
+        select_algorithms("--groups 8", &both).expect("all"),
+        ["raft"]
+    );
+    let error = select_algorithms("--groups 8 --algorithm paxos,raft", &both);
     let error = error.expect_err("paxos was asked for").to_string();
     assert!(error.contains("leave paxos out"), "{error}");
 
-    assert!(chosen("--shards 4", &both).is_err(), "neither has shards");
+    assert!(
+        select_algorithms("--shards 4", &both).is_err(),
+        "neither has shards"
+    );
     let both = ["raft", "twophase"];
-    assert_eq!(chosen("--shards 4", &both).expect("all"), ["twophase"]);
-    assert!(chosen("--shards 4 --algorithm 2pc,raft", &both).is_err());
-    let separate = flags("--shards 4 --coordinator apart");
-    assert!(plans(&separate, &["twophase"], &[], &[], 7).is_err());
+    assert_eq!(
+        select_algorithms("--shards 4", &both).expect("all"),
+        ["twophase"]
+    );
+    assert!(select_algorithms("--shards 4 --algorithm 2pc,raft", &both).is_err());
+    let separate_coordinator_flags = parse_flags("--shards 4 --coordinator apart");
+    assert!(build_plans(&separate_coordinator_flags, &["twophase"], &[], &[], 7).is_err());
 
     let baselines = [("echo", Durability::Memory)];
-    let plans = |line| plans(&flags(line), &["raft"], &baselines, &[], 7).expect("it is good");
-    let planned = plans("--groups 8");
-    assert_eq!((planned[0].groups, planned[1].groups), (8, 1));
-    assert_eq!(planned[0].title(), "raft, 8 groups");
-    let changed = plans("--groups 8 --fault remove:2@1s");
-    assert!(members_can_change(&changed, contract).is_ok());
+    let plans =
+        |line| build_plans(&parse_flags(line), &["raft"], &baselines, &[], 7).expect("it is good");
+    let group_plans = plans("--groups 8");
+    assert_eq!((group_plans[0].groups, group_plans[1].groups), (8, 1));
+    assert_eq!(group_plans[0].title(), "raft, 8 groups");
+    let membership_plans = plans("--groups 8 --fault remove:2@1s");
+    assert!(check_membership_faults(&membership_plans, contract).is_ok());
 }
 
 /// Five algorithms and three baselines, with at most two seconds each to start and stop.
 #[test]
 fn a_plain_run_of_five_algorithms_stays_under_two_minutes() {
     let baselines = [("echo", Durability::Memory); 3];
-    let plans = plans(&flags(""), &["a", "b", "c", "d", "e"], &baselines, &[], 7);
+    let plans = build_plans(
+        &parse_flags(""),
+        &["a", "b", "c", "d", "e"],
+        &baselines,
+        &[],
+        7,
+    );
     let total: Duration = plans
         .expect("it can be run")
         .iter()
@@ -161,10 +185,10 @@ fn a_plain_run_of_five_algorithms_stays_under_two_minutes() {
     assert!(total < Duration::from_secs(120), "{total:?}");
 }
 
-fn validated(line: &str) -> anyhow::Result<Vec<Plan>> {
-    let (flags, catalogue) = (flags(line), Catalogue::of::<placed::Shipped>());
+fn validated_plans(line: &str) -> anyhow::Result<Vec<Plan>> {
+    let (flags, catalogue) = (parse_flags(line), Catalogue::of::<placed::Shipped>());
     let variants = catalogue.variants(&flags.algorithm, variant::Defaults::Drop)?;
-    let mut plans = plans(&flags, &variants, &[("echo", Durability::Memory)], &[], 7)?;
+    let mut plans = build_plans(&flags, &variants, &[("echo", Durability::Memory)], &[], 7)?;
     validate(&mut plans, &flags, catalogue)?;
     Ok(plans)
 }
@@ -172,7 +196,7 @@ fn validated(line: &str) -> anyhow::Result<Vec<Plan>> {
 #[test]
 fn a_sweep_measures_every_combination_that_differs() {
     let titles = |line: &str| -> Vec<_> {
-        let plans = validated(line).expect(line);
+        let plans = validated_plans(line).expect(line);
         plans.iter().map(Plan::title).collect()
     };
     let expected = [
@@ -196,7 +220,7 @@ fn a_sweep_measures_every_combination_that_differs() {
 
 #[test]
 fn regions_decide_the_nodes_the_sites_and_the_length_of_a_lease() {
-    let plans = validated("--algorithm raft,raft:reads=lease --regions aws5 --clients 7");
+    let plans = validated_plans("--algorithm raft,raft:reads=lease --regions aws5 --clients 7");
     let plans = plans.expect("it can be run");
     assert_eq!(
         (plans[0].nodes, plans[0].links.region_names().len()),
@@ -211,12 +235,12 @@ fn regions_decide_the_nodes_the_sites_and_the_length_of_a_lease() {
         plans[1].election_timeout,
         Some(Duration::from_millis(4 * 321))
     );
-    assert!(plans[2].sites.is_empty() && plans[2].links.are_bare());
+    assert!(plans[2].sites.is_empty() && plans[2].links.is_unemulated());
     // As in earlier releases, clients have no location unless they are given one.
-    let planet = validated("--link planet=aws5").expect("it can be run");
-    assert!(planet[0].sites.is_empty());
+    let planet_plans = validated_plans("--link planet=aws5").expect("it can be run");
+    assert!(planet_plans[0].sites.is_empty());
     assert_eq!(
-        planet[0].links.region_names(),
+        planet_plans[0].links.region_names(),
         ["ireland", "california", "singapore"]
     );
 }
@@ -242,7 +266,7 @@ fn contradictions_are_rejected_before_anything_runs() {
         ("--nodes 3,5 --search 10ms", "one value for nodes"),
         ("--nodes 5,3 --fault kill:4@1s", "kill:4"),
     ] {
-        let error = validated(line).expect_err(line).to_string();
+        let error = validated_plans(line).expect_err(line).to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -19,19 +19,19 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// A response lists all accounts, so a long wait is polled less often: to within a twentieth.
-const PRECISION: u32 = 20;
+const POLL_INTERVAL_DIVISOR: u32 = 20;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The transactions in each participant's first response after a fault.
 #[derive(Debug, Default)]
-pub(super) struct Undecided {
+pub(super) struct InDoubtTracker {
     transactions: BTreeSet<Transaction>,
     locks: u64,
     remaining: BTreeMap<NodeId, BTreeSet<Transaction>>,
-    last_release: Duration,
+    last_release_at: Duration,
 }
 
-impl Undecided {
+impl InDoubtTracker {
     /// Records a participant's undecided transactions, `elapsed` after the fault. Breaks once none
     /// of its first ones is left.
     pub(super) fn observe(
@@ -48,7 +48,7 @@ impl Undecided {
         });
         if !remaining.is_subset(transactions) {
             remaining.retain(|transaction| transactions.contains(transaction));
-            self.last_release = self.last_release.max(elapsed);
+            self.last_release_at = self.last_release_at.max(elapsed);
         }
         match remaining.is_empty() {
             true => ControlFlow::Break(()),
@@ -60,7 +60,7 @@ impl Undecided {
         let is_resolved = self.remaining.values().all(BTreeSet::is_empty);
         let mut report = InDoubt::default();
         (report.transactions, report.locks) = (self.transactions.len() as u64, self.locks);
-        report.ms = is_resolved.then_some(self.last_release.as_secs_f64() * 1000.0);
+        report.ms = is_resolved.then_some(self.last_release_at.as_secs_f64() * 1000.0);
         report
     }
 }
@@ -85,7 +85,7 @@ pub(super) async fn poll(
         {
             return;
         }
-        sleep(POLL_INTERVAL_MIN.max(started_at.elapsed() / PRECISION)).await;
+        sleep(POLL_INTERVAL_MIN.max(started_at.elapsed() / POLL_INTERVAL_DIVISOR)).await;
     }
 }
 
@@ -95,8 +95,8 @@ mod tests {
     use consensus_core::Boot;
 
     #[test]
-    fn the_doubt_ends_with_the_last_interrupted_transaction_at_the_last_participant() {
-        let mut undecided = Undecided::default();
+    fn in_doubt_time_ends_when_every_interrupted_transaction_is_resolved() {
+        let mut tracker = InDoubtTracker::default();
         let mut observe = |node, ms, sequences: &[u64]| {
             let transaction = |sequence: &u64| Transaction {
                 coordinator: NodeId(1),
@@ -104,20 +104,20 @@ mod tests {
                 sequence: *sequence,
             };
             let transactions = sequences.iter().map(transaction).collect();
-            let flow = undecided.observe(
+            let flow = tracker.observe(
                 NodeId(node),
                 Duration::from_millis(ms),
                 &transactions,
                 sequences.len() as u64,
             );
-            (flow.is_break(), undecided.report().ms)
+            (flow.is_break(), tracker.report().ms)
         };
         assert_eq!(observe(2, 1, &[1, 2]), (false, None));
         assert_eq!(observe(3, 2, &[2, 3]), (false, None));
         assert_eq!(observe(2, 100, &[]), (true, None));
         assert_eq!(observe(3, 200, &[3, 4]), (false, None));
         assert_eq!(observe(3, 250, &[4, 5]), (true, Some(250.0)));
-        let report = undecided.report();
+        let report = tracker.report();
         assert_eq!((report.transactions, report.locks), (3, 4));
     }
 }

@@ -10,7 +10,7 @@
 
 use super::{
     number::{is_blank, is_number},
-    position,
+    position_ignoring_case,
     table::{Cell, Table},
 };
 use consensus_core::text;
@@ -59,9 +59,11 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Table, String> {
     let text = text::visible(&text);
     let mut blocks = markdown_blocks(&text);
     if blocks.is_empty() {
-        let tables = SEPARATORS.iter().map(|separator| rows(&text, *separator));
+        let tables = SEPARATORS
+            .iter()
+            .map(|separator| csv_rows(&text, *separator));
         let aligned = Some(aligned_rows(&text)).filter(|rows| are_pairs(rows));
-        blocks.extend(tables.chain(aligned).find_map(block));
+        blocks.extend(tables.chain(aligned).find_map(parse_block));
     }
     if blocks.is_empty() {
         return Err(
@@ -86,7 +88,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Table, String> {
     Ok(table)
 }
 
-fn block(rows: Vec<Row>) -> Option<Block> {
+fn parse_block(rows: Vec<Row>) -> Option<Block> {
     match are_pairs(&rows) {
         true => Some(Block::Pairs(rows)),
         false => split_header(rows).map(|(names, body)| Block::Matrix(names, body)),
@@ -123,7 +125,7 @@ fn markdown_blocks(text: &str) -> Vec<Block> {
         }
         let names = rows.remove(0).cells.get(1..)?.to_vec();
         let mut labels = rows.iter().filter_map(|row| row.cells.first());
-        let is_matrix = labels.any(|label| position(&names, label).is_some());
+        let is_matrix = labels.any(|label| position_ignoring_case(&names, label).is_some());
         is_matrix.then_some(Block::Matrix(names, rows))
     });
     blocks.collect()
@@ -147,8 +149,8 @@ fn aligned_rows(text: &str) -> Vec<Row> {
 /// cell is a time or blank.
 fn are_pairs(rows: &[Row]) -> bool {
     let is_name = |cell: &String| !is_blank(cell) && !is_number(cell);
-    let mut timed = rows.iter().filter(|row| has_time(row)).peekable();
-    timed.peek().is_some() && timed.all(|row| row.cells[..2].iter().all(is_name))
+    let mut rows_with_time = rows.iter().filter(|row| has_time(row)).peekable();
+    rows_with_time.peek().is_some() && rows_with_time.all(|row| row.cells[..2].iter().all(is_name))
 }
 
 fn has_time(row: &Row) -> bool {
@@ -202,7 +204,7 @@ fn add_columns(table: &mut Table, names: &[String]) -> Result<(), String> {
         if name.is_empty() {
             return Err(format!("region {} has no name in the first row", index + 1));
         }
-        if position(names, name) != Some(index) {
+        if position_ignoring_case(names, name) != Some(index) {
             return Err(format!("the first row names `{name}` twice"));
         }
         table.intern(name);
@@ -211,7 +213,7 @@ fn add_columns(table: &mut Table, names: &[String]) -> Result<(), String> {
 }
 
 /// The rows of a text that are not empty.
-fn rows(text: &str, separator: u8) -> Vec<Row> {
+fn csv_rows(text: &str, separator: u8) -> Vec<Row> {
     let mut reader = csv::ReaderBuilder::new();
     reader
         .delimiter(separator)
@@ -244,20 +246,27 @@ fn rows(text: &str, separator: u8) -> Vec<Row> {
 /// titles. Returns the names, and the rows below without the columns left of the matrix.
 fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
     let candidates = rows.iter().enumerate().take(TITLE_ROWS_MAX + 1);
-    let mut pairs =
-        candidates.flat_map(|(index, a)| rows[index + 1..].iter().map(move |b| (index, a, b)));
-    let (header, margin, names) = pairs.find_map(|(index, a, b)| {
-        let margin = b.cells.iter().position(|cell| !cell.is_empty())?;
-        let label = &b.cells[margin];
+    let mut pairs = candidates.flat_map(|(index, header_row)| {
+        rows[index + 1..]
+            .iter()
+            .map(move |body_row| (index, header_row, body_row))
+    });
+    let (header_index, margin, names) = pairs.find_map(|(index, header_row, body_row)| {
+        let margin = body_row.cells.iter().position(|cell| !cell.is_empty())?;
+        let label = &body_row.cells[margin];
         // R omits the corner cell.
-        let lacks_corner = a.cells[0] == *label && b.cells.len() == a.cells.len() + 1;
-        let names = a.cells.get(if lacks_corner { 0 } else { margin + 1 }..)?;
+        let lacks_corner =
+            header_row.cells[0] == *label && body_row.cells.len() == header_row.cells.len() + 1;
+        let names = header_row
+            .cells
+            .get(if lacks_corner { 0 } else { margin + 1 }..)?;
         // A symmetric matrix without names would match too, with its times as the names.
-        let is_data = is_number(&a.cells[margin]);
-        let is_header = !is_data && names.len() >= 2 && position(names, label).is_some();
+        let is_data = is_number(&header_row.cells[margin]);
+        let is_header =
+            !is_data && names.len() >= 2 && position_ignoring_case(names, label).is_some();
         is_header.then(|| (index, margin, names.to_vec()))
     })?;
-    let mut body = rows.split_off(header + 1);
+    let mut body = rows.split_off(header_index + 1);
     for row in &mut body {
         row.cells.drain(..margin.min(row.cells.len()));
     }
@@ -266,7 +275,7 @@ fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
 
 fn add_matrix(table: &mut Table, names: &[String], body: &[Row]) -> Result<(), String> {
     let columns: Vec<_> = names.iter().map(|name| table.intern(name)).collect();
-    let mut seen = Vec::new();
+    let mut seen_regions = Vec::new();
     for Row { line, cells: row } in body {
         // A row without values is a note, or the empty end of half a matrix.
         let Some((label, values)) = row.split_first().filter(|(_, rest)| !rest.is_empty()) else {
@@ -286,10 +295,10 @@ fn add_matrix(table: &mut Table, names: &[String], body: &[Row]) -> Result<(), S
         if from == known_regions {
             table.row_without_column.get_or_insert((*line, from));
         }
-        if seen.contains(&from) {
+        if seen_regions.contains(&from) {
             return Err(format!("line {line}: `{label}` has a row already"));
         }
-        seen.push(from);
+        seen_regions.push(from);
         if values.len() > names.len() {
             return Err(format!(
                 "line {line}: {} values for {} regions; if commas separate the cells, write \

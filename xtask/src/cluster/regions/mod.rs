@@ -25,11 +25,11 @@ pub(crate) struct Regions {
 impl Regions {
     /// Five AWS regions.
     pub(super) fn aws5() -> Self {
-        let all = || 0..planet::SITES.len();
-        let row = |a| all().map(|b| planet::round_trip(a, b)).collect();
+        let site_indices = || 0..planet::SITES.len();
+        let row = |a| site_indices().map(|b| planet::round_trip(a, b)).collect();
         Self {
             names: planet::SITES.map(str::to_owned).into(),
-            round_trips: all().map(row).collect(),
+            round_trips: site_indices().map(row).collect(),
         }
     }
 
@@ -51,17 +51,18 @@ impl Regions {
 
 /// Finds a name from the command line, where `eastus2` may stand for `East US 2`.
 fn find(names: &[String], name: &str) -> Option<usize> {
-    let compact = |name: &str| {
+    let normalize = |name: &str| {
         name.to_lowercase()
             .replace(|c: char| !c.is_alphanumeric(), "")
     };
-    position(names, name).or_else(|| {
-        let mut matches = (0..names.len()).filter(|index| compact(&names[*index]) == compact(name));
+    position_ignoring_case(names, name).or_else(|| {
+        let mut matches =
+            (0..names.len()).filter(|index| normalize(&names[*index]) == normalize(name));
         matches.next().filter(|_| matches.next().is_none())
     })
 }
 
-fn position(names: &[String], name: &str) -> Option<usize> {
+fn position_ignoring_case(names: &[String], name: &str) -> Option<usize> {
     let name = name.to_lowercase();
     names
         .iter()

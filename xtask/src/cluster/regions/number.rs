@@ -12,35 +12,38 @@ pub(super) fn is_blank(cell: &str) -> bool {
 
 /// Whether a cell holds a number rather than a name.
 pub(super) fn is_number(cell: &str) -> bool {
-    digits(cell).replace(',', ".").parse::<f64>().is_ok()
+    strip_unit_and_spacing(cell)
+        .replace(',', ".")
+        .parse::<f64>()
+        .is_ok()
 }
 
 /// A cell without its unit, and without spaces and apostrophes between thousands.
-fn digits(cell: &str) -> String {
+fn strip_unit_and_spacing(cell: &str) -> String {
     let cell = cell.to_lowercase().replace([' ', '\'', '’'], "");
     cell.strip_suffix("ms").unwrap_or(&cell).to_owned()
 }
 
 /// The point or comma in a number such as `1.234`, where it may also separate thousands.
-fn ambiguous_mark(number: &str) -> Option<char> {
+fn ambiguous_separator(number: &str) -> Option<char> {
     let separator = number.chars().find(|character| ".,".contains(*character))?;
     let (integer_part, fraction) = number.split_once(separator)?;
-    let grouped: f64 = format!("{integer_part}{fraction}").parse().ok()?;
-    let is_plausible = (1_000.0..=ROUND_TRIP_MAX_MS).contains(&grouped);
+    let value_if_thousands: f64 = format!("{integer_part}{fraction}").parse().ok()?;
+    let is_plausible = (1_000.0..=ROUND_TRIP_MAX_MS).contains(&value_if_thousands);
     (fraction.len() == 3 && is_plausible).then_some(separator)
 }
 
 /// The value of a cell. The other cells show which mark is the decimal one.
-pub(super) fn milliseconds<'a>(
+pub(super) fn parse_milliseconds<'a>(
     cell: &str,
-    all: impl Iterator<Item = &'a str>,
+    all_cells: impl Iterator<Item = &'a str>,
 ) -> Result<f64, String> {
-    let mut number = digits(cell);
-    if let Some(separator) = ambiguous_mark(&number) {
-        let mut others = all.map(digits);
+    let mut number = strip_unit_and_spacing(cell);
+    if let Some(separator) = ambiguous_separator(&number) {
+        let mut others = all_cells.map(strip_unit_and_spacing);
         let decimal_mark = |other: &str| other.chars().rfind(|character| ".,".contains(*character));
         if !others.any(|other| {
-            decimal_mark(&other) == Some(separator) && ambiguous_mark(&other).is_none()
+            decimal_mark(&other) == Some(separator) && ambiguous_separator(&other).is_none()
         }) {
             return Err(format!(
                 "is ambiguous; write {} for thousands, or {number}0 for a fraction",

@@ -3,7 +3,7 @@
 //! Published tables have gaps, placeholders and outliers. Only the cells that a run uses are
 //! validated.
 
-use super::{AWS5, Regions, file, number::milliseconds, position};
+use super::{AWS5, Regions, file, number::parse_milliseconds, position_ignoring_case};
 use crate::{
     algorithms::meant,
     exit_status::{refusal, refused},
@@ -18,7 +18,7 @@ use std::{fs, path::Path, time::Duration};
 const ASYMMETRY_FACTOR: f64 = 1.5;
 const ASYMMETRY_MS: f64 = 5.0;
 /// An error message lists at most this many regions.
-const LISTED_MAX: usize = 12;
+const LISTED_REGIONS_MAX: usize = 12;
 
 /// A cell that is not blank. `from` and `to` are indices of [`Table::names`].
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Table {
 
     /// The index of a region, which is added if it is new.
     pub(super) fn intern(&mut self, name: &str) -> usize {
-        position(&self.names, name).unwrap_or_else(|| {
+        position_ignoring_case(&self.names, name).unwrap_or_else(|| {
             self.names.push(name.to_owned());
             self.names.len() - 1
         })
@@ -122,7 +122,7 @@ impl Table {
     /// A refusal if a round trip to or between the nodes is missing or implausible.
     pub(crate) fn select(&self, nodes: u16, clients_at: Option<&str>) -> anyhow::Result<Regions> {
         let (regions, warnings) = self
-            .regions(nodes.into(), clients_at)
+            .select_with_warnings(nodes.into(), clients_at)
             .map_err(|error| refusal(format!("{}: {error}", self.source)))?;
         for warning in warnings {
             eshowln!("warning: {}: {warning}", self.source);
@@ -131,7 +131,7 @@ impl Table {
     }
 
     /// The result of [`Self::select`], and its warnings.
-    pub(super) fn regions(
+    pub(super) fn select_with_warnings(
         &self,
         nodes: usize,
         clients_at: Option<&str>,
@@ -145,10 +145,11 @@ impl Table {
         };
         for word in clients_at.into_iter().flat_map(|list| list.split(',')) {
             let number = word.trim().trim_start_matches("node").trim();
-            let names_nodes = number.eq_ignore_ascii_case("all") || number.parse::<u64>().is_ok();
+            let refers_to_nodes =
+                number.eq_ignore_ascii_case("all") || number.parse::<u64>().is_ok();
             match self.find("--clients-at", word) {
                 Ok(region) if !selected.contains(&region) => selected.push(region),
-                Err(error) if !names_nodes => return Err(error),
+                Err(error) if !refers_to_nodes => return Err(error),
                 _ => {}
             }
         }
@@ -175,10 +176,11 @@ impl Table {
     fn find(&self, flag: &str, name: &str) -> Result<usize, String> {
         let name = name.trim();
         super::find(&self.names, name).ok_or_else(|| {
-            let lower: Vec<_> = self.names.iter().map(|name| name.to_lowercase()).collect();
-            let suggestion = meant(name, lower.iter().map(String::as_str));
+            let lowercase_names: Vec<_> =
+                self.names.iter().map(|name| name.to_lowercase()).collect();
+            let suggestion = meant(name, lowercase_names.iter().map(String::as_str));
             let known_names = match self.names.len() {
-                ..=LISTED_MAX => self.names.join(", "),
+                ..=LISTED_REGIONS_MAX => self.names.join(", "),
                 count => format!("the file's {count} regions"),
             };
             format!("`{name}` in {flag} is not one of {known_names}{suggestion}")
@@ -188,7 +190,7 @@ impl Table {
     /// A zero means either the same location or "not measured". Returns a warning for the former,
     /// and an error if a third region is at different distances from the two.
     fn check_zero(&self, a: usize, b: usize) -> Result<String, String> {
-        let zero = format!(
+        let message = format!(
             "the round-trip time between {} and {} is 0 ms",
             self.names[a], self.names[b]
         );
@@ -197,13 +199,13 @@ impl Table {
                 && disagree(x, y)
             {
                 return Err(format!(
-                    "{zero}, but {} is {x} and {y} ms from them, so a zero seems to mean \"not \
+                    "{message}, but {} is {x} and {y} ms from them, so a zero seems to mean \"not \
                      measured\"; enter the time, or choose other regions with --nodes-at",
                     self.names[third]
                 ));
             }
         }
-        Ok(format!("{zero}; they are emulated as one location"))
+        Ok(format!("{message}; they are emulated as one location"))
     }
 
     /// Completes half a matrix, and averages the two directions of a whole one.
@@ -227,22 +229,22 @@ impl Table {
 
     /// The value for one direction, if the file has one.
     fn cell_ms(&self, from: usize, to: usize) -> Result<Option<f64>, String> {
-        let mut first: Option<(u64, f64)> = None;
+        let mut first_value: Option<(u64, f64)> = None;
         for cell in self.cells.iter().filter(|c| (c.from, c.to) == (from, to)) {
             let invalid = |reason: String| {
                 let (line, from, to) = (cell.line, &self.names[from], &self.names[to]);
                 format!("line {line}, {from} to {to}: `{}` {reason}", cell.text)
             };
-            let all = self.cells.iter().map(|cell| cell.text.as_str());
-            let ms = milliseconds(&cell.text, all).map_err(invalid)?;
-            let (line, first_ms) = *first.get_or_insert((cell.line, ms));
+            let all_cells = self.cells.iter().map(|cell| cell.text.as_str());
+            let ms = parse_milliseconds(&cell.text, all_cells).map_err(invalid)?;
+            let (line, first_ms) = *first_value.get_or_insert((cell.line, ms));
             if first_ms != ms {
                 return Err(invalid(format!(
                     "contradicts line {line}; keep one of them"
                 )));
             }
         }
-        Ok(first.map(|(_, ms)| ms))
+        Ok(first_value.map(|(_, ms)| ms))
     }
 }
 

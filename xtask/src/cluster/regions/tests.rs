@@ -2,7 +2,7 @@ use super::{Regions, file};
 use std::time::Duration;
 
 const PAIRS: &str = "Paris,São Paulo,190.5\nParis,Tokyo,220\nSão Paulo,Tokyo,260\n";
-const PLAIN: &str =
+const PLAIN_MATRIX: &str =
     ",Paris,São Paulo,Tokyo\nParis,0,190.5,220\nSão Paulo,190.5,0,260\nTokyo,220,260,0\n";
 
 fn select(
@@ -11,40 +11,43 @@ fn select(
     clients_at: Option<&str>,
 ) -> Result<(Regions, Vec<String>), String> {
     let table = file::parse(bytes)?.place_nodes(nodes_at, false)?;
-    table.regions(table.nodes_max(), clients_at)
+    table.select_with_warnings(table.nodes_max(), clients_at)
 }
 
 fn parse(bytes: &[u8]) -> Result<Regions, String> {
     select(bytes, None, None).map(|(regions, _)| regions)
 }
 
-fn plain() -> Regions {
-    parse(PLAIN.as_bytes()).expect("it is valid")
+fn plain_regions() -> Regions {
+    parse(PLAIN_MATRIX.as_bytes()).expect("it is valid")
 }
 
 #[test]
 fn a_matrix_has_names_and_round_trips() {
-    let regions = plain();
+    let regions = plain_regions();
     assert_eq!(regions.names(), ["Paris", "São Paulo", "Tokyo"]);
     assert_eq!(regions.round_trip(1, 0), Duration::from_micros(190_500));
     assert_eq!(regions.find("SÃO PAULO"), Some(1));
 }
 
 #[test]
-fn the_forms_that_people_save_give_the_same_matrix() {
-    let semicolons = PLAIN.replace(',', ";").replace('.', ",");
+fn common_file_formats_give_the_same_matrix() {
+    let semicolons = PLAIN_MATRIX.replace(',', ";").replace('.', ",");
     let header = ",Paris,São Paulo,Tokyo\n";
     let forms = [
         format!("\u{feff}{}", semicolons.replace('\n', "\r\n")),
         format!("sep=;\n{semicolons}"),
         format!("Round trips, in ms;;;\n;;;\nfrom/to{semicolons};;;\nSource: ping, May\n"),
-        PLAIN.replace(',', "\t"),
-        PLAIN.replace("190.5", "\"190,5\""),
-        PLAIN.replace("220", "220 ms").replace(',', " , "),
-        PLAIN.replace('\n', ",,\n"),
-        PLAIN.lines().map(|line| format!(",{line}\n")).collect(),
-        PLAIN[1..].to_owned(),
-        PLAIN.replacen('\n', "\n,(ms),(ms),(ms)\n", 1),
+        PLAIN_MATRIX.replace(',', "\t"),
+        PLAIN_MATRIX.replace("190.5", "\"190,5\""),
+        PLAIN_MATRIX.replace("220", "220 ms").replace(',', " , "),
+        PLAIN_MATRIX.replace('\n', ",,\n"),
+        PLAIN_MATRIX
+            .lines()
+            .map(|line| format!(",{line}\n"))
+            .collect(),
+        PLAIN_MATRIX[1..].to_owned(),
+        PLAIN_MATRIX.replacen('\n', "\n,(ms),(ms),(ms)\n", 1),
         format!("{header}Paris,-,190.5,220\nSão Paulo,,-,260\n"),
         format!("{header}Paris\nSão Paulo,190.5\ntokyo,220,260\n"),
         format!("{header}Paris,0,190.5,220\nSão Paulo,0,0,260\nTokyo,0,0,0\n"),
@@ -61,31 +64,32 @@ fn the_forms_that_people_save_give_the_same_matrix() {
         ),
     ];
     for form in forms {
-        assert_eq!(parse(form.as_bytes()), Ok(plain()), "{form}");
+        assert_eq!(parse(form.as_bytes()), Ok(plain_regions()), "{form}");
     }
-    let utf16 = format!("\u{feff}{}", PLAIN.replace(',', "\t"));
+    let utf16 = format!("\u{feff}{}", PLAIN_MATRIX.replace(',', "\t"));
     let utf16: Vec<_> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(parse(&utf16), Ok(plain()));
+    assert_eq!(parse(&utf16), Ok(plain_regions()));
 }
 
 #[test]
 fn three_decimals_are_a_fraction_only_if_another_cell_shows_it() {
-    let first = |text: &str| parse(text.as_bytes()).map(|regions| regions.round_trip(0, 1));
-    let error = first(";a;b\na;0;1.234\n").expect_err("it may be 1234 ms");
+    let first_round_trip =
+        |text: &str| parse(text.as_bytes()).map(|regions| regions.round_trip(0, 1));
+    let error = first_round_trip(";a;b\na;0;1.234\n").expect_err("it may be 1234 ms");
     assert!(
         error.contains("`1.234` is ambiguous; write 1234"),
         "{error}"
     );
     assert_eq!(
-        first(";a;b\na;0.4;1.234\n"),
+        first_round_trip(";a;b\na;0.4;1.234\n"),
         Ok(Duration::from_micros(1_234))
     );
     assert_eq!(
-        first(";a;b\na;0;70,125\n"),
+        first_round_trip(";a;b\na;0;70,125\n"),
         Ok(Duration::from_micros(70_125))
     );
     assert_eq!(
-        first(";a;b\na;0;1.234,5\n"),
+        first_round_trip(";a;b\na;0;1.234,5\n"),
         Ok(Duration::from_micros(1_234_500))
     );
 }
@@ -96,31 +100,40 @@ fn a_file_that_cannot_be_used_is_rejected_with_its_cause() {
         (String::new(), "found no matrix"),
         ("a,b,c\n0,7,8\n7,0,9\n8,9,0\n".to_owned(), "found no matrix"),
         (
-            PLAIN.replace("\nParis", "\nPari"),
+            PLAIN_MATRIX.replace("\nParis", "\nPari"),
             "line 2: `Pari` is not one of",
         ),
-        (PLAIN.replace('.', ","), "line 2: 4 values for 3 regions"),
         (
-            PLAIN.replace("\nTokyo", "\n\nTokio"),
+            PLAIN_MATRIX.replace('.', ","),
+            "line 2: 4 values for 3 regions",
+        ),
+        (
+            PLAIN_MATRIX.replace("\nTokyo", "\n\nTokio"),
             "line 5: `Tokio` is not one of",
         ),
         (
-            PLAIN.replace("260", ""),
+            PLAIN_MATRIX.replace("260", ""),
             "between São Paulo and Tokyo is missing",
         ),
         (
-            PLAIN.replacen("220", "22", 1),
+            PLAIN_MATRIX.replacen("220", "22", 1),
             "Paris to Tokyo is 22 ms, but",
         ),
         (
-            PLAIN.replace("220", "0.2s"),
+            PLAIN_MATRIX.replace("220", "0.2s"),
             "line 2, Paris to Tokyo: `0.2s` is not",
         ),
-        (PLAIN.replace("220", "-220"), "`-220` is not a number"),
-        (PLAIN.replace("220", "NaN"), "`NaN` is not a number"),
-        (PLAIN.replace("Tokyo", "paris"), "names `paris` twice"),
         (
-            format!("{PLAIN}Paris,0,1,2\n"),
+            PLAIN_MATRIX.replace("220", "-220"),
+            "`-220` is not a number",
+        ),
+        (PLAIN_MATRIX.replace("220", "NaN"), "`NaN` is not a number"),
+        (
+            PLAIN_MATRIX.replace("Tokyo", "paris"),
+            "names `paris` twice",
+        ),
+        (
+            format!("{PLAIN_MATRIX}Paris,0,1,2\n"),
             "line 5: `Paris` has a row already",
         ),
         (
@@ -164,10 +177,10 @@ fn only_the_cells_of_selected_regions_must_be_valid() {
     assert_eq!((ms, warnings.len()), ([21, 2, 80, 70], 0));
 
     let table = file::parse(text).and_then(|table| table.place_nodes(None, true));
-    let (first, _) = table
-        .and_then(|table| table.regions(3, None))
+    let (first_regions, _) = table
+        .and_then(|table| table.select_with_warnings(3, None))
         .expect("they are complete");
-    assert_eq!(first.names(), ["North", "East US 2", "South"]);
+    assert_eq!(first_regions.names(), ["North", "East US 2", "South"]);
 
     for (nodes_at, clients_at, expected) in [
         ("north,new", None, "`timeout` is not a number"),
@@ -185,7 +198,7 @@ fn only_the_cells_of_selected_regions_must_be_valid() {
 }
 
 #[test]
-fn a_zero_between_two_regions_is_never_silent() {
+fn zero_between_two_regions_is_an_error_or_a_warning() {
     let unmeasured = b"Source,America,Gulf,Europe\nAmerica,,0,90\nEurope,91,0,\n";
     for (nodes_at, clients_at) in [(None, None), (Some("america"), Some("gulf"))] {
         let error = select(unmeasured, nodes_at, clients_at).expect_err("Gulf has no location");

@@ -14,7 +14,7 @@ use consensus_core::{
 };
 
 /// Faults that take one machine out without disturbing the others.
-fn outages(cluster: &Cluster, node: NodeId) -> [Fault; 5] {
+fn outage_faults(cluster: &Cluster, node: NodeId) -> [Fault; 5] {
     let target = Target::Node(cluster.config(node).machine);
     [
         Fault::Kill,
@@ -28,7 +28,7 @@ fn outages(cluster: &Cluster, node: NodeId) -> [Fault; 5] {
 
 /// Takes one node out, usually the leader. The others must serve before it returns. With shards,
 /// does so for every node, so that each shard is read from at least two of its replicas.
-pub(super) async fn majority_serves(
+pub(super) async fn check_majority_serves(
     cluster: &Cluster,
     history: &History,
     settings: &Settings,
@@ -50,7 +50,7 @@ pub(super) async fn majority_serves(
         ];
     }
     for node in nodes {
-        let faults = outages(cluster, node);
+        let faults = outage_faults(cluster, node);
         let faults: Vec<_> = faults
             .iter()
             .filter(|fault| settings.allows(fault.kind()))
@@ -60,25 +60,28 @@ pub(super) async fn majority_serves(
         }
         let fault = cluster.pick(&faults);
         world.inject(fault);
-        let served = async {
+        let write_and_read = async {
             for group in cluster
                 .groups()
                 .into_iter()
                 .filter(|_| cluster.shards.is_none())
             {
-                call(cluster, group, kv::put(b"m", b"1")).await?;
+                call_with_retries(cluster, group, kv::put(b"m", b"1")).await?;
             }
             clients::read_final_state(cluster, history).await
         };
-        served
-            .await
-            .map_err(|stalled| violation(PROPERTY, format!("under {fault}: {}", stalled.detail)))?;
+        write_and_read.await.map_err(|liveness_violation| {
+            violation(
+                PROPERTY,
+                format!("under {fault}: {}", liveness_violation.detail),
+            )
+        })?;
         cluster.count_check(PROPERTY, 1);
         world.heal();
-        monitoring::nodes_become_ready(cluster).await?;
+        monitoring::wait_until_ready(cluster).await?;
     }
     if cluster.shards.is_some() {
-        cluster.reach("shards read without each node");
+        cluster.record_situation("shards read without each node");
     }
     Ok(())
 }
@@ -87,32 +90,32 @@ pub(super) async fn majority_serves(
 pub(super) async fn check_new_writes_survive(cluster: &Cluster) -> Result<(), Violation> {
     const PROPERTY: &str = "restored_cluster_keeps_writes";
     let (world, members) = (&cluster.world, cluster.members());
-    if cluster.may_lose_one() {
-        world.inject(cluster.pick(&outages(cluster, cluster.pick(&members)).each_ref()));
+    if cluster.can_lose_one_node() {
+        world.inject(cluster.pick(&outage_faults(cluster, cluster.pick(&members)).each_ref()));
     }
-    let written = cluster.random(100..=999).to_string();
+    let written_value = cluster.random(100..=999).to_string();
     for group in cluster.groups() {
-        call(cluster, group, kv::put(b"r", written.as_bytes())).await?;
+        call_with_retries(cluster, group, kv::put(b"r", written_value.as_bytes())).await?;
     }
     for node in members {
         world.inject(&Fault::Lost(Target::Node(cluster.config(node).machine)));
     }
     world.heal();
     for group in cluster.groups() {
-        let read = call(
+        let read_result = call_with_retries(
             cluster,
             group,
             kv::encode(&kv::Operation::Get { key: "r".into() }),
         )
         .await?;
-        match kv::Outcome::decode(read) {
-            Ok(kv::Outcome::Value { value, .. }) if value == written => {
+        match kv::Outcome::decode(read_result) {
+            Ok(kv::Outcome::Value { value, .. }) if value == written_value => {
                 cluster.count_check(PROPERTY, 1)
             }
-            read => {
+            read_result => {
                 return Err(violation(
                     PROPERTY,
-                    format!("wrote {written}, and read {read:?}"),
+                    format!("wrote {written_value}, and read {read_result:?}"),
                 ));
             }
         }
@@ -121,6 +124,10 @@ pub(super) async fn check_new_writes_survive(cluster: &Cluster) -> Result<(), Vi
 }
 
 /// Repeats a call until it has a result. Some nodes reject a key and value of over four bytes.
-async fn call(cluster: &Cluster, group: GroupId, body: Bytes) -> Result<Bytes, Violation> {
-    clients::read_once(&cluster.client()?.group(group), None, &body, &|_| true).await
+async fn call_with_retries(
+    cluster: &Cluster,
+    group: GroupId,
+    body: Bytes,
+) -> Result<Bytes, Violation> {
+    clients::read_with_retries(&cluster.client()?.group(group), None, &body, &|_| true).await
 }

@@ -1,6 +1,6 @@
 //! Takes backups of every kind, as `consensus-node backup` does.
 
-use super::{LIVENESS, clients::History, cluster::Cluster, violation};
+use super::{LIVENESS_TIMEOUT, clients::History, cluster::Cluster, violation};
 use consensus_core::{
     Contract, GroupId, Time, Violation,
     fault::{Fault, Target},
@@ -23,7 +23,7 @@ pub(super) enum BackupFile {
 /// A backup, which holds each group's state at some moment while it was taken.
 pub(super) struct TakenBackup {
     pub(super) file: BackupFile,
-    pub(super) during: (Time, Time),
+    pub(super) interval: (Time, Time),
 }
 
 /// The arguments of a backup command.
@@ -36,15 +36,18 @@ pub(super) struct BackupCommand {
 }
 
 impl BackupCommand {
-    /// `down` members need not list their groups.
-    pub(super) fn draw(cluster: &Cluster, down: usize) -> Self {
+    /// `nodes_down` members need not list their groups.
+    pub(super) fn draw(cluster: &Cluster, nodes_down: usize) -> Self {
         let name = format!("backup-{}", cluster.world.elapsed().as_millis());
         let (members, mut options) = (cluster.members(), BackupOptions::default());
         options.bytes_per_second = cluster.pick(&[64 << 10, options.bytes_per_second]);
         // The cluster's directory lists the initial members forever.
-        let initial = cluster.initial_members.iter();
-        options.nodes_down_max = down + initial.filter(|node| !members.contains(node)).count();
-        let is_one_group = cluster.hosted.is_none() || cluster.one_in(4);
+        let initial_members = cluster.initial_members.iter();
+        options.nodes_down_max = nodes_down
+            + initial_members
+                .filter(|node| !members.contains(node))
+                .count();
+        let is_one_group = cluster.hosted_groups.is_none() || cluster.one_in(4);
         Self {
             path: cluster.world.root().join(name),
             options,
@@ -85,19 +88,19 @@ impl BackupCommand {
 
 /// Sometimes takes a backup of a healthy cluster, and kills the node that it copies from. That node
 /// stays down, and the command is not repeated, so it has to continue from another node.
-pub(super) async fn take_while_the_source_dies(
+pub(super) async fn take_with_source_crash(
     cluster: &Cluster,
     history: &History,
 ) -> Result<Option<TakenBackup>, Violation> {
     const PROPERTY: &str = "backup_survives_source";
     let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
-    if !is_log || !cluster.may_lose_one() || !cluster.one_in(3) {
+    if !is_log || !cluster.can_lose_one_node() || !cluster.one_in(3) {
         return Ok(None);
     }
     let (command, operator) = (BackupCommand::draw(cluster, 0), cluster.operator()?);
     let (sender, mut sources) = mpsc::unbounded_channel();
     let dies_early = cluster.one_in(2);
-    let report = move |step: BackupProgress<'_>| match step {
+    let on_progress = move |step: BackupProgress<'_>| match step {
         BackupProgress::Preparing(node) if dies_early => drop(sender.send(node)),
         BackupProgress::Copying { node, .. } => drop(sender.send(node)),
         _ => {}
@@ -112,21 +115,23 @@ pub(super) async fn take_while_the_source_dies(
         Some(machine)
     };
     let started_at = history.now(cluster);
-    let (result, killed) = join(timeout(LIVENESS, command.run(&operator, report)), kill).await;
-    let stuck = |_| {
+    let (result, killed_machine) = join(
+        timeout(LIVENESS_TIMEOUT, command.run(&operator, on_progress)),
+        kill,
+    )
+    .await;
+    let timeout_violation = |_| {
         violation(
             PROPERTY,
-            format!("no backup in {LIVENESS:?} without its source"),
+            format!("no backup in {LIVENESS_TIMEOUT:?} without its source"),
         )
     };
-    let file = result.map_err(stuck)?;
+    let file = result.map_err(timeout_violation)?;
     let file = file.map_err(|error| violation(PROPERTY, explain(&error)))?;
-    let machine = killed.ok_or_else(|| violation(PROPERTY, "the backup reports no source"))?;
+    let machine =
+        killed_machine.ok_or_else(|| violation(PROPERTY, "the backup reports no source"))?;
     cluster.world.start(machine);
     cluster.count_check(PROPERTY, 1);
     let interval = (started_at, history.now(cluster));
-    Ok(Some(TakenBackup {
-        file,
-        during: interval,
-    }))
+    Ok(Some(TakenBackup { file, interval }))
 }

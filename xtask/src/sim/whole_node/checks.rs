@@ -1,7 +1,7 @@
 //! The checks at the end of a run: convergence, equal replicas and restore.
 
 use super::{
-    LIVENESS, POLL_INTERVAL,
+    LIVENESS_TIMEOUT, POLL_INTERVAL,
     backups::{BackupFile, TakenBackup},
     clients::{self, History},
     cluster::{Cluster, setup_failed},
@@ -23,20 +23,20 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until every member of every group has applied the same prefix of the log and knows the
 /// operator's membership, and compares their states.
-pub(super) async fn replicas_converge(cluster: &Cluster) -> Result<(), Violation> {
+pub(super) async fn check_convergence(cluster: &Cluster) -> Result<(), Violation> {
     let (operator, members) = (cluster.operator()?, cluster.members());
-    let deadline = cluster.world.elapsed() + LIVENESS;
+    let deadline = cluster.world.elapsed() + LIVENESS_TIMEOUT;
     for group in cluster.groups() {
         loop {
             let mut views = Vec::new();
             for node in &members {
-                views.push(view(&operator.group(group), *node).await);
+                views.push(applied_and_voters(&operator.group(group), *node).await);
             }
-            let is_first = |view| view == &views[0];
+            let equals_first = |view| view == &views[0];
             if views[0]
                 .as_ref()
                 .is_ok_and(|(_, voters)| *voters == members)
-                && views.iter().all(is_first)
+                && views.iter().all(equals_first)
             {
                 break;
             }
@@ -49,9 +49,9 @@ pub(super) async fn replicas_converge(cluster: &Cluster) -> Result<(), Violation
         }
         cluster.count_check("convergence", 1);
         cluster.replicas.compare(cluster, group, &members)?;
-        checksums_agree(cluster, &operator.group(group)).await?;
+        check_checksums(cluster, &operator.group(group)).await?;
         if cluster.launcher.application() != Application::BuiltInService {
-            leader_task_follows_leader(cluster, &operator, group).await?;
+            check_leader_task(cluster, &operator, group).await?;
         }
     }
     Ok(())
@@ -63,7 +63,7 @@ async fn eventually(
     property: &'static str,
     check: impl AsyncFn() -> Result<(), String>,
 ) -> Result<(), Violation> {
-    let deadline = cluster.world.elapsed() + LIVENESS;
+    let deadline = cluster.world.elapsed() + LIVENESS_TIMEOUT;
     while let Err(detail) = check().await {
         if cluster.world.elapsed() >= deadline {
             return Err(violation(property, detail));
@@ -75,15 +75,15 @@ async fn eventually(
 }
 
 /// The operator's own check must never raise a false alarm, and must reach a verdict.
-async fn checksums_agree(cluster: &Cluster, group: &Client) -> Result<(), Violation> {
+async fn check_checksums(cluster: &Cluster, group_client: &Client) -> Result<(), Violation> {
     const PROPERTY: &str = "equal_checksums";
     let check = async || {
-        let report = group
-            .compare_checksums(LIVENESS)
+        let report = group_client
+            .compare_checksums(LIVENESS_TIMEOUT)
             .await
             .map_err(|error| explain(&error))?;
         if !report.diverged().is_empty() {
-            cluster.report(PROPERTY, format!("{report:?}"));
+            cluster.report_violation(PROPERTY, format!("{report:?}"));
         }
         report
             .unknown()
@@ -95,7 +95,7 @@ async fn checksums_agree(cluster: &Cluster, group: &Client) -> Result<(), Violat
 }
 
 /// The task of `while_leading` must have started on the leader, and been cancelled everywhere else.
-async fn leader_task_follows_leader(
+async fn check_leader_task(
     cluster: &Cluster,
     operator: &Client,
     group: GroupId,
@@ -106,7 +106,7 @@ async fn leader_task_follows_leader(
             .status(cluster.members()[0], STATUS_TIMEOUT)
             .await;
         let leader = status.map_err(|error| error.to_string())?.leader();
-        match &cluster.replicas.leader_tasks(group)[..] {
+        match &cluster.replicas.leader_task_nodes(group)[..] {
             [node] if Some(*node) == leader => Ok(()),
             nodes => Err(format!(
                 "group {group}: {leader:?} leads, and the task runs on {nodes:?}"
@@ -117,8 +117,11 @@ async fn leader_task_follows_leader(
 }
 
 /// The applied index and the voters that a node reports.
-async fn view(group: &Client, node: NodeId) -> Result<(u64, Vec<NodeId>), String> {
-    let status = group
+async fn applied_and_voters(
+    group_client: &Client,
+    node: NodeId,
+) -> Result<(u64, Vec<NodeId>), String> {
+    let status = group_client
         .status(node, STATUS_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
@@ -130,18 +133,18 @@ async fn view(group: &Client, node: NodeId) -> Result<(u64, Vec<NodeId>), String
 
 /// Restores `backup` into a new cluster. Its contents must be explainable as reads of the old
 /// cluster during the backup.
-pub(super) async fn backup_restores(
+pub(super) async fn check_restore(
     cluster: &Cluster,
     history: &History,
     backup: TakenBackup,
 ) -> Result<(), Violation> {
-    let failed =
+    let to_violation =
         |error: &(dyn std::error::Error + 'static)| violation("backup_restores", explain(error));
     let launcher = &cluster.launcher;
     let (restored, groups) = match &backup.file {
         BackupFile::Log(group, file) => {
-            let file = &Backup::verify(file.file()).map_err(|error| failed(&error))?;
-            let restored = cluster.successor(None, |dir, addresses| {
+            let file = &Backup::verify(file.file()).map_err(|error| to_violation(&error))?;
+            let restored = cluster.start_successor(None, |dir, addresses| {
                 launcher
                     .create_cluster(
                         Source::Backup(file),
@@ -149,18 +152,18 @@ pub(super) async fn backup_restores(
                         addresses,
                         RecoveryOptions::default(),
                     )
-                    .map_err(|error| failed(&error))
+                    .map_err(|error| to_violation(&error))
             })?;
             (restored, vec![(*group, Some(file.manifest().index.0))])
         }
         BackupFile::Groups(file) => {
             // As `consensus-node restore` does, take the groups from the file itself.
-            let file = GroupsBackup::verify(file.file()).map_err(|error| failed(&error))?;
+            let file = GroupsBackup::verify(file.file()).map_err(|error| to_violation(&error))?;
             if !file.groups().keys().eq(&cluster.groups()) {
                 let detail = format!("the backup has groups {:?}", file.groups().keys());
                 return Err(violation("backup_restores", detail));
             }
-            let restored = cluster.successor(cluster.hosted, |dir, addresses| {
+            let restored = cluster.start_successor(cluster.hosted_groups, |dir, addresses| {
                 launcher
                     .create_cluster(
                         Source::GroupsBackup(&file),
@@ -168,29 +171,29 @@ pub(super) async fn backup_restores(
                         addresses,
                         RecoveryOptions::default(),
                     )
-                    .map_err(|error| failed(&error))
+                    .map_err(|error| to_violation(&error))
             })?;
             let groups = file.groups().iter();
             let groups = groups.map(|(group, file)| (*group, Some(file.manifest().index.0)));
             (restored, groups.collect())
         }
         BackupFile::Shards(file) => {
-            let empty = cluster.successor(None, |dir, addresses| {
+            let empty_cluster = cluster.start_successor(None, |dir, addresses| {
                 ClusterDir::open_or_create(dir, addresses).map_err(setup_failed)
             })?;
-            let operator = empty.operator()?;
-            let restored = timeout(LIVENESS, operator.restore_shards(file, |_| {})).await;
+            let operator = empty_cluster.operator()?;
+            let restored = timeout(LIVENESS_TIMEOUT, operator.restore_shards(file, |_| {})).await;
             restored
-                .map_err(|error| failed(&error))?
-                .map_err(|error| failed(&error))?;
-            (empty, vec![(GroupId(0), None)])
+                .map_err(|error| to_violation(&error))?
+                .map_err(|error| to_violation(&error))?;
+            (empty_cluster, vec![(GroupId(0), None)])
         }
     };
-    compare(
+    check_successor(
         &restored,
         history,
         &groups,
-        &|| backup.during,
+        &|| backup.interval,
         "backup_restores",
     )
     .await
@@ -199,39 +202,42 @@ pub(super) async fn backup_restores(
 /// Adds the contents of `successor` to the history as reads during `interval`, checks the history
 /// again, and stops `successor`. For each of its groups, `origins` has the group of the history and
 /// the log index, if any, that replaces the index of the reads.
-pub(super) async fn compare(
+pub(super) async fn check_successor(
     successor: &Cluster,
     history: &History,
     origins: &[(GroupId, Option<u64>)],
     interval: &dyn Fn() -> (Time, Time),
     property: &'static str,
 ) -> Result<(), Violation> {
-    let rename =
-        |broken: Violation| violation(property, format!("{}: {}", broken.property, broken.detail));
+    let relabel_violation =
+        |cause: Violation| violation(property, format!("{}: {}", cause.property, cause.detail));
     let client = successor.client()?;
     for (new_group, &(group, position)) in successor.groups().into_iter().zip(origins) {
         let reads = history.workload(group).closing();
         for read in reads {
             let is_final = |response: &_| history.workload(group).is_done(response);
-            let result = clients::read_once(&client.group(new_group), None, &read, &is_final)
-                .await
-                .map_err(rename)?;
-            history.add_read(group, interval(), read, at_position(result, position));
+            let result =
+                clients::read_with_retries(&client.group(new_group), None, &read, &is_final)
+                    .await
+                    .map_err(relabel_violation)?;
+            history.add_read(group, interval(), read, with_position(result, position));
         }
-        history.workload(group).judge().map_err(rename)?;
+        history.workload(group).judge().map_err(relabel_violation)?;
     }
     if successor.launcher.contract() == Contract::ReplicatedLog {
         if successor.has_faults && successor.one_in(3) {
             super::availability::check_new_writes_survive(successor).await?;
         }
-        replicas_converge(successor).await.map_err(rename)?;
+        check_convergence(successor)
+            .await
+            .map_err(relabel_violation)?;
     }
     successor.count_check(property, 1);
     successor.stop().await;
     Ok(())
 }
 
-fn at_position(result: Bytes, position: Option<u64>) -> Bytes {
+fn with_position(result: Bytes, position: Option<u64>) -> Bytes {
     match (position, kv::Outcome::decode(result.clone())) {
         (Some(position), Ok(kv::Outcome::Value { version, value, .. })) => {
             kv::encode(&kv::Outcome::Value {

@@ -1,7 +1,7 @@
 //! The clients of a run: real sessions whose calls and results are recorded for the checker.
 
 use super::{
-    LIVENESS,
+    LIVENESS_TIMEOUT,
     cluster::{Cluster, setup_failed},
     violation,
 };
@@ -23,19 +23,19 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Clients with a mean pause of at most this many milliseconds are never idle.
-const BUSY_THINK: u64 = 10;
+const BUSY_THINK_TIME_MS: u64 = 10;
 
 /// The checker's ID for the client that reads the final state or a restored one.
-const AUDITOR: u32 = 1000;
+const AUDITOR_CLIENT_ID: u32 = 1000;
 
 /// The workload of each group, which generates operations and judges their results.
 pub(super) struct History {
     workloads: Vec<RefCell<Box<dyn Workload>>>,
     /// Virtual time has milliseconds. Counting events keeps those of one millisecond in order.
-    events: Cell<u64>,
+    event_count: Cell<u64>,
 }
 
 impl History {
@@ -54,13 +54,13 @@ impl History {
                 .into_iter()
                 .map(|group| RefCell::new(draw(group)))
                 .collect(),
-            events: Cell::new(0),
+            event_count: Cell::new(0),
         }
     }
 
     pub(super) fn now(&self, cluster: &Cluster) -> Time {
-        self.events.set(self.events.get() + 1);
-        Time::from_nanos(cluster.world.elapsed().as_nanos() as u64 + self.events.get())
+        self.event_count.set(self.event_count.get() + 1);
+        Time::from_nanos(cluster.world.elapsed().as_nanos() as u64 + self.event_count.get())
     }
 
     pub(super) fn workload(&self, group: GroupId) -> RefMut<'_, Box<dyn Workload>> {
@@ -76,15 +76,15 @@ impl History {
         result: Bytes,
     ) {
         let mut workload = self.workload(group);
-        workload.ask(AUDITOR, interval.0, read);
-        workload.answered(AUDITOR, interval.1, &Answer::Done(result));
+        workload.ask(AUDITOR_CLIENT_ID, interval.0, read);
+        workload.answered(AUDITOR_CLIENT_ID, interval.1, &Answer::Done(result));
     }
 
     /// Checks what the clients of all groups have seen.
-    pub(super) fn judge(&self, cluster: &Cluster) -> Result<(), Violation> {
+    pub(super) fn check(&self, cluster: &Cluster) -> Result<(), Violation> {
         for workload in &self.workloads {
-            for (property, count) in workload.borrow().judge()? {
-                cluster.count_check(property, count);
+            for (property, client_count) in workload.borrow().judge()? {
+                cluster.count_check(property, client_count);
             }
         }
         Ok(())
@@ -99,11 +99,11 @@ pub(super) async fn run(
     duration: Duration,
 ) -> Result<(), Violation> {
     let end = cluster.world.elapsed() + duration;
-    let count = cluster.random(2..=6);
-    let (shared, mut tasks) = (cluster.client()?, Vec::new());
-    for id in 0..count as u32 {
+    let client_count = cluster.random(2..=6);
+    let (shared_client, mut tasks) = (cluster.client()?, Vec::new());
+    for id in 0..client_count as u32 {
         let client = if cluster.one_in(2) {
-            shared.clone()
+            shared_client.clone()
         } else {
             cluster.client()?
         };
@@ -114,14 +114,14 @@ pub(super) async fn run(
             }
         }
         let group = cluster.pick(&cluster.groups());
-        let user = User {
+        let user = SimulatedClient {
             cluster: Rc::clone(cluster),
             history: Rc::clone(history),
             client: client.group(group),
             group,
             id,
         };
-        let think_ms = duration.as_millis() as u64 * count / operations.max(1);
+        let think_ms = duration.as_millis() as u64 * client_count / operations.max(1);
         tasks.push(spawn_local(user.run(think_ms, end)));
     }
     let users = async {
@@ -129,12 +129,15 @@ pub(super) async fn run(
         join_all(tasks).await;
         Ok(())
     };
-    try_join(users, super::large_values::write(cluster, &shared, end))
-        .await
-        .map(drop)
+    try_join(
+        users,
+        super::large_values::write(cluster, &shared_client, end),
+    )
+    .await
+    .map(drop)
 }
 
-struct User {
+struct SimulatedClient {
     cluster: Rc<Cluster>,
     history: Rc<History>,
     client: Client,
@@ -142,7 +145,7 @@ struct User {
     id: u32,
 }
 
-impl User {
+impl SimulatedClient {
     /// Sends operations with a mean pause of `think_ms` milliseconds until `end`.
     async fn run(self, think_ms: u64, end: Duration) {
         let (cluster, history) = (&self.cluster, &self.history);
@@ -151,23 +154,23 @@ impl User {
         options.attempt = rng
             .pick(&[None, None, Some(Duration::from_millis(50))])
             .flatten();
-        let mut open: Option<Session> = None;
+        let mut current_session: Option<Session> = None;
         while cluster.world.elapsed() < end {
             // Sometimes long enough for an idle group to quiesce.
-            let longest = if think_ms > BUSY_THINK && rng.one_in(1, 100) {
+            let pause_max_ms = if think_ms > BUSY_THINK_TIME_MS && rng.one_in(1, 100) {
                 3000
             } else {
                 2 * think_ms
             };
-            sleep(Duration::from_millis(rng.within(0..=longest))).await;
+            sleep(Duration::from_millis(rng.within(0..=pause_max_ms))).await;
             if rng.one_in(1, 200)
                 && let Ok(identity) = cluster.dir.identity(Role::Client)
                 && self.client.reload(&identity).is_ok()
             {
                 cluster.count_procedure("reload a client");
             }
-            let Some(session) = &mut open else {
-                open = self.client.session_with(options).await.ok();
+            let Some(session) = &mut current_session else {
+                current_session = self.client.session_with(options).await.ok();
                 continue;
             };
             let body = history
@@ -188,9 +191,9 @@ impl User {
                         self.id
                     ));
                     if matches!(error, SessionError::Refused(Refusal::SessionExpired)) {
-                        open = None;
+                        current_session = None;
                     }
-                    tally.unknown += u64::from(error.is_unknown());
+                    tally.unknown_operations += u64::from(error.is_unknown());
                     if error.is_unknown() {
                         Answer::Unknown
                     } else {
@@ -218,7 +221,7 @@ impl User {
             let node = self.cluster.pick(&self.cluster.members());
             if rng.one_in(1, 2)
                 && let Ok(Answer::Done(result)) =
-                    self.client.read_at(node, body.clone(), RETRY_PAUSE).await
+                    self.client.read_at(node, body.clone(), RETRY_DELAY).await
             {
                 return Ok(result);
             }
@@ -264,7 +267,8 @@ pub(super) async fn read_final_state(
             for node in &nodes {
                 let started_at = history.now(cluster);
                 let is_final = |response: &Answer| history.workload(group).is_done(response);
-                let result = read_once(&client.group(group), *node, &read, &is_final).await?;
+                let result =
+                    read_with_retries(&client.group(group), *node, &read, &is_final).await?;
                 history.add_read(
                     group,
                     (started_at, history.now(cluster)),
@@ -279,21 +283,21 @@ pub(super) async fn read_final_state(
 }
 
 /// Repeats `read`, at `node` if one is given, until a result `is_final`.
-pub(super) async fn read_once(
+pub(super) async fn read_with_retries(
     client: &Client,
     node: Option<NodeId>,
     read: &Bytes,
     is_final: &dyn Fn(&Answer) -> bool,
 ) -> Result<Bytes, Violation> {
     let time_limit = Duration::from_secs(5);
-    let mut last = "none".to_owned();
+    let mut last_response = "none".to_owned();
     let attempts = async {
         for sequence in (1..).map(Sequence) {
             let response = match node {
                 Some(node) => {
                     let call = client.call_at(
                         node,
-                        ClientId(AUDITOR.into()),
+                        ClientId(AUDITOR_CLIENT_ID.into()),
                         sequence,
                         read.clone(),
                         time_limit,
@@ -312,14 +316,15 @@ pub(super) async fn read_once(
             {
                 return Some(result.clone());
             }
-            last = format!("{response:?}");
-            sleep(RETRY_PAUSE).await;
+            last_response = format!("{response:?}");
+            sleep(RETRY_DELAY).await;
         }
         None
     };
-    let result = timeout(LIVENESS, attempts).await.ok().flatten();
+    let result = timeout(LIVENESS_TIMEOUT, attempts).await.ok().flatten();
     result.ok_or_else(|| {
-        let detail = format!("no read succeeds in {LIVENESS:?}; last response: {last}");
+        let detail =
+            format!("no read succeeds in {LIVENESS_TIMEOUT:?}; last response: {last_response}");
         violation("liveness", detail)
     })
 }

@@ -1,7 +1,7 @@
 //! A simulated cluster as its operator knows it: the directory and each node's configuration.
 
 use super::{
-    Settings, Tally, databases::Databases, program::Launcher, replica::Replicas, violation,
+    RunStats, Settings, databases::Databases, program::Launcher, replica::ReplicaStores, violation,
 };
 use consensus_core::{Contract, DiskId, GroupId, NodeId, Violation, fault::FaultKind};
 use net_quic::{Client, ClusterDir, Role, explain, node::Joins, simulation::World};
@@ -47,25 +47,25 @@ pub(crate) struct Cluster {
     pub(super) path: Box<Path>,
     pub(super) initial_members: Vec<NodeId>,
     /// The groups of a host. None for a node with a single group.
-    pub(super) hosted: Option<u16>,
+    pub(super) hosted_groups: Option<u16>,
     pub(super) shards: Option<u16>,
     /// The current members, and nodes that are being added or removed.
     pub(super) nodes: RefCell<BTreeMap<NodeId, NodeConfig>>,
     pub(super) signals: RefCell<BTreeMap<NodeId, mpsc::UnboundedSender<Signal>>>,
     /// The number of clusters that were restored or recovered from this one.
-    successors: Cell<u16>,
+    successor_count: Cell<u16>,
     /// The node that is running with a blank or damaged disk, and may therefore fail.
-    pub(super) bad_disk: Cell<Option<NodeId>>,
+    pub(super) bad_disk_node: Cell<Option<NodeId>>,
     /// The same node, if its disk is blank.
-    pub(super) blank_disk: Cell<Option<NodeId>>,
+    pub(super) blank_disk_node: Cell<Option<NodeId>>,
     /// The replicas that were replaced on their host.
-    pub(super) replaced: RefCell<BTreeSet<(GroupId, NodeId)>>,
+    pub(super) replaced_replicas: RefCell<BTreeSet<(GroupId, NodeId)>>,
     /// What each node has last reported for `/readyz`.
     pub(super) readiness: RefCell<BTreeMap<NodeId, Result<(), String>>>,
-    pub(super) expected_readiness: super::true_readiness::Expectation,
-    pub(super) faults_end: Cell<Duration>,
+    pub(super) expected_readiness: super::true_readiness::ReadinessExpectation,
+    pub(super) faults_end_at: Cell<Duration>,
     /// Whether the nodes' links are emulated, so that the operator can impair them.
-    pub(super) has_links: bool,
+    pub(super) has_emulated_links: bool,
     /// Whether clients write so much that the logs exceed their memory limit.
     pub(super) has_huge_values: bool,
     /// The large values whose writes were acknowledged.
@@ -74,9 +74,9 @@ pub(crate) struct Cluster {
     pub(super) is_bootstrapping: Cell<bool>,
     /// Whether the machines of this cluster's successors may fail.
     pub(super) has_faults: bool,
-    pub(super) replicas: Replicas,
+    pub(super) replicas: ReplicaStores,
     pub(super) databases: Databases,
-    pub(super) tally: Rc<RefCell<Tally>>,
+    pub(super) tally: Rc<RefCell<RunStats>>,
 }
 
 pub(super) fn setup_failed(error: impl Error + 'static) -> Violation {
@@ -90,20 +90,20 @@ impl Cluster {
         launcher: Rc<dyn Launcher>,
         nodes: u16,
         settings: &Settings,
-        tally: Rc<RefCell<Tally>>,
+        tally: Rc<RefCell<RunStats>>,
     ) -> Result<Rc<Self>, Violation> {
         let (path, addresses) = new_location(world, 0, nodes);
         let dir = ClusterDir::open_or_create(&path, &addresses).map_err(setup_failed)?;
         let has_log = launcher.contract() == Contract::ReplicatedLog;
         let cluster = Self {
-            hosted: settings.groups,
+            hosted_groups: settings.groups,
             shards: settings.shards,
             has_faults: settings.faults.is_none(),
-            has_links: world.random(1..=3) == 1,
+            has_emulated_links: world.random(1..=3) == 1,
             has_huge_values: has_log && world.random(1..=10) == 1,
             ..Self::new(world, launcher, (dir, path), nodes, tally)
         };
-        cluster.tally.borrow_mut().reachable = cluster.reachable_situations();
+        cluster.tally.borrow_mut().reachable_situations = cluster.reachable_situations();
         cluster.draw_conditions()?;
         Ok(cluster.start(0))
     }
@@ -111,8 +111,8 @@ impl Cluster {
     /// Varies the disks and links of a cluster that has not been started.
     fn draw_conditions(&self) -> Result<(), Violation> {
         match self.initial_members.len() {
-            1 => self.reach("one initial member"),
-            2 => self.reach("two initial members"),
+            1 => self.record_situation("one initial member"),
+            2 => self.record_situation("two initial members"),
             _ => {}
         }
         // Both delay messages, which an algorithm for synchronous networks does not tolerate.
@@ -120,28 +120,28 @@ impl Cluster {
             return Ok(());
         }
         if self.one_in(4) {
-            self.reach("unnamed disks");
+            self.record_situation("unnamed disks");
             self.is_bootstrapping.set(true);
             for node in &self.initial_members {
                 std::fs::remove_dir_all(self.dir.data(*node)).map_err(setup_failed)?;
-                self.format(*node)?;
+                self.format_disk(*node)?;
             }
         }
         if self.one_in(5) {
-            self.reach("limited bandwidth");
-            let slowest = if self.has_huge_values {
+            self.record_situation("limited bandwidth");
+            let min_bandwidth = if self.has_huge_values {
                 2 << 20
             } else {
                 128 << 10
             };
             self.world
-                .set_bandwidth(NonZeroU64::new(slowest << self.random(0..=3)));
+                .set_bandwidth(NonZeroU64::new(min_bandwidth << self.random(0..=3)));
         }
         Ok(())
     }
 
     /// Creates a blank data directory for `node`.
-    pub(super) fn format(&self, node: NodeId) -> Result<DiskId, Violation> {
+    pub(super) fn format_disk(&self, node: NodeId) -> Result<DiskId, Violation> {
         let identity = self.dir.identity(Role::Operator).map_err(setup_failed)?;
         net_quic::node::init(&self.dir.data(node), identity.name().cluster, node)
             .map_err(setup_failed)
@@ -151,7 +151,7 @@ impl Cluster {
     /// has a record.
     pub(super) fn draw_joins(&self, node: NodeId, group: GroupId, joins: Joins) -> Joins {
         if matches!(Joins::stored(&self.dir.data(node), group), Ok(Some(_))) && self.one_in(2) {
-            self.reach("start without joins");
+            self.record_situation("start without joins");
             return Joins::Founds;
         }
         joins
@@ -163,7 +163,7 @@ impl Cluster {
         launcher: Rc<dyn Launcher>,
         (dir, path): (ClusterDir, Box<Path>),
         nodes: u16,
-        tally: Rc<RefCell<Tally>>,
+        tally: Rc<RefCell<RunStats>>,
     ) -> Self {
         Self {
             world: world.clone(),
@@ -171,45 +171,45 @@ impl Cluster {
             dir,
             path,
             initial_members: (1..=nodes).map(NodeId).collect(),
-            hosted: None,
+            hosted_groups: None,
             shards: None,
             nodes: RefCell::default(),
             signals: RefCell::default(),
-            successors: Cell::new(0),
-            bad_disk: Cell::new(None),
-            blank_disk: Cell::new(None),
-            replaced: RefCell::default(),
+            successor_count: Cell::new(0),
+            bad_disk_node: Cell::new(None),
+            blank_disk_node: Cell::new(None),
+            replaced_replicas: RefCell::default(),
             readiness: RefCell::default(),
             expected_readiness: Default::default(),
-            faults_end: Cell::default(),
-            has_links: false,
+            faults_end_at: Cell::default(),
+            has_emulated_links: false,
             has_huge_values: false,
             large_keys: RefCell::default(),
             is_bootstrapping: Cell::new(false),
             has_faults: false,
-            replicas: Replicas::default(),
+            replicas: ReplicaStores::default(),
             databases: Databases::default(),
             tally,
         }
     }
 
     /// Starts a new cluster, whose directory `create` makes at the given path and addresses. Its
-    /// nodes are hosts if `hosted` gives a number of groups.
-    pub(super) fn successor(
+    /// nodes are hosts if `hosted_groups` gives a number of groups.
+    pub(super) fn start_successor(
         &self,
-        hosted: Option<u16>,
+        hosted_groups: Option<u16>,
         create: impl FnOnce(&Path, &[SocketAddr]) -> Result<ClusterDir, Violation>,
     ) -> Result<Rc<Self>, Violation> {
         // The generation distinguishes its machines from those of other clusters.
-        let generation = self.successors.get() + 1;
-        self.successors.set(generation);
+        let generation = self.successor_count.get() + 1;
+        self.successor_count.set(generation);
         // The same size, because the options may name quorum sizes.
         let nodes = self.initial_members.len() as u16;
         let (path, addresses) = new_location(&self.world, generation, nodes);
         let (launcher, tally) = (Rc::clone(&self.launcher), Rc::clone(&self.tally));
         let dir = create(&path, &addresses)?;
         let cluster = Self {
-            hosted,
+            hosted_groups,
             shards: self.shards,
             has_faults: self.has_faults,
             ..Self::new(&self.world, launcher, (dir, path), nodes, tally)
@@ -220,7 +220,7 @@ impl Cluster {
     fn start(self, generation: u16) -> Rc<Self> {
         let cluster = Rc::new(self);
         for node in &cluster.initial_members {
-            let machine = machine(generation, *node);
+            let machine = machine_id(generation, *node);
             let address = cluster.world.address(machine);
             let joins = Joins::Founds;
             cluster.install(
@@ -242,13 +242,13 @@ impl Cluster {
         let cluster = Rc::clone(self);
         self.world.install(config.machine, async move |process| {
             match cluster.launcher.serve(&cluster, node, process).await {
-                Err(error) if cluster.bad_disk.get() == Some(node) => {
+                Err(error) if cluster.bad_disk_node.get() == Some(node) => {
                     cluster
                         .world
                         .note(format_args!("the disk is rejected: {}", explain(&*error)));
                     Ok(())
                 }
-                served => served,
+                result => result,
             }
         });
     }
@@ -281,7 +281,9 @@ impl Cluster {
     }
 
     pub(super) fn groups(&self) -> Vec<GroupId> {
-        (0..self.hosted.unwrap_or(1).into()).map(GroupId).collect()
+        (0..self.hosted_groups.unwrap_or(1).into())
+            .map(GroupId)
+            .collect()
     }
 
     /// Whether the nodes keep replicated logs, which can be backed up and readmit a node.
@@ -290,13 +292,13 @@ impl Cluster {
     }
 
     /// Whether the membership of a group can change.
-    pub(super) fn may_change(&self) -> bool {
+    pub(super) fn can_change_membership(&self) -> bool {
         self.has_logs() && self.launcher.has_majority_quorums()
     }
 
     /// Whether the other members keep a quorum without any one node.
-    pub(super) fn may_lose_one(&self) -> bool {
-        self.may_change() && self.members().len() >= 3
+    pub(super) fn can_lose_one_node(&self) -> bool {
+        self.can_change_membership() && self.members().len() >= 3
     }
 
     /// Sends a request to `node`. It is lost if the node is not running.
@@ -307,14 +309,18 @@ impl Cluster {
     }
 
     pub(super) fn client(&self) -> Result<Client, Violation> {
-        self.current_dir().client().map_err(setup_failed)
+        self.dir_with_current_contacts()
+            .client()
+            .map_err(setup_failed)
     }
 
     pub(super) fn operator(&self) -> Result<Client, Violation> {
-        self.current_dir().operator().map_err(setup_failed)
+        self.dir_with_current_contacts()
+            .operator()
+            .map_err(setup_failed)
     }
 
-    pub(super) fn current_dir(&self) -> ClusterDir {
+    pub(super) fn dir_with_current_contacts(&self) -> ClusterDir {
         self.dir.clone().with_contacts(self.addresses())
     }
 
@@ -337,7 +343,7 @@ impl Cluster {
     }
 
     /// Fails the run at its end. For checks that run on a node.
-    pub(super) fn report(&self, property: &'static str, detail: String) {
+    pub(super) fn report_violation(&self, property: &'static str, detail: String) {
         self.world
             .note(format_args!("{property} is violated: {detail}"));
         let mut tally = self.tally.borrow_mut();
@@ -350,13 +356,13 @@ impl Cluster {
     }
 }
 
-fn machine(generation: u16, node: NodeId) -> NodeId {
+fn machine_id(generation: u16, node: NodeId) -> NodeId {
     NodeId(100 * generation + node.0)
 }
 
 /// The directory and the addresses of a new cluster.
 fn new_location(world: &World, generation: u16, nodes: u16) -> (Box<Path>, Vec<SocketAddr>) {
-    let address = |node| world.address(machine(generation, NodeId(node)));
+    let address = |node| world.address(machine_id(generation, NodeId(node)));
     let path = world.root().join(format!("cluster-{generation}"));
     (path.into(), (1..=nodes).map(address).collect())
 }

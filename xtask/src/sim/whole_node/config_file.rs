@@ -6,7 +6,7 @@ use net_quic::node::Joins;
 use std::{fmt::Write as _, fs, path::PathBuf};
 
 /// Settings that take effect at a reload, with the values to try.
-const RELOADABLE: [(&str, &[&str]); 5] = [
+const RELOADABLE_SETTINGS: [(&str, &[&str]); 5] = [
     ("calls_open", &["4", "64"]),
     ("commit_delay", &["\"1ms\"", "\"20ms\""]),
     ("checksum_interval", &["\"300ms\"", "\"2s\""]),
@@ -16,7 +16,7 @@ const RELOADABLE: [(&str, &[&str]); 5] = [
 
 /// An operator's changes to a node's file. The next change reverts them.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Edit<'a> {
+pub(super) struct ConfigEdit<'a> {
     pub(super) preferred_leader: Option<NodeId>,
     /// The name of another certificate and key, without the extension.
     pub(super) identity: Option<&'a str>,
@@ -29,22 +29,22 @@ impl Cluster {
 
     /// Writes the file of `node` with the current addresses.
     pub(super) fn write_config(&self, node: NodeId) {
-        self.write_edited(node, Edit::default(), "");
+        self.write_edited_config(node, ConfigEdit::default(), "");
     }
 
     /// Edits the file of `node`, changes some other settings too, and has the node reload it.
-    pub(super) fn reconfigure(&self, node: NodeId, edit: Edit<'_>) {
-        let mut lines = String::new();
-        for (key, values) in RELOADABLE {
+    pub(super) fn reconfigure(&self, node: NodeId, edit: ConfigEdit<'_>) {
+        let mut extra_settings = String::new();
+        for (key, values) in RELOADABLE_SETTINGS {
             if self.one_in(3) {
-                let _ = writeln!(lines, "{key} = {}", self.pick(values));
+                let _ = writeln!(extra_settings, "{key} = {}", self.pick(values));
             }
         }
-        self.write_edited(node, edit, &lines);
+        self.write_edited_config(node, edit, &extra_settings);
         self.signal(node, Signal::Reload);
     }
 
-    fn write_edited(&self, node: NodeId, edit: Edit<'_>, lines: &str) {
+    fn write_edited_config(&self, node: NodeId, edit: ConfigEdit<'_>, extra_settings: &str) {
         let (config, file_stem) = (self.config(node), format!("node-{node}"));
         let joins = match config.joins {
             Joins::Founds => "\"founds\"".to_owned(),
@@ -54,7 +54,7 @@ impl Cluster {
         let leaders = Vec::from_iter(edit.preferred_leader.map(|leader| leader.0));
         let identity = edit.identity.unwrap_or(&file_stem);
         let mut text = format!(
-            "{lines}algorithm = \"{}\"\ngroups = {}\nnode = {node}\nlisten = \"{}\"\n\
+            "{extra_settings}algorithm = \"{}\"\ngroups = {}\nnode = {node}\nlisten = \"{}\"\n\
              data = \"data-{node}\"\njoins = {joins}\npreferred_leaders = {leaders:?}\n\
              [identity]\ncertificate = \"{identity}.pem\"\nkey = \"{identity}.key\"\n\
              authority = \"ca.pem\"\n",

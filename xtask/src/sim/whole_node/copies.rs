@@ -5,7 +5,7 @@
 use super::{
     POLL_INTERVAL,
     cluster::{Cluster, setup_failed},
-    monitoring::nodes_become_ready,
+    monitoring::wait_until_ready,
     violation,
 };
 use consensus_core::{
@@ -23,20 +23,20 @@ use std::{
 use tokio::time::sleep;
 
 /// The machine on which copies run.
-const MACHINE: NodeId = NodeId(99);
+const COPY_MACHINE: NodeId = NodeId(99);
 /// Long enough for a node to connect to every peer, also to those that it has to dial itself.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 
-fn old_copy_of(cluster: &Cluster, node: NodeId) -> PathBuf {
+fn old_copy_path(cluster: &Cluster, node: NodeId) -> PathBuf {
     cluster.path.join(format!("old-copy-{node}"))
 }
 
 /// Sometimes takes a volume snapshot of a running node while the faults last.
-pub(super) fn maybe_take(cluster: &Cluster, node: NodeId) {
-    if cluster.world.elapsed() >= cluster.faults_end.get() || !cluster.one_in(100) {
+pub(super) fn maybe_take_copy(cluster: &Cluster, node: NodeId) {
+    if cluster.world.elapsed() >= cluster.faults_end_at.get() || !cluster.one_in(100) {
         return;
     }
-    let copy = old_copy_of(cluster, node);
+    let copy = old_copy_path(cluster, node);
     // A fault may have removed the directory.
     if !copy.exists() && copy_directory(&cluster.dir.data(node), &copy).is_err() {
         let _ = fs::remove_dir_all(copy);
@@ -44,7 +44,7 @@ pub(super) fn maybe_take(cluster: &Cluster, node: NodeId) {
 }
 
 /// Sometimes starts an old copy or a clone of a member of a healthy cluster.
-pub(super) async fn start_one(cluster: &Rc<Cluster>) -> Result<(), Violation> {
+pub(super) async fn maybe_start_copy(cluster: &Rc<Cluster>) -> Result<(), Violation> {
     let mut peers = cluster.members();
     let node = cluster.pick(&peers);
     peers.retain(|peer| *peer != node);
@@ -61,7 +61,7 @@ async fn start_old_copy(
     node: NodeId,
     witness: NodeId,
 ) -> Result<(), Violation> {
-    let (world, copy) = (&cluster.world, old_copy_of(cluster, node));
+    let (world, copy) = (&cluster.world, old_copy_path(cluster, node));
     match (wal::inspect(&copy), wal::inspect(&cluster.dir.data(node))) {
         (Ok(old), Ok(current)) if is_older(&old, &current) => {}
         _ => return Ok(()),
@@ -85,7 +85,7 @@ async fn start_old_copy(
     }
     expect_stop(cluster, node, &copy, "old_copy_stops").await?;
     world.start(machine);
-    nodes_become_ready(cluster).await
+    wait_until_ready(cluster).await
 }
 
 async fn start_clone(cluster: &Rc<Cluster>, node: NodeId) -> Result<(), Violation> {
@@ -94,7 +94,7 @@ async fn start_clone(cluster: &Rc<Cluster>, node: NodeId) -> Result<(), Violatio
     let clone = cluster.path.join("clone");
     copy_directory(&cluster.dir.data(node), &clone).map_err(setup_failed)?;
     expect_stop(cluster, node, &clone, "clone_stops").await?;
-    nodes_become_ready(cluster).await
+    wait_until_ready(cluster).await
 }
 
 /// Runs `node` on `copy` until it is marked as a copy. It starts no replica, which would share the
@@ -110,11 +110,11 @@ async fn expect_stop(
         "operator: starts node {node} on {}",
         copy.display()
     ));
-    let (shared, durability) = (Rc::clone(cluster), Durability::fsync(copy));
-    world.install(MACHINE, async move |_| {
-        let mut settings = shared.dir.host_settings(node)?;
-        settings.nodes = shared.addresses();
-        settings.listen = Some(shared.world.address(MACHINE));
+    let (shared_cluster, durability) = (Rc::clone(cluster), Durability::fsync(copy));
+    world.install(COPY_MACHINE, async move |_| {
+        let mut settings = shared_cluster.dir.host_settings(node)?;
+        settings.nodes = shared_cluster.addresses();
+        settings.listen = Some(shared_cluster.world.address(COPY_MACHINE));
         settings.durability = durability.clone();
         let _host = Host::start(settings).await?;
         std::future::pending().await
@@ -129,7 +129,7 @@ async fn expect_stop(
         }
         sleep(POLL_INTERVAL).await;
     }
-    world.crash(MACHINE).await;
+    world.crash(COPY_MACHINE).await;
     cluster.count_check(property, 1);
     fs::remove_dir_all(copy).map_err(setup_failed)
 }
@@ -140,10 +140,10 @@ fn is_older(old: &Inspection, current: &Inspection) -> bool {
         let ranges = log.segments.iter().flat_map(|segment| &segment.records);
         ranges.map(|(group, range)| (*group, range.last)).collect()
     };
-    let newest = last_lsns(current);
+    let current_lsns = last_lsns(current);
     let lacks_record = last_lsns(old)
         .iter()
-        .any(|(group, last)| newest.get(group) > Some(last));
+        .any(|(group, last_lsn)| current_lsns.get(group) > Some(last_lsn));
     old.disk == current.disk && old.problem.is_none() && (old.boot < current.boot || lacks_record)
 }
 

@@ -8,41 +8,41 @@ use std::{
     time::Duration,
 };
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 /// Damages one file of `node`, lets it run for a while, and kills it. It may fail meanwhile, but
 /// must not apply or send anything damaged.
-pub(super) async fn inflict_while_running(cluster: &Cluster, node: NodeId) -> io::Result<()> {
-    cluster.bad_disk.set(Some(node));
-    inflict(cluster, &cluster.dir.data(node))?;
+pub(super) async fn corrupt_while_running(cluster: &Cluster, node: NodeId) -> io::Result<()> {
+    cluster.bad_disk_node.set(Some(node));
+    corrupt_file(cluster, &cluster.dir.data(node))?;
     tokio::time::sleep(Duration::from_millis(cluster.random(100..=3000))).await;
     cluster.world.crash(cluster.config(node).machine).await;
     cluster.count_procedure("damage a running node");
     Ok(())
 }
 
-/// Damages one file in the data directory `data`.
-pub(super) fn inflict(cluster: &Cluster, data: &Path) -> io::Result<()> {
+/// Damages one file in the data directory `data_dir`.
+pub(super) fn corrupt_file(cluster: &Cluster, data_dir: &Path) -> io::Result<()> {
     // Damage to the last write before a crash looks like a torn write, so no log can detect it.
     // Only sealed records and older segments are safe targets.
-    let mut sealed = wal::places(data).unwrap_or_default();
-    sealed.retain(|record| record.sealed && record.bytes > 0);
-    if !sealed.is_empty() && cluster.one_in(2) {
-        let record = cluster.pick(&Vec::from_iter(&sealed));
+    let mut sealed_records = wal::places(data_dir).unwrap_or_default();
+    sealed_records.retain(|record| record.sealed && record.bytes > 0);
+    if !sealed_records.is_empty() && cluster.one_in(2) {
+        let record = cluster.pick(&Vec::from_iter(&sealed_records));
         let offset = record.offset + cluster.random(0..=record.bytes - 1);
         return flip_bit(cluster, &record.file, offset as usize);
     }
     let mut files = Vec::new();
-    list_files(data, &mut files)?;
+    list_files(data_dir, &mut files)?;
     for _ in 0..2 {
-        if let Some(newest) = files.iter().rposition(|file| is_segment(file)) {
-            files.remove(newest);
+        if let Some(newest_segment) = files.iter().rposition(|file| is_segment(file)) {
+            files.remove(newest_segment);
         }
     }
     let file = cluster.pick(&Vec::from_iter(&files));
     let mut bytes = fs::read(file)?;
-    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-    let offset = cluster.random(0..=used as u64) as usize;
+    let last_nonzero_offset = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    let offset = cluster.random(0..=last_nonzero_offset as u64) as usize;
     let has_frames = is_segment(file)
         || file
             .extension()
@@ -63,7 +63,7 @@ pub(super) fn inflict(cluster: &Cluster, data: &Path) -> io::Result<()> {
         }
         2 if has_frames => {
             note("partly zeroed");
-            let sector = bytes.chunks_mut(SECTOR).nth(offset / SECTOR);
+            let sector = bytes.chunks_mut(SECTOR_BYTES).nth(offset / SECTOR_BYTES);
             sector.unwrap_or_default().fill(0);
             fs::write(file, bytes)
         }

@@ -1,6 +1,6 @@
 //! Participants with a database each, and clients that commit transactions across them.
 
-use super::{LIVENESS, POLL_INTERVAL, cluster::Cluster, lock, violation};
+use super::{LIVENESS_TIMEOUT, POLL_INTERVAL, cluster::Cluster, lock, violation};
 use bytes::Bytes;
 use consensus_core::{
     NodeId, Violation,
@@ -18,17 +18,17 @@ use std::{
 };
 use tokio::time::sleep;
 
-const CLIENTS: u64 = 3;
-const TIMEOUT: Duration = Duration::from_secs(2);
+const CLIENT_COUNT: u64 = 3;
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The work on which a database votes no.
-const INVALID: &[u8] = b"invalid";
+const INVALID_WORK: &[u8] = b"invalid";
 
 /// A database server. It outlives the node's processes and loses nothing.
 #[derive(Default)]
 struct Database {
     prepared: BTreeMap<Transaction, Bytes>,
     /// How often each work was committed.
-    committed: BTreeMap<Bytes, u32>,
+    commit_counts: BTreeMap<Bytes, u32>,
 }
 
 /// One process's connection to its database.
@@ -43,7 +43,7 @@ impl Resource for Connection {
     fn tell(&mut self, event: Event) {
         let (mut database, prepared_storage) = (lock(&self.database), Kept::Resource);
         self.requests.push(match event {
-            Event::Prepare { transaction, work } if work == INVALID => {
+            Event::Prepare { transaction, work } if work == INVALID_WORK => {
                 let vote = Vote::No { reason: work };
                 Request::Vote { transaction, vote }
             }
@@ -54,7 +54,7 @@ impl Resource for Connection {
             }
             Event::Commit { transaction, .. } => {
                 if let Some(work) = database.prepared.remove(&transaction) {
-                    *database.committed.entry(work).or_default() += 1;
+                    *database.commit_counts.entry(work).or_default() += 1;
                 }
                 Request::Done {
                     transaction,
@@ -82,10 +82,10 @@ impl Resource for Connection {
 }
 
 /// A transaction as its client saw it.
-struct Attempt {
+struct TransactionAttempt {
     participants: Vec<NodeId>,
     /// `None` if it is unknown.
-    reported: Option<Outcome>,
+    reported_outcome: Option<Outcome>,
 }
 
 /// The databases of a cluster, and the transactions that were sent to them.
@@ -93,10 +93,10 @@ struct Attempt {
 pub(super) struct Databases {
     servers: RefCell<BTreeMap<NodeId, Arc<Mutex<Database>>>>,
     /// A transaction's work is its place in this list.
-    attempts: RefCell<Vec<Attempt>>,
+    attempts: RefCell<Vec<TransactionAttempt>>,
 }
 
-fn work(attempt_index: usize) -> Bytes {
+fn work_for_attempt(attempt_index: usize) -> Bytes {
     attempt_index.to_string().into()
 }
 
@@ -120,16 +120,19 @@ pub(super) async fn run_clients(
     duration: Duration,
 ) -> Result<(), Violation> {
     let (end, client) = (cluster.world.elapsed() + duration, cluster.client()?);
-    let pause_max = 2 * duration.as_millis() as u64 * CLIENTS / operations.max(1);
+    let pause_max_ms = 2 * duration.as_millis() as u64 * CLIENT_COUNT / operations.max(1);
     let run_client = async || {
         let mut coordinator = cluster.pick(&cluster.members());
         while cluster.world.elapsed() < end {
-            sleep(Duration::from_millis(cluster.random(1..=pause_max.max(1)))).await;
+            sleep(Duration::from_millis(
+                cluster.random(1..=pause_max_ms.max(1)),
+            ))
+            .await;
             transact(cluster, &client, &mut coordinator).await?;
         }
         Ok(())
     };
-    try_join_all((0..CLIENTS).map(|_| run_client()))
+    try_join_all((0..CLIENT_COUNT).map(|_| run_client()))
         .await
         .map(drop)
 }
@@ -141,26 +144,28 @@ async fn transact(
     coordinator: &mut NodeId,
 ) -> Result<(), Violation> {
     let (mut participants, attempts) = (cluster.members(), &cluster.databases.attempts);
-    let first = cluster.pick(&participants);
-    participants.retain(|node| *node == first || !cluster.one_in(3));
+    let required_participant = cluster.pick(&participants);
+    participants.retain(|node| *node == required_participant || !cluster.one_in(3));
     let attempt_index = attempts.borrow().len();
     let work_of = |node: &NodeId| match cluster.one_in(30) {
-        true => (*node, INVALID.into()),
-        false => (*node, work(attempt_index)),
+        true => (*node, INVALID_WORK.into()),
+        false => (*node, work_for_attempt(attempt_index)),
     };
     let parts: Vec<_> = participants.iter().map(work_of).collect();
-    let reported = None;
-    attempts.borrow_mut().push(Attempt {
+    let reported_outcome = None;
+    attempts.borrow_mut().push(TransactionAttempt {
         participants,
-        reported,
+        reported_outcome,
     });
 
-    let transactions = client.transactions(*coordinator).with_timeout(TIMEOUT);
-    let (transaction, reported) = match transactions.commit(parts).await {
+    let transactions = client
+        .transactions(*coordinator)
+        .with_timeout(TRANSACTION_TIMEOUT);
+    let (transaction, reported_outcome) = match transactions.commit(parts).await {
         Ok(transaction) => (Some(transaction), Outcome::Commit),
         Err(TransactionError::Aborted { transaction, .. }) => (Some(transaction), Outcome::Abort),
         Err(error) if error.is_unknown() => {
-            cluster.tally.borrow_mut().unknown += 1;
+            cluster.tally.borrow_mut().unknown_operations += 1;
             return Ok(());
         }
         Err(error) => {
@@ -170,17 +175,18 @@ async fn transact(
             (None, Outcome::Abort)
         }
     };
-    attempts.borrow_mut()[attempt_index].reported = Some(reported);
+    attempts.borrow_mut()[attempt_index].reported_outcome = Some(reported_outcome);
     let Some(transaction) = transaction else {
         return Ok(());
     };
     cluster.tally.borrow_mut().operations += 1;
     if cluster.one_in(4)
-        && let Ok(Some(queried)) = transactions.outcome(transaction).await
-        && queried != reported
+        && let Ok(Some(queried_outcome)) = transactions.outcome(transaction).await
+        && queried_outcome != reported_outcome
     {
-        let detail =
-            format!("{transaction} ended with {reported:?}, but an inquiry yields {queried:?}");
+        let detail = format!(
+            "{transaction} ended with {reported_outcome:?}, but an inquiry yields {queried_outcome:?}"
+        );
         return Err(violation("told_is_done", detail));
     }
     Ok(())
@@ -188,26 +194,32 @@ async fn transact(
 
 /// Waits until no transaction is open, and checks each against the databases.
 pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
-    let (databases, deadline) = (&cluster.databases, cluster.world.elapsed() + LIVENESS);
+    let (databases, deadline) = (
+        &cluster.databases,
+        cluster.world.elapsed() + LIVENESS_TIMEOUT,
+    );
     let operator = cluster.operator()?;
-    while let Some(open) = open_transactions(cluster, &operator).await {
+    while let Some(open_description) = describe_open_transactions(cluster, &operator).await {
         if cluster.world.elapsed() >= deadline {
-            return Err(violation("liveness", open));
+            return Err(violation("liveness", open_description));
         }
         sleep(POLL_INTERVAL).await;
     }
     cluster.count_check("liveness", 1);
     for (
         attempt_index,
-        Attempt {
+        TransactionAttempt {
             participants,
-            reported: told,
+            reported_outcome,
         },
     ) in databases.attempts.borrow().iter().enumerate()
     {
         let commits_at = |node: &NodeId| {
             let database = databases.server(*node);
-            lock(&database).committed.get(&work(attempt_index)).copied()
+            lock(&database)
+                .commit_counts
+                .get(&work_for_attempt(attempt_index))
+                .copied()
         };
         let commits: Vec<_> = participants.iter().map(commits_at).collect();
         let is_committed = |reported| reported == Outcome::Commit;
@@ -222,12 +234,13 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
             ),
             (
                 "told_is_done",
-                told.is_none_or(|reported| is_committed(reported) == commits[0].is_some()),
+                reported_outcome
+                    .is_none_or(|reported| is_committed(reported) == commits[0].is_some()),
             ),
         ] {
             if !is_satisfied {
                 let detail = format!(
-                    "work {attempt_index} was reported as {told:?}, and committed {commits:?} times at {participants:?}"
+                    "work {attempt_index} was reported as {reported_outcome:?}, and committed {commits:?} times at {participants:?}"
                 );
                 return Err(violation(property, detail));
             }
@@ -238,9 +251,11 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
 }
 
 /// Describes a participant that still has open transactions, if there is one.
-async fn open_transactions(cluster: &Cluster, operator: &Client) -> Option<String> {
+async fn describe_open_transactions(cluster: &Cluster, operator: &Client) -> Option<String> {
     for node in cluster.members() {
-        let transactions = operator.transactions(node).with_timeout(TIMEOUT);
+        let transactions = operator
+            .transactions(node)
+            .with_timeout(TRANSACTION_TIMEOUT);
         let in_doubt = transactions.in_doubt(node).await;
         if !in_doubt.as_ref().is_ok_and(Vec::is_empty) {
             return Some(format!("node {node} lists as in doubt: {in_doubt:?}"));

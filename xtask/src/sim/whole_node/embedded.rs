@@ -1,7 +1,7 @@
 //! The procedures of a program that embeds its nodes. They need the algorithm's concrete type.
 
 use super::{
-    LIVENESS, POLL_INTERVAL,
+    LIVENESS_TIMEOUT, POLL_INTERVAL,
     cluster::{Cluster, NodeConfig},
     starter::Application,
     violation,
@@ -23,61 +23,66 @@ pub(super) fn may_join(cluster: &Cluster) -> bool {
     let options = cluster.launcher.options(cluster);
     let settings = options.downcast_ref().map(Raft::cluster_settings);
     settings == Some(Raft::cluster_settings(&Default::default()))
-        && cluster.hosted.is_none()
+        && cluster.hosted_groups.is_none()
         && cluster.launcher.application() != Application::BuiltInService
         // All machines share the certificates, which a wrong clock would make the call renew.
-        && cluster.world.elapsed() >= cluster.faults_end.get()
+        && cluster.world.elapsed() >= cluster.faults_end_at.get()
 }
 
 /// Lets `node` add itself with `ClusterDir::join`, which a crash interrupts. Leaves it stopped.
 pub(super) async fn join(cluster: &Rc<Cluster>, node: NodeId) -> Result<(), Violation> {
     let (world, has_joined) = (&cluster.world, Rc::new(Cell::new(false)));
-    let (shared, reported) = (Rc::clone(cluster), Rc::clone(&has_joined));
+    let (shared_cluster, joined_flag) = (Rc::clone(cluster), Rc::clone(&has_joined));
     world.install(node, async move |process| {
-        let (dir, address) = (shared.current_dir(), shared.world.address(node));
-        let store = shared.replicas.open(&shared, GroupId(0), node);
+        let (dir, address) = (
+            shared_cluster.dir_with_current_contacts(),
+            shared_cluster.world.address(node),
+        );
+        let store = shared_cluster
+            .replicas
+            .open(&shared_cluster, GroupId(0), node);
         let replica = match dir
             .join::<Raft, _>(node, address, store, Duration::from_secs(5))
             .await
         {
             Err(JoinError::Manage { .. }) => return Ok(()),
-            joined => joined?,
+            join_result => join_result?,
         };
-        reported.set(true);
+        joined_flag.set(true);
         process.terminated().await;
         Ok(replica.shutdown().await?)
     });
     sleep(Duration::from_millis(cluster.random(0..=150))).await;
     world.crash(node).await;
     world.start(node);
-    let joined = timeout(LIVENESS, async {
+    let join_result = timeout(LIVENESS_TIMEOUT, async {
         while !has_joined.get() {
             sleep(POLL_INTERVAL).await;
         }
     });
-    joined
+    join_result
         .await
         .map_err(|_| violation("operator_completes", format!("node {node} does not join")))?;
     world.stop(node).await;
-    cluster.reach("ClusterDir::join");
+    cluster.record_situation("ClusterDir::join");
     Ok(())
 }
 
 /// Runs `ClusterDir::rejoin` for `node`. Returns false for an algorithm of another crate.
 pub(super) async fn rejoin(cluster: &Rc<Cluster>, node: NodeId) -> Result<bool, ReplaceError> {
-    Ok(rejoin_if::<Raft>(cluster, node).await?
-        || rejoin_if::<MultiPaxos>(cluster, node).await?
-        || rejoin_if::<OverShards>(cluster, node).await?)
+    Ok(rejoin_if_algorithm::<Raft>(cluster, node).await?
+        || rejoin_if_algorithm::<MultiPaxos>(cluster, node).await?
+        || rejoin_if_algorithm::<OverShards>(cluster, node).await?)
 }
 
-async fn rejoin_if<A: Runnable<Options: Send>>(
+async fn rejoin_if_algorithm<A: Runnable<Options: Send>>(
     cluster: &Rc<Cluster>,
     node: NodeId,
 ) -> Result<bool, ReplaceError> {
     let Ok(protocol) = cluster.launcher.options(cluster).downcast::<A::Options>() else {
         return Ok(false);
     };
-    let (dir, config) = (cluster.current_dir(), cluster.config(node));
+    let (dir, config) = (cluster.dir_with_current_contacts(), cluster.config(node));
     // An interrupted call takes its node with it.
     cluster.world.crash(config.machine).await;
     let start = async {
@@ -90,6 +95,6 @@ async fn rejoin_if<A: Runnable<Options: Send>>(
     };
     let options = ChangeOptions::default().with_groups(cluster.groups());
     dir.rejoin::<A, _>(node, &protocol, &options, start).await?;
-    cluster.reach("ClusterDir::rejoin");
+    cluster.record_situation("ClusterDir::rejoin");
     Ok(true)
 }

@@ -1,7 +1,7 @@
 //! Procedures that only a host of many groups has. They run after the faults have ended.
 
 use super::{
-    LIVENESS,
+    LIVENESS_TIMEOUT,
     cluster::{Cluster, Signal},
     operator::Operator,
     violation,
@@ -15,20 +15,20 @@ use tokio::{
 };
 
 /// Longer than a host waits before it copies the records of a stopped group.
-const STOPPED_FOR: Duration = Duration::from_secs(9);
+const GROUP_DOWNTIME: Duration = Duration::from_secs(9);
 
 /// Stops a group on all hosts while another group fills the log, so that the hosts have to copy its
 /// records. Afterwards these copies are the group's only data.
-pub(super) async fn stop_one_while_another_writes(cluster: &Cluster) -> Result<(), Violation> {
-    let (groups, end) = (cluster.groups(), cluster.world.elapsed() + STOPPED_FOR);
-    let stopped = cluster.pick(&groups);
-    let busy = groups[(stopped.0 as usize + 1) % groups.len()];
+pub(super) async fn stop_group_while_log_fills(cluster: &Cluster) -> Result<(), Violation> {
+    let (groups, end) = (cluster.groups(), cluster.world.elapsed() + GROUP_DOWNTIME);
+    let stopped_group = cluster.pick(&groups);
+    let busy_group = groups[(stopped_group.0 as usize + 1) % groups.len()];
     for node in cluster.members() {
-        cluster.signal(node, Signal::RestartGroup(stopped, STOPPED_FOR));
+        cluster.signal(node, Signal::RestartGroup(stopped_group, GROUP_DOWNTIME));
     }
     let pool = cluster
         .client()?
-        .group(busy)
+        .group(busy_group)
         .session_pool(Duration::from_secs(1));
     while cluster.world.elapsed() + Duration::from_secs(1) < end {
         let _ = pool.call(kv::put(b"filler", &[b'x'; 16 << 10])).await;
@@ -44,7 +44,7 @@ pub(super) async fn stop_one_while_another_writes(cluster: &Cluster) -> Result<(
 }
 
 /// Removes one replica from its group, deletes it from its host, and adds a new one there.
-pub(super) async fn replace_a_replica(
+pub(super) async fn replace_replica(
     cluster: &Cluster,
     operator: &Operator<'_>,
 ) -> Result<(), Violation> {
@@ -52,17 +52,17 @@ pub(super) async fn replace_a_replica(
     let group: GroupId = cluster.pick(&cluster.groups()[1..]);
     let node = cluster.pick(&cluster.members());
     operator
-        .change_in(&[group], "remove", Change::Remove(node))
+        .change_membership_in(&[group], "remove", Change::Remove(node))
         .await?;
-    let (sender, replaced) = oneshot::channel();
-    cluster.signal(node, Signal::ReplaceReplica(group, sender));
-    let Ok(Ok(disk)) = timeout(LIVENESS, replaced).await else {
+    let (disk_tx, disk_rx) = oneshot::channel();
+    cluster.signal(node, Signal::ReplaceReplica(group, disk_tx));
+    let Ok(Ok(disk)) = timeout(LIVENESS_TIMEOUT, disk_rx).await else {
         let detail = format!("node {node} does not replace its replica of group {group}");
         return Err(violation("operator_completes", detail));
     };
-    let new = member(node, disk, cluster.config(node).address);
+    let new_member = member(node, disk, cluster.config(node).address);
     operator
-        .change_in(&[group], "add", Change::AddVoter(new))
+        .change_membership_in(&[group], "add", Change::AddVoter(new_member))
         .await?;
     cluster.count_procedure("replace a replica");
     Ok(())

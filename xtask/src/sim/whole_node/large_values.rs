@@ -1,6 +1,6 @@
 //! Large values, whose content shows whether they were stored and returned intact.
 
-use super::{clients::read_once, cluster::Cluster, violation};
+use super::{clients::read_with_retries, cluster::Cluster, violation};
 use bytes::Bytes;
 use consensus_core::{Contract, Violation, Wire as _, kv};
 use futures_util::future::join_all;
@@ -9,23 +9,23 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const PROPERTY: &str = "large_values_intact";
-const KEYS: u64 = 8;
+const KEY_COUNT: u64 = 8;
 /// Each value repeats a pattern of this length. It is prime, so a displaced packet or sector shows.
 const PATTERN_BYTES: usize = 251;
 
-fn name(key: u64) -> String {
+fn key_name(key: u64) -> String {
     // Short, because some nodes reject longer commands.
     format!("L{key}")
 }
 
-fn get(key: u64) -> Bytes {
+fn get_request(key: u64) -> Bytes {
     kv::encode(&kv::Operation::Get {
-        key: name(key).into(),
+        key: key_name(key).into(),
     })
 }
 
 /// A value that begins with `salt`. The rest depends on all three arguments.
-fn value(key: u64, salt: u8, bytes: usize) -> Vec<u8> {
+fn generate_value(key: u64, salt: u8, bytes: usize) -> Vec<u8> {
     let byte = |offset| consensus_core::digest(&(key, salt, bytes, offset)).to_be_bytes()[3];
     let pattern: Vec<_> = [salt]
         .into_iter()
@@ -39,10 +39,12 @@ fn value(key: u64, salt: u8, bytes: usize) -> Vec<u8> {
 /// `is_written` tells whether a write of the key was acknowledged before this read began.
 fn check(cluster: &Cluster, key: u64, is_written: bool, result: Bytes) -> Result<(), Violation> {
     let defect = match kv::Outcome::decode(result) {
-        Ok(kv::Outcome::Value { value: read, .. }) => match read.first() {
+        Ok(kv::Outcome::Value {
+            value: read_value, ..
+        }) => match read_value.first() {
             None if !is_written => return Ok(()),
             None => "is missing",
-            Some(salt) if read == value(key, *salt, read.len()) => {
+            Some(salt) if read_value == generate_value(key, *salt, read_value.len()) => {
                 cluster.count_check(PROPERTY, 1);
                 return Ok(());
             }
@@ -50,17 +52,23 @@ fn check(cluster: &Cluster, key: u64, is_written: bool, result: Bytes) -> Result
         },
         _ => "is not a value",
     };
-    Err(violation(PROPERTY, format!("`{}` {defect}", name(key))))
+    Err(violation(PROPERTY, format!("`{}` {defect}", key_name(key))))
 }
 
 /// Reads one of the keys that were written. Comparing the replicas covers the other copies.
 pub(super) async fn read_back(cluster: &Cluster) -> Result<(), Violation> {
-    let written = Vec::from_iter(cluster.large_keys.borrow().clone());
-    if written.is_empty() {
+    let written_keys = Vec::from_iter(cluster.large_keys.borrow().clone());
+    if written_keys.is_empty() {
         return Ok(());
     }
-    let (group, key) = cluster.pick(&written);
-    let result = read_once(&cluster.client()?.group(group), None, &get(key), &|_| true).await?;
+    let (group, key) = cluster.pick(&written_keys);
+    let result = read_with_retries(
+        &cluster.client()?.group(group),
+        None,
+        &get_request(key),
+        &|_| true,
+    )
+    .await?;
     check(cluster, key, true, result)
 }
 
@@ -79,19 +87,19 @@ pub(super) async fn write(
     let pool = |group| client.group(group).session_pool(Duration::from_secs(2));
     let pools: Vec<_> = cluster.groups().into_iter().map(pool).collect();
     while cluster.world.elapsed() < end {
-        let key = cluster.random(1..=KEYS);
+        let key = cluster.random(1..=KEY_COUNT);
         let bytes = match cluster.has_huge_values {
             true => 32 << 10 << cluster.random(0..=4),
             false => 256 << cluster.random(0..=7),
         };
         let put = kv::put(
-            name(key).as_bytes(),
-            &value(key, cluster.random(0..=255) as u8, bytes),
+            key_name(key).as_bytes(),
+            &generate_value(key, cluster.random(0..=255) as u8, bytes),
         );
         // Sometimes all groups at once, so that they compete for the links and the disk.
-        let (chosen, is_burst) = (cluster.pick(&cluster.groups()), cluster.one_in(8));
+        let (target_group, is_burst) = (cluster.pick(&cluster.groups()), cluster.one_in(8));
         let targets = pools.iter().zip(cluster.groups());
-        let targets = targets.filter(|(_, group)| is_burst || *group == chosen);
+        let targets = targets.filter(|(_, group)| is_burst || *group == target_group);
         let copies = if is_burst { 4 } else { 1 };
         let targets = targets.flat_map(|target| std::iter::repeat_n(target, copies));
         let put = &put;
@@ -103,8 +111,10 @@ pub(super) async fn write(
         .await;
         if is_burst {
             // More responses than a connection holds at a time.
-            let is_written = cluster.large_keys.borrow().contains(&(chosen, key));
-            let reads = join_all((0..6).map(|_| pools[chosen.0 as usize].call(get(key)))).await;
+            let is_written = cluster.large_keys.borrow().contains(&(target_group, key));
+            let reads =
+                join_all((0..6).map(|_| pools[target_group.0 as usize].call(get_request(key))))
+                    .await;
             for result in reads.into_iter().flatten() {
                 check(cluster, key, is_written, result)?;
             }

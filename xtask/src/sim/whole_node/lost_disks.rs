@@ -19,11 +19,11 @@ use tokio::time::{sleep, timeout};
 /// Within this time, peers give up the connection to a crashed node and dial it again.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than any election timeout that a seed draws.
-const ELECTION: Duration = Duration::from_secs(1);
+const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
 /// Replaces the disk of the node that has bootstrapped a grown cluster alone. Both a blank log and
 /// an old snapshot tell that node that it is the only voter.
-pub(super) async fn of_only_initial_member(
+pub(super) async fn replace_sole_initial_member_disk(
     cluster: &Cluster,
     operator: &Operator<'_>,
 ) -> Result<(), Violation> {
@@ -32,15 +32,15 @@ pub(super) async fn of_only_initial_member(
     world.record_fault(&Fault::Wipe(Target::Node(node)));
     operator.wipe(node).await?;
     if cluster.one_in(2) {
-        cluster.format(node)?;
-        cluster.bad_disk.set(Some(node));
-        cluster.blank_disk.set(Some(node));
+        cluster.format_disk(node)?;
+        cluster.bad_disk_node.set(Some(node));
+        cluster.blank_disk_node.set(Some(node));
         world.start(machine);
         sleep(REDIAL_TIMEOUT).await;
-        serves_nothing(cluster, node, "bootstraps_once").await?;
+        check_not_serving(cluster, node, "bootstraps_once").await?;
         operator.wipe(node).await?;
-        cluster.bad_disk.set(None);
-        cluster.blank_disk.set(None);
+        cluster.bad_disk_node.set(None);
+        cluster.blank_disk_node.set(None);
     }
     let has_snapshot = || {
         let files = fs::read_dir(cluster.dir.data(node).join("snapshots"));
@@ -51,25 +51,27 @@ pub(super) async fn of_only_initial_member(
                 .is_some_and(|extension| extension == "snapshot")
         })
     };
-    let cut_off = async {
-        let arrival = async {
+    let isolate_after_snapshot = async {
+        let snapshot_arrival = async {
             while !has_snapshot() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
         // The leader may still have the whole log, and send no snapshot.
-        if timeout(5 * ELECTION, arrival).await.is_ok() {
+        if timeout(5 * ELECTION_WAIT, snapshot_arrival).await.is_ok() {
             world.inject(&Fault::Isolate(Target::Node(machine)));
-            sleep(ELECTION).await;
-            serves_nothing(cluster, node, "learner_never_leads").await?;
+            sleep(ELECTION_WAIT).await;
+            check_not_serving(cluster, node, "learner_never_leads").await?;
             world.heal();
         }
         Ok(())
     };
-    try_join(operator.repair(node), cut_off).await.map(drop)
+    try_join(operator.repair(node), isolate_after_snapshot)
+        .await
+        .map(drop)
 }
 
-async fn serves_nothing(
+async fn check_not_serving(
     cluster: &Cluster,
     node: NodeId,
     property: &'static str,
@@ -77,7 +79,8 @@ async fn serves_nothing(
     let client = cluster.client()?;
     for group in cluster.groups() {
         let client = client.group(group);
-        let open_session = client.call_at(node, ClientId(7), Sequence(0), Bytes::new(), ELECTION);
+        let open_session =
+            client.call_at(node, ClientId(7), Sequence(0), Bytes::new(), ELECTION_WAIT);
         match open_session.await {
             Ok(Answer::Done(_)) => {
                 return Err(violation(
@@ -93,7 +96,7 @@ async fn serves_nothing(
 }
 
 /// Runs the procedure for a lost disk on a healthy member, as a forgotten `--rejoin` does.
-pub(super) async fn admitted_disk_is_kept(
+pub(super) async fn check_admitted_disk_is_kept(
     cluster: &Cluster,
     operator: &Operator<'_>,
 ) -> Result<(), Violation> {
@@ -101,9 +104,9 @@ pub(super) async fn admitted_disk_is_kept(
     let node = cluster.pick(&cluster.members());
     cluster.world.stop(cluster.config(node).machine).await;
     let disk = || wal::whose(&cluster.dir.data(node)).map_err(setup_failed);
-    let (_, before) = disk()?;
+    let (_, original_disk) = disk()?;
     operator.repair(node).await?;
-    if disk()?.1 != before {
+    if disk()?.1 != original_disk {
         return Err(violation(
             PROPERTY,
             format!("the intact disk of node {node} was replaced"),

@@ -11,14 +11,15 @@ use std::fs;
 
 /// Sometimes turns `settings` into a mistake, and describes it. `is_running` tells whether the node
 /// has already been started correctly.
-pub(super) fn make<A: Runnable>(
+pub(super) fn maybe_misconfigure<A: Runnable>(
     cluster: &Cluster,
     settings: &mut Settings<A>,
     is_running: bool,
 ) -> Option<&'static str> {
     if !cluster.one_in(8) {
         let changes_setting = !is_running && cluster.one_in(8);
-        return changes_setting.then(|| super::changed_settings::make(cluster, settings))?;
+        return changes_setting
+            .then(|| super::changed_settings::change_permanent_setting(cluster, settings))?;
     }
     if is_running {
         // The operator takes the lock file for a leftover.
@@ -59,10 +60,11 @@ pub(super) fn check_blank_disk_is_ignored(cluster: &Cluster, node: NodeId, statu
     let nodes = cluster.nodes.borrow();
     // Only an initial member is sure to know the first disks of the others.
     let is_initial = |config: &NodeConfig| config.joins == Joins::Founds;
-    let is_known = nodes
+    let has_initial_peer = nodes
         .iter()
         .any(|(other, config)| *other != node && is_initial(config));
-    if cluster.blank_disk.get() == Some(node) && is_initial(&nodes[&node]) && is_known {
+    if cluster.blank_disk_node.get() == Some(node) && is_initial(&nodes[&node]) && has_initial_peer
+    {
         assert_eq!(
             status.leader, None,
             "node {node} takes part with a blank disk"

@@ -53,7 +53,7 @@ use std::{
 };
 
 /// The virtual time within which the cluster must do anything once the faults have ended.
-const LIVENESS: Duration = Duration::from_secs(90);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The pause between two looks at a condition that must come true.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,7 +62,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const OPEN_FILES_PER_SEED: u64 = 128;
 
 /// Stands for the property in a failure of the build or of the real machine.
-const MACHINE: &str = "machine";
+const MACHINE_FAILURE: &str = "machine";
 
 /// The faults that the operator causes. [`World::FAULTS`] lists the others.
 const OPERATOR_FAULTS: &[FaultKind] = {
@@ -71,7 +71,7 @@ const OPERATOR_FAULTS: &[FaultKind] = {
 };
 
 /// All kinds of faults that a whole-node run can inject.
-pub(super) fn kinds() -> Vec<FaultKind> {
+pub(super) fn fault_kinds() -> Vec<FaultKind> {
     [World::FAULTS, OPERATOR_FAULTS].concat()
 }
 
@@ -113,7 +113,7 @@ impl SeedResult {
     pub(super) fn machine_error(&self) -> Option<&str> {
         let violation = self.outcome.violation.as_ref()?;
         // Simulated errors have no error number.
-        let limits = [
+        let exhaustion_errors = [
             Errno::MFILE,
             Errno::NFILE,
             Errno::NOMEM,
@@ -121,7 +121,7 @@ impl SeedResult {
             Errno::DQUOT,
         ];
         let is_cause = |limit: &Errno| violation.detail.contains(&limit.to_string());
-        (violation.property == MACHINE || limits.iter().any(is_cause))
+        (violation.property == MACHINE_FAILURE || exhaustion_errors.iter().any(is_cause))
             .then_some(&violation.detail[..])
     }
 }
@@ -134,13 +134,13 @@ pub(super) fn concurrent_seeds_max() -> usize {
 
 /// What a run has done so far. It outlives a run that fails.
 #[derive(Default)]
-struct Tally {
+struct RunStats {
     operations: u64,
-    unknown: u64,
+    unknown_operations: u64,
     checks: BTreeMap<&'static str, u64>,
     procedures: BTreeMap<&'static str, u64>,
-    reachable: Vec<&'static str>,
-    reached: BTreeSet<&'static str>,
+    reachable_situations: Vec<&'static str>,
+    reached_situations: BTreeSet<&'static str>,
     /// The first violation that a node's program has seen.
     violation: Option<Violation>,
 }
@@ -161,19 +161,21 @@ pub(super) fn run(
     let launcher = launcher(nodes, &mut rng);
     let faults = settings.faults.clone().unwrap_or_else(|| {
         // Swarm testing: a seed with few kinds of faults gets deeper into each.
-        let share = rng.within(1..=4);
-        let tolerated = |kind: &FaultKind| launcher.tolerates(*kind);
-        let all = kinds().into_iter().filter(tolerated);
-        all.filter(|_| rng.one_in(share, 4)).collect()
+        let enabled_quarters = rng.within(1..=4);
+        let is_tolerated = |kind: &FaultKind| launcher.tolerates(*kind);
+        let tolerated_kinds = fault_kinds().into_iter().filter(is_tolerated);
+        tolerated_kinds
+            .filter(|_| rng.one_in(enabled_quarters, 4))
+            .collect()
     });
-    let is_outside = !faults.iter().all(|kind| launcher.tolerates(*kind));
+    let is_outside_model = !faults.iter().all(|kind| launcher.tolerates(*kind));
     let configuration = format!("{} faults {faults:?}", launcher.describe());
-    let tally = Rc::<RefCell<Tally>>::default();
+    let tally = Rc::<RefCell<RunStats>>::default();
     let scenario = {
         let (settings, tally) = (settings.clone(), Rc::clone(&tally));
         async move |world: World| {
             let cluster = Cluster::bootstrap(&world, launcher, nodes, &settings, tally)?;
-            let result = scenario(&cluster, &settings, &faults).await;
+            let result = run_scenario(&cluster, &settings, &faults).await;
             // What a node has reported is the cause rather than the consequence.
             cluster
                 .tally
@@ -190,7 +192,9 @@ pub(super) fn run(
         .unwrap_or_else(|failure| Err(violation_of(&failure, run.events > 0)))
         .err();
     let (expected, violation) = match violation {
-        Some(violation) if is_outside && is_about_atomicity(&violation) => (Some(violation), None),
+        Some(violation) if is_outside_model && is_atomicity_violation(&violation) => {
+            (Some(violation), None)
+        }
         violation => (None, violation),
     };
     let tally = tally.take();
@@ -202,7 +206,7 @@ pub(super) fn run(
         events: run.events,
         trace_hash: run.digest,
         operations: tally.operations,
-        unknown: tally.unknown,
+        unknown: tally.unknown_operations,
         faults: run.faults,
         checks: tally.checks,
         violation,
@@ -219,7 +223,7 @@ pub(super) fn run(
 }
 
 /// The properties that clients see broken when participants decide differently.
-fn is_about_atomicity(violation: &Violation) -> bool {
+fn is_atomicity_violation(violation: &Violation) -> bool {
     ["atomicity", "told_is_done"].contains(&violation.property)
 }
 
@@ -237,8 +241,8 @@ fn violation_of(failure: &Failure, has_started: bool) -> Violation {
         Failure::Panic { .. } => "panic",
         Failure::Exited { .. } => "no_unexplained_exit",
         Failure::Livelock(_) | Failure::TimeLimit(_) => "liveness",
-        Failure::Io(error) if is_exhaustion(error) => MACHINE,
-        Failure::Io(_) if !has_started => MACHINE,
+        Failure::Io(error) if is_exhaustion(error) => MACHINE_FAILURE,
+        Failure::Io(_) if !has_started => MACHINE_FAILURE,
         _ => "simulation",
     };
     violation(property, failure)
@@ -251,7 +255,7 @@ fn violation(property: &'static str, detail: impl ToString) -> Violation {
     }
 }
 
-async fn scenario(
+async fn run_scenario(
     cluster: &Rc<Cluster>,
     settings: &Settings,
     faults: &[FaultKind],
@@ -263,38 +267,38 @@ async fn scenario(
         return databases::check(cluster).await;
     }
     // A short-lived certificate may still expire, and the procedures below expect no faults.
-    let is_calm = !faults.contains(&FaultKind::Badcert);
-    if is_calm {
-        copies::start_one(cluster).await?;
-        true_readiness::impair_a_follower(cluster).await?;
+    let is_fault_free = !faults.contains(&FaultKind::Badcert);
+    if is_fault_free {
+        copies::maybe_start_copy(cluster).await?;
+        true_readiness::maybe_impair_follower(cluster).await?;
     }
-    if is_calm && cluster.groups().len() > 1 {
-        if cluster.may_lose_one() && cluster.one_in(3) {
-            groups::replace_a_replica(cluster, &operator).await?;
+    if is_fault_free && cluster.groups().len() > 1 {
+        if cluster.can_lose_one_node() && cluster.one_in(3) {
+            groups::replace_replica(cluster, &operator).await?;
         }
         if cluster.one_in(4) {
-            groups::stop_one_while_another_writes(cluster).await?;
+            groups::stop_group_while_log_fills(cluster).await?;
         }
     }
-    if is_calm && cluster.one_in(3) {
-        availability::majority_serves(cluster, &history, settings).await?;
+    if is_fault_free && cluster.one_in(3) {
+        availability::check_majority_serves(cluster, &history, settings).await?;
     }
-    if is_calm && cluster.may_lose_one() && cluster.one_in(4) {
-        lost_disks::admitted_disk_is_kept(cluster, &operator).await?;
+    if is_fault_free && cluster.can_lose_one_node() && cluster.one_in(4) {
+        lost_disks::check_admitted_disk_is_kept(cluster, &operator).await?;
     }
     large_values::read_back(cluster).await?;
     clients::read_final_state(cluster, &history).await?;
     if cluster.launcher.contract() == Contract::ReplicatedLog {
-        checks::replicas_converge(cluster).await?;
+        checks::check_convergence(cluster).await?;
     }
-    history.judge(cluster)?;
-    let last_backup = match is_calm {
-        true => backups::take_while_the_source_dies(cluster, &history).await?,
+    history.check(cluster)?;
+    let last_backup = match is_fault_free {
+        true => backups::take_with_source_crash(cluster, &history).await?,
         false => None,
     };
     for backup in backup.into_iter().chain(last_backup) {
-        checks::backup_restores(cluster, &history, backup).await?;
+        checks::check_restore(cluster, &history, backup).await?;
     }
-    recovery::cluster_recovers(cluster, &history).await?;
-    space::small_volumes_suffice(cluster, faults).await
+    recovery::check_recovery(cluster, &history).await?;
+    space::check_small_volumes(cluster, faults).await
 }

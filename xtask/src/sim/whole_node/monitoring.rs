@@ -1,6 +1,6 @@
 //! Scrapes the nodes as a monitoring system does, and checks their metrics and readiness.
 
-use super::{LIVENESS, POLL_INTERVAL, cluster::Cluster, violation};
+use super::{LIVENESS_TIMEOUT, POLL_INTERVAL, cluster::Cluster, violation};
 use consensus_core::{NodeId, Violation};
 use std::collections::BTreeMap;
 use tokio::time::sleep;
@@ -13,13 +13,15 @@ impl Scraper {
     pub(super) fn scrape(&mut self, cluster: &Cluster, node: NodeId, page: &str) {
         match self.check(page) {
             Ok(()) => cluster.count_check("valid_metrics", 1),
-            Err(defect) => cluster.report("valid_metrics", format!("node {node}: {defect}")),
+            Err(defect) => {
+                cluster.report_violation("valid_metrics", format!("node {node}: {defect}"))
+            }
         }
     }
 
     /// Prometheus rejects a page that repeats a series, and takes a falling counter for a restart.
     fn check(&mut self, page: &str) -> Result<(), String> {
-        let before = std::mem::take(&mut self.0);
+        let previous_samples = std::mem::take(&mut self.0);
         for line in page.lines().filter(|line| !line.starts_with('#')) {
             let (series, value) = line.rsplit_once(' ').unwrap_or((line, ""));
             let value = value.parse::<f64>().ok().filter(|value| *value >= 0.0);
@@ -31,11 +33,13 @@ impl Scraper {
                 .split('{')
                 .take(1)
                 .any(|name| name.ends_with("_total"));
-            if let Some(last) = before
+            if let Some(previous_value) = previous_samples
                 .get(series)
-                .filter(|last| is_counter && **last > value)
+                .filter(|previous_value| is_counter && **previous_value > value)
             {
-                return Err(format!("`{series}` has fallen from {last} to {value}"));
+                return Err(format!(
+                    "`{series}` has fallen from {previous_value} to {value}"
+                ));
             }
         }
         Ok(())
@@ -43,8 +47,8 @@ impl Scraper {
 }
 
 /// Waits until all members report that they are ready, as they must once the faults have ended.
-pub(super) async fn nodes_become_ready(cluster: &Cluster) -> Result<(), Violation> {
-    let deadline = cluster.world.elapsed().max(cluster.faults_end.get()) + LIVENESS;
+pub(super) async fn wait_until_ready(cluster: &Cluster) -> Result<(), Violation> {
+    let deadline = cluster.world.elapsed().max(cluster.faults_end_at.get()) + LIVENESS_TIMEOUT;
     cluster.readiness.borrow_mut().clear();
     loop {
         let reports = cluster.readiness.borrow().clone();

@@ -5,11 +5,11 @@
 //! once the faults have ended.
 
 use super::{
-    LIVENESS,
+    LIVENESS_TIMEOUT,
     backups::{BackupCommand, TakenBackup},
     clients::History,
     cluster::{Cluster, MEMBERS_MAX, NodeConfig, Signal, setup_failed},
-    config_file::Edit,
+    config_file::ConfigEdit,
     damage, embedded, violation,
 };
 use consensus_core::{
@@ -29,7 +29,7 @@ use std::{fmt::Display, fs, rc::Rc, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The timeout of one command.
-const COMMAND: Duration = Duration::from_secs(5);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Operator<'a> {
     cluster: &'a Rc<Cluster>,
@@ -49,24 +49,24 @@ impl<'a> Operator<'a> {
     }
 
     /// Until the faults end, runs random procedures that cause faults of `kinds`, and imitates some
-    /// of the `injected` kinds on emulated links. Returns the last backup.
+    /// of the `injected_kinds` kinds on emulated links. Returns the last backup.
     pub(super) async fn run(
         &mut self,
         kinds: &[FaultKind],
-        injected: &[FaultKind],
+        injected_kinds: &[FaultKind],
     ) -> Result<Option<TakenBackup>, Violation> {
         let cluster = self.cluster;
         loop {
             sleep(Duration::from_millis(cluster.random(0..=2000))).await;
-            if cluster.world.elapsed() >= cluster.faults_end.get() {
+            if cluster.world.elapsed() >= cluster.faults_end_at.get() {
                 return Ok(self.backup.take());
             }
-            if cluster.has_links && cluster.one_in(3) {
-                self.impair_links(injected).await?;
+            if cluster.has_emulated_links && cluster.one_in(3) {
+                self.impair_links(injected_kinds).await?;
             }
             match kinds.is_empty() || cluster.one_in(5) {
                 true => self.back_up().await?,
-                false => self.cause(cluster.pick(kinds)).await?,
+                false => self.run_procedure(cluster.pick(kinds)).await?,
             }
         }
     }
@@ -91,11 +91,11 @@ impl<'a> Operator<'a> {
             cluster.operator()?,
             cluster.pick(&Vec::from_iter(&commands)),
         );
-        if operator.link(node, command, COMMAND).await.is_ok() {
+        if operator.link(node, command, COMMAND_TIMEOUT).await.is_ok() {
             cluster.count_procedure("impair links");
         }
         sleep(Duration::from_millis(cluster.random(0..=1000))).await;
-        let remedies = [
+        let heal_commands = [
             "clear".to_owned(),
             "heal".to_owned(),
             format!("heal {peer}"),
@@ -103,64 +103,67 @@ impl<'a> Operator<'a> {
         let _ = operator
             .link(
                 node,
-                cluster.pick(&remedies.each_ref().map(String::as_str)),
-                COMMAND,
+                cluster.pick(&heal_commands.each_ref().map(String::as_str)),
+                COMMAND_TIMEOUT,
             )
             .await;
         Ok(())
     }
 
-    async fn cause(&mut self, kind: FaultKind) -> Result<(), Violation> {
+    async fn run_procedure(&mut self, kind: FaultKind) -> Result<(), Violation> {
         let cluster = self.cluster;
         let (members, node) = (cluster.members(), cluster.pick(&cluster.members()));
         let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
-        let (may_change, may_lose_one) = (cluster.may_change(), cluster.may_lose_one());
+        let (can_change_membership, can_lose_one_node) =
+            (cluster.can_change_membership(), cluster.can_lose_one_node());
         let target = Target::Node(node);
-        let record = |fault| cluster.world.record_fault(&fault);
+        let record_fault = |fault| cluster.world.record_fault(&fault);
         match kind {
-            FaultKind::Wipe if may_lose_one => {
-                record(Fault::Wipe(target));
+            FaultKind::Wipe if can_lose_one_node => {
+                record_fault(Fault::Wipe(target));
                 self.lose_disk(node).await
             }
-            FaultKind::Rot if may_lose_one => {
-                record(Fault::Rot(target, Part::Middle));
+            FaultKind::Rot if can_lose_one_node => {
+                record_fault(Fault::Rot(target, Part::Middle));
                 self.damage_disk(node).await
             }
             FaultKind::Readmit if is_log => {
-                record(Fault::Readmit(target));
+                record_fault(Fault::Readmit(target));
                 self.change_address(node).await
             }
-            FaultKind::Add if is_log && may_change && members.len() < MEMBERS_MAX.into() => {
+            FaultKind::Add
+                if is_log && can_change_membership && members.len() < MEMBERS_MAX.into() =>
+            {
                 self.newest_node.0 += 1;
-                record(Fault::Add(Target::Node(self.newest_node)));
+                record_fault(Fault::Add(Target::Node(self.newest_node)));
                 self.add(self.newest_node).await
             }
-            FaultKind::Remove if is_log && may_lose_one => {
-                record(Fault::Remove(target));
+            FaultKind::Remove if is_log && can_lose_one_node => {
+                record_fault(Fault::Remove(target));
                 self.remove(node).await
             }
             FaultKind::Transfer if cluster.has_logs() => {
-                record(Fault::Transfer(target));
+                record_fault(Fault::Transfer(target));
                 self.move_leadership(node).await
             }
             FaultKind::Badcert => {
-                record(Fault::Badcert(target, BadCertificate::Expired));
-                self.shorten_certificate(node)
+                record_fault(Fault::Badcert(target, BadCertificate::Expired));
+                self.install_short_lived_certificate(node)
             }
             _ => Ok(()),
         }
     }
 
     /// Repeats `command`, with a new client each time, until it succeeds.
-    async fn persist<T, E: Display>(
+    async fn retry_until_success<T, E: Display>(
         &self,
         name: &str,
         command: impl AsyncFn(Client) -> Result<T, E>,
     ) -> Result<T, Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
-        let deadline = cluster.faults_end.get().max(world.elapsed()) + LIVENESS;
+        let deadline = cluster.faults_end_at.get().max(world.elapsed()) + LIVENESS_TIMEOUT;
         loop {
-            let is_interrupted = world.elapsed() < cluster.faults_end.get() && cluster.one_in(4);
+            let is_interrupted = world.elapsed() < cluster.faults_end_at.get() && cluster.one_in(4);
             let time_limit = match is_interrupted {
                 true => Duration::from_millis(cluster.random(1..=100)),
                 false => deadline.saturating_sub(world.elapsed()),
@@ -172,7 +175,8 @@ impl<'a> Operator<'a> {
             };
             world.note(format_args!("operator: {name}: {error}"));
             if world.elapsed() >= deadline {
-                let detail = format!("{name} still fails {LIVENESS:?} after the faults: {error}");
+                let detail =
+                    format!("{name} still fails {LIVENESS_TIMEOUT:?} after the faults: {error}");
                 return Err(violation("operator_completes", detail));
             }
             sleep(Duration::from_millis(cluster.random(20..=500))).await;
@@ -180,11 +184,12 @@ impl<'a> Operator<'a> {
     }
 
     /// Makes a membership change in every group, as `consensus-node members` does.
-    async fn change(&self, name: &str, change: Change) -> Result<(), Violation> {
-        self.change_in(&self.cluster.groups(), name, change).await
+    async fn change_membership(&self, name: &str, change: Change) -> Result<(), Violation> {
+        self.change_membership_in(&self.cluster.groups(), name, change)
+            .await
     }
 
-    pub(super) async fn change_in(
+    pub(super) async fn change_membership_in(
         &self,
         groups: &[GroupId],
         name: &str,
@@ -192,24 +197,24 @@ impl<'a> Operator<'a> {
     ) -> Result<(), Violation> {
         let options = ChangeOptions::default()
             .with_groups(groups.iter().copied())
-            .with_timeout(COMMAND);
+            .with_timeout(COMMAND_TIMEOUT);
         let command = async |client: Client| client.ensure(&change, &options).await.map(drop);
-        self.persist(name, command).await
+        self.retry_until_success(name, command).await
     }
 
     /// Takes a backup, whose snapshot lists only the initial members, and grows to three members.
-    pub(super) async fn grow(&mut self) -> Result<(), Violation> {
+    pub(super) async fn grow_to_three_members(&mut self) -> Result<(), Violation> {
         self.back_up().await?;
         while self.cluster.members().len() < 3 {
-            self.cause(FaultKind::Add).await?;
+            self.run_procedure(FaultKind::Add).await?;
         }
         Ok(())
     }
 
     /// Tries a few procedures in a row.
-    pub(super) async fn maintain(&mut self, kinds: &[FaultKind]) -> Result<(), Violation> {
+    pub(super) async fn run_maintenance(&mut self, kinds: &[FaultKind]) -> Result<(), Violation> {
         for _ in 0..kinds.len().min(3) {
-            self.cause(self.cluster.pick(kinds)).await?;
+            self.run_procedure(self.cluster.pick(kinds)).await?;
         }
         Ok(())
     }
@@ -222,7 +227,7 @@ impl<'a> Operator<'a> {
                 continue;
             }
             while cluster.members().len() <= 3 {
-                self.cause(FaultKind::Add).await?;
+                self.run_procedure(FaultKind::Add).await?;
             }
             let fault = Fault::Remove(Target::Node(node));
             cluster.world.record_fault(&fault);
@@ -240,20 +245,20 @@ impl<'a> Operator<'a> {
     async fn lose_disk(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
         self.wipe(node).await?;
-        let second = cluster.pick(&cluster.members());
-        if second != node && cluster.members().len() >= 5 && cluster.one_in(2) {
-            self.wipe(second).await?;
-            self.repair(second).await?;
-            cluster.reach("two lost disks");
+        let second_node = cluster.pick(&cluster.members());
+        if second_node != node && cluster.members().len() >= 5 && cluster.one_in(2) {
+            self.wipe(second_node).await?;
+            self.repair(second_node).await?;
+            cluster.record_situation("two lost disks");
         }
         // While it is cut off, the only initial member cannot tell this from a first start.
         if cluster.initial_members != [node] && cluster.one_in(3) {
-            cluster.reach("blank disk started");
+            cluster.record_situation("blank disk started");
             world.note("operator: starts the blank disk without a readmission, by mistake");
-            cluster.format(node)?;
-            cluster.blank_disk.set(Some(node));
+            cluster.format_disk(node)?;
+            cluster.blank_disk_node.set(Some(node));
             self.run_with_bad_disk(node).await;
-            cluster.blank_disk.set(None);
+            cluster.blank_disk_node.set(None);
         }
         self.repair(node).await
     }
@@ -264,7 +269,7 @@ impl<'a> Operator<'a> {
         let cluster = self.cluster;
         if cluster.one_in(2)
             && self
-                .persist("rejoin", async |_| embedded::rejoin(cluster, node).await)
+                .retry_until_success("rejoin", async |_| embedded::rejoin(cluster, node).await)
                 .await?
         {
             cluster.count_procedure("rejoin");
@@ -291,7 +296,11 @@ impl<'a> Operator<'a> {
             cluster.launcher.verify(cluster, &mut rejoin);
             rejoin.readmit(&|_| {}).await
         };
-        let joins = self.persist("readmit", readmit).await?.joins.into();
+        let joins = self
+            .retry_until_success("readmit", readmit)
+            .await?
+            .joins
+            .into();
         cluster.install(
             node,
             NodeConfig {
@@ -299,7 +308,7 @@ impl<'a> Operator<'a> {
                 ..cluster.config(node)
             },
         );
-        self.persist("promote", async |_| command()?.promote().await)
+        self.retry_until_success("promote", async |_| command()?.promote().await)
             .await?;
         cluster.count_procedure("rejoin");
         Ok(())
@@ -310,20 +319,22 @@ impl<'a> Operator<'a> {
     async fn damage_disk(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, world) = (self.cluster, &self.cluster.world);
         let machine = cluster.config(node).machine;
-        let data = cluster.dir.data(node);
+        let data_dir = cluster.dir.data(node);
         if cluster.one_in(3) {
-            damage::inflict_while_running(cluster, node)
+            damage::corrupt_while_running(cluster, node)
                 .await
                 .map_err(setup_failed)?;
         } else {
             world.stop(machine).await;
-            damage::inflict(cluster, &data).map_err(setup_failed)?;
+            damage::corrupt_file(cluster, &data_dir).map_err(setup_failed)?;
         }
         if cluster.launcher.contract() == Contract::ReplicatedLog {
             // `consensus-node recover` may reject a damaged disk, but must not panic on it.
-            let salvaged = cluster.launcher.salvage(&data, cluster.hosted.is_some());
-            let salvaged = salvaged.map_err(|error| net_quic::explain(&error));
-            world.note(format_args!("a recovery would take: {salvaged:?}"));
+            let salvage_result = cluster
+                .launcher
+                .salvage(&data_dir, cluster.hosted_groups.is_some());
+            let salvage_result = salvage_result.map_err(|error| net_quic::explain(&error));
+            world.note(format_args!("a recovery would take: {salvage_result:?}"));
             cluster.count_procedure("examine a damaged disk");
         }
         self.run_with_bad_disk(node).await;
@@ -332,11 +343,11 @@ impl<'a> Operator<'a> {
 
     async fn run_with_bad_disk(&self, node: NodeId) {
         let (cluster, machine) = (self.cluster, self.cluster.config(node).machine);
-        cluster.bad_disk.set(Some(node));
+        cluster.bad_disk_node.set(Some(node));
         cluster.world.start(machine);
         sleep(Duration::from_millis(cluster.random(100..=3000))).await;
         cluster.world.crash(machine).await;
-        cluster.bad_disk.set(None);
+        cluster.bad_disk_node.set(None);
     }
 
     async fn add(&mut self, machine: NodeId) -> Result<(), Violation> {
@@ -349,10 +360,10 @@ impl<'a> Operator<'a> {
         if embedded::may_join(cluster) {
             embedded::join(cluster, machine).await?;
             cluster.install(machine, config);
-        } else if cluster.hosted.is_none() && cluster.one_in(2) {
+        } else if cluster.hosted_groups.is_none() && cluster.one_in(2) {
             self.add_with_command(config).await?;
         } else {
-            self.add_running(machine, config).await?;
+            self.start_then_add(machine, config).await?;
         }
         cluster.count_procedure("add");
         Ok(())
@@ -363,11 +374,12 @@ impl<'a> Operator<'a> {
         let cluster = self.cluster;
         let file = cluster.config_file(cluster.pick(&cluster.members()));
         let host = HostAddress::try_from(config.address).map_err(setup_failed)?;
-        let add = async |client| add_member(&client, &[GroupId(0)], &file, &host, COMMAND).await;
-        self.persist("add", add).await?;
+        let add =
+            async |client| add_member(&client, &[GroupId(0)], &file, &host, COMMAND_TIMEOUT).await;
+        self.retry_until_success("add", add).await?;
         // An interrupted command may have used up an ID. It leaves a marker.
-        let created = (config.machine.0..).map(NodeId);
-        let created: Vec<_> = created
+        let created_nodes = (config.machine.0..).map(NodeId);
+        let created_nodes: Vec<_> = created_nodes
             .take_while(|node| cluster.config_file(*node).exists())
             .collect();
         let is_added = |node: &&NodeId| {
@@ -376,7 +388,11 @@ impl<'a> Operator<'a> {
                 .with_extension("toml.begun")
                 .exists()
         };
-        let Some((&node, &newest)) = created.iter().find(is_added).zip(created.last()) else {
+        let Some((&node, &newest)) = created_nodes
+            .iter()
+            .find(is_added)
+            .zip(created_nodes.last())
+        else {
             return Err(violation(
                 "operator_completes",
                 "`members --add` has created no node",
@@ -384,12 +400,13 @@ impl<'a> Operator<'a> {
         };
         self.newest_node = newest;
         cluster.install(node, config);
-        cluster.reach("members --add");
-        self.change("promote", Change::Promote(node)).await
+        cluster.record_situation("members --add");
+        self.change_membership("promote", Change::Promote(node))
+            .await
     }
 
     /// Starts a node first, and then adds it.
-    async fn add_running(&self, node: NodeId, config: NodeConfig) -> Result<(), Violation> {
+    async fn start_then_add(&self, node: NodeId, config: NodeConfig) -> Result<(), Violation> {
         let cluster = self.cluster;
         let authority = ClusterCa::load(&cluster.path).map_err(setup_failed)?;
         let file = |extension| cluster.path.join(format!("node-{node}.{extension}"));
@@ -397,14 +414,16 @@ impl<'a> Operator<'a> {
         identity
             .save(&file("pem"), &file("key"))
             .map_err(setup_failed)?;
-        let new = member(node, cluster.format(node)?, config.address);
+        let new_member = member(node, cluster.format_disk(node)?, config.address);
         cluster.install(node, config);
-        self.change("add", Change::AddVoter(new)).await
+        self.change_membership("add", Change::AddVoter(new_member))
+            .await
     }
 
     async fn remove(&self, node: NodeId) -> Result<(), Violation> {
         let cluster = self.cluster;
-        self.change("remove", Change::Remove(node)).await?;
+        self.change_membership("remove", Change::Remove(node))
+            .await?;
         // A removed node that keeps running must not disturb the others.
         sleep(Duration::from_millis(cluster.random(0..=1000))).await;
         cluster.world.crash(cluster.config(node).machine).await;
@@ -417,7 +436,7 @@ impl<'a> Operator<'a> {
             .iter()
             .any(|member| cluster.initial_members.contains(member))
         {
-            cluster.reach("no initial member left");
+            cluster.record_situation("no initial member left");
         }
         cluster.count_procedure("remove");
         Ok(())
@@ -430,10 +449,11 @@ impl<'a> Operator<'a> {
         config.address.set_port(config.address.port() + 1);
         cluster.install(node, config);
         for member in cluster.members() {
-            cluster.reconfigure(member, Edit::default());
+            cluster.reconfigure(member, ConfigEdit::default());
         }
         let address = HostAddress::try_from(config.address).map_err(setup_failed)?;
-        self.change("move", Change::Move(node, address)).await?;
+        self.change_membership("move", Change::Move(node, address))
+            .await?;
         cluster.count_procedure("move");
         Ok(())
     }
@@ -443,20 +463,24 @@ impl<'a> Operator<'a> {
         let group = cluster.pick(&cluster.groups());
         match cluster.random(0..=3) {
             0 => {
-                let edit = Edit {
+                let edit = ConfigEdit {
                     preferred_leader: Some(node),
-                    ..Edit::default()
+                    ..ConfigEdit::default()
                 };
                 let prefer = |member| cluster.reconfigure(member, edit);
                 cluster.members().into_iter().for_each(prefer);
             }
-            1 if cluster.hosted.is_some() => {
-                let after = Duration::from_millis(50 << cluster.random(0..=7));
-                cluster.signal(node, Signal::RestartGroup(group, after));
+            1 if cluster.hosted_groups.is_some() => {
+                let downtime = Duration::from_millis(50 << cluster.random(0..=7));
+                cluster.signal(node, Signal::RestartGroup(group, downtime));
             }
             _ => {
                 let group = cluster.operator()?.group(group);
-                if group.transfer_leadership(Some(node), COMMAND).await.is_ok() {
+                if group
+                    .transfer_leadership(Some(node), COMMAND_TIMEOUT)
+                    .await
+                    .is_ok()
+                {
                     cluster.count_procedure("transfer");
                 }
             }
@@ -466,7 +490,7 @@ impl<'a> Operator<'a> {
 
     /// Gives `node` a certificate that expires within seconds. The node must return to the one in
     /// its directory by itself.
-    fn shorten_certificate(&self, node: NodeId) -> Result<(), Violation> {
+    fn install_short_lived_certificate(&self, node: NodeId) -> Result<(), Violation> {
         let cluster = self.cluster;
         let (now, validity) = (
             platform::wall_clock(),
@@ -480,11 +504,11 @@ impl<'a> Operator<'a> {
         );
         let name = format!("short-lived-{}", cluster.world.elapsed().as_millis());
         let file = |extension| cluster.path.join(format!("{name}.{extension}"));
-        let saved = issued.and_then(|issued| issued.save(&file("pem"), &file("key")));
-        saved.map_err(setup_failed)?;
-        let edit = Edit {
+        let save_result = issued.and_then(|issued| issued.save(&file("pem"), &file("key")));
+        save_result.map_err(setup_failed)?;
+        let edit = ConfigEdit {
             identity: Some(&name),
-            ..Edit::default()
+            ..ConfigEdit::default()
         };
         cluster.reconfigure(node, edit);
         Ok(())
@@ -498,12 +522,9 @@ impl<'a> Operator<'a> {
         let command = BackupCommand::draw(cluster, cluster.pick(&[0, 1]));
         let started_at = self.history.now(cluster);
         let command = async |client| command.run(&client, |_| {}).await;
-        let file = self.persist("backup", command).await?;
+        let file = self.retry_until_success("backup", command).await?;
         let interval = (started_at, self.history.now(cluster));
-        self.backup = Some(TakenBackup {
-            file,
-            during: interval,
-        });
+        self.backup = Some(TakenBackup { file, interval });
         cluster.count_procedure("backup");
         Ok(())
     }

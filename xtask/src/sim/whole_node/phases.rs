@@ -19,12 +19,12 @@ use net_quic::simulation::World;
 use std::{rc::Rc, time::Duration};
 
 /// With fewer `--operations` than this, the default, no run is long.
-const LONG_FROM: u64 = 200;
+const LONG_RUN_OPERATIONS_MIN: u64 = 200;
 /// A long run ends after this many calm phases even if it is not deep yet.
 const CALM_PHASES_MAX: usize = 8;
-const CALM_PHASE: Duration = Duration::from_millis(1500);
+const CALM_PHASE_DURATION: Duration = Duration::from_millis(1500);
 /// The faults whose remedy is a membership procedure.
-const MAINTENANCE: [FaultKind; 4] = [
+const MAINTENANCE_FAULTS: [FaultKind; 4] = [
     FaultKind::Add,
     FaultKind::Remove,
     FaultKind::Readmit,
@@ -40,72 +40,76 @@ pub(super) async fn run(
     faults: &[FaultKind],
 ) -> Result<Option<TakenBackup>, Violation> {
     let world = &cluster.world;
-    let (injected, operator_faults): (Vec<_>, Vec<_>) =
+    let (injected_faults, operator_faults): (Vec<_>, Vec<_>) =
         faults.iter().partition(|kind| World::FAULTS.contains(kind));
     let has_databases = cluster.launcher.application() == Application::Database;
     let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
-    let with_faults = async |operator: &mut Operator<'_>, operations: u64| {
+    let run_fault_phase = async |operator: &mut Operator<'_>, operations: u64| {
         // The clients spread their operations over this time.
         let duration = Duration::from_millis(operations * world.random(20..=60));
-        cluster.faults_end.set(world.elapsed() + duration);
-        let users = async {
+        cluster.faults_end_at.set(world.elapsed() + duration);
+        let client_load = async {
             match has_databases {
                 true => databases::run_clients(cluster, operations, duration).await,
                 false => clients::run(cluster, history, operations, duration).await,
             }
         };
         let load = async {
-            join(users, world.inject_random_faults(&injected, duration))
-                .await
-                .0
+            join(
+                client_load,
+                world.inject_random_faults(&injected_faults, duration),
+            )
+            .await
+            .0
         };
         let operate = async {
             await_bootstrap(cluster).await?;
-            operator.run(&operator_faults, &injected).await
+            operator.run(&operator_faults, &injected_faults).await
         };
         let ((), backup) = try_join(load, operate).await?;
         world.heal();
-        monitoring::nodes_become_ready(cluster).await?;
+        monitoring::wait_until_ready(cluster).await?;
         Ok::<_, Violation>(backup)
     };
     if is_log
-        && cluster.may_change()
+        && cluster.can_change_membership()
         && cluster.members().len() < 3
         && settings.allows(FaultKind::Add)
         && !cluster.one_in(4)
     {
         await_bootstrap(cluster).await?;
-        operator.grow().await?;
+        operator.grow_to_three_members().await?;
         if cluster.initial_members.len() == 1 && settings.allows(FaultKind::Wipe) {
-            lost_disks::of_only_initial_member(cluster, operator).await?;
+            lost_disks::replace_sole_initial_member_disk(cluster, operator).await?;
         }
     }
-    let mut backup = with_faults(operator, settings.operations).await?;
+    let mut backup = run_fault_phase(operator, settings.operations).await?;
     if !has_databases && cluster.tally.borrow().operations == 0 {
         // The faults have left no quorum, and the final checks would have no data.
-        clients::run(cluster, history, 20, CALM_PHASE / 3).await?;
+        clients::run(cluster, history, 20, CALM_PHASE_DURATION / 3).await?;
     }
-    if has_databases || settings.operations < LONG_FROM || !cluster.one_in(3) {
+    if has_databases || settings.operations < LONG_RUN_OPERATIONS_MIN || !cluster.one_in(3) {
         return Ok(backup);
     }
-    let maintenance = MAINTENANCE
+    let maintenance_faults = MAINTENANCE_FAULTS
         .into_iter()
         .filter(|kind| settings.allows(*kind));
-    let maintenance: Vec<_> = maintenance.collect();
+    let maintenance_faults: Vec<_> = maintenance_faults.collect();
     let may_replace = settings.allows(FaultKind::Add) && settings.allows(FaultKind::Remove);
-    if is_log && may_replace && cluster.may_change() && cluster.one_in(4) {
+    if is_log && may_replace && cluster.can_change_membership() && cluster.one_in(4) {
         operator.replace_initial_members().await?;
     }
     for _ in 0..CALM_PHASES_MAX {
-        cluster.reach("calm phase");
-        let users = clients::run(cluster, history, DEEP_OPERATIONS, CALM_PHASE);
-        try_join(users, operator.maintain(&maintenance)).await?;
-        backup = with_faults(operator, settings.operations / 4)
+        cluster.record_situation("calm phase");
+        let client_load = clients::run(cluster, history, DEEP_OPERATIONS, CALM_PHASE_DURATION);
+        try_join(client_load, operator.run_maintenance(&maintenance_faults)).await?;
+        backup = run_fault_phase(operator, settings.operations / 4)
             .await?
             .or(backup);
         let tally = cluster.tally.borrow();
-        let lacks_procedures =
-            is_log && !maintenance.is_empty() && tally.membership_procedures() < DEEP_PROCEDURES;
+        let lacks_procedures = is_log
+            && !maintenance_faults.is_empty()
+            && tally.membership_procedures() < DEEP_PROCEDURES;
         if tally.operations >= DEEP_OPERATIONS && !lacks_procedures {
             break;
         }
@@ -116,7 +120,7 @@ pub(super) async fn run(
 /// Unnamed disks need all initial members once, so the operator changes nothing before that.
 async fn await_bootstrap(cluster: &Cluster) -> Result<(), Violation> {
     if cluster.is_bootstrapping.get() {
-        monitoring::nodes_become_ready(cluster).await?;
+        monitoring::wait_until_ready(cluster).await?;
         cluster.is_bootstrapping.set(false);
     }
     Ok(())

@@ -7,8 +7,8 @@ use super::{
     cluster::{Cluster, MEMBERS_MAX, Signal},
     mistakes,
     monitoring::Scraper,
-    space::SmallNode,
-    starter::{self, AnyReplica, Application, Starter},
+    space::SmallVolumeNode,
+    starter::{self, AnyReplica, Application, ReplicaStarter},
 };
 use bench::ready_made;
 use consensus_core::{
@@ -60,7 +60,7 @@ pub(crate) trait Launcher {
     /// Like `serve`, without drawn options.
     fn serve_with_defaults<'a>(
         &'a self,
-        node: &'a SmallNode,
+        node: &'a SmallVolumeNode,
         process: Node,
     ) -> LocalBoxFuture<'a, Result<(), Box<dyn Error>>>;
     fn create_cluster(
@@ -69,14 +69,14 @@ pub(crate) trait Launcher {
         dir: &Path,
         addresses: &[SocketAddr],
         options: RecoveryOptions<'_>,
-    ) -> NewCluster;
-    fn read_survivor(&self, data: &Path) -> Result<Survivor, RecoveryError>;
-    fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError>;
+    ) -> CreateClusterResult;
+    fn read_survivor(&self, data_dir: &Path) -> Result<Survivor, RecoveryError>;
+    fn read_host(&self, data_dir: &Path) -> Result<HostSurvivor, RecoveryError>;
     /// The last entry of each group that a recovery could take from a disk that may be damaged.
-    fn salvage(&self, data: &Path, is_host: bool) -> Result<Vec<Index>, RecoveryError>;
+    fn salvage(&self, data_dir: &Path, is_host: bool) -> Result<Vec<Index>, RecoveryError>;
 }
 
-type NewCluster = Result<ClusterDir, RecoveryError>;
+type CreateClusterResult = Result<ClusterDir, RecoveryError>;
 
 /// Draws the options of a cluster of `nodes`. `adjust` applies those of the command line.
 pub(crate) fn launcher<A: Runnable>(
@@ -88,7 +88,7 @@ pub(crate) fn launcher<A: Runnable>(
     let mut options = A::draw(&members, &mut |range| rng.within(range));
     adjust(&mut options);
     let (application, starter) = starter::draw(rng);
-    Rc::new(Program::<A> {
+    Rc::new(NodeProgram::<A> {
         application,
         starter,
         members,
@@ -97,7 +97,7 @@ pub(crate) fn launcher<A: Runnable>(
     })
 }
 
-fn draw_runtime(cluster: &Cluster, options: &mut runtime::Options) {
+fn draw_runtime_options(cluster: &Cluster, options: &mut runtime::Options) {
     options.placement = cluster.pick(&[Placement::Apart, Placement::Together]);
     options.batch = cluster.pick(&[1, 8, options.batch]);
     options.calls_open = cluster.pick(&[4, options.calls_open, options.calls_open]);
@@ -106,7 +106,7 @@ fn draw_runtime(cluster: &Cluster, options: &mut runtime::Options) {
     options.disk_backlog = cluster.pick(&[4 << 10, options.disk_backlog]);
 }
 
-fn draw_transport(cluster: &Cluster, limits: &mut net_quic::Limits) {
+fn draw_transport_limits(cluster: &Cluster, limits: &mut net_quic::Limits) {
     let (age, rate) = (limits.connection_age, limits.snapshot_bytes_per_second);
     limits.connection_age = cluster.pick(&[Duration::from_secs(4), age, age]);
     limits.snapshot_bytes_per_second = cluster.pick(&[256 << 10, rate]);
@@ -115,17 +115,17 @@ fn draw_transport(cluster: &Cluster, limits: &mut net_quic::Limits) {
 }
 
 /// Applies the options of the command line.
-type Adjust<Options> = Box<dyn Fn(&mut Options)>;
+type OptionOverrides<Options> = Box<dyn Fn(&mut Options)>;
 
-struct Program<A: Runnable> {
-    starter: Starter<A>,
+struct NodeProgram<A: Runnable> {
+    starter: ReplicaStarter<A>,
     application: Application,
     members: Members,
     options: A::Options,
-    adjust: Adjust<A::Options>,
+    adjust: OptionOverrides<A::Options>,
 }
 
-impl<A: Runnable> Program<A> {
+impl<A: Runnable> NodeProgram<A> {
     /// Every start has other settings, as far as the nodes of a cluster may differ.
     fn draw_options(&self, cluster: &Cluster) -> A::Options {
         let mut options = A::draw_for_node(&self.options, &mut |range| cluster.random(range));
@@ -143,8 +143,8 @@ impl<A: Runnable> Program<A> {
         settings.joins = cluster.draw_joins(node, GroupId(0), config.joins);
         settings.listen = Some(config.address);
         settings.protocol = self.draw_options(cluster);
-        draw_runtime(cluster, &mut settings.runtime);
-        draw_transport(cluster, &mut settings.limits);
+        draw_runtime_options(cluster, &mut settings.runtime);
+        draw_transport_limits(cluster, &mut settings.limits);
         Ok(settings)
     }
 
@@ -159,20 +159,24 @@ impl<A: Runnable> Program<A> {
         // The server's hosts have no group 0. For the only initial member, it needs the peers that
         // `--rejoin` adds to the file, which this operator does not keep.
         let suits_server = self.application == Application::BuiltInService
-            && cluster.hosted.is_none()
+            && cluster.hosted_groups.is_none()
             && cluster.initial_members != [node];
         if suits_server && cluster.one_in(2) {
             cluster.write_config(node);
             let file = cluster.config_file(node);
-            let started =
+            let start_result =
                 consensus_node::node::start::<A>(&file, settings.protocol, settings.link).await;
-            let replicas = started.map_err(|error| std::io::Error::other(format!("{error:#}")))?;
+            let replicas =
+                start_result.map_err(|error| std::io::Error::other(format!("{error:#}")))?;
             cluster.dir.keep_renewed(replicas.first());
-            cluster.reach("started by the server");
+            cluster.record_situation("started by the server");
             return Ok((None, vec![Box::new(replicas)]));
         }
-        if cluster.hosted.is_none() {
-            return Ok((None, vec![(self.starter.single)(cluster, settings).await?]));
+        if cluster.hosted_groups.is_none() {
+            return Ok((
+                None,
+                vec![(self.starter.start_single)(cluster, settings).await?],
+            ));
         }
         let mut host = cluster.dir.host_settings(node)?;
         (host.nodes, host.listen) = (cluster.addresses(), settings.listen);
@@ -193,30 +197,36 @@ impl<A: Runnable> Program<A> {
     ) -> Result<AnyReplica<A>, StartError> {
         let mut settings = ReplicaSettings::new(group, self.members.iter());
         settings.joins = cluster.config(host.id()).joins != Joins::Founds
-            || cluster.replaced.borrow().contains(&(group, host.id()));
-        let record = Joins::stored(&cluster.dir.data(host.id()), group);
-        if settings.joins && cluster.initial_members == [host.id()] && matches!(record, Ok(None)) {
+            || cluster
+                .replaced_replicas
+                .borrow()
+                .contains(&(group, host.id()));
+        let stored_joins = Joins::stored(&cluster.dir.data(host.id()), group);
+        if settings.joins
+            && cluster.initial_members == [host.id()]
+            && matches!(stored_joins, Ok(None))
+        {
             // The only initial member has removed its replica, and needs other members to join.
             settings.founders.extend(cluster.members());
         }
         settings.joins &= cluster.draw_joins(host.id(), group, Joins::New) == Joins::New;
         settings.protocol = self.draw_options(cluster);
-        draw_runtime(cluster, &mut settings.runtime);
-        (self.starter.hosted)(cluster, host, settings).await
+        draw_runtime_options(cluster, &mut settings.runtime);
+        (self.starter.start_hosted)(cluster, host, settings).await
     }
 
     /// Sometimes starts the node with settings that it must reject.
     ///
     /// # Errors
     /// The mistake, if the node has started.
-    async fn start_wrongly(
+    async fn try_misconfigured_start(
         &self,
         cluster: &Cluster,
         node: NodeId,
         is_running: bool,
     ) -> Result<(), String> {
         if let Ok(mut settings) = self.settings(cluster, node)
-            && let Some(mistake) = mistakes::make(cluster, &mut settings, is_running)
+            && let Some(mistake) = mistakes::maybe_misconfigure(cluster, &mut settings, is_running)
         {
             let Err(error) = ready_made::start(settings).await else {
                 return Err(format!("the node accepts {mistake}"));
@@ -248,20 +258,20 @@ impl<A: Runnable> Program<A> {
             let (members, options) = (&Members::new(members)?, &self.draw_options(cluster));
             // The same holds for a replaced replica, so its group would need another list.
             let mut groups = node::stored_groups(&log)?;
-            groups.retain(|group| !cluster.replaced.borrow().contains(&(*group, id)));
+            groups.retain(|group| !cluster.replaced_replicas.borrow().contains(&(*group, id)));
             node::check_stored::<A>(&log, groups, members, options)?;
-            let stored = node::stored_members::<A>(&log, GroupId(0), members, options);
-            match stored.is_none() && A::CONTRACT == Contract::ReplicatedLog {
+            let stored_members = node::stored_members::<A>(&log, GroupId(0), members, options);
+            match stored_members.is_none() && A::CONTRACT == Contract::ReplicatedLog {
                 true => Err("the membership cannot be read".into()),
                 false => Ok(()),
             }
         };
         match check() {
             Ok(()) => cluster.count_check("offline_check_passes", 1),
-            Err(_) if cluster.bad_disk.get() == Some(id) => {}
+            Err(_) if cluster.bad_disk_node.get() == Some(id) => {}
             Err(error) => {
                 let detail = format!("node {id}: {}", explain(&*error));
-                cluster.report("offline_check_passes", detail);
+                cluster.report_violation("offline_check_passes", detail);
             }
         }
     }
@@ -274,12 +284,12 @@ impl<A: Runnable> Program<A> {
     ) -> Result<(), Box<dyn Error>> {
         let file = cluster.config_file(id);
         let mut reloader = Reloader::new(&file, Config::read(&file)?);
-        self.start_wrongly(cluster, id, false).await?;
-        if cluster.bad_disk.get() == Some(id) || cluster.one_in(3) {
+        self.try_misconfigured_start(cluster, id, false).await?;
+        if cluster.bad_disk_node.get() == Some(id) || cluster.one_in(3) {
             self.check_offline(cluster, id);
         }
         let link = cluster
-            .has_links
+            .has_emulated_links
             .then(|| LinkControl::new(cluster.random(0..=u64::MAX)));
         let (host, mut replicas) = match self.start(cluster, id, link.clone()).await {
             Err(StartError::ForeignState { .. })
@@ -288,7 +298,7 @@ impl<A: Runnable> Program<A> {
                 cluster.count_check("foreign_state_rejected", 1);
                 return Ok(());
             }
-            started => started?,
+            start_result => start_result?,
         };
         if cluster.has_huge_values {
             // The node raises this to its minimum.
@@ -296,17 +306,17 @@ impl<A: Runnable> Program<A> {
                 .iter()
                 .for_each(|replica| replica.node().set_log_memory(0));
         }
-        if let Err(accepted) = self.start_wrongly(cluster, id, true).await {
+        if let Err(accepted_mistake) = self.try_misconfigured_start(cluster, id, true).await {
             // This is correct only if the first node has failed and released the directory.
-            let stopped = timeout(Duration::from_secs(10), replicas[0].wait()).await;
-            stopped.map_err(|_| accepted)??;
+            let exit_result = timeout(Duration::from_secs(10), replicas[0].wait()).await;
+            exit_result.map_err(|_| accepted_mistake)??;
         }
         let (sender, mut signals) = mpsc::unbounded_channel();
         cluster.signals.borrow_mut().insert(id, sender);
         let leader_epoch = Rc::new(Cell::new(None));
-        let reported = Rc::clone(&leader_epoch);
-        process.report_leadership(move || reported.get());
-        let (mut polls, mut scraper) = (interval(POLL_INTERVAL), Scraper::default());
+        let reported_epoch = Rc::clone(&leader_epoch);
+        process.report_leadership(move || reported_epoch.get());
+        let (mut poll_timer, mut scraper) = (interval(POLL_INTERVAL), Scraper::default());
         loop {
             let signal = tokio::select! {
                 (stopped, ..) = select_all(replicas.iter_mut().map(|replica| replica.wait())) => {
@@ -315,36 +325,36 @@ impl<A: Runnable> Program<A> {
                 }
                 () = process.terminated() => break,
                 signal = signals.recv() => signal,
-                _ = polls.tick() => None,
+                _ = poll_timer.tick() => None,
             };
             let status = replicas[0].node().status();
             mistakes::check_blank_disk_is_ignored(cluster, id, &status);
             let epoch = status.log.map_or(Epoch::ZERO, |log| log.epoch);
             leader_epoch.set((status.leader == Some(id)).then_some(epoch));
-            let (host, first) = (host.as_ref(), replicas[0].node());
-            let readiness = host.map_or_else(|| first.readiness(), Host::readiness);
-            let applied = first.counts().applied;
+            let (host, first_replica) = (host.as_ref(), replicas[0].node());
+            let readiness = host.map_or_else(|| first_replica.readiness(), Host::readiness);
+            let applied = first_replica.counts().applied;
             super::true_readiness::observe(
                 cluster,
                 id,
                 readiness.is_ok(),
-                &first.status(),
+                &first_replica.status(),
                 applied,
             );
-            super::copies::maybe_take(cluster, id);
+            super::copies::maybe_take_copy(cluster, id);
             cluster.readiness.borrow_mut().insert(id, readiness);
-            if first.snapshots().received > 0 {
-                cluster.reach("snapshot received");
+            if first_replica.snapshots().received > 0 {
+                cluster.record_situation("snapshot received");
             }
             if cluster.one_in(30) {
                 scraper.scrape(
                     cluster,
                     id,
-                    &host.map_or_else(|| first.metrics(), Host::metrics),
+                    &host.map_or_else(|| first_replica.metrics(), Host::metrics),
                 );
             }
             if let Some(link) = &link
-                && cluster.world.elapsed() >= cluster.faults_end.get()
+                && cluster.world.elapsed() >= cluster.faults_end_at.get()
             {
                 link.command("clear")?;
             }
@@ -357,25 +367,28 @@ impl<A: Runnable> Program<A> {
                     cluster.count_procedure("reload");
                     // Timeouts with which this node could have started.
                     let options = self.draw_options(cluster);
-                    if first.set_timeouts(&options, Leases::Possible).is_ok() {
+                    if first_replica
+                        .set_timeouts(&options, Leases::Possible)
+                        .is_ok()
+                    {
                         cluster.count_procedure("set timeouts");
                     }
                 }
-                Some(Signal::RestartGroup(group, after)) => {
+                Some(Signal::RestartGroup(group, downtime)) => {
                     let (host, index) = (host.ok_or("not a host")?, group.0 as usize);
                     replicas.remove(index).shutdown().await?;
-                    tokio::time::sleep(after).await;
+                    tokio::time::sleep(downtime).await;
                     replicas.insert(index, self.start_hosted(cluster, host, group).await?);
                     // The group's counters start again.
                     scraper = Scraper::default();
                 }
-                Some(Signal::ReplaceReplica(group, disk)) => {
+                Some(Signal::ReplaceReplica(group, disk_tx)) => {
                     let (host, index) = (host.ok_or("not a host")?, group.0 as usize);
                     host.remove(group).await?;
                     cluster.replicas.delete_state(group, id);
-                    cluster.replaced.borrow_mut().insert((group, id));
+                    cluster.replaced_replicas.borrow_mut().insert((group, id));
                     replicas[index] = self.start_hosted(cluster, host, group).await?;
-                    let _ = disk.send(replicas[index].node().disk());
+                    let _ = disk_tx.send(replicas[index].node().disk());
                     scraper = Scraper::default();
                 }
             }
@@ -388,7 +401,7 @@ impl<A: Runnable> Program<A> {
     }
 }
 
-impl<A: Runnable> Launcher for Program<A> {
+impl<A: Runnable> Launcher for NodeProgram<A> {
     fn name(&self) -> &'static str {
         A::NAME
     }
@@ -432,8 +445,9 @@ impl<A: Runnable> Launcher for Program<A> {
         // Explicit quorum sizes stay as they are when members are added or removed.
         (1..=MEMBERS_MAX).all(|count| {
             let members = Members::new((1..=count).map(NodeId));
-            let needed = members.map(|members| A::needed(&options, &members));
-            needed.is_ok_and(|needed| needed <= consensus_core::majority(count.into()))
+            let quorum_size = members.map(|members| A::needed(&options, &members));
+            quorum_size
+                .is_ok_and(|quorum_size| quorum_size <= consensus_core::majority(count.into()))
         })
     }
 
@@ -448,7 +462,7 @@ impl<A: Runnable> Launcher for Program<A> {
 
     fn serve_with_defaults<'a>(
         &'a self,
-        node: &'a SmallNode,
+        node: &'a SmallVolumeNode,
         process: Node,
     ) -> LocalBoxFuture<'a, Result<(), Box<dyn Error>>> {
         let mut options = A::Options::default();
@@ -462,22 +476,22 @@ impl<A: Runnable> Launcher for Program<A> {
         dir: &Path,
         addresses: &[SocketAddr],
         options: RecoveryOptions<'_>,
-    ) -> NewCluster {
+    ) -> CreateClusterResult {
         recovery::create_cluster::<A>(source, dir, addresses, options)
     }
 
-    fn read_survivor(&self, data: &Path) -> Result<Survivor, RecoveryError> {
-        Survivor::read::<A>(data)
+    fn read_survivor(&self, data_dir: &Path) -> Result<Survivor, RecoveryError> {
+        Survivor::read::<A>(data_dir)
     }
 
-    fn read_host(&self, data: &Path) -> Result<HostSurvivor, RecoveryError> {
-        HostSurvivor::read::<A>(data)
+    fn read_host(&self, data_dir: &Path) -> Result<HostSurvivor, RecoveryError> {
+        HostSurvivor::read::<A>(data_dir)
     }
 
-    fn salvage(&self, data: &Path, is_host: bool) -> Result<Vec<Index>, RecoveryError> {
+    fn salvage(&self, data_dir: &Path, is_host: bool) -> Result<Vec<Index>, RecoveryError> {
         let survivors = match is_host {
-            true => HostSurvivor::best(&[HostSurvivor::read_damaged::<A>(data)?])?,
-            false => vec![Survivor::read_damaged::<A>(data)?],
+            true => HostSurvivor::best(&[HostSurvivor::read_damaged::<A>(data_dir)?])?,
+            false => vec![Survivor::read_damaged::<A>(data_dir)?],
         };
         Ok(survivors.iter().map(Survivor::last).collect())
     }

@@ -32,41 +32,42 @@ const LATE_GROUP: GroupId = GroupId(0);
 
 /// Sometimes stops all nodes and recovers a new cluster. It must hold every acknowledged write
 /// that the survivors have, in their logs or in their states.
-pub(super) async fn cluster_recovers(
-    cluster: &Cluster,
-    history: &History,
-) -> Result<(), Violation> {
+pub(super) async fn check_recovery(cluster: &Cluster, history: &History) -> Result<(), Violation> {
     let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
     let is_on_disk = cluster.launcher.application() == Application::StateOnDisk;
     if !(is_log || cluster.launcher.name() == Paxos::NAME) || !cluster.one_in(2) {
         return Ok(());
     }
     let (started_at, mut survivors) = (history.now(cluster), cluster.members());
-    let first = cluster.random(1..=survivors.len() as u64);
-    survivors.rotate_left(first as usize);
-    if is_log && cluster.may_lose_one() && !cluster.one_in(3) {
+    let rotation = cluster.random(1..=survivors.len() as u64);
+    survivors.rotate_left(rotation as usize);
+    if is_log && cluster.can_lose_one_node() && !cluster.one_in(3) {
         // Any one replica is enough once it has converged and its lazy records are written.
-        checks::replicas_converge(cluster).await?;
+        checks::check_convergence(cluster).await?;
         sleep(Duration::from_secs(1)).await;
         survivors.truncate(1);
         if is_on_disk {
-            outrun_the_log(cluster, survivors[0]).await?;
+            apply_ahead_of_log(cluster, survivors[0]).await?;
         }
         cluster.count_procedure("recover from a minority");
     }
     cluster.stop().await;
     cluster.world.heal();
-    let recovered = cluster.successor(cluster.hosted, |dir, addresses| {
+    let recovered_cluster = cluster.start_successor(cluster.hosted_groups, |dir, addresses| {
         recover(cluster, &survivors, dir, addresses)
             .map_err(|error| violation(PROPERTY, explain(&error)))
     })?;
-    if let Some(state) = cluster.replicas.stopped(cluster, LATE_GROUP, survivors[0]) {
+    if let Some(state) = cluster
+        .replicas
+        .open_stopped_store(cluster, LATE_GROUP, survivors[0])
+    {
         let get = kv::encode(&kv::Operation::Get {
             key: LATE_KEY.into(),
         });
-        let expected_version = version(state.read(state.applied(), &get))?;
-        let recovered_version =
-            version(clients::read_once(&recovered.client()?, None, &get, &|_| true).await?)?;
+        let expected_version = decode_version(state.read(state.applied(), &get))?;
+        let recovered_version = decode_version(
+            clients::read_with_retries(&recovered_cluster.client()?, None, &get, &|_| true).await?,
+        )?;
         if recovered_version < expected_version {
             let detail = format!(
                 "the survivor's state has {expected_version:?}, and the new cluster {recovered_version:?}"
@@ -81,11 +82,11 @@ pub(super) async fn cluster_recovers(
         .map(|group| (group, None))
         .collect();
     let interval = || (started_at, history.now(cluster));
-    checks::compare(&recovered, history, &groups, &interval, PROPERTY).await
+    checks::check_successor(&recovered_cluster, history, &groups, &interval, PROPERTY).await
 }
 
 /// Lets `node` apply writes that its stalled log does not get, and then kills it.
-async fn outrun_the_log(cluster: &Cluster, node: NodeId) -> Result<(), Violation> {
+async fn apply_ahead_of_log(cluster: &Cluster, node: NodeId) -> Result<(), Violation> {
     let machine = cluster.config(node).machine;
     cluster.world.inject(&Fault::Slowdisk(
         Target::Node(machine),
@@ -100,7 +101,7 @@ async fn outrun_the_log(cluster: &Cluster, node: NodeId) -> Result<(), Violation
     Ok(())
 }
 
-fn version(result: Bytes) -> Result<Version, Violation> {
+fn decode_version(result: Bytes) -> Result<Version, Violation> {
     match kv::Outcome::decode(result) {
         Ok(kv::Outcome::Value { version, .. }) => Ok(version),
         other => Err(violation(PROPERTY, format!("a read returns {other:?}"))),
@@ -115,35 +116,43 @@ fn recover(
 ) -> Result<ClusterDir, RecoveryError> {
     let launcher = &cluster.launcher;
     let dirs: Vec<_> = nodes.iter().map(|node| cluster.dir.data(*node)).collect();
-    let open = |survivor: &Survivor| {
+    let open_state = |survivor: &Survivor| {
         Ok(cluster
             .replicas
-            .stopped(cluster, survivor.group(), survivor.node()))
+            .open_stopped_store(cluster, survivor.group(), survivor.node()))
     };
     let options = match launcher.name() {
-        Raft::NAME => RecoveryOptions::default().with_state::<Raft, _>(open),
-        MultiPaxos::NAME => RecoveryOptions::default().with_state::<MultiPaxos, _>(open),
+        Raft::NAME => RecoveryOptions::default().with_state::<Raft, _>(open_state),
+        MultiPaxos::NAME => RecoveryOptions::default().with_state::<MultiPaxos, _>(open_state),
         _ => RecoveryOptions::default(),
     };
     if launcher.name() == Paxos::NAME {
         // Use the fewest disks that claim to be enough.
         for count in 1..=dirs.len() {
-            let read =
+            let survivors =
                 RegisterSurvivors::read::<Paxos>(&dirs[..count], &paxos::Options::default())?;
-            if read.is_quorum() {
+            if survivors.is_quorum() {
                 cluster.count_procedure("recover registers");
-                return launcher.create_cluster(Source::Registers(&read), dir, addresses, options);
+                return launcher.create_cluster(
+                    Source::Registers(&survivors),
+                    dir,
+                    addresses,
+                    options,
+                );
             }
         }
         Err(RecoveryError::NoQuorum)
-    } else if cluster.hosted.is_some() {
-        let hosts: Result<Vec<_>, _> = dirs.iter().map(|data| launcher.read_host(data)).collect();
+    } else if cluster.hosted_groups.is_some() {
+        let hosts: Result<Vec<_>, _> = dirs
+            .iter()
+            .map(|data_dir| launcher.read_host(data_dir))
+            .collect();
         launcher.create_cluster(Source::Hosts(&hosts?), dir, addresses, options)
     } else {
-        let read: Result<Vec<_>, _> = dirs
+        let survivors: Result<Vec<_>, _> = dirs
             .iter()
-            .map(|data| launcher.read_survivor(data))
+            .map(|data_dir| launcher.read_survivor(data_dir))
             .collect();
-        launcher.create_cluster(Source::Survivors(&read?), dir, addresses, options)
+        launcher.create_cluster(Source::Survivors(&survivors?), dir, addresses, options)
     }
 }

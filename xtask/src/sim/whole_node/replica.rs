@@ -17,7 +17,7 @@ use std::{
 };
 
 /// The command of `keep_time`. It leaves the data unchanged.
-const TICK: &[u8] = &[0xff];
+const TICK_COMMAND: &[u8] = &[0xff];
 
 /// What the replicas of a group have done.
 #[derive(Default)]
@@ -27,13 +27,13 @@ struct GroupHistory {
     /// The node that ran the leader's task in each epoch.
     leaders: BTreeMap<Epoch, NodeId>,
     /// The epochs whose task is running.
-    running: BTreeSet<Epoch>,
+    running_epochs: BTreeSet<Epoch>,
     comparisons: u64,
     violation: Option<Violation>,
 }
 
 impl GroupHistory {
-    fn report(&mut self, property: &'static str, detail: String) {
+    fn report_violation(&mut self, property: &'static str, detail: String) {
         self.violation.get_or_insert(violation(property, detail));
     }
 }
@@ -43,12 +43,12 @@ struct LeaderTask(Arc<Mutex<GroupHistory>>, Epoch);
 
 impl Drop for LeaderTask {
     fn drop(&mut self) {
-        lock(&self.0).running.remove(&self.1);
+        lock(&self.0).running_epochs.remove(&self.1);
     }
 }
 
 #[derive(Clone, Default)]
-struct State {
+struct StoreState {
     data: KeyValue,
     applied: Index,
 }
@@ -57,9 +57,9 @@ struct State {
 #[derive(Default)]
 struct StateFile {
     /// As of the last batch.
-    written: State,
+    written: StoreState,
     /// As of the last `make_durable`.
-    durable: State,
+    durable: StoreState,
     /// The owner, and the disk of the node that stored it.
     owner: Option<(String, Option<DiskId>)>,
 }
@@ -74,11 +74,11 @@ pub(super) struct Store {
     node: NodeId,
     disk: Option<DiskId>,
     /// `Shared` needs a state that is `Sync`.
-    state: Mutex<State>,
+    state: Mutex<StoreState>,
     /// `None` for a state in memory.
     file: Option<Arc<Mutex<StateFile>>>,
     /// For a state that is flushed in the background: what the next `make_durable` finds flushed.
-    flushing: Option<Mutex<State>>,
+    flushing_state: Option<Mutex<StoreState>>,
     history: Arc<Mutex<GroupHistory>>,
 }
 
@@ -86,7 +86,7 @@ impl StateMachine for Store {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         let (node, mut state, mut history) = (self.node, lock(&self.state), lock(&self.history));
         let result = match command {
-            TICK => Bytes::new(),
+            TICK_COMMAND => Bytes::new(),
             _ => state.data.apply(index, command),
         };
         let entry = (consensus_core::digest(&command), result.clone(), node);
@@ -96,21 +96,21 @@ impl StateMachine for Store {
             .or_insert(entry.clone())
             .clone();
         history.comparisons += 1;
-        let last = std::mem::replace(&mut state.applied, index);
+        let last_applied = std::mem::replace(&mut state.applied, index);
         if self
             .file
             .iter()
             .any(|file| lock(file).is_foreign(self.disk))
         {
             let detail = format!("node {node} applies {index} to the state of another log");
-            history.report("foreign_state_rejected", detail);
-        } else if index <= last {
-            let detail = format!("node {node} applies {index} after {last}");
-            history.report("equal_replicas", detail);
+            history.report_violation("foreign_state_rejected", detail);
+        } else if index <= last_applied {
+            let detail = format!("node {node} applies {index} after {last_applied}");
+            history.report_violation("equal_replicas", detail);
         } else if (entry.0, entry.1) != (first.0, first.1) {
             let first = first.2;
             let detail = format!("nodes {first} and {node} differ in command or result at {index}");
-            history.report("equal_replicas", detail);
+            history.report_violation("equal_replicas", detail);
         }
         result
     }
@@ -137,8 +137,10 @@ impl StateMachine for Store {
 
     fn make_durable(&mut self) -> Option<Index> {
         let mut file = lock(self.file.as_ref()?);
-        file.durable = match &self.flushing {
-            Some(flushing) => std::mem::replace(&mut *lock(flushing), file.written.clone()),
+        file.durable = match &self.flushing_state {
+            Some(flushing_state) => {
+                std::mem::replace(&mut *lock(flushing_state), file.written.clone())
+            }
             None => file.written.clone(),
         };
         Some(file.durable.applied)
@@ -185,22 +187,22 @@ impl StateMachine for Store {
     }
 }
 
-type Replica = (GroupId, NodeId);
+type ReplicaKey = (GroupId, NodeId);
 
 /// The stores of all replicas in a cluster.
 #[derive(Default)]
-pub(super) struct Replicas {
+pub(super) struct ReplicaStores {
     histories: RefCell<BTreeMap<GroupId, Arc<Mutex<GroupHistory>>>>,
     /// The store of each replica's latest start.
-    stores: RefCell<BTreeMap<Replica, Shared<Store>>>,
-    files: RefCell<BTreeMap<Replica, Arc<Mutex<StateFile>>>>,
+    stores: RefCell<BTreeMap<ReplicaKey, Shared<Store>>>,
+    files: RefCell<BTreeMap<ReplicaKey, Arc<Mutex<StateFile>>>>,
 }
 
 fn disk_of(cluster: &Cluster, node: NodeId) -> Option<DiskId> {
     Some(wal::whose(&cluster.dir.data(node)).ok()?.1)
 }
 
-impl Replicas {
+impl ReplicaStores {
     fn history(&self, group: GroupId) -> Arc<Mutex<GroupHistory>> {
         Arc::clone(self.histories.borrow_mut().entry(group).or_default())
     }
@@ -212,18 +214,18 @@ impl Replicas {
         group: GroupId,
         node: NodeId,
     ) -> Arc<Mutex<GroupHistory>> {
-        match cluster.initial_members == [node] && cluster.blank_disk.get() == Some(node) {
+        match cluster.initial_members == [node] && cluster.blank_disk_node.get() == Some(node) {
             true => Arc::default(),
             false => self.history(group),
         }
     }
 
     /// The nodes on which a task of `while_leading` is running.
-    pub(super) fn leader_tasks(&self, group: GroupId) -> Vec<NodeId> {
+    pub(super) fn leader_task_nodes(&self, group: GroupId) -> Vec<NodeId> {
         let history = self.history(group);
         let history = lock(&history);
         history
-            .running
+            .running_epochs
             .iter()
             .map(|epoch| history.leaders[epoch])
             .collect()
@@ -246,12 +248,12 @@ impl Replicas {
             }
             file.written.clone()
         });
-        let flushing = state.clone().filter(|_| cluster.one_in(3));
-        if flushing.is_some() {
-            cluster.reach("lagging make_durable");
+        let flushing_state = state.clone().filter(|_| cluster.one_in(3));
+        if flushing_state.is_some() {
+            cluster.record_situation("lagging make_durable");
         }
         let store = Shared::new(Store {
-            flushing: flushing.map(Mutex::new),
+            flushing_state: flushing_state.map(Mutex::new),
             node,
             disk: disk_of(cluster, node),
             state: Mutex::new(state.unwrap_or_default()),
@@ -264,11 +266,16 @@ impl Replicas {
     }
 
     /// The state on disk of a stopped replica, for a recovery.
-    pub(super) fn stopped(&self, cluster: &Cluster, group: GroupId, node: NodeId) -> Option<Store> {
+    pub(super) fn open_stopped_store(
+        &self,
+        cluster: &Cluster,
+        group: GroupId,
+        node: NodeId,
+    ) -> Option<Store> {
         let file = Arc::clone(self.files.borrow().get(&(group, node))?);
         let state = Mutex::new(lock(&file).written.clone());
         Some(Store {
-            flushing: None,
+            flushing_state: None,
             node,
             disk: disk_of(cluster, node),
             state,
@@ -280,9 +287,9 @@ impl Replicas {
     /// Deletes the states of `node` that belong to an earlier disk. Returns whether there was one.
     pub(super) fn delete_foreign_states(&self, cluster: &Cluster, node: NodeId) -> bool {
         let (disk, mut files) = (disk_of(cluster, node), self.files.borrow_mut());
-        let before = files.len();
+        let count_before = files.len();
         files.retain(|(_, owner), file| *owner != node || !lock(file).is_foreign(disk));
-        files.len() < before
+        files.len() < count_before
     }
 
     pub(super) fn delete_state(&self, group: GroupId, node: NodeId) {
@@ -298,13 +305,16 @@ impl Replicas {
     ) {
         const PROPERTY: &str = "one_leader_task";
         let (node, history) = (replica.id(), self.history_of(cluster, group, replica.id()));
-        let shared = Arc::clone(&history);
+        let shared_history = Arc::clone(&history);
         tokio::task::spawn_local(replica.while_leading(move |epoch| {
-            let task = LeaderTask(Arc::clone(&shared), epoch);
-            let mut history = lock(&shared);
-            history.running.insert(epoch);
-            if let Some(first) = history.leaders.insert(epoch, node) {
-                history.report(PROPERTY, format!("nodes {first} and {node} lead {epoch:?}"));
+            let task = LeaderTask(Arc::clone(&shared_history), epoch);
+            let mut history = lock(&shared_history);
+            history.running_epochs.insert(epoch);
+            if let Some(first_leader) = history.leaders.insert(epoch, node) {
+                history.report_violation(
+                    PROPERTY,
+                    format!("nodes {first_leader} and {node} lead {epoch:?}"),
+                );
             }
             async move {
                 let _running = task;
@@ -313,18 +323,18 @@ impl Replicas {
         }));
         // Not always, because a group that keeps time never quiesces.
         if cluster.one_in(4) {
-            let started = replica.keep_time(Duration::from_millis(700), move |tick| {
+            let start_result = replica.keep_time(Duration::from_millis(700), move |tick| {
                 let mut history = lock(&history);
                 if history
                     .leaders
                     .get(&tick.epoch)
                     .is_some_and(|leader| *leader != node)
                 {
-                    history.report(PROPERTY, format!("node {node} sends {tick:?}"));
+                    history.report_violation(PROPERTY, format!("node {node} sends {tick:?}"));
                 }
-                TICK.into()
+                TICK_COMMAND.into()
             });
-            started.expect("the interval is valid, and random numbers are simulated");
+            start_result.expect("the interval is valid, and random numbers are simulated");
         }
     }
 
@@ -342,11 +352,14 @@ impl Replicas {
             let detail = format!("group {group}: {}", first_violation.detail);
             return Err(violation(first_violation.property, detail));
         }
-        let data = |node: &NodeId| {
+        let data_of = |node: &NodeId| {
             let store = stores.get(&(group, *node))?;
             Some(store.read_stale(|store| lock(&store.state).data.clone()))
         };
-        if let Some(other) = nodes.iter().find(|node| data(node) != data(&nodes[0])) {
+        if let Some(other) = nodes
+            .iter()
+            .find(|node| data_of(node) != data_of(&nodes[0]))
+        {
             let detail = format!(
                 "group {group}: nodes {} and {other} hold different data at the same index",
                 nodes[0]

@@ -1,7 +1,7 @@
 //! The situations that seeds must reach. A line of code can run in every seed, although no seed
 //! reaches the history in which it is wrong.
 
-use super::{Tally, cluster::Cluster};
+use super::{RunStats, cluster::Cluster};
 use consensus_core::{Algorithm as _, Contract};
 use raft::Raft;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ enum Scope {
 
 use Scope::*;
 
-/// Each name is that of a procedure, of a check, or an argument of [`Cluster::reach`].
+/// Each name is that of a procedure, of a check, or an argument of [`Cluster::record_situation`].
 const SITUATIONS: &[(&str, Scope)] = &[
     ("one initial member", All),
     ("two initial members", All),
@@ -72,7 +72,7 @@ const DEEP_HISTORY: &str = "1000 operations and 5 membership procedures";
 pub(super) const DEEP_OPERATIONS: u64 = 1000;
 pub(super) const DEEP_PROCEDURES: u64 = 5;
 
-impl Tally {
+impl RunStats {
     pub(super) fn membership_procedures(&self) -> u64 {
         let names = ["add", "remove", "move", "rejoin", "replace a replica"].iter();
         names.filter_map(|name| self.procedures.get(name)).sum()
@@ -86,12 +86,12 @@ impl Tally {
                     && self.membership_procedures() >= DEEP_PROCEDURES
             }
             _ => {
-                self.reached.contains(name)
+                self.reached_situations.contains(name)
                     || self.procedures.contains_key(name)
                     || self.checks.get(name) > Some(&0)
             }
         };
-        self.reachable
+        self.reachable_situations
             .iter()
             .map(|name| (*name, is_reached(*name)))
             .collect()
@@ -99,8 +99,8 @@ impl Tally {
 }
 
 impl Cluster {
-    pub(super) fn reach(&self, situation: &'static str) {
-        self.tally.borrow_mut().reached.insert(situation);
+    pub(super) fn record_situation(&self, situation: &'static str) {
+        self.tally.borrow_mut().reached_situations.insert(situation);
     }
 
     pub(super) fn reachable_situations(&self) -> Vec<&'static str> {
@@ -109,8 +109,8 @@ impl Cluster {
             All => true,
             Replicated => self.has_logs(),
             Logs => is_log,
-            SingleLog => is_log && self.hosted.is_none(),
-            SingleRaft => self.launcher.name() == Raft::NAME && self.hosted.is_none(),
+            SingleLog => is_log && self.hosted_groups.is_none(),
+            SingleRaft => self.launcher.name() == Raft::NAME && self.hosted_groups.is_none(),
             Hosts => self.groups().len() > 1,
             Shards => self.shards.is_some(),
         };

@@ -1,7 +1,7 @@
 //! Runs a new cluster with default settings on volumes that its own writes can fill.
 
 use super::{
-    LIVENESS, POLL_INTERVAL,
+    LIVENESS_TIMEOUT, POLL_INTERVAL,
     cluster::{Cluster, setup_failed},
     violation,
 };
@@ -20,40 +20,40 @@ use std::{cell::Cell, error::Error, ops::Range, rc::Rc, time::Duration};
 use tokio::time::sleep;
 
 const ROOM_FOR_COMPACTION: &str = "room_for_compaction";
-const RESTARTS: &str = "starts_on_a_full_disk";
+const STARTS_ON_A_FULL_DISK: &str = "starts_on_a_full_disk";
 
 /// Large enough that the state exceeds 1 MiB, from where snapshots become rarer.
-const CAPACITY: u64 = 8 << 20;
+const VOLUME_BYTES: u64 = 8 << 20;
 const VALUE_BYTES: u64 = 8 << 10;
-const WRITERS: u64 = 4;
+const WRITER_COUNT: u64 = 4;
 /// The machines of this cluster follow those of all restored clusters.
 const FIRST_MACHINE: u16 = 2_000;
 
 /// A node on a small volume.
-pub(crate) struct SmallNode {
+pub(crate) struct SmallVolumeNode {
     dir: ClusterDir,
     id: NodeId,
     members: Vec<NodeId>,
-    hosted: Option<u16>,
+    hosted_groups: Option<u16>,
     /// The number of starts, and below, of the successful ones.
-    attempts: Cell<u64>,
-    starts: Cell<u64>,
+    start_attempts: Cell<u64>,
+    successful_starts: Cell<u64>,
 }
 
-const fn machine(node: NodeId) -> NodeId {
+const fn machine_id(node: NodeId) -> NodeId {
     NodeId(FIRST_MACHINE + node.0)
 }
 
-impl SmallNode {
+impl SmallVolumeNode {
     pub(super) async fn serve<A: Runnable>(
         &self,
         options: A::Options,
         process: Node,
     ) -> Result<(), Box<dyn Error>> {
-        self.attempts.set(self.attempts.get() + 1);
+        self.start_attempts.set(self.start_attempts.get() + 1);
         let (mut replicas, _host);
         if const { ready_made::is_hosted::<A>() }
-            && let Some(groups) = self.hosted
+            && let Some(groups) = self.hosted_groups
         {
             let host = self
                 .dir
@@ -73,20 +73,20 @@ impl SmallNode {
         }
         for replica in &replicas {
             // The server's default on a volume of this size.
-            replica.set_snapshot_bytes(CAPACITY as usize / 32);
+            replica.set_snapshot_bytes(VOLUME_BYTES as usize / 32);
         }
-        self.starts.set(self.starts.get() + 1);
-        let stopped = select_all(replicas.iter_mut().map(|replica| Box::pin(replica.wait())));
+        self.successful_starts.set(self.successful_starts.get() + 1);
+        let first_exit = select_all(replicas.iter_mut().map(|replica| Box::pin(replica.wait())));
         tokio::select! {
-            (stopped, ..) = stopped => Ok(stopped?),
+            (first_exit, ..) = first_exit => Ok(first_exit?),
             () = process.terminated() => Ok(()),
         }
     }
 }
 
-struct SmallCluster<'a> {
-    origin: &'a Cluster,
-    nodes: Vec<Rc<SmallNode>>,
+struct SmallVolumeCluster<'a> {
+    main_cluster: &'a Cluster,
+    nodes: Vec<Rc<SmallVolumeNode>>,
     /// One pool for each group.
     sessions: Vec<SessionPool>,
 }
@@ -94,7 +94,7 @@ struct SmallCluster<'a> {
 /// Checks that a state of the documented share of a volume can be overwritten indefinitely, that a
 /// larger one is rejected while there is still room, and that a node starts on a full disk. This
 /// writes much, so it is rare unless `enospc` is the only kind of fault.
-pub(super) async fn small_volumes_suffice(
+pub(super) async fn check_small_volumes(
     cluster: &Cluster,
     faults: &[FaultKind],
 ) -> Result<(), Violation> {
@@ -104,16 +104,16 @@ pub(super) async fn small_volumes_suffice(
     }
     cluster.stop().await;
     cluster.world.set_bandwidth(None);
-    let small = SmallCluster::start(cluster)?;
+    let small_cluster = SmallVolumeCluster::start(cluster)?;
     let has_snapshots = cluster.launcher.contract() == Contract::ReplicatedLog;
-    let keys_max = CAPACITY / VALUE_BYTES;
+    let keys_max = VOLUME_BYTES / VALUE_BYTES;
     let keys = keys_max / if has_snapshots { 3 } else { 4 };
     for round in 0..5 {
         // Every interrupted checkpoint stays in the log, and there is room for only one.
-        for node in &small.nodes {
+        for node in &small_cluster.nodes {
             cluster
                 .world
-                .lose_power_at_shrink(machine(node.id), has_snapshots && round < 3);
+                .lose_power_at_shrink(machine_id(node.id), has_snapshots && round < 3);
         }
         let has_crashes = has_snapshots && round == 3;
         let duration = Duration::from_secs(if has_crashes { 4 } else { 0 });
@@ -121,93 +121,95 @@ pub(super) async fn small_volumes_suffice(
             &[FaultKind::Kill, FaultKind::Torn, FaultKind::Powerloss],
             duration,
         );
-        join(small.write(0..keys), crashes).await.0?;
+        join(small_cluster.write(0..keys), crashes).await.0?;
         cluster.world.note(format_args!(
             "the state has been written {} times",
             round + 1
         ));
     }
     if cluster.has_logs() && cluster.one_in(2) {
-        if small.write(keys..keys_max).await.is_ok() {
+        if small_cluster.write(keys..keys_max).await.is_ok() {
             return Err(violation(
                 ROOM_FOR_COMPACTION,
                 "a state as large as the volume was accepted",
             ));
         }
-        small
-            .await_free_space(keys * VALUE_BYTES / small.sessions.len() as u64)
+        small_cluster
+            .await_free_space(keys * VALUE_BYTES / small_cluster.sessions.len() as u64)
             .await?;
-        small.restart(&small.nodes[0], None).await?;
+        small_cluster.restart(&small_cluster.nodes[0], None).await?;
         cluster.count_procedure("outgrow a volume");
     }
-    small.resize(4 * CAPACITY);
-    small.write(0..WRITERS).await?;
+    small_cluster.resize_volumes(4 * VOLUME_BYTES);
+    small_cluster.write(0..WRITER_COUNT).await?;
     cluster.count_check(ROOM_FOR_COMPACTION, 1);
-    for node in &small.nodes {
+    for node in &small_cluster.nodes {
         // The first start adapts the segments to the new capacity.
-        small.restart(node, None).await?;
-        small
-            .restart(node, Some(Fault::Enospc(Target::Node(machine(node.id)))))
+        small_cluster.restart(node, None).await?;
+        small_cluster
+            .restart(node, Some(Fault::Enospc(Target::Node(machine_id(node.id)))))
             .await?;
-        cluster.count_check(RESTARTS, 1);
+        cluster.count_check(STARTS_ON_A_FULL_DISK, 1);
     }
-    small.write(0..WRITERS).await
+    small_cluster.write(0..WRITER_COUNT).await
 }
 
-impl<'a> SmallCluster<'a> {
-    fn start(origin: &'a Cluster) -> Result<Self, Violation> {
-        let (world, members) = (&origin.world, &origin.initial_members);
+impl<'a> SmallVolumeCluster<'a> {
+    fn start(main_cluster: &'a Cluster) -> Result<Self, Violation> {
+        let (world, members) = (&main_cluster.world, &main_cluster.initial_members);
         let addresses: Vec<_> = members
             .iter()
-            .map(|id| world.address(machine(*id)))
+            .map(|id| world.address(machine_id(*id)))
             .collect();
         let dir = ClusterDir::open_or_create(&world.root().join("small"), &addresses)
             .map_err(setup_failed)?;
         let install = |id: &NodeId| {
-            let node = Rc::new(SmallNode {
+            let node = Rc::new(SmallVolumeNode {
                 dir: dir.clone(),
                 id: *id,
                 members: members.clone(),
-                hosted: origin.hosted,
-                attempts: Cell::new(0),
-                starts: Cell::new(0),
+                hosted_groups: main_cluster.hosted_groups,
+                start_attempts: Cell::new(0),
+                successful_starts: Cell::new(0),
             });
-            let (launcher, served) = (Rc::clone(&origin.launcher), Rc::clone(&node));
-            world.install(machine(*id), async move |process| {
-                launcher.serve_with_defaults(&served, process).await
+            let (launcher, served_node) = (Rc::clone(&main_cluster.launcher), Rc::clone(&node));
+            world.install(machine_id(*id), async move |process| {
+                launcher.serve_with_defaults(&served_node, process).await
             });
             node
         };
         let client = dir.client().map_err(setup_failed)?;
         let pool = |group| client.group(group).session_pool(Duration::from_secs(5));
         let cluster = Self {
-            origin,
+            main_cluster,
             nodes: members.iter().map(install).collect(),
-            sessions: origin.groups().into_iter().map(pool).collect(),
+            sessions: main_cluster.groups().into_iter().map(pool).collect(),
         };
-        cluster.resize(CAPACITY);
+        cluster.resize_volumes(VOLUME_BYTES);
         Ok(cluster)
     }
 
-    fn resize(&self, capacity: u64) {
+    fn resize_volumes(&self, capacity: u64) {
         for node in &self.nodes {
-            self.origin
-                .world
-                .set_volume(machine(node.id), &node.dir.data(node.id), capacity);
+            self.main_cluster.world.set_volume(
+                machine_id(node.id),
+                &node.dir.data(node.id),
+                capacity,
+            );
         }
     }
 
     /// Waits until each node has `bytes` free. A compaction may be using them at first.
     async fn await_free_space(&self, bytes: u64) -> Result<(), Violation> {
-        let world = &self.origin.world;
-        let deadline = world.elapsed() + LIVENESS / 4;
+        let world = &self.main_cluster.world;
+        let deadline = world.elapsed() + LIVENESS_TIMEOUT / 4;
         for node in &self.nodes {
-            while let Some(free) = world
-                .free_space(machine(node.id))
-                .filter(|free| *free < bytes)
+            while let Some(free_bytes) = world
+                .free_space(machine_id(node.id))
+                .filter(|free_bytes| *free_bytes < bytes)
             {
                 if world.elapsed() >= deadline {
-                    let detail = format!("node {} has kept only {free} bytes free", node.id);
+                    let detail = format!("node {} has kept only {free_bytes} bytes free", node.id);
                     return Err(violation(ROOM_FOR_COMPACTION, detail));
                 }
                 sleep(POLL_INTERVAL).await;
@@ -218,40 +220,41 @@ impl<'a> SmallCluster<'a> {
 
     /// Writes each of `keys` once.
     async fn write(&self, keys: Range<u64>) -> Result<(), Violation> {
-        let writer = async |first| {
-            for key in (keys.start + first..keys.end).step_by(WRITERS as usize) {
+        let writer = async |writer_index| {
+            for key in (keys.start + writer_index..keys.end).step_by(WRITER_COUNT as usize) {
                 self.put(key).await?;
             }
             Ok(())
         };
-        try_join_all((0..WRITERS).map(writer)).await.map(drop)
+        try_join_all((0..WRITER_COUNT).map(writer)).await.map(drop)
     }
 
-    async fn put(&self, number: u64) -> Result<(), Violation> {
+    async fn put(&self, key_index: u64) -> Result<(), Violation> {
         let (key, value) = (
-            Bytes::from(number.to_string()),
-            Bytes::from(vec![number as u8; VALUE_BYTES as usize]),
+            Bytes::from(key_index.to_string()),
+            Bytes::from(vec![key_index as u8; VALUE_BYTES as usize]),
         );
-        let body = match self.origin.shards {
+        let body = match self.main_cluster.shards {
             Some(_) => kv::encode(&store::Operation::Transact {
                 steps: vec![store::Step::Put { key, value }],
             }),
             None => kv::put(&key, &value),
         };
         let (world, sessions) = (
-            &self.origin.world,
-            &self.sessions[number as usize % self.sessions.len()],
+            &self.main_cluster.world,
+            &self.sessions[key_index as usize % self.sessions.len()],
         );
-        let deadline = world.elapsed() + LIVENESS / 4;
+        let deadline = world.elapsed() + LIVENESS_TIMEOUT / 4;
         while let Err(error) = sessions.call(body.clone()).await {
             if world.elapsed() >= deadline {
-                let free: Vec<_> = self
+                let free_bytes: Vec<_> = self
                     .nodes
                     .iter()
-                    .filter_map(|node| world.free_space(machine(node.id)))
+                    .filter_map(|node| world.free_space(machine_id(node.id)))
                     .collect();
-                let detail =
-                    format!("key {number} cannot be written, with {free:?} bytes free: {error}");
+                let detail = format!(
+                    "key {key_index} cannot be written, with {free_bytes:?} bytes free: {error}"
+                );
                 world.note(&detail);
                 return Err(violation(ROOM_FOR_COMPACTION, detail));
             }
@@ -261,25 +264,28 @@ impl<'a> SmallCluster<'a> {
     }
 
     /// Kills `node`, and waits until it has started again despite `fault`.
-    async fn restart(&self, node: &SmallNode, fault: Option<Fault>) -> Result<(), Violation> {
-        let world = &self.origin.world;
-        world.crash(machine(node.id)).await;
+    async fn restart(&self, node: &SmallVolumeNode, fault: Option<Fault>) -> Result<(), Violation> {
+        let world = &self.main_cluster.world;
+        world.crash(machine_id(node.id)).await;
         fault.iter().for_each(|fault| world.inject(fault));
-        let (starts, deadline) = (node.starts.get(), world.elapsed() + LIVENESS / 4);
-        let attempts = node.attempts.get();
-        world.start(machine(node.id));
-        while node.starts.get() == starts {
+        let (starts_before, deadline) = (
+            node.successful_starts.get(),
+            world.elapsed() + LIVENESS_TIMEOUT / 4,
+        );
+        let attempts_before = node.start_attempts.get();
+        world.start(machine_id(node.id));
+        while node.successful_starts.get() == starts_before {
             if world.elapsed() >= deadline {
                 return Err(violation(
-                    RESTARTS,
+                    STARTS_ON_A_FULL_DISK,
                     format!("node {} does not start", node.id),
                 ));
             }
             sleep(POLL_INTERVAL).await;
         }
-        if node.attempts.get() > attempts + 1 {
+        if node.start_attempts.get() > attempts_before + 1 {
             return Err(violation(
-                RESTARTS,
+                STARTS_ON_A_FULL_DISK,
                 format!("a start of node {} failed", node.id),
             ));
         }

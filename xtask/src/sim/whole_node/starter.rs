@@ -78,31 +78,31 @@ type StartHosted<A> =
     for<'a> fn(&'a Cluster, &'a Host, ReplicaSettings<A>) -> StartFuture<'a, AnyReplica<A>>;
 
 /// The functions that start a replica, on its own or on a host.
-pub(super) struct Starter<A: Runnable> {
-    pub(super) single: fn(&Cluster, Settings<A>) -> StartFuture<'_, AnyReplica<A>>,
-    pub(super) hosted: StartHosted<A>,
+pub(super) struct ReplicaStarter<A: Runnable> {
+    pub(super) start_single: fn(&Cluster, Settings<A>) -> StartFuture<'_, AnyReplica<A>>,
+    pub(super) start_hosted: StartHosted<A>,
 }
 
-impl<A: Runnable> Clone for Starter<A> {
+impl<A: Runnable> Clone for ReplicaStarter<A> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<A: Runnable> Copy for Starter<A> {}
+impl<A: Runnable> Copy for ReplicaStarter<A> {}
 
-impl<A: Runnable> Starter<A> {
+impl<A: Runnable> ReplicaStarter<A> {
     /// The algorithm's built-in service, which `consensus-node` runs.
     const fn with_service() -> Self {
         Self {
-            single: |cluster, settings| {
+            start_single: |cluster, settings| {
                 Box::pin(async {
                     let node = ready_made::start(settings).await?;
                     cluster.dir.keep_renewed(&node);
                     Ok(Box::new(node) as _)
                 })
             },
-            hosted: |_, host, settings| {
+            start_hosted: |_, host, settings| {
                 if const { !ready_made::is_hosted::<A>() } {
                     unreachable!("only replicated logs have groups");
                 } else {
@@ -115,23 +115,23 @@ impl<A: Runnable> Starter<A> {
     }
 }
 
-impl<A: LogProtocol> Starter<A> {
+impl<A: LogProtocol> ReplicaStarter<A> {
     /// A state machine, as a user's program runs it.
     const fn with_store() -> Self {
         Self {
-            single: |cluster, settings| {
+            start_single: |cluster, settings| {
                 let (node, group) = (settings.node, GroupId(0));
                 let store = cluster.replicas.open(cluster, group, node);
                 let limits = draw_log_limits(cluster, node, group);
-                let started = cluster.dir.start_with(settings, limits, store);
-                Box::pin(async move { Ok(with_leader_tasks(cluster, group, started.await?)) })
+                let start_future = cluster.dir.start_with(settings, limits, store);
+                Box::pin(async move { Ok(with_leader_tasks(cluster, group, start_future.await?)) })
             },
-            hosted: |cluster, host, settings| {
+            start_hosted: |cluster, host, settings| {
                 let (node, group) = (host.id(), settings.group);
                 let store = cluster.replicas.open(cluster, group, node);
                 let limits = draw_log_limits(cluster, node, group);
-                let started = host.start_replica(settings, limits, store);
-                Box::pin(async move { Ok(with_leader_tasks(cluster, group, started.await?)) })
+                let start_future = host.start_replica(settings, limits, store);
+                Box::pin(async move { Ok(with_leader_tasks(cluster, group, start_future.await?)) })
             },
         }
     }
@@ -158,24 +158,24 @@ fn draw_log_limits(cluster: &Cluster, node: NodeId, group: GroupId) -> replicate
         ..cluster.dir.log_limits()
     };
     match cluster.one_in(3) {
-        true => cluster.reach("default snapshot growth"),
+        true => cluster.record_situation("default snapshot growth"),
         false => limits.snapshot_growth_percent = cluster.pick(&[0, 50]),
     }
     mistakes::change_limits(cluster, node, group, &mut limits);
     limits
 }
 
-impl<A> Starter<A>
+impl<A> ReplicaStarter<A>
 where
     A: Runnable<Request = atomic_commit::Request, Event = atomic_commit::Event>,
 {
     /// A participant with a database.
     const fn with_database() -> Self {
         Self {
-            single: |cluster, settings| {
+            start_single: |cluster, settings| {
                 let connection = cluster.databases.connect(settings.node);
-                let started = cluster.dir.start_participant_with(settings, connection);
-                Box::pin(async { Ok(Box::new(started.await?) as _) })
+                let start_future = cluster.dir.start_participant_with(settings, connection);
+                Box::pin(async { Ok(Box::new(start_future.await?) as _) })
             },
             ..Self::with_service()
         }
@@ -183,24 +183,24 @@ where
 }
 
 /// Draws an application that suits the algorithm.
-pub(super) fn draw<A: Runnable>(rng: &mut Chance) -> (Application, Starter<A>) {
+pub(super) fn draw<A: Runnable>(rng: &mut Chance) -> (Application, ReplicaStarter<A>) {
     use Application::*;
     // These need traits that only the concrete types have.
     let (raft, multipaxos) = (
-        Starter::<Raft>::with_store(),
-        Starter::<MultiPaxos>::with_store(),
+        ReplicaStarter::<Raft>::with_store(),
+        ReplicaStarter::<MultiPaxos>::with_store(),
     );
     let starters: [(_, &dyn Any); 6] = [
         (StateInMemory, &raft),
         (StateInMemory, &multipaxos),
         (StateOnDisk, &raft),
         (StateOnDisk, &multipaxos),
-        (Database, &Starter::<TwoPhase>::with_database()),
-        (Database, &Starter::<ThreePhase>::with_database()),
+        (Database, &ReplicaStarter::<TwoPhase>::with_database()),
+        (Database, &ReplicaStarter::<ThreePhase>::with_database()),
     ];
     let downcast =
         |(application, starter): (_, &dyn Any)| Some((application, *starter.downcast_ref()?));
     let mut choices: Vec<_> = starters.into_iter().filter_map(downcast).collect();
-    choices.push((BuiltInService, Starter::with_service()));
+    choices.push((BuiltInService, ReplicaStarter::with_service()));
     rng.pick(&choices).expect("there is a choice")
 }

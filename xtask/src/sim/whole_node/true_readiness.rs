@@ -1,6 +1,6 @@
 //! Checks that a replica does not report ready while it lacks entries or its disk hangs.
 
-use super::{cluster::Cluster, monitoring::nodes_become_ready};
+use super::{cluster::Cluster, monitoring::wait_until_ready};
 use consensus_core::{
     Contract, Lsn, NodeId, Violation,
     fault::{Fault, Target},
@@ -11,15 +11,15 @@ use std::{cell::Cell, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The limit in the manual, plus the age of a status and of a lazy record.
-const HUNG_AFTER: Duration = Duration::from_secs(7);
+const HUNG_DISK_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// What the reports of the first group's replicas are compared with.
 #[derive(Default)]
-pub(super) struct Expectation {
+pub(super) struct ReadinessExpectation {
     /// The highest index that any replica has applied.
-    applied: Cell<u64>,
+    highest_applied: Cell<u64>,
     /// A restarted node, and the index that was applied elsewhere before it started.
-    behind: Cell<Option<(NodeId, u64)>>,
+    catch_up_target: Cell<Option<(NodeId, u64)>>,
     /// A node with a slow disk, its durable LSN, and since when later records have been pending.
     slow_disk: Cell<Option<(NodeId, Lsn, Duration)>>,
 }
@@ -33,37 +33,39 @@ pub(super) fn observe(
     applied: u64,
 ) {
     let (expected, now) = (&cluster.expected_readiness, cluster.world.elapsed());
-    expected.applied.set(expected.applied.get().max(applied));
+    expected
+        .highest_applied
+        .set(expected.highest_applied.get().max(applied));
     let check = |property, detail| match is_ready {
-        true => cluster.report(property, format!("node {node} is ready, but {detail}")),
+        true => cluster.report_violation(property, format!("node {node} is ready, but {detail}")),
         false => cluster.count_check(property, 1),
     };
-    if let Some((lagging_node, needed)) = expected.behind.get()
+    if let Some((lagging_node, target_index)) = expected.catch_up_target.get()
         && lagging_node == node
-        && applied < needed
+        && applied < target_index
     {
         check(
             "unready_while_behind",
-            format!("has applied {applied} of {needed} entries"),
+            format!("has applied {applied} of {target_index} entries"),
         );
     }
-    if let Some((slow, durable, since)) = expected.slow_disk.get()
-        && slow == node
+    if let Some((slow_node, durable_lsn, pending_since)) = expected.slow_disk.get()
+        && slow_node == node
     {
-        if status.durable != durable || status.durable == status.last {
+        if status.durable != durable_lsn || status.durable == status.last {
             expected.slow_disk.set(Some((node, status.durable, now)));
-        } else if now - since > HUNG_AFTER {
+        } else if now - pending_since > HUNG_DISK_TIMEOUT {
             check(
                 "unready_with_hung_disk",
-                format!("its disk has hung for {:?}", now - since),
+                format!("its disk has hung for {:?}", now - pending_since),
             );
         }
     }
 }
 
 /// Sometimes lets a follower of a healthy cluster fall behind, or its disk hang.
-pub(super) async fn impair_a_follower(cluster: &Cluster) -> Result<(), Violation> {
-    if cluster.launcher.contract() != Contract::ReplicatedLog || !cluster.may_lose_one() {
+pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Violation> {
+    if cluster.launcher.contract() != Contract::ReplicatedLog || !cluster.can_lose_one_node() {
         return Ok(());
     }
     let (world, expected) = (&cluster.world, &cluster.expected_readiness);
@@ -74,8 +76,10 @@ pub(super) async fn impair_a_follower(cluster: &Cluster) -> Result<(), Violation
     match cluster.random(0..=5) {
         0 | 1 => {
             world.stop(machine).await;
-            write(cluster).await?;
-            expected.behind.set(Some((node, expected.applied.get())));
+            write_unused_key(cluster).await?;
+            expected
+                .catch_up_target
+                .set(Some((node, expected.highest_applied.get())));
             // Every node that could become the leader learns that these entries are committed.
             sleep(Duration::from_secs(1)).await;
             let (mean, jitter) = (Duration::from_millis(20), Duration::ZERO);
@@ -84,13 +88,16 @@ pub(super) async fn impair_a_follower(cluster: &Cluster) -> Result<(), Violation
             sleep(Duration::from_secs(2)).await;
         }
         2 => {
-            world.inject(&Fault::Slowdisk(Target::Node(machine), 3 * HUNG_AFTER));
+            world.inject(&Fault::Slowdisk(
+                Target::Node(machine),
+                3 * HUNG_DISK_TIMEOUT,
+            ));
             // Only after a write does anything wait for the disk.
-            if write(cluster).await? {
+            if write_unused_key(cluster).await? {
                 expected
                     .slow_disk
                     .set(Some((node, Lsn::ZERO, world.elapsed())));
-                sleep(HUNG_AFTER + Duration::from_secs(1)).await;
+                sleep(HUNG_DISK_TIMEOUT + Duration::from_secs(1)).await;
                 expected.slow_disk.set(None);
             }
             // The sync in flight would outlast the fault.
@@ -100,13 +107,13 @@ pub(super) async fn impair_a_follower(cluster: &Cluster) -> Result<(), Violation
         _ => return Ok(()),
     }
     world.heal();
-    nodes_become_ready(cluster).await?;
-    expected.behind.set(None);
+    wait_until_ready(cluster).await?;
+    expected.catch_up_target.set(None);
     Ok(())
 }
 
 /// Writes to a key that no workload uses. Returns false if the leader's limits reject that.
-async fn write(cluster: &Cluster) -> Result<bool, Violation> {
+async fn write_unused_key(cluster: &Cluster) -> Result<bool, Violation> {
     let time_limit = Duration::from_secs(2);
     let pool = cluster
         .client()?

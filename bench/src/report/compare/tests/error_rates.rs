@@ -14,40 +14,40 @@ struct Noise {
     round: f64,
     run: f64,
     /// The probability that another program halves the speed of a run.
-    disturbed: f64,
+    disturbance_probability: f64,
 }
 
-const QUIET: Noise = Noise {
+const LOW_NOISE: Noise = Noise {
     report: 0.005,
     round: 0.01,
     run: 0.015,
-    disturbed: 0.0,
+    disturbance_probability: 0.0,
 };
 const TYPICAL_NOISE: Noise = Noise {
     report: 0.01,
     round: 0.02,
     run: 0.05,
-    disturbed: 0.0,
+    disturbance_probability: 0.0,
 };
-const BUSY: Noise = Noise {
+const HIGH_NOISE: Noise = Noise {
     report: 0.02,
     round: 0.05,
     run: 0.1,
-    disturbed: 0.03,
+    disturbance_probability: 0.03,
 };
 
-/// A report in which the first `slowed` algorithms have lost 10 % of their speed.
-fn draw(noise: Noise, rounds: u32, slowed: usize, rng: &mut Pcg64) -> Report {
+/// A report in which the first `slowed_algorithms` algorithms have lost 10 % of their speed.
+fn random_report(noise: Noise, rounds: u32, slowed_algorithms: usize, rng: &mut Pcg64) -> Report {
     let factor = |sigma: f64, rng: &mut Pcg64| LogNormal::new(0.0, sigma).unwrap().sample(rng);
     let mut report: Report = serde_json::from_str(SAMPLE).unwrap();
     let template = std::mem::take(&mut report.runs).swap_remove(0);
-    let machine = factor(noise.report, rng);
+    let machine_speed = factor(noise.report, rng);
     for repetition in 0..rounds {
-        let round = machine * factor(noise.round, rng);
+        let round_speed = machine_speed * factor(noise.round, rng);
         for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
-            let mut speed = round * factor(noise.run, rng);
-            speed *= if index < slowed { 0.9 } else { 1.0 };
-            speed *= if rng.random_bool(noise.disturbed) {
+            let mut speed = round_speed * factor(noise.run, rng);
+            speed *= if index < slowed_algorithms { 0.9 } else { 1.0 };
+            speed *= if rng.random_bool(noise.disturbance_probability) {
                 0.5
             } else {
                 1.0
@@ -71,15 +71,16 @@ fn draw(noise: Noise, rounds: u32, slowed: usize, rng: &mut Pcg64) -> Report {
 }
 
 /// How many of 200 comparisons fail.
-fn failures(noise: Noise, rounds: u32, slowed: usize) -> usize {
+fn count_failed_comparisons(noise: Noise, rounds: u32, slowed_algorithms: usize) -> usize {
     let mut rng = Pcg64::new(1, 1);
     let failed = (0..200).filter(|_| {
-        let [first, second] = [0, slowed].map(|slowed| draw(noise, rounds, slowed, &mut rng));
+        let [first, second] = [0, slowed_algorithms]
+            .map(|slowed_algorithms| random_report(noise, rounds, slowed_algorithms, &mut rng));
         Diff::between(&first, &second).worse_by(0.05).count() > 0
     });
     let failed = failed.count();
     println!(
-        "noise {}, {rounds} rounds, {slowed} slowed: {failed} of 200 fail",
+        "noise {}, {rounds} rounds, {slowed_algorithms} slowed: {failed} of 200 fail",
         noise.run
     );
     failed
@@ -88,25 +89,27 @@ fn failures(noise: Noise, rounds: u32, slowed: usize) -> usize {
 #[test]
 fn at_most_five_percent_of_comparisons_without_a_change_fail() {
     let cases = [
-        (QUIET, 5),
+        (LOW_NOISE, 5),
         (TYPICAL_NOISE, 1),
         (TYPICAL_NOISE, 5),
         (TYPICAL_NOISE, 10),
-        (BUSY, 5),
-        (BUSY, 10),
+        (HIGH_NOISE, 5),
+        (HIGH_NOISE, 10),
     ];
-    let failed = cases.map(|(noise, rounds)| failures(noise, rounds, 0));
+    let failed = cases.map(|(noise, rounds)| count_failed_comparisons(noise, rounds, 0));
     assert!(failed.iter().all(|failed| *failed <= 10), "{failed:?}");
 }
 
 #[test]
 fn steady_loss_of_ten_percent_is_found() {
     let cases = [
-        (QUIET, 5, 1),
+        (LOW_NOISE, 5, 1),
         (TYPICAL_NOISE, 10, 5),
         (TYPICAL_NOISE, 25, 1),
     ];
-    let failed = cases.map(|(noise, rounds, slowed)| failures(noise, rounds, slowed));
+    let failed = cases.map(|(noise, rounds, slowed_algorithms)| {
+        count_failed_comparisons(noise, rounds, slowed_algorithms)
+    });
     assert!(failed.iter().all(|failed| *failed >= 180), "{failed:?}");
-    assert!(failures(TYPICAL_NOISE, 5, 5) >= 140);
+    assert!(count_failed_comparisons(TYPICAL_NOISE, 5, 5) >= 140);
 }

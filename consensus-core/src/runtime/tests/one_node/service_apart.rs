@@ -17,37 +17,50 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
         events_waiting: 1,
         ..separate_task_options()
     };
-    let (parts, disk, sent) = parts(Vec::new(), options);
+    let (parts, disk, transport) = node_parts(Vec::new(), options);
     let blocker = Arc::clone(&parts.protocol);
-    let bench = run((parts, disk, sent));
-    let reply = call(&bench.node, "a");
-    until("the disk has it", || bench.disk.record_count() > 0).await;
-    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
-    let blocked = call(&bench.node, "block");
-    until("it is called", || bench.node.counts().calls >= 2).await;
+    let fixture = start_from_parts((parts, disk, transport));
+    let reply = call(&fixture.node, "a");
+    wait_until("the disk has it", || fixture.disk.record_count() > 0).await;
+    let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
+    let blocked_call = call(&fixture.node, "block");
+    wait_until("it is called", || fixture.node.counts().calls >= 2).await;
     // More than the 4 KiB that may wait with one event.
-    while bench.node.counts().record_bytes <= 4 << 10 {
-        receive(bench.node.inbox(), Message::Store { number: 7 }).await;
-        settle().await;
+    while fixture.node.counts().record_bytes <= 4 << 10 {
+        receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
+        run_until_idle().await;
     }
-    let last = bench.disk.record_count();
-    bench.completion.durable(GroupId(0), Lsn(last as u64));
+    let records_before = fixture.disk.record_count();
+    fixture
+        .completion
+        .durable(GroupId(0), Lsn(records_before as u64));
     let number = 1 << 48 | 1 << 32 | 1;
-    receive(bench.node.inbox(), Message::Stored { number }).await;
-    settle().await;
-    let before = bench.node.counts();
-    assert_eq!(before.events_waiting, 1, "the response to the first call");
-    receive(bench.node.inbox(), Message::Store { number: 8 }).await;
-    receive(bench.node.inbox(), Message::Stored { number: 8 }).await;
-    settle().await;
-    assert_eq!(bench.disk.record_count(), last, "log messages wait");
-    let received = bench.node.counts().since(&before).messages_received;
-    assert_eq!(received, 1, "control messages flow");
-    drop(closed);
-    assert_eq!(blocked.await, Answer::Done(body("block")));
+    receive(fixture.node.inbox(), Message::Stored { number }).await;
+    run_until_idle().await;
+    let counts_before = fixture.node.counts();
+    assert_eq!(
+        counts_before.events_waiting, 1,
+        "the response to the first call"
+    );
+    receive(fixture.node.inbox(), Message::Store { number: 8 }).await;
+    receive(fixture.node.inbox(), Message::Stored { number: 8 }).await;
+    run_until_idle().await;
+    assert_eq!(
+        fixture.disk.record_count(),
+        records_before,
+        "log messages wait"
+    );
+    let received_count = fixture
+        .node
+        .counts()
+        .since(&counts_before)
+        .messages_received;
+    assert_eq!(received_count, 1, "control messages flow");
+    drop(blocker_guard);
+    assert_eq!(blocked_call.await, Answer::Done(body("block")));
     assert_eq!(reply.await, Answer::Done(body("a")));
-    until("the log makes progress", || {
-        bench.disk.record_count() > last
+    wait_until("the log makes progress", || {
+        fixture.disk.record_count() > records_before
     })
     .await;
 }
@@ -63,30 +76,32 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
         events_waiting: 2,
         ..separate_task_options()
     };
-    let (parts, disk, sent) = parts(Vec::new(), options);
+    let (parts, disk, transport) = node_parts(Vec::new(), options);
     let blocker = Arc::clone(&parts.protocol);
-    let bench = run((parts, disk, sent));
-    let (first, second) = (call(&bench.node, "a"), call(&bench.node, "wait"));
-    until("the disk has both", || bench.disk.record_count() >= 2).await;
-    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
+    let fixture = start_from_parts((parts, disk, transport));
+    let (first, second) = (call(&fixture.node, "a"), call(&fixture.node, "wait"));
+    wait_until("the disk has both", || fixture.disk.record_count() >= 2).await;
+    let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     // The two events together exceed the byte limit, but one alone does not.
-    while bench.node.counts().record_bytes <= 9 << 10 {
-        receive(bench.node.inbox(), Message::Store { number: 7 }).await;
-        settle().await;
+    while fixture.node.counts().record_bytes <= 9 << 10 {
+        receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
+        run_until_idle().await;
     }
-    let last = bench.disk.record_count();
-    bench.completion.durable(GroupId(0), Lsn(last as u64));
+    let records_before = fixture.disk.record_count();
+    fixture
+        .completion
+        .durable(GroupId(0), Lsn(records_before as u64));
     for call in 1..=2 {
         let number = 1 << 48 | 1 << 32 | call;
-        receive(bench.node.inbox(), Message::Stored { number }).await;
+        receive(fixture.node.inbox(), Message::Stored { number }).await;
     }
-    settle().await;
-    receive(bench.node.inbox(), Message::Store { number: 8 }).await;
-    until("the log makes progress", || {
-        bench.disk.record_count() > last
+    run_until_idle().await;
+    receive(fixture.node.inbox(), Message::Store { number: 8 }).await;
+    wait_until("the log makes progress", || {
+        fixture.disk.record_count() > records_before
     })
     .await;
-    drop(closed);
+    drop(blocker_guard);
     assert_eq!(first.await, Answer::Done(body("a")));
     assert_eq!(second.await, Answer::Done(body("wait")));
 }
@@ -104,39 +119,39 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
         .max_blocking_threads(2)
         .build();
     runtime.expect("starts").block_on(async {
-        let bench = bench(separate_task_options());
-        let reply = call(&bench.node, "a");
-        until("the disk has it", || bench.disk.record_count() > 0).await;
+        let fixture = start_fixture(separate_task_options());
+        let reply = call(&fixture.node, "a");
+        wait_until("the disk has it", || fixture.disk.record_count() > 0).await;
         let blocker = Blocker::default();
-        let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
+        let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
         let mut hanging = Vec::new();
         for _ in 0..2 {
             let node = cluster::<Toy>(1, &blocker, &separate_task_options())
                 .expect("starts")
                 .remove(0);
-            let open = call(&node, "block");
-            until("it is called", || node.counts().calls > 0).await;
-            hanging.push((node, open));
+            let open_call = call(&node, "block");
+            wait_until("it is called", || node.counts().calls > 0).await;
+            hanging.push((node, open_call));
         }
-        bench.completion.durable(GroupId(0), Lsn(1));
+        fixture.completion.durable(GroupId(0), Lsn(1));
         let number = 1 << 48 | 1 << 32 | 1;
-        receive(bench.node.inbox(), Message::Stored { number }).await;
+        receive(fixture.node.inbox(), Message::Stored { number }).await;
         for _ in 0..20 {
             tokio::time::advance(Duration::from_millis(100)).await;
-            settle().await;
+            run_until_idle().await;
         }
-        assert!(bench.node.counts().service_busy_ns > 0);
-        let stopped = tokio::spawn(bench.node.shutdown());
-        let since = std::time::Instant::now();
-        while !stopped.is_finished() {
+        assert!(fixture.node.counts().service_busy_ns > 0);
+        let shutdown_task = tokio::spawn(fixture.node.shutdown());
+        let started_at = std::time::Instant::now();
+        while !shutdown_task.is_finished() {
             // Only a guard against hanging forever, not a performance bound.
-            assert!(since.elapsed() < Duration::from_secs(60), "it waits");
+            assert!(started_at.elapsed() < Duration::from_secs(60), "it waits");
             tokio::time::advance(Duration::from_secs(1)).await;
         }
-        let result = stopped.await.expect("no panic");
+        let result = shutdown_task.await.expect("no panic");
         result.expect("its own service does not hang");
         assert_eq!(reply.await, Answer::Unknown);
-        drop(closed);
+        drop(blocker_guard);
     });
 }
 
@@ -146,35 +161,35 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
     reason = "the service must block meanwhile"
 )]
 async fn one_of_many_services_hangs_and_another_responds() {
-    let (awake, busy) = (AwakeGroups::default(), Answer::Refused(Refusal::Busy));
-    let [(hanging, blocker), (healthy, _)] = [(); 2].map(|()| {
-        let (parts, ..) = parts(Vec::new(), separate_task_options());
+    let (awake_groups, busy_response) = (AwakeGroups::default(), Answer::Refused(Refusal::Busy));
+    let [(hung_node, blocker), (healthy_node, _)] = [(); 2].map(|()| {
+        let (parts, ..) = node_parts(Vec::new(), separate_task_options());
         let blocker = Arc::clone(&parts.protocol);
         let service = Toy::service(&parts.protocol, &parts.members, parts.node, parts.boot);
         let context = Context {
-            among: Some(&awake),
+            among: Some(&awake_groups),
             ..Context::default()
         };
         let node = start_on(parts, Box::new(service), None, &context);
         (node.expect("starts"), blocker)
     });
     for _ in 0..100 {
-        assert_eq!(call(&hanging, "busy").await, busy);
-        assert_eq!(call(&healthy, "busy").await, busy);
+        assert_eq!(call(&hung_node, "busy").await, busy_response);
+        assert_eq!(call(&healthy_node, "busy").await, busy_response);
     }
-    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
-    let blocked = call(&hanging, "block");
+    let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
+    let blocked_call = call(&hung_node, "block");
     for _ in 0..100 {
-        let reply = tokio::spawn(call(&healthy, "busy"));
-        until("it responds", || reply.is_finished()).await;
-        assert_eq!(reply.await.expect("no panic"), busy);
+        let reply = tokio::spawn(call(&healthy_node, "busy"));
+        wait_until("it responds", || reply.is_finished()).await;
+        assert_eq!(reply.await.expect("no panic"), busy_response);
     }
-    drop(closed);
-    assert_eq!(blocked.await, Answer::Done(body("block")));
+    drop(blocker_guard);
+    assert_eq!(blocked_call.await, Answer::Done(body("block")));
 }
 
 #[tokio::test]
-async fn a_service_that_was_quick_and_then_hangs_holds_up_no_other() {
+async fn a_pooled_service_that_hangs_blocks_no_other_service() {
     one_of_many_services_hangs_and_another_responds().await;
 }
 

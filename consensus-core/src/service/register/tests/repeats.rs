@@ -6,75 +6,75 @@ use super::*;
 #[test]
 fn a_repeated_compare_and_set_finds_its_own_write() {
     let mut s = fixture(1);
-    s.chosen(None, 1, &rival_proposal(2, 1, None));
+    s.deliver_chosen(None, 1, &rival_proposal(2, 1, None));
     s.call(&compare_and_set(1, "x"));
-    let (_, _, own_value) = s.proposal();
+    let (_, _, own_value) = s.expect_proposal();
     // The value was chosen, but the node crashed before responding.
     let mut s = fixture(1);
     s.call(&compare_and_set(1, "x"));
-    let read = s.read();
-    s.complete_read(read, 2, &own_value);
-    assert_eq!(s.outcome(), written(2));
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 2, &own_value);
+    assert_eq!(s.take_outcome(), written(2));
     // A different value with the same identity is a different call.
     let mut s = fixture(1);
     s.call(&compare_and_set(1, "y"));
-    let read = s.read();
-    s.complete_read(read, 2, &own_value);
-    assert_eq!(s.outcome(), mismatch(2));
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 2, &own_value);
+    assert_eq!(s.take_outcome(), mismatch(2));
 }
 
 /// The client has retried on another node meanwhile, as `cargo xtask kv` does.
 #[test]
 fn a_repeated_put_finds_its_own_write() {
-    let before = rival_proposal(2, 1, None);
+    let previous_value = rival_proposal(2, 1, None);
     let mut s = fixture(1);
-    s.chosen(None, 1, &before);
+    s.deliver_chosen(None, 1, &previous_value);
     s.call(&put("x"));
-    let (_, _, own_value) = s.proposal();
-    for is_known in [false, true] {
+    let (_, _, own_value) = s.expect_proposal();
+    for is_cached in [false, true] {
         let mut s = fixture(1);
-        if is_known {
-            s.chosen(None, 2, &own_value);
+        if is_cached {
+            s.deliver_chosen(None, 2, &own_value);
         }
         s.call(&put("x"));
-        if !is_known {
-            let (token, version, _) = s.proposal();
-            s.superseded(token, version, false);
+        if !is_cached {
+            let (token, version, _) = s.expect_proposal();
+            s.deliver_superseded(token, version, false);
         }
-        let read = s.read();
-        s.complete_read(read, 2, &own_value);
-        assert_eq!(s.outcome(), written(2));
+        let read_token = s.expect_read();
+        s.complete_read(read_token, 2, &own_value);
+        assert_eq!(s.take_outcome(), written(2));
         s.call(&put("y"));
-        assert_eq!(s.proposal().1, 3, "the next call is another");
+        assert_eq!(s.expect_proposal().1, 3, "the next call is another");
     }
 }
 
 /// Clients without sessions may use the same identity for all their calls.
 #[test]
-fn a_put_with_the_name_of_an_earlier_one_is_written() {
+fn a_put_with_the_identity_of_an_earlier_put_is_written() {
     let mut s = fixture(1);
-    s.chosen(None, 1, &rival_proposal(2, 1, None));
+    s.deliver_chosen(None, 1, &rival_proposal(2, 1, None));
     s.call(&put("x"));
-    let (token, _, first) = s.proposal();
-    s.chosen(Some(token), 2, &first);
-    assert_eq!(s.outcome(), written(2));
-    let newer_value = rival_proposal(3, 3, Some(&first));
+    let (token, _, first_value) = s.expect_proposal();
+    s.deliver_chosen(Some(token), 2, &first_value);
+    assert_eq!(s.take_outcome(), written(2));
+    let newer_value = rival_proposal(3, 3, Some(&first_value));
 
     // This node has not learned the later value.
-    s.calls = 0;
+    s.call_count = 0;
     s.call(&put("x"));
-    let read = s.read();
-    s.complete_read(read, 3, &newer_value);
-    assert_eq!(s.proposal().1, 4);
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 3, &newer_value);
+    assert_eq!(s.expect_proposal().1, 4);
 
     let mut s = fixture(1);
-    s.chosen(None, 3, &newer_value);
+    s.deliver_chosen(None, 3, &newer_value);
     s.call(&put("z"));
-    let (token, version, _) = s.proposal();
+    let (token, version, _) = s.expect_proposal();
     assert_eq!(version, 4);
     // The same identity, but a different value.
-    s.chosen(Some(token), 4, &first);
-    assert_eq!(s.proposal().1, 5);
+    s.deliver_chosen(Some(token), 4, &first_value);
+    assert_eq!(s.expect_proposal().1, 5);
 }
 
 /// The calls ahead of it in the queue had to wait for a quorum.
@@ -82,31 +82,31 @@ fn a_put_with_the_name_of_an_earlier_one_is_written() {
 fn a_put_that_was_never_proposed_may_be_repeated() {
     let mut s = fixture(1);
     s.call(&Operation::Get { key: KEY });
-    let read = s.read();
+    let read_token = s.expect_read();
     let id = s.call(&put("x"));
     s.now = s.now + Duration::from_secs(60);
-    s.complete_read(read, 1, &rival_proposal(2, 1, None));
+    s.complete_read(read_token, 1, &rival_proposal(2, 1, None));
     s.out.answers.remove(0);
     assert_eq!(s.take_response(), (id, Answer::Refused(Refusal::Busy)));
 }
 
 /// The put's node was partitioned, and its client wrote a newer value through another node.
 #[test]
-fn a_put_that_was_held_up_overwrites_nothing_newer() {
+fn a_delayed_put_overwrites_no_newer_value() {
     let mut s = fixture(1);
-    s.chosen(None, 1, &rival_proposal(2, 1, None));
+    s.deliver_chosen(None, 1, &rival_proposal(2, 1, None));
     s.call(&put("old"));
-    let (token, ..) = s.proposal();
-    let next = s.call(&Operation::Get { key: KEY });
+    let (token, ..) = s.expect_proposal();
+    let next_call = s.call(&Operation::Get { key: KEY });
     s.now = s.now + Duration::from_secs(60);
-    s.superseded(token, 2, true);
-    let read = s.read();
-    let newer = rival_proposal(2, 3, Some(&rival_proposal(2, 2, None)));
-    s.complete_read(read, 3, &newer);
+    s.deliver_superseded(token, 2, true);
+    let read_token = s.expect_read();
+    let newer_value = rival_proposal(2, 3, Some(&rival_proposal(2, 2, None)));
+    s.complete_read(read_token, 3, &newer_value);
     assert_eq!(s.take_response().1, Answer::Unknown);
-    let read = s.read();
-    s.complete_read(read, 3, &newer);
-    assert_eq!(s.take_response().0, next);
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 3, &newer_value);
+    assert_eq!(s.take_response().0, next_call);
 }
 
 /// A peer that lags may report version 1 as chosen long after it was overwritten.
@@ -114,14 +114,16 @@ fn a_put_that_was_held_up_overwrites_nothing_newer() {
 fn a_put_on_an_unknown_key_is_not_completed_by_an_old_equal_write() {
     let mut s = fixture(1);
     s.call(&put("x"));
-    let (token, ..) = s.proposal();
+    let (token, ..) = s.expect_proposal();
     let identity = Identity {
         client: ClientId(1),
         sequence: Sequence(1),
     };
-    let old = Envelope::after(Version::ZERO, None, NodeId(2), identity, "x".into(), 8).to_bytes();
-    s.chosen(Some(token), 1, &old);
-    let read = s.read();
-    s.complete_read(read, 2, &rival_proposal(3, 2, Some(&old)));
-    assert_eq!(s.proposal().1, 3);
+    let old_value =
+        Envelope::for_write_after(Version::ZERO, None, NodeId(2), identity, "x".into(), 8)
+            .to_bytes();
+    s.deliver_chosen(Some(token), 1, &old_value);
+    let read_token = s.expect_read();
+    s.complete_read(read_token, 2, &rival_proposal(3, 2, Some(&old_value)));
+    assert_eq!(s.expect_proposal().1, 3);
 }

@@ -9,22 +9,22 @@ use core::ops::Range;
 /// results of every client, which have left the CPU cache by then, so a short result must take no
 /// more than a few bytes.
 #[derive(Clone, Debug)]
-pub(super) struct Results {
+pub(super) struct ResultCache {
     pub(super) bytes: Vec<u8>,
-    /// The offset of the oldest result in the buffer. Its delta is relative to `before`.
+    /// The offset of the oldest result in the buffer. Its delta is relative to `base_sequence`.
     pub(super) start: usize,
-    before: Sequence,
+    base_sequence: Sequence,
     /// The number of evicted results that are still in the buffer after `start`. `count` is the
     /// number of live results.
-    forgotten: u32,
+    evicted_count: u32,
     pub(super) count: usize,
-    last: Sequence,
+    last_sequence: Sequence,
     /// How many of the newest results have consecutive sequences.
-    in_order: u32,
+    consecutive_count: u32,
 }
 
 // Compared by content, because after a snapshot the deltas start from a different sequence.
-impl PartialEq for Results {
+impl PartialEq for ResultCache {
     fn eq(&self, other: &Self) -> bool {
         self.iter()
             .map(|(sequence, result)| (sequence, &self.bytes[result]))
@@ -34,47 +34,47 @@ impl PartialEq for Results {
     }
 }
 
-impl Eq for Results {}
+impl Eq for ResultCache {}
 
-impl Results {
+impl ResultCache {
     /// Evicted results are removed from the buffer in batches of at most this many.
-    const FORGOTTEN_MAX: u32 = 16;
+    const EVICTION_BATCH_MAX: u32 = 16;
     /// The placeholder sequence of a result that was evicted early. No call has this sequence.
-    pub(super) const EVICTED: Sequence = Sequence(0);
+    pub(super) const EVICTED_SEQUENCE: Sequence = Sequence(0);
 
     pub(super) const fn new() -> Self {
         Self {
             bytes: Vec::new(),
             start: 0,
-            before: Sequence(0),
-            forgotten: 0,
+            base_sequence: Sequence(0),
+            evicted_count: 0,
             count: 0,
-            last: Sequence(0),
-            in_order: 0,
+            last_sequence: Sequence(0),
+            consecutive_count: 0,
         }
     }
 
     #[inline]
     pub(super) fn push(&mut self, sequence: Sequence, result: &[u8]) {
-        let distance = sequence.0.wrapping_sub(self.last.0).cast_signed();
-        self.last = sequence;
+        let delta = sequence.0.wrapping_sub(self.last_sequence.0).cast_signed();
+        self.last_sequence = sequence;
         self.count += 1;
-        self.in_order = match distance {
-            1 => self.in_order.saturating_add(1),
+        self.consecutive_count = match delta {
+            1 => self.consecutive_count.saturating_add(1),
             _ => 0,
         };
         // Room for two varints and the result.
         if self.bytes.capacity() - self.bytes.len() < 20 + result.len() {
-            self.make_room();
+            self.compact_buffer();
         }
         // Zigzag encoding: calls in flight may be reordered, so the delta may be negative.
-        let distance = (distance << 1 ^ distance >> 63).cast_unsigned();
-        wire::put_varint(distance, &mut self.bytes);
+        let delta = (delta << 1 ^ delta >> 63).cast_unsigned();
+        wire::put_varint(delta, &mut self.bytes);
         wire::put_payload(result, &mut self.bytes);
     }
 
     /// Compacts the buffer if that frees at least a quarter of its capacity.
-    fn make_room(&mut self) {
+    fn compact_buffer(&mut self) {
         if self.start >= self.bytes.capacity() / 4 {
             self.bytes.drain(..self.start);
             self.start = 0;
@@ -85,56 +85,63 @@ impl Results {
     /// sequences, the sequence is computed without reading the oldest result, which would be a
     /// cache miss. Its bytes are then removed later, in a batch.
     #[inline]
-    pub(super) fn forget(&mut self) -> Option<Sequence> {
-        let since = self.count.checked_sub(1)?;
-        self.count = since;
-        self.forgotten += 1;
-        if self.in_order as usize >= since && self.forgotten < Self::FORGOTTEN_MAX {
-            return Some(Sequence(self.last.0 - since as u64));
+    pub(super) fn evict_oldest(&mut self) -> Option<Sequence> {
+        let remaining_count = self.count.checked_sub(1)?;
+        self.count = remaining_count;
+        self.evicted_count += 1;
+        if self.consecutive_count as usize >= remaining_count
+            && self.evicted_count < Self::EVICTION_BATCH_MAX
+        {
+            return Some(Sequence(self.last_sequence.0 - remaining_count as u64));
         }
-        self.drop_forgotten();
-        Some(self.before)
+        self.drop_evicted();
+        Some(self.base_sequence)
     }
 
-    pub(super) fn drop_forgotten(&mut self) {
-        for _ in 0..self.forgotten {
-            if let Some((sequence, result)) = self.at(self.start, self.before) {
-                (self.start, self.before) = (result.end, sequence);
+    pub(super) fn drop_evicted(&mut self) {
+        for _ in 0..self.evicted_count {
+            if let Some((sequence, result)) = self.decode_at(self.start, self.base_sequence) {
+                (self.start, self.base_sequence) = (result.end, sequence);
             }
         }
-        self.forgotten = 0;
+        self.evicted_count = 0;
     }
 
-    /// Decodes the result at offset `start`. `before` is the sequence of the previous result.
+    /// Decodes the result at offset `start`. `base_sequence` is the sequence of the previous result.
     #[inline]
-    fn at(&self, start: usize, before: Sequence) -> Option<(Sequence, Range<usize>)> {
+    fn decode_at(&self, start: usize, base_sequence: Sequence) -> Option<(Sequence, Range<usize>)> {
         let mut bytes = self.bytes[start..].iter().copied();
-        let distance = number(&mut bytes)?;
-        let distance = (distance >> 1) ^ (distance & 1).wrapping_neg();
-        let size = number(&mut bytes)? as usize;
-        let from = self.bytes.len() - bytes.len();
-        Some((Sequence(before.0.wrapping_add(distance)), from..from + size))
+        let delta = read_varint(&mut bytes)?;
+        let delta = (delta >> 1) ^ (delta & 1).wrapping_neg();
+        let size = read_varint(&mut bytes)? as usize;
+        let payload_start = self.bytes.len() - bytes.len();
+        Some((
+            Sequence(base_sequence.0.wrapping_add(delta)),
+            payload_start..payload_start + size,
+        ))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Sequence, Range<usize>)> + '_ {
-        let mut next = (self.before, self.start);
-        let stored = core::iter::from_fn(move || {
-            let (sequence, result) = self.at(next.1, next.0)?;
-            next = (sequence, result.end);
+        let mut cursor = (self.base_sequence, self.start);
+        let entries = core::iter::from_fn(move || {
+            let (sequence, result) = self.decode_at(cursor.1, cursor.0)?;
+            cursor = (sequence, result.end);
             Some((sequence, result))
         });
-        stored.skip(self.forgotten as usize)
+        entries.skip(self.evicted_count as usize)
     }
 
     pub(super) fn find(&self, target: Sequence) -> Option<&[u8]> {
-        let is_it = |sequence| sequence == target && sequence != Self::EVICTED;
-        let (_, result) = self.iter().find(|(sequence, _)| is_it(*sequence))?;
+        let matches_target = |sequence| sequence == target && sequence != Self::EVICTED_SEQUENCE;
+        let (_, result) = self
+            .iter()
+            .find(|(sequence, _)| matches_target(*sequence))?;
         Some(&self.bytes[result])
     }
 }
 
 #[inline]
-fn number(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
+fn read_varint(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
     let (mut number, mut shift) = (0, 0);
     loop {
         let byte = bytes.next()?;

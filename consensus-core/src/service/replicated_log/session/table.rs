@@ -9,12 +9,12 @@ use alloc::{sync::Arc, vec::Vec};
 use core::{fmt, hash::Hasher, mem};
 use rustc_hash::FxHasher;
 
-/// The approximate maximum number of sessions per partition, until there are [`PARTS_MAX`]
+/// The approximate maximum number of sessions per partition, until there are [`PARTITIONS_MAX`]
 /// partitions.
-const PART: usize = 512;
+const SESSIONS_PER_PARTITION: usize = 512;
 
 /// The maximum number of partitions, which are selected by ten bits of the hash.
-const PARTS_MAX: usize = 1 << 10;
+const PARTITIONS_MAX: usize = 1 << 10;
 
 /// Sessions in hash partitions. Clones share each partition until one of them modifies it and
 /// thereby copies it.
@@ -24,7 +24,7 @@ const PARTS_MAX: usize = 1 << 10;
 pub(super) struct Table {
     /// Initially empty, then a power of two in length. Most groups have few sessions, and a node
     /// may have thousands of groups.
-    parts: Vec<Arc<Partition>>,
+    partitions: Vec<Arc<Partition>>,
     count: usize,
 }
 
@@ -60,7 +60,7 @@ fn hash(client: ClientId) -> u64 {
 impl Table {
     pub(super) const fn new() -> Self {
         Self {
-            parts: Vec::new(),
+            partitions: Vec::new(),
             count: 0,
         }
     }
@@ -72,54 +72,56 @@ impl Table {
     /// The partition for `hash`. Uses the middle bits, because the hash table within a partition
     /// uses the lowest and the highest.
     #[inline]
-    fn part_index(&self, hash: u64) -> usize {
-        (hash >> 16) as usize & self.parts.len().wrapping_sub(1)
+    fn partition_index(&self, hash: u64) -> usize {
+        (hash >> 16) as usize & self.partitions.len().wrapping_sub(1)
     }
 
     #[inline]
-    fn part_mut(&mut self, hash: u64) -> Option<&mut Partition> {
-        let part_index = self.part_index(hash);
-        self.parts.get_mut(part_index).map(Arc::make_mut)
+    fn partition_mut(&mut self, hash: u64) -> Option<&mut Partition> {
+        let partition_index = self.partition_index(hash);
+        self.partitions.get_mut(partition_index).map(Arc::make_mut)
     }
 
     /// Looks up a session without copying its partition.
     pub(super) fn find(&self, client: ClientId) -> Option<&Session> {
         let hash = hash(client);
-        let part = self.parts.get(self.part_index(hash))?;
-        part.find(hash, &client)
+        let partition = self.partitions.get(self.partition_index(hash))?;
+        partition.find(hash, &client)
     }
 
     #[inline]
     pub(super) fn find_mut(&mut self, client: ClientId) -> Option<&mut Session> {
         let hash = hash(client);
-        let part = self.part_mut(hash)?;
-        part.find_mut(hash, &client)
+        let partition = self.partition_mut(hash)?;
+        partition.find_mut(hash, &client)
     }
 
     /// Adds the session of a client that has none yet.
     pub(super) fn insert(&mut self, session: Session) {
-        if self.count >= PART * self.parts.len() && self.parts.len() < PARTS_MAX {
+        if self.count >= SESSIONS_PER_PARTITION * self.partitions.len()
+            && self.partitions.len() < PARTITIONS_MAX
+        {
             self.split();
         }
         self.count += 1;
-        self.put(session);
+        self.insert_into_partition(session);
     }
 
-    fn put(&mut self, session: Session) {
+    fn insert_into_partition(&mut self, session: Session) {
         let client_hash = hash(session.client);
-        if let Some(part) = self.part_mut(client_hash) {
-            part.insert_unique(client_hash, session);
+        if let Some(partition) = self.partition_mut(client_hash) {
+            partition.insert_unique(client_hash, session);
         }
     }
 
     /// Creates the first partition, or doubles their number.
     #[cold]
     fn split(&mut self) {
-        let count = (2 * self.parts.len()).max(1);
-        let parts = (0..count).map(|_| Arc::default()).collect();
-        for part in mem::replace(&mut self.parts, parts) {
-            for session in Arc::unwrap_or_clone(part).into_unordered() {
-                self.put(session);
+        let count = (2 * self.partitions.len()).max(1);
+        let partitions = (0..count).map(|_| Arc::default()).collect();
+        for partition in mem::replace(&mut self.partitions, partitions) {
+            for session in Arc::unwrap_or_clone(partition).into_unordered() {
+                self.insert_into_partition(session);
             }
         }
     }
@@ -127,27 +129,29 @@ impl Table {
     /// Removes a session. Returns whether there was one.
     pub(super) fn remove(&mut self, client: ClientId) -> bool {
         let hash = hash(client);
-        let Some(part) = self.part_mut(hash) else {
+        let Some(partition) = self.partition_mut(hash) else {
             return false;
         };
-        let is_removed = part.remove(hash, &client).is_some();
+        let is_removed = partition.remove(hash, &client).is_some();
         self.count -= usize::from(is_removed);
         is_removed
     }
 
     /// All sessions, sorted by client.
     pub(super) fn sorted(&self) -> impl Iterator<Item = &Session> {
-        let parts = self.parts.iter();
-        let mut sessions: Vec<&Session> = parts.flat_map(|part| part.unordered()).collect();
+        let partitions = self.partitions.iter();
+        let mut sessions: Vec<&Session> = partitions
+            .flat_map(|partition| partition.iter_unordered())
+            .collect();
         sessions.sort_unstable_by_key(|session| session.client);
         sessions.into_iter()
     }
 
     /// The number of sessions in partitions that are not shared with `other`.
     #[cfg(test)]
-    pub(super) fn not_shared_with(&self, other: &Self) -> usize {
-        let parts = self.parts.iter().zip(&other.parts);
-        let unshared = parts.filter(|(part, other)| !Arc::ptr_eq(part, other));
-        unshared.map(|(part, _)| part.len()).sum()
+    pub(super) fn count_not_shared_with(&self, other: &Self) -> usize {
+        let partitions = self.partitions.iter().zip(&other.partitions);
+        let unshared = partitions.filter(|(partition, other)| !Arc::ptr_eq(partition, other));
+        unshared.map(|(partition, _)| partition.len()).sum()
     }
 }

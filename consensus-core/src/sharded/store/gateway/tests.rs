@@ -2,7 +2,7 @@ use super::*;
 
 const SHARDS: u16 = 2;
 
-fn keys() -> Vec<Bytes> {
+fn one_key_per_shard() -> Vec<Bytes> {
     let key = |shard| {
         let keys = (0..=u8::MAX).map(|number| Bytes::from(vec![number]));
         let mut keys = keys.filter(|key| shard_of(key, SHARDS) == NodeId(shard));
@@ -11,12 +11,14 @@ fn keys() -> Vec<Bytes> {
     vec![key(1), key(2)]
 }
 
-fn read() -> Call {
+fn read_call() -> Call {
     Call {
         id: CallId(1),
         client: ClientId(1),
         sequence: Sequence(1),
-        body: encode(&Operation::Read { keys: keys() }),
+        body: encode(&Operation::Read {
+            keys: one_key_per_shard(),
+        }),
     }
 }
 
@@ -33,29 +35,29 @@ fn shard_requests(requests: &mut Vec<Request>) -> Vec<(u64, ShardRequest)> {
 
 /// The shard that does not know the transaction replies first.
 #[test]
-fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
+fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = Out {
+    let mut out = GatewayOutput {
         requests: &mut requests,
         responses: &mut responses,
     };
     let mut now = Time::ZERO;
-    gateway.call(now, read(), &mut out);
-    let locked = || Reply::Found {
+    gateway.call(now, read_call(), &mut out);
+    let locked_reply = || Reply::Found {
         items: vec![Item::default()],
         locked: true,
     };
-    let lock = loop {
+    let lock_request_id = loop {
         let sent = shard_requests(out.requests);
         if let [(id, ShardRequest::Transact { .. })] = sent[..] {
             break id;
         }
         for (id, _) in sent {
-            gateway.on_reply(now, id, Some(encode(&locked())), &mut out);
+            gateway.on_reply(now, id, Some(encode(&locked_reply())), &mut out);
         }
         if out.requests.is_empty() {
-            now = gateway.next().expect("it tries again");
+            now = gateway.next_deadline().expect("it tries again");
             gateway.wake(now, &mut out);
         }
     };
@@ -64,15 +66,15 @@ fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
         boot: Boot(1),
         sequence: 1,
     };
-    let committed = encode(&Reply::Committed { transaction });
-    gateway.on_reply(now, lock, Some(committed), &mut out);
-    let fetched = shard_requests(out.requests);
+    let committed_reply = encode(&Reply::Committed { transaction });
+    gateway.on_reply(now, lock_request_id, Some(committed_reply), &mut out);
+    let fetch_requests = shard_requests(out.requests);
     let [
         (first, ShardRequest::Seen { .. }),
         (second, ShardRequest::Seen { .. }),
-    ] = fetched[..]
+    ] = fetch_requests[..]
     else {
-        panic!("both shards are asked: {fetched:?}");
+        panic!("both shards are asked: {fetch_requests:?}");
     };
     let reply = Reply::Found {
         items: vec![Item::default()],
@@ -81,7 +83,7 @@ fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
     gateway.on_reply(now, second, Some(encode(&Reply::Conflict {})), &mut out);
     gateway.on_reply(now, first, Some(encode(&reply)), &mut out);
     assert!(out.responses.is_empty(), "half of it is no answer");
-    now = gateway.next().expect("it goes on");
+    now = gateway.next_deadline().expect("it goes on");
     gateway.wake(now, &mut out);
     assert!(matches!(
         shard_requests(out.requests)[..],
@@ -90,7 +92,7 @@ fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
 }
 
 /// A call that writes 200 kB.
-fn long_write(client: ClientId) -> Call {
+fn large_write_call(client: ClientId) -> Call {
     let put = Step::Put {
         key: "key".into(),
         value: vec![7; 200_000].into(),
@@ -111,82 +113,87 @@ const TRANSACTION: Transaction = Transaction {
 
 /// On a link of 1 Mbit/s each request takes 1.6 s, and queues behind earlier ones.
 #[test]
-fn a_long_transaction_over_a_slow_link_is_answered() {
-    const EACH: Duration = Duration::from_millis(1_600);
+fn a_large_transaction_completes_over_a_slow_link() {
+    const REQUEST_TRANSFER_TIME: Duration = Duration::from_millis(1_600);
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = Out {
+    let mut out = GatewayOutput {
         requests: &mut requests,
         responses: &mut responses,
     };
     let transaction = TRANSACTION;
-    let committed = encode(&Reply::Committed { transaction });
-    let (mut now, mut free, mut sent) = (Time::ZERO, Time::ZERO, 0);
+    let committed_reply = encode(&Reply::Committed { transaction });
+    let (mut now, mut link_free_at, mut sent) = (Time::ZERO, Time::ZERO, 0);
     let mut arrivals = BTreeMap::new();
-    gateway.call(now, long_write(ClientId(1)), &mut out);
+    gateway.call(now, large_write_call(ClientId(1)), &mut out);
     while out.responses.is_empty() {
         for (id, _) in shard_requests(out.requests) {
-            free = free.max(now) + EACH;
-            arrivals.insert(free, id);
+            link_free_at = link_free_at.max(now) + REQUEST_TRANSFER_TIME;
+            arrivals.insert(link_free_at, id);
             sent += 1;
         }
-        let next = gateway.next().expect("it waits for an answer");
-        let arrival = arrivals.first_entry().filter(|first| *first.key() <= next);
+        let next_deadline = gateway.next_deadline().expect("it waits for an answer");
+        let arrival = arrivals
+            .first_entry()
+            .filter(|first| *first.key() <= next_deadline);
         if let Some((arrives_at, id)) = arrival.map(|first| first.remove_entry()) {
             now = arrives_at;
-            gateway.on_reply(now, id, Some(committed.clone()), &mut out);
+            gateway.on_reply(now, id, Some(committed_reply.clone()), &mut out);
         } else {
-            now = next;
+            now = next_deadline;
             gateway.wake(now, &mut out);
         }
     }
     let outcome = encode(&Outcome::Committed { transaction });
     assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
     assert!(
-        now <= Time::ZERO + EACH && sent <= 2,
+        now <= Time::ZERO + REQUEST_TRANSFER_TIME && sent <= 2,
         "{sent} copies until {now}"
     );
 }
 
 /// A machine that no longer hosts the shard drops the request.
 #[test]
-fn a_long_transaction_is_soon_asked_again_once() {
+fn only_the_first_resend_of_a_large_transaction_is_prompt() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = Out {
+    let mut out = GatewayOutput {
         requests: &mut requests,
         responses: &mut responses,
     };
-    gateway.call(Time::ZERO, long_write(ClientId(1)), &mut out);
-    let second = gateway.next().expect("it asks again");
-    assert_eq!(second, Time::ZERO + RESEND_TIMEOUT);
-    gateway.wake(second, &mut out);
+    gateway.call(Time::ZERO, large_write_call(ClientId(1)), &mut out);
+    let second_send_at = gateway.next_deadline().expect("it asks again");
+    assert_eq!(second_send_at, Time::ZERO + RESEND_TIMEOUT);
+    gateway.wake(second_send_at, &mut out);
     assert_eq!(shard_requests(out.requests).len(), 2);
-    let third = gateway.next().expect("it asks again");
-    assert!(third > second + RESEND_TIMEOUT * 10, "{third}");
+    let third_send_at = gateway.next_deadline().expect("it asks again");
+    assert!(
+        third_send_at > second_send_at + RESEND_TIMEOUT * 10,
+        "{third_send_at}"
+    );
     // The shard's host has crashed, and another machine has taken over.
     let target_shard = shard_of(b"key", SHARDS);
-    gateway.on_shard_restarted(second, NodeId(3 - target_shard.0), &mut out);
+    gateway.on_shard_restarted(second_send_at, NodeId(3 - target_shard.0), &mut out);
     assert_eq!(shard_requests(out.requests), []);
-    gateway.on_shard_restarted(second, target_shard, &mut out);
+    gateway.on_shard_restarted(second_send_at, target_shard, &mut out);
     assert_eq!(shard_requests(out.requests).len(), 1);
 }
 
 /// The shard remembers one call per slot, so that a resent request is executed once.
 #[test]
-fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
+fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = Out {
+    let mut out = GatewayOutput {
         requests: &mut requests,
         responses: &mut responses,
     };
-    let begin = |gateway: &mut Gateway, id, out: &mut Out<'_>| {
+    let begin = |gateway: &mut Gateway, id, out: &mut GatewayOutput<'_>| {
         let id = CallId(id);
-        let call = long_write(ClientId(0));
+        let call = large_write_call(ClientId(0));
         gateway.call(Time::ZERO, Call { id, ..call }, out);
     };
-    let sent_slots = |out: &mut Out<'_>| {
+    let sent_slots = |out: &mut GatewayOutput<'_>| {
         let sent = shard_requests(out.requests).into_iter();
         let sent = sent.map(|(id, request)| match request {
             ShardRequest::Transact {
@@ -205,7 +212,7 @@ fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
     let [(request_id, 1, first_call), (_, 2, second_call)] = first[..] else {
         panic!("they are two: {first:?}");
     };
-    let now = gateway.next().expect("it asks again");
+    let now = gateway.next_deadline().expect("it asks again");
     gateway.wake(now, &mut out);
     let resent = sent_slots(&mut out);
     let [(_, 1, first), (_, 2, second)] = resent[..] else {
@@ -215,8 +222,8 @@ fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
 
     // The first reply completes the first call, and frees its slot.
     let transaction = TRANSACTION;
-    let committed = encode(&Reply::Committed { transaction });
-    gateway.on_reply(now, request_id, Some(committed), &mut out);
+    let committed_reply = encode(&Reply::Committed { transaction });
+    gateway.on_reply(now, request_id, Some(committed_reply), &mut out);
     let outcome = encode(&Outcome::Committed { transaction });
     assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
     gateway.abandon(CallId(2));
@@ -231,10 +238,10 @@ fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
 
 /// On a slow link, the first reply arrives long before the reply to the newest request.
 #[test]
-fn a_round_of_a_read_takes_the_first_answer_of_each_shard() {
+fn a_read_round_uses_the_first_reply_of_each_shard() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = Out {
+    let mut out = GatewayOutput {
         requests: &mut requests,
         responses: &mut responses,
     };
@@ -246,17 +253,17 @@ fn a_round_of_a_read_takes_the_first_answer_of_each_shard() {
         })
     };
     let mut now = Time::ZERO;
-    gateway.call(now, read(), &mut out);
+    gateway.call(now, read_call(), &mut out);
     for round in 1..=2 {
         let sent = shard_requests(out.requests);
         let [(first, _), (second, _)] = sent[..] else {
             panic!("round {round} does not begin anew in both shards: {sent:?}");
         };
-        now = gateway.next().expect("it asks again");
+        now = gateway.next_deadline().expect("it asks again");
         gateway.wake(now, &mut out);
         gateway.on_reply(now, first, Some(reply()), &mut out);
         assert_eq!(shard_requests(out.requests).len(), 2);
-        now = gateway.next().expect("it asks again");
+        now = gateway.next_deadline().expect("it asks again");
         gateway.wake(now, &mut out);
         assert_eq!(
             shard_requests(out.requests).len(),
@@ -273,16 +280,16 @@ fn a_round_of_a_read_takes_the_first_answer_of_each_shard() {
 
 /// Each transaction stays in memory until its shards have replied.
 #[test]
-fn a_burst_of_long_transactions_is_refused() {
+fn a_burst_of_large_transactions_is_rejected() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = Out {
+    let mut out = GatewayOutput {
         requests: &mut requests,
         responses: &mut responses,
     };
     let call = |id| Call {
         id: CallId(id),
-        ..long_write(ClientId(0))
+        ..large_write_call(ClientId(0))
     };
     for id in 1..=336 {
         gateway.call(Time::ZERO, call(id), &mut out);
@@ -296,22 +303,22 @@ fn a_burst_of_long_transactions_is_refused() {
 
 /// The old host may have committed the first request, whose locks the repeated request then meets.
 #[test]
-fn a_transaction_that_was_resent_to_a_new_host_is_never_reported_as_refused() {
+fn a_transaction_resent_to_a_new_host_is_never_reported_as_rejected() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = Out {
+    let mut out = GatewayOutput {
         requests: &mut requests,
         responses: &mut responses,
     };
     let mut now = Time::ZERO;
-    gateway.call(now, long_write(ClientId(1)), &mut out);
+    gateway.call(now, large_write_call(ClientId(1)), &mut out);
     assert_eq!(shard_requests(out.requests).len(), 1);
     gateway.on_shard_restarted(now, shard_of(b"key", SHARDS), &mut out);
     while out.responses.is_empty() {
         for (id, _) in shard_requests(out.requests) {
             gateway.on_reply(now, id, Some(encode(&Reply::Conflict {})), &mut out);
         }
-        now = gateway.next().expect("the call is pending");
+        now = gateway.next_deadline().expect("the call is pending");
         gateway.wake(now, &mut out);
     }
     assert_eq!(responses, [(CallId(1), Answer::Unknown)]);

@@ -4,35 +4,35 @@ use crate::{ClientId, NodeId, Sequence};
 use alloc::collections::BTreeMap;
 
 /// Number of calls per machine that a shard remembers, to detect reordered requests.
-pub(super) const CALLS: usize = 16_384;
+pub(super) const TRACKED_CALLS_MAX: usize = 16_384;
 
 /// The newest request ID for each call of one machine.
 #[derive(Debug, Default)]
-pub(super) struct Calls {
-    newest: BTreeMap<u64, u64>,
-    /// The inverse of `newest`.
-    by_request: BTreeMap<u64, u64>,
+pub(super) struct RequestDeduplicator {
+    newest_request_by_call: BTreeMap<u64, u64>,
+    /// The inverse of `newest_request_by_call`.
+    call_by_request: BTreeMap<u64, u64>,
     /// Requests up to this ID are forgotten and ignored. Their calls still succeed, because a
     /// machine without a reply resends with a higher ID.
-    forgotten: Option<u64>,
+    evicted_through: Option<u64>,
 }
 
-impl Calls {
+impl RequestDeduplicator {
     /// Records request `id`, and returns whether it is the newest for `call`.
     pub(super) fn admit(&mut self, call: u64, id: u64) -> bool {
-        let newest = self.newest.get(&call).copied();
-        if Some(id) <= self.forgotten.max(newest) {
+        let newest_request_by_call = self.newest_request_by_call.get(&call).copied();
+        if Some(id) <= self.evicted_through.max(newest_request_by_call) {
             return false;
         }
-        if let Some(before) = self.newest.insert(call, id) {
-            self.by_request.remove(&before);
+        if let Some(previous_id) = self.newest_request_by_call.insert(call, id) {
+            self.call_by_request.remove(&previous_id);
         }
-        self.by_request.insert(id, call);
-        if self.newest.len() > CALLS
-            && let Some((oldest, call)) = self.by_request.pop_first()
+        self.call_by_request.insert(id, call);
+        if self.newest_request_by_call.len() > TRACKED_CALLS_MAX
+            && let Some((oldest_id, call)) = self.call_by_request.pop_first()
         {
-            self.newest.remove(&call);
-            self.forgotten = Some(oldest);
+            self.newest_request_by_call.remove(&call);
+            self.evicted_through = Some(oldest_id);
         }
         true
     }
@@ -42,7 +42,7 @@ impl Calls {
 ///
 /// For a call without a session, the ID is derived from the sending machine, whose resends would
 /// otherwise each be executed. Session IDs are random, and in practice never collide with these.
-pub(super) fn caller(
+pub(super) fn deduplication_key(
     (machine, origin): (NodeId, u64),
     call: u64,
     identity: (ClientId, Sequence),

@@ -1,13 +1,13 @@
 //! A hosted shard's handling of resent requests.
 
-use super::{calls::CALLS, *};
+use super::{calls::TRACKED_CALLS_MAX, *};
 
-fn submit(hosted: &mut Hosted, call: u64, id: u64) -> Vec<Request> {
-    ask_from(hosted, NodeId(1), ClientId(call.into()), call, id)
+fn submit(hosted_shard: &mut HostedShard, call: u64, id: u64) -> Vec<Request> {
+    submit_from(hosted_shard, NodeId(1), ClientId(call.into()), call, id)
 }
 
-fn ask_from(
-    hosted: &mut Hosted,
+fn submit_from(
+    hosted_shard: &mut HostedShard,
     machine: NodeId,
     client: ClientId,
     call: u64,
@@ -24,27 +24,27 @@ fn ask_from(
     };
     let requester = Requester { machine, id };
     let mut requests = Vec::new();
-    hosted.on_request(requester, kv::encode(&request), &mut requests);
+    hosted_shard.on_request(requester, kv::encode(&request), &mut requests);
     requests
 }
 
 /// The only shard, once it is restored.
-fn hosted() -> Hosted {
+fn recovered_shard() -> HostedShard {
     let mut requests = Vec::new();
     let limits = Limits::default();
-    let mut hosted = Hosted::new(NodeId(1), 1, Boot(1), &limits, &mut requests);
+    let mut hosted_shard = HostedShard::new(NodeId(1), 1, Boot(1), &limits, &mut requests);
     let in_doubt = Event::InDoubt {
         token: Token(1),
         transactions: Vec::new(),
     };
-    hosted.event(in_doubt, &mut requests);
-    hosted
+    hosted_shard.on_event(in_doubt, &mut requests);
+    hosted_shard
 }
 
 /// With a new disk, a machine's boot number and call numbers start again.
 #[test]
-fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
-    let mut hosted = hosted();
+fn calls_from_a_new_disk_are_not_duplicates_of_calls_from_the_old_disk() {
+    let mut hosted_shard = recovered_shard();
     let mut submit = |origin| {
         let request = ShardRequest::Transact {
             origin,
@@ -55,7 +55,7 @@ fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
             steps: alloc::vec![Step::Delete { key: "key".into() }],
         };
         let (machine, mut requests) = (NodeId(1), Vec::new());
-        hosted.on_request(
+        hosted_shard.on_request(
             Requester { machine, id: 2 },
             kv::encode(&request),
             &mut requests,
@@ -68,10 +68,10 @@ fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
 /// The machine resends the request when the reply is slow.
 #[test]
 fn a_call_without_a_session_begins_one_transaction() {
-    let mut hosted = hosted();
+    let mut hosted_shard = recovered_shard();
     let mut submit = |machine, call, id| {
         let (machine, anonymous) = (NodeId(machine), ClientId(0));
-        ask_from(&mut hosted, machine, anonymous, call, id).len()
+        submit_from(&mut hosted_shard, machine, anonymous, call, id).len()
     };
     assert_eq!([submit(1, 1, 2), submit(1, 1, 3)], [1, 0]);
     assert_eq!(submit(2, 1, 2), 1, "another machine's");
@@ -80,10 +80,10 @@ fn a_call_without_a_session_begins_one_transaction() {
 /// A machine may have more open calls than a shard remembers, and resends each until it gets a
 /// reply.
 #[test]
-fn a_call_is_answered_although_many_came_after_it() {
-    let mut hosted = hosted();
-    let calls = CALLS as u64 + 1;
-    let first_requests = submit(&mut hosted, 1, 1);
+fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
+    let mut hosted_shard = recovered_shard();
+    let calls = TRACKED_CALLS_MAX as u64 + 1;
+    let first_requests = submit(&mut hosted_shard, 1, 1);
     let Some(Request::Node {
         request: atomic_commit::Request::Begin { token, .. },
         ..
@@ -91,10 +91,14 @@ fn a_call_is_answered_although_many_came_after_it() {
     else {
         panic!("not begun: {first_requests:?}");
     };
-    (2..=calls).for_each(|call| assert_eq!(submit(&mut hosted, call, call).len(), 1));
+    (2..=calls).for_each(|call| assert_eq!(submit(&mut hosted_shard, call, call).len(), 1));
     let retry_id = calls + 1;
-    assert_eq!(submit(&mut hosted, 1, retry_id), [], "it is under way");
-    assert_eq!(submit(&mut hosted, 1, 1), [], "overtaken");
+    assert_eq!(
+        submit(&mut hosted_shard, 1, retry_id),
+        [],
+        "it is under way"
+    );
+    assert_eq!(submit(&mut hosted_shard, 1, 1), [], "overtaken");
 
     let transaction = Transaction {
         coordinator: NodeId(1),
@@ -110,8 +114,8 @@ fn a_call_is_answered_although_many_came_after_it() {
         reason: AbortReason::None,
     };
     let mut requests = Vec::new();
-    hosted.event(started, &mut requests);
-    hosted.event(ended, &mut requests);
+    hosted_shard.on_event(started, &mut requests);
+    hosted_shard.on_event(ended, &mut requests);
     let response = requests.iter().find_map(|request| match request {
         Request::Answer { id, .. } => Some(*id),
         _ => None,
@@ -127,16 +131,16 @@ fn a_shard_rejects_keys_of_other_shards() {
         keys.find(|key| shard_of(key, 2) == NodeId(shard))
             .expect("every shard has keys")
     };
-    let (own_key, foreign) = (key_of(1), key_of(2));
+    let (own_key, foreign_key) = (key_of(1), key_of(2));
     let reason = Bytes::from_static(refusal::WRONG_SHARD);
     let transaction = Transaction {
         coordinator: NodeId(2),
         boot: Boot(1),
         sequence: 1,
     };
-    for (key, is_foreign) in [(own_key.clone(), false), (foreign, true)] {
-        let mut hosted = hosted();
-        hosted.shards = 2;
+    for (key, is_foreign) in [(own_key.clone(), false), (foreign_key, true)] {
+        let mut hosted_shard = recovered_shard();
+        hosted_shard.shard_count = 2;
         let keys = alloc::vec![own_key.clone(), key.clone()];
         let steps = alloc::vec![Step::Delete { key }];
         let shard_requests = [
@@ -157,7 +161,7 @@ fn a_shard_rejects_keys_of_other_shards() {
         });
         for (id, request) in (1..).zip(shard_requests) {
             let (machine, mut requests) = (NodeId(2), Vec::new());
-            hosted.on_request(
+            hosted_shard.on_request(
                 Requester { machine, id },
                 kv::encode(&request),
                 &mut requests,
@@ -170,10 +174,10 @@ fn a_shard_rejects_keys_of_other_shards() {
             age: 0,
             call: None,
             steps,
-            refused: None,
+            rejection: None,
         });
         let mut requests = Vec::new();
-        hosted.event(Event::Prepare { transaction, work }, &mut requests);
+        hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
         let [
             Request::Node {
                 request: atomic_commit::Request::Vote { vote, .. },

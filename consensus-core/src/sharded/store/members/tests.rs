@@ -3,7 +3,7 @@ use crate::{Boot, Members, contract::replicated_log::Membership, sharded::store:
 use alloc::vec;
 
 const CALL: CallId = CallId(7);
-const THIRD: NodeId = NodeId(3);
+const THIRD_NODE: NodeId = NodeId(3);
 
 fn member(node: u16, disk: u128) -> Member {
     Member {
@@ -33,7 +33,7 @@ fn group(index: u64, third: Option<(u128, bool)>) -> Group {
 
 /// The first of three machines with two shards.
 struct Machine {
-    manager: Manager,
+    manager: MembershipManager,
     gateway: Gateway,
     now: Time,
     requests: Vec<Request>,
@@ -45,7 +45,7 @@ impl Machine {
         let machines = Members::new([1, 2, 3].map(NodeId)).expect("three machines");
         let placement = Placement::new((2, None), &machines, NodeId(1)).expect("they fit");
         Self {
-            manager: Manager::new(placement, NodeId(1)),
+            manager: MembershipManager::new(placement, NodeId(1)),
             gateway: Gateway::new(2, Limits::default(), Boot(1)),
             now: Time::ZERO,
             requests: Vec::new(),
@@ -53,8 +53,11 @@ impl Machine {
         }
     }
 
-    fn with_manager(&mut self, work: impl FnOnce(&mut Manager, Time, &mut Gateway, &mut Out<'_>)) {
-        let mut out = Out {
+    fn with_manager(
+        &mut self,
+        work: impl FnOnce(&mut MembershipManager, Time, &mut Gateway, &mut GatewayOutput<'_>),
+    ) {
+        let mut out = GatewayOutput {
             requests: &mut self.requests,
             responses: &mut self.responses,
         };
@@ -62,9 +65,9 @@ impl Machine {
         self.manager.wake(self.now, &mut self.gateway, &mut out);
     }
 
-    fn change(&mut self, changes: Vec<MemberChange>) {
+    fn start_change(&mut self, changes: Vec<MemberChange>) {
         self.with_manager(|manager, now, gateway, out| {
-            manager.change(now, (CALL, changes), gateway, out)
+            manager.start_change(now, (CALL, changes), gateway, out)
         });
     }
 
@@ -78,14 +81,14 @@ impl Machine {
     }
 
     fn reply(&mut self, shard: u16, group: Group) {
-        let id = self.gateway.number();
+        let id = self.gateway.next_id();
         self.reply_to(id, shard, group);
     }
 
     /// The change requests since the last call: each shard, and the membership index that it
     /// expects.
-    fn changed(&mut self) -> Vec<(u16, u64)> {
-        let changed = self.requests.drain(..).filter_map(|request| {
+    fn take_change_requests(&mut self) -> Vec<(u16, u64)> {
+        let change_requests = self.requests.drain(..).filter_map(|request| {
             let Request::Ask { shard, body, .. } = request else {
                 return None;
             };
@@ -94,52 +97,59 @@ impl Machine {
                 _ => None,
             }
         });
-        changed.collect()
+        change_requests.collect()
     }
 }
 
 #[test]
-fn a_change_is_done_when_every_shard_shows_it_and_is_made_once() {
+fn a_change_is_applied_once_and_completes_when_all_shards_reflect_it() {
     let mut machine = Machine::new();
-    machine.change(vec![MemberChange::Remove(THIRD)]);
+    machine.start_change(vec![MemberChange::Remove(THIRD_NODE)]);
     machine.reply(1, group(0, Some((0, true))));
-    assert_eq!(machine.changed(), [], "the second shard may refuse it");
+    assert_eq!(
+        machine.take_change_requests(),
+        [],
+        "the second shard may refuse it"
+    );
     machine.reply(2, group(9, None));
-    assert_eq!(machine.changed(), [(1, 0)]);
+    assert_eq!(machine.take_change_requests(), [(1, 0)]);
     machine.now = machine.now + RESEND_TIMEOUT;
     machine.reply(1, group(0, Some((0, true))));
     assert_eq!(
-        (machine.changed(), machine.responses.len()),
+        (machine.take_change_requests(), machine.responses.len()),
         (vec![(1, 0)], 0)
     );
     machine.reply(1, group(4, None));
-    let done = Answer::Done(Manage::changed_by(Index(13)));
+    let expected_response = Answer::Done(Manage::encode_change_index(Index(13)));
     assert_eq!(
-        (machine.manager.next(), machine.responses),
-        (None, vec![(CALL, done)])
+        (machine.manager.next_wake(), machine.responses),
+        (None, vec![(CALL, expected_response)])
     );
 }
 
 #[test]
-fn what_one_shard_cannot_do_none_does() {
-    let refused = [(CALL, Answer::Refused(Refusal::Impossible))];
+fn a_change_that_one_shard_rejects_is_applied_by_none() {
+    let rejection = [(CALL, Answer::Refused(Refusal::Impossible))];
     let mut machine = Machine::new();
-    machine.change(vec![MemberChange::AddLearner(member(3, 5))]);
+    machine.start_change(vec![MemberChange::AddLearner(member(3, 5))]);
     machine.reply(1, group(4, None));
     machine.reply(2, group(0, Some((0, true))));
     assert_eq!(
-        (machine.changed(), &machine.responses[..]),
-        (vec![], &refused[..])
+        (machine.take_change_requests(), &machine.responses[..]),
+        (vec![], &rejection[..])
     );
     for changes in [
         vec![MemberChange::AddLearner(member(4, 5))],
-        vec![MemberChange::Demote(THIRD), MemberChange::Remove(THIRD)],
+        vec![
+            MemberChange::Demote(THIRD_NODE),
+            MemberChange::Remove(THIRD_NODE),
+        ],
     ] {
         let mut machine = Machine::new();
-        machine.change(changes);
+        machine.start_change(changes);
         assert_eq!(
             (machine.requests, &machine.responses[..]),
-            (vec![], &refused[..])
+            (vec![], &rejection[..])
         );
     }
 }
@@ -147,35 +157,35 @@ fn what_one_shard_cannot_do_none_does() {
 /// This machine was partitioned, and the operator has readmitted the third machine through another
 /// one.
 #[test]
-fn a_removal_is_given_up_when_the_members_have_become_others() {
+fn a_removal_is_abandoned_after_a_concurrent_membership_change() {
     let mut machine = Machine::new();
-    machine.change(vec![MemberChange::Remove(THIRD)]);
+    machine.start_change(vec![MemberChange::Remove(THIRD_NODE)]);
     machine.reply(1, group(0, Some((0, true))));
     machine.reply(2, group(0, Some((0, true))));
-    machine.changed();
+    machine.take_change_requests();
     machine.reply(1, group(12, Some((5, true))));
     assert_eq!(
-        (machine.changed(), machine.responses),
+        (machine.take_change_requests(), machine.responses),
         (vec![], vec![(CALL, Answer::Unknown)])
     );
 }
 
 #[test]
-fn answers_about_an_earlier_request_do_not_count() {
+fn replies_to_an_earlier_request_are_ignored() {
     let mut machine = Machine::new();
-    let earlier = machine.gateway.number();
-    machine.change(vec![MemberChange::Promote(THIRD)]);
+    let earlier_id = machine.gateway.next_id();
+    machine.start_change(vec![MemberChange::Promote(THIRD_NODE)]);
     for shard in [1, 2] {
-        machine.reply_to(earlier, shard, group(0, Some((0, true))));
+        machine.reply_to(earlier_id, shard, group(0, Some((0, true))));
     }
     assert_eq!(machine.responses, []);
     machine.manager.abandon(CALL);
-    assert_eq!(machine.manager.next(), None);
+    assert_eq!(machine.manager.next_wake(), None);
 }
 
 #[test]
-fn a_machine_votes_when_it_does_in_all_shards_and_has_the_disk_that_they_name() {
-    for (first, second, all) in [
+fn the_combined_role_and_disk_require_all_shards_to_agree() {
+    for (first, second, combined) in [
         (Some((0, true)), Some((0, true)), Some((0, true))),
         (None, Some((0, true)), Some((0, false))),
         (None, None, None),
@@ -183,15 +193,22 @@ fn a_machine_votes_when_it_does_in_all_shards_and_has_the_disk_that_they_name() 
         (None, Some((5, false)), Some((0, false))),
         (Some((5, true)), Some((5, false)), Some((5, false))),
         (Some((5, true)), Some((5, true)), Some((5, true))),
-        (Some((5, true)), Some((6, false)), Some((NO_DISK.0, false))),
+        (
+            Some((5, true)),
+            Some((6, false)),
+            Some((AMBIGUOUS_DISK.0, false)),
+        ),
     ] {
         let mut manager = Machine::new().manager;
-        assert_eq!(manager.learn(NodeId(1), group(2, first)), None);
+        assert_eq!(manager.update_membership(NodeId(1), group(2, first)), None);
         let is_settled = first == second;
-        let all = Group {
+        let combined = Group {
             is_settled,
-            ..group(5, all)
+            ..group(5, combined)
         };
-        assert_eq!(manager.learn(NodeId(2), group(3, second)), Some(all));
+        assert_eq!(
+            manager.update_membership(NodeId(2), group(3, second)),
+            Some(combined)
+        );
     }
 }

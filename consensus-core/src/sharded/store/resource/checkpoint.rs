@@ -21,18 +21,18 @@ const PROBATION_DIVISOR: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Encoder {
     buffer: Vec<u8>,
-    count: u64,
+    item_count: u64,
     /// The greatest key that is encoded.
     cursor: Option<Bytes>,
-    /// The store's `fresh` at the last step.
-    fresh: usize,
+    /// The store's `log_bytes_at_last_step` at the last step.
+    log_bytes_at_last_step: usize,
 }
 
 impl Encoder {
     fn push(&mut self, key: &Bytes, item: &Item) {
         key.put(&mut self.buffer);
         item.put(&mut self.buffer);
-        self.count += 1;
+        self.item_count += 1;
     }
 
     /// Accounts for a committed write.
@@ -43,10 +43,10 @@ impl Encoder {
     }
 
     fn into_bytes(mut self) -> Bytes {
-        let mut count = Vec::new();
-        self.count.put(&mut count);
-        let start = COUNT_BYTES - count.len();
-        self.buffer[start..COUNT_BYTES].copy_from_slice(&count);
+        let mut item_count = Vec::new();
+        self.item_count.put(&mut item_count);
+        let start = COUNT_BYTES - item_count.len();
+        self.buffer[start..COUNT_BYTES].copy_from_slice(&item_count);
         self.buffer.shrink_to_fit();
         Bytes::from(self.buffer).slice(start..)
     }
@@ -55,31 +55,37 @@ impl Encoder {
 impl Store {
     /// The size of a checkpoint that is taken now, and the bytes by which it shortens the log.
     pub(in super::super) fn checkpoint_effect(&self) -> (usize, usize) {
-        let size = self.item_bytes + CALL_BYTES * self.calls.len();
-        (size, (self.covers + self.fresh).saturating_sub(size))
+        let size = self.item_bytes + CALL_BYTES * self.last_calls.len();
+        (
+            size,
+            (self.last_checkpoint_bytes + self.bytes_since_checkpoint).saturating_sub(size),
+        )
     }
 
     /// Whether to begin a checkpoint, if this is number `shard` of `shards`.
     pub(in super::super) fn is_checkpoint_due(&self, shard: u16, shards: u16) -> bool {
-        let has_commits =
-            self.applied.len() >= self.checkpoint_every || self.fresh >= CHECKPOINT_BYTES;
+        let has_commits = self.applied.len() >= self.checkpoint_every
+            || self.bytes_since_checkpoint >= CHECKPOINT_BYTES;
         // A checkpoint frees only the log that later commits have made obsolete. While commits add
         // keys, it would be about as large as the log that it replaces.
-        let (size, obsolete) = self.checkpoint_effect();
-        let mut interval = growth::by_default(size);
+        let (size, obsolete_bytes) = self.checkpoint_effect();
+        let mut interval = growth::default_log_bytes_before_rewrite(size);
         // A shard takes the most memory during a checkpoint, and evenly loaded shards would all
         // reach that point together. Staggering their first large checkpoints keeps them apart.
-        if growth::by_default(self.covers) == 0 {
+        if growth::default_log_bytes_before_rewrite(self.last_checkpoint_bytes) == 0 {
             interval = interval / usize::from(shards) * usize::from(shard);
         }
-        has_commits && obsolete >= interval && self.fresh >= self.fresh_min
+        has_commits
+            && obsolete_bytes >= interval
+            && self.bytes_since_checkpoint >= self.postponed_until_bytes
     }
 
     /// Postpones a large checkpoint until this leader has served for a while. An interrupted one
     /// stays on every disk, so a series of short-lived leaders must not each begin another.
     pub(in super::super) fn postpone_checkpoint(&mut self) {
         let (size, _) = self.checkpoint_effect();
-        self.fresh_min = self.fresh + growth::by_default(size) / PROBATION_DIVISOR;
+        self.postponed_until_bytes = self.bytes_since_checkpoint
+            + growth::default_log_bytes_before_rewrite(size) / PROBATION_DIVISOR;
     }
 
     /// Begins a checkpoint unless one is being encoded. Then encodes about `bytes` of it, plus the
@@ -91,19 +97,23 @@ impl Store {
             buffer.resize(COUNT_BYTES, 0);
             Encoder {
                 buffer,
-                count: 0,
+                item_count: 0,
                 cursor: None,
-                fresh: self.fresh,
+                log_bytes_at_last_step: self.bytes_since_checkpoint,
             }
         });
-        let committed = self.fresh - core::mem::replace(&mut encoder.fresh, self.fresh);
-        let budget = bytes.saturating_add(committed.saturating_mul(BYTES_PER_COMMITTED_BYTE));
+        let committed_bytes = self.bytes_since_checkpoint
+            - core::mem::replace(
+                &mut encoder.log_bytes_at_last_step,
+                self.bytes_since_checkpoint,
+            );
+        let budget = bytes.saturating_add(committed_bytes.saturating_mul(BYTES_PER_COMMITTED_BYTE));
         let end = encoder.buffer.len().saturating_add(budget);
-        let after = encoder
+        let lower_bound = encoder
             .cursor
             .take()
             .map_or(Bound::Unbounded, Bound::Excluded);
-        for (key, item) in self.items.range((after, Bound::Unbounded)) {
+        for (key, item) in self.items.range((lower_bound, Bound::Unbounded)) {
             encoder.push(key, item);
             if encoder.buffer.len() >= end {
                 encoder.cursor = Some(key.clone());
@@ -111,14 +121,18 @@ impl Store {
                 return None;
             }
         }
-        let calls = self.recorded.values();
+        let calls = self.eviction_order.values();
         let calls = calls.filter_map(|client| Some((*client, self.last_call(*client)?.clone())));
         calls.collect::<Vec<_>>().put(&mut encoder.buffer);
         if !self.applied.is_empty() {
-            self.covered = core::mem::take(&mut self.applied);
+            self.previously_applied = core::mem::take(&mut self.applied);
         }
         let state = encoder.into_bytes();
-        (self.fresh, self.fresh_min, self.covers) = (0, 0, state.len());
+        (
+            self.bytes_since_checkpoint,
+            self.postponed_until_bytes,
+            self.last_checkpoint_bytes,
+        ) = (0, 0, state.len());
         Some(state)
     }
 }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{Boot, NodeId};
 
-fn empty(checkpoint_every: usize) -> Store {
+fn empty_store(checkpoint_every: usize) -> Store {
     Store::new(&Limits {
         checkpoint_every,
         ..Limits::default()
@@ -22,7 +22,7 @@ fn vote(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Vote {
         age: 0,
         call: Some((ClientId(sequence.into()), Sequence(1))),
         steps,
-        refused: None,
+        rejection: None,
     };
     let mut votes = Votes::new();
     store.prepare(transaction(sequence), work.encode(), &mut votes);
@@ -49,10 +49,10 @@ fn commit(store: &mut Store, sequence: u64) {
 
 /// Their results pin old values in memory.
 #[test]
-fn only_reads_are_remembered_and_not_for_ever() {
-    let mut store = empty(usize::MAX);
+fn only_recent_locked_reads_are_retained() {
+    let mut store = empty_store(usize::MAX);
     let key = Bytes::from("key");
-    let large_value = Bytes::from(alloc::vec![0; SEEN_BYTES / 4]);
+    let large_value = Bytes::from(alloc::vec![0; LOCKED_READ_BYTES_MAX / 4]);
     store.items.insert(
         key.clone(),
         Item {
@@ -65,12 +65,16 @@ fn only_reads_are_remembered_and_not_for_ever() {
             age: 0,
             call: None,
             steps,
-            refused: None,
+            rejection: None,
         };
         let mut votes = Votes::new();
         store.prepare(transaction(sequence), work.encode(), &mut votes);
         store.abort(transaction(sequence), &mut votes);
-        store.seen.iter().map(|seen| seen.owner).collect::<Vec<_>>()
+        store
+            .locked_reads
+            .iter()
+            .map(|seen| seen.owner)
+            .collect::<Vec<_>>()
     };
     let (read, write) = (
         Step::Lock { key: key.clone() },
@@ -87,25 +91,25 @@ fn only_reads_are_remembered_and_not_for_ever() {
 }
 
 #[test]
-fn clients_that_do_not_come_back_are_forgotten() {
-    let mut store = empty(usize::MAX);
+fn the_oldest_client_is_evicted() {
+    let mut store = empty_store(usize::MAX);
     (1..=CLIENTS_MAX as u64 + 1).for_each(|client| commit(&mut store, client));
-    assert_eq!(store.calls.len(), CLIENTS_MAX);
+    assert_eq!(store.last_calls.len(), CLIENTS_MAX);
     assert!(store.last_call(ClientId(1)).is_none() && store.last_call(ClientId(2)).is_some());
 }
 
 /// Otherwise its client, which has no response yet, would retry and execute it again.
 #[test]
 fn the_result_of_a_transaction_that_waited_long_is_remembered() {
-    let mut store = empty(1);
-    let waited = prepare(&mut store, 1);
+    let mut store = empty_store(1);
+    let delayed_redo = prepare(&mut store, 1);
     let others = 2..=CLIENTS_MAX as u64 + 1;
     others.for_each(|client| commit(&mut store, client));
-    store.commit(transaction(1), waited, &mut Votes::new());
+    store.commit(transaction(1), delayed_redo, &mut Votes::new());
     assert!(store.last_call(ClientId(1)).is_some() && store.last_call(ClientId(2)).is_none());
     // A new host does not evict it first either.
     let state = store.checkpoint().expect("one is due");
-    let mut store = empty(1);
+    let mut store = empty_store(1);
     store.restore(state);
     commit(&mut store, CLIENTS_MAX as u64 + 2);
     assert!(store.last_call(ClientId(1)).is_some() && store.last_call(ClientId(3)).is_none());
@@ -113,8 +117,8 @@ fn the_result_of_a_transaction_that_waited_long_is_remembered() {
 
 /// Otherwise ten thousand keys that briefly had values of 1 MiB would pin 10 GiB.
 #[test]
-fn a_key_keeps_nothing_of_the_memory_in_which_it_came() {
-    let mut store = empty(1);
+fn a_stored_item_does_not_pin_its_source_buffer() {
+    let mut store = empty_store(1);
     let keys = ["deleted", "short"].map(Bytes::from);
     let put = |key: &Bytes, value: Vec<u8>| Step::Put {
         key: key.clone(),
@@ -133,7 +137,7 @@ fn a_key_keeps_nothing_of_the_memory_in_which_it_came() {
     assert!(first.is_unique());
 
     let state = store.checkpoint().expect("one is due");
-    let mut restored = empty(usize::MAX);
+    let mut restored = empty_store(usize::MAX);
     restored.restore(state.clone());
     assert!(state.is_unique());
     assert_eq!(restored.read(&keys), store.read(&keys));
@@ -143,7 +147,7 @@ fn a_key_keeps_nothing_of_the_memory_in_which_it_came() {
 /// resends.
 #[test]
 fn appending_to_many_long_values_at_once_is_refused() {
-    let mut store = empty(usize::MAX);
+    let mut store = empty_store(usize::MAX);
     let large_value = Bytes::from(alloc::vec![7; 1 << 20]);
     let keys: Vec<Bytes> = (0..100_u8).map(|key| alloc::vec![key].into()).collect();
     for key in &keys {
@@ -160,10 +164,10 @@ fn appending_to_many_long_values_at_once_is_refused() {
         });
         steps.collect::<Vec<_>>()
     };
-    let refused = Vote::No {
+    let rejection = Vote::No {
         reason: refusal::TOO_LARGE.into(),
     };
-    assert_eq!(vote(&mut store, 1, append(&keys)), refused);
+    assert_eq!(vote(&mut store, 1, append(&keys)), rejection);
     let redo = prepare_steps(&mut store, 2, append(&keys[..7]));
     store.commit(transaction(2), redo, &mut Votes::new());
     let (items, _) = store.read(&keys[6..8]);
@@ -174,7 +178,7 @@ fn appending_to_many_long_values_at_once_is_refused() {
 /// Such an item could not be backed up.
 #[test]
 fn a_long_key_and_the_longest_value_are_refused_together() {
-    let mut store = empty(usize::MAX);
+    let mut store = empty_store(usize::MAX);
     store.value_bytes_max = 800;
     let mut put = |sequence, key_bytes| {
         let (key, value) = (alloc::vec![1; key_bytes].into(), alloc::vec![7; 800].into());
@@ -187,7 +191,7 @@ fn a_long_key_and_the_longest_value_are_refused_together() {
 
 #[test]
 fn checkpoints_of_a_large_state_take_fewer_bytes_than_the_commits_between_them() {
-    let (mut store, mut checkpoints) = (empty(10), Vec::new());
+    let (mut store, mut checkpoints) = (empty_store(10), Vec::new());
     let value = Bytes::from(alloc::vec![7; 16 << 10]);
     for sequence in 1..=1_500_u64 {
         let key = Bytes::copy_from_slice(&(sequence % 200).to_le_bytes());
@@ -213,7 +217,7 @@ fn replay_does_not_consult_the_lock_policy() {
     let put = |sequence: u64| {
         let (key, value) = (keys[0].clone(), sequence.to_string().into());
         prepare_steps(
-            &mut empty(1),
+            &mut empty_store(1),
             sequence,
             alloc::vec![Step::Put { key, value }],
         )
@@ -242,7 +246,7 @@ fn put(store: &mut Store, sequence: u64, key: u64, bytes: usize) {
 
 #[test]
 fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
-    let mut store = empty(1);
+    let mut store = empty_store(1);
     (1..=1_000).for_each(|sequence| put(&mut store, sequence, 2 * sequence, 1_000));
     let mut steps = 0;
     let state = loop {
@@ -255,7 +259,7 @@ fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
         put(&mut store, 1_001 + 2 * steps, 2, 10);
     };
     assert!((50..200).contains(&steps), "{steps} steps");
-    let mut restored = empty(1);
+    let mut restored = empty_store(1);
     restored.restore(state);
     assert!(restored.items == store.items);
     assert_eq!(restored.checkpoint_effect().0, store.checkpoint_effect().0);
@@ -263,7 +267,7 @@ fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
 
 #[test]
 fn large_checkpoints_are_staggered_and_wait_for_a_stable_leader() {
-    let mut store = empty(1);
+    let mut store = empty_store(1);
     let mut sequences = 1..;
     let mut write = |store: &mut Store, count| {
         for sequence in sequences.by_ref().take(count) {

@@ -1,6 +1,6 @@
 //! Scenario expectations for a replicated log.
 
-use super::{LogWords, index, node_name};
+use super::{LogWords, node_name, parse_index};
 use crate::{Index, NodeId, sim::scenario::step::parse_node, sorted::SortedMap};
 use alloc::{
     format,
@@ -26,12 +26,12 @@ impl LogWords {
     /// Checks expectations that require a node.
     fn check_at(&self, words: &[&str], node: NodeId) -> Option<Result<(), String>> {
         Some(match words {
-            ["read", target] => self.covers(target, node),
-            ["restored", index_text] => {
-                index(index_text).and_then(|log_index| last(&self.restored, node, &log_index))
-            }
-            ["members", members @ ..] => self.votes(members, node),
-            ["rejected", reason] => match self.rejected.get(&node) {
+            ["read", target] => self.expect_read_covers(target, node),
+            ["restored", index_text] => parse_index(index_text).and_then(|log_index| {
+                expect_last_reported(&self.restored_indexes, node, &log_index)
+            }),
+            ["members", members @ ..] => self.expect_members(members, node),
+            ["rejected", reason] => match self.rejection_reasons.get(&node) {
                 Some(actual) if actual.starts_with(reason) => Ok(()),
                 Some(actual) => Err(format!("the last reason was {actual}")),
                 None => Err("nothing was rejected".to_string()),
@@ -44,12 +44,10 @@ impl LogWords {
     /// Checks expectations that apply to all nodes, or optionally to one.
     fn check_all(&self, words: &[&str], at_node: Option<NodeId>) -> Option<Result<(), String>> {
         Some(match words {
-            ["committed", index_text, text] => {
-                index(index_text).and_then(|log_index| self.committed(log_index, text, at_node))
-            }
-            ["nothing", "committed", "at", index_text] => {
-                index(index_text).and_then(|log_index| self.expect_uncommitted(log_index, at_node))
-            }
+            ["committed", index_text, text] => parse_index(index_text)
+                .and_then(|log_index| self.expect_committed(log_index, text, at_node)),
+            ["nothing", "committed", "at", index_text] => parse_index(index_text)
+                .and_then(|log_index| self.expect_uncommitted(log_index, at_node)),
             ["told", text] => ensure(
                 self.find_committed(text, at_node).is_some(),
                 "it was not told",
@@ -62,16 +60,19 @@ impl LogWords {
             },
             ["leader", "not", leader] => self.expect_leader(leader, true, at_node),
             ["leader", leader] => self.expect_leader(leader, false, at_node),
-            ["agreed"] => self.agreed(),
-            ["sending", from, to, index_text] => self.sends(from, to, index_text),
+            ["agreed"] => self.expect_agreed_leader(),
+            ["sending", from, to, index_text] => self.expect_sending(from, to, index_text),
             ["answered"] => ensure(!self.is_waiting(at_node), "a request has no response yet"),
             _ => return None,
         })
     }
 
-    fn sends(&self, from: &str, to: &str, index_text: &str) -> Result<(), String> {
-        let (link, log_index) = ((parse_node(from)?, parse_node(to)?), index(index_text)?);
-        match self.sending.get(&link) {
+    fn expect_sending(&self, from: &str, to: &str, index_text: &str) -> Result<(), String> {
+        let (link, log_index) = (
+            (parse_node(from)?, parse_node(to)?),
+            parse_index(index_text)?,
+        );
+        match self.snapshots_to_send.get(&link) {
             Some(actual) if *actual == log_index => Ok(()),
             Some(actual) => Err(format!("it was told to send one at {actual}")),
             None => Err("it was told to send none".to_string()),
@@ -79,11 +80,16 @@ impl LogWords {
     }
 
     fn is_waiting(&self, at_node: Option<NodeId>) -> bool {
-        let mut waiting = self.waiting.values();
+        let mut waiting = self.pending_requests.values();
         waiting.any(|waiting| at_node.is_none_or(|at_node| at_node == *waiting))
     }
 
-    fn committed(&self, index: Index, text: &str, at_node: Option<NodeId>) -> Result<(), String> {
+    fn expect_committed(
+        &self,
+        index: Index,
+        text: &str,
+        at_node: Option<NodeId>,
+    ) -> Result<(), String> {
         let mut was_reported = false;
         for ((log_index, node), actual) in &self.committed {
             if *log_index == index && at_node.is_none_or(|at_node| at_node == *node) {
@@ -120,14 +126,14 @@ impl LogWords {
     fn expect_leader(
         &self,
         leader: &str,
-        other: bool,
+        is_negated: bool,
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
         let leader = match leader {
             "nobody" => None,
             leader => Some(parse_node(leader)?),
         };
-        let fits = |reported: Option<NodeId>| match other {
+        let is_expected = |reported: Option<NodeId>| match is_negated {
             false => reported == leader,
             true => reported.is_some() && reported != leader,
         };
@@ -139,11 +145,11 @@ impl LogWords {
         if reported.clone().next().is_none() {
             return match at_node {
                 Some(_) => Err("it was told nothing".to_string()),
-                None if leader.is_none() && !other => Ok(()),
+                None if leader.is_none() && !is_negated => Ok(()),
                 None => Err("no node was told who leads".to_string()),
             };
         }
-        match reported.find(|(_, (_, reported))| !fits(*reported)) {
+        match reported.find(|(_, (_, reported))| !is_expected(*reported)) {
             None => Ok(()),
             Some((node, (_, reported))) => Err(format!(
                 "{} was told that {} leads",
@@ -153,7 +159,7 @@ impl LogWords {
         }
     }
 
-    fn agreed(&self) -> Result<(), String> {
+    fn expect_agreed_leader(&self) -> Result<(), String> {
         let mut reported = self.leaders.values().map(|(_, leader)| *leader);
         match reported.next() {
             Some(Some(leader)) if reported.all(|other| other == Some(leader)) => Ok(()),
@@ -162,14 +168,14 @@ impl LogWords {
     }
 
     /// Checks that the last read at `node` covers an index, or the entry with a text.
-    fn covers(&self, target: &str, node: NodeId) -> Result<(), String> {
-        if let Ok(log_index) = index(target) {
-            return last(&self.reads, node, &log_index);
+    fn expect_read_covers(&self, target: &str, node: NodeId) -> Result<(), String> {
+        if let Ok(log_index) = parse_index(target) {
+            return expect_last_reported(&self.read_indexes, node, &log_index);
         }
         let (log_index, _) = self
             .find_committed(target, None)
             .ok_or("nobody was told that")?;
-        match self.reads.get(&node) {
+        match self.read_indexes.get(&node) {
             Some(read) if *read >= log_index => Ok(()),
             Some(read) => Err(format!(
                 "it reads at {read}, and {target} stands at {log_index}"
@@ -178,7 +184,7 @@ impl LogWords {
         }
     }
 
-    fn votes(&self, expected: &[&str], at_node: NodeId) -> Result<(), String> {
+    fn expect_members(&self, expected: &[&str], at_node: NodeId) -> Result<(), String> {
         let members = self.members.get(&at_node).ok_or("it was told nothing")?;
         let voters = members.voters.iter().map(|m| node_name(m.node));
         let learners = members
@@ -208,7 +214,7 @@ fn ensure(condition: bool, error: &str) -> Result<(), String> {
 }
 
 /// Checks that the last value reported at `node` is `expected`.
-fn last<T: PartialEq + core::fmt::Display>(
+fn expect_last_reported<T: PartialEq + core::fmt::Display>(
     reported: &SortedMap<NodeId, T>,
     node: NodeId,
     expected: &T,
@@ -228,7 +234,7 @@ mod tests {
     #[test]
     fn nodes_that_are_all_down_have_no_leader() {
         let mut words = LogWords::default();
-        let judge = |words: &LogWords, expected: &str| {
+        let holds = |words: &LogWords, expected: &str| {
             let expected: Vec<&str> = expected.split(' ').collect();
             words
                 .check(&expected)
@@ -237,12 +243,12 @@ mod tests {
         };
         for leader in [Some(NodeId(2)), None] {
             words.leaders.insert(NodeId(1), (Epoch::ZERO, leader));
-            assert_eq!(judge(&words, "leader b"), leader.is_some());
-            assert_eq!(judge(&words, "leader not a"), leader.is_some());
-            assert_eq!(judge(&words, "leader nobody"), leader.is_none());
+            assert_eq!(holds(&words, "leader b"), leader.is_some());
+            assert_eq!(holds(&words, "leader not a"), leader.is_some());
+            assert_eq!(holds(&words, "leader nobody"), leader.is_none());
         }
         words.leaders.clear();
-        assert!(!judge(&words, "leader b") && !judge(&words, "leader not a"));
-        assert!(judge(&words, "leader nobody") && !judge(&words, "leader nobody at a"));
+        assert!(!holds(&words, "leader b") && !holds(&words, "leader not a"));
+        assert!(holds(&words, "leader nobody") && !holds(&words, "leader nobody at a"));
     }
 }

@@ -48,24 +48,24 @@ use bytes::Bytes;
 /// | `expect waiting at a`, `expect answered [at a]` | a request of a's application waits for an answer; none does, at a or at any node |
 #[derive(Clone, Debug, Default)]
 pub struct LogWords {
-    tokens: u64,
-    waiting: SortedMap<Token, NodeId>,
+    last_token: u64,
+    pending_requests: SortedMap<Token, NodeId>,
     /// Proposals with a known index. They wait until an entry commits there.
-    placed: SortedMap<Token, Index>,
+    proposal_indexes: SortedMap<Token, Index>,
     committed: SortedMap<(Index, NodeId), String>,
-    newest: SortedMap<NodeId, Run>,
+    last_committed_runs: SortedMap<NodeId, Run>,
     leaders: SortedMap<NodeId, (Epoch, Option<NodeId>)>,
     /// The newest read of each node, and below, its result. An older read may complete later.
-    reading: SortedMap<NodeId, Token>,
-    reads: SortedMap<NodeId, Index>,
-    restored: SortedMap<NodeId, Index>,
+    read_tokens: SortedMap<NodeId, Token>,
+    read_indexes: SortedMap<NodeId, Index>,
+    restored_indexes: SortedMap<NodeId, Index>,
     /// The membership that each node reported last, committed or not.
     members: SortedMap<NodeId, Membership>,
     /// The membership at the last committed entry of each node.
     committed_members: SortedMap<NodeId, Membership>,
     snapshots: SortedMap<NodeId, Manifest>,
-    rejected: SortedMap<NodeId, String>,
-    sending: SortedMap<(NodeId, NodeId), Index>,
+    rejection_reasons: SortedMap<NodeId, String>,
+    snapshots_to_send: SortedMap<(NodeId, NodeId), Index>,
 }
 
 /// An example of each step and expectation.
@@ -96,12 +96,12 @@ fn node_name(node: NodeId) -> String {
     super::super::trace::name(node)
 }
 
-fn index(text: &str) -> Result<Index, String> {
+fn parse_index(text: &str) -> Result<Index, String> {
     let number = text.parse().map(Index);
     number.map_err(|_| format!("`{text}` is not a log position"))
 }
 
-fn change(text: &str) -> Result<MemberChange, String> {
+fn parse_change(text: &str) -> Result<MemberChange, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     Ok(match words.as_slice() {
         ["add", node] => MemberChange::AddLearner(Member {
@@ -121,7 +121,7 @@ fn change(text: &str) -> Result<MemberChange, String> {
 }
 
 /// The entries of a run as texts.
-fn texts(run: &Run) -> impl Iterator<Item = (Index, String)> + '_ {
+fn entry_texts(run: &Run) -> impl Iterator<Item = (Index, String)> + '_ {
     run.iter().enumerate().map(|(offset, payload)| {
         let text = match run.kind() {
             EntryKind::Command => payload.escape_ascii().to_string(),
@@ -133,21 +133,21 @@ fn texts(run: &Run) -> impl Iterator<Item = (Index, String)> + '_ {
 }
 
 impl LogWords {
-    fn token(&mut self, node: NodeId) -> Token {
-        self.tokens += 1;
-        self.waiting.insert(Token(self.tokens), node);
-        Token(self.tokens)
+    fn new_token(&mut self, node: NodeId) -> Token {
+        self.last_token += 1;
+        self.pending_requests.insert(Token(self.last_token), node);
+        Token(self.last_token)
     }
 
-    /// Completes the proposals at `node` whose index is at most `last`, which is decided.
-    fn settle(&mut self, node: NodeId, last: Index) {
-        let waiting = &mut self.waiting;
-        self.placed.retain(|token, index| {
-            let settled = *index <= last && waiting.get(token) == Some(&node);
-            if settled {
-                waiting.remove(token);
+    /// Completes the proposals at `node` whose index is at most `last_index`, which is decided.
+    fn complete_proposals(&mut self, node: NodeId, last_index: Index) {
+        let pending_requests = &mut self.pending_requests;
+        self.proposal_indexes.retain(|token, index| {
+            let is_decided = *index <= last_index && pending_requests.get(token) == Some(&node);
+            if is_decided {
+                pending_requests.remove(token);
             }
-            !settled
+            !is_decided
         });
     }
 
@@ -159,8 +159,8 @@ impl LogWords {
         let claims_leadership = |(node, (epoch, leader)): (&NodeId, &(Epoch, Option<NodeId>))| {
             (*leader == Some(*node)).then_some((*epoch, *node))
         };
-        let newest = self.leaders.iter().filter_map(claims_leadership).max();
-        newest
+        let last_committed_runs = self.leaders.iter().filter_map(claims_leadership).max();
+        last_committed_runs
             .map(|(_, node)| node)
             .ok_or_else(|| "nobody was told that it leads".to_string())
     }
@@ -175,20 +175,20 @@ impl LogWords {
             ("propose", [_, ..]) => {
                 let mut commands = Commands::default();
                 rest.iter().for_each(|word| commands.push(word.as_bytes()));
-                let token = Some(self.token(node));
+                let token = Some(self.new_token(node));
                 Request::Propose { token, commands }
             }
             ("read", []) => {
-                let token = self.token(node);
-                self.reading.insert(node, token);
-                self.reads.remove(&node);
+                let token = self.new_token(node);
+                self.read_tokens.insert(node, token);
+                self.read_indexes.remove(&node);
                 Request::Read { token }
             }
             ("change", [_, ..]) => Request::ChangeMembers {
                 changes: rest
                     .join(" ")
                     .split(',')
-                    .map(change)
+                    .map(parse_change)
                     .collect::<Result<_, _>>()?,
                 token: Token(0),
             },
@@ -196,7 +196,7 @@ impl LogWords {
                 to: to.first().map(|to| parse_node(to)).transpose()?,
                 token: Token(0),
             },
-            ("snapshot", []) => Request::SnapshotTaken(Box::new(self.snapshot(node)?)),
+            ("snapshot", []) => Request::SnapshotTaken(Box::new(self.take_snapshot(node)?)),
             ("receive", [from]) => {
                 let from = parse_node(from)?;
                 let manifest = self.snapshots.get(&from).cloned();
@@ -217,8 +217,11 @@ impl LogWords {
         })
     }
 
-    fn snapshot(&mut self, node: NodeId) -> Result<Manifest, String> {
-        let run = self.newest.get(&node).ok_or("it was told nothing")?;
+    fn take_snapshot(&mut self, node: NodeId) -> Result<Manifest, String> {
+        let run = self
+            .last_committed_runs
+            .get(&node)
+            .ok_or("it was told nothing")?;
         let members = self.committed_members.get(&node).cloned();
         let manifest = Manifest {
             id: SnapshotId(u128::from(node.0) << 64 | u128::from(run.last().0)),
@@ -259,23 +262,23 @@ where
         let mut completed_token = None;
         match event {
             Event::Committed(run) => {
-                let entries = texts(run).map(|(index, text)| ((index, node), text));
+                let entries = entry_texts(run).map(|(index, text)| ((index, node), text));
                 self.committed.extend(entries);
                 if run.kind() == EntryKind::Membership
                     && let Some(members) = run.iter().last().and_then(Membership::from_entry)
                 {
                     self.committed_members.insert(node, members);
                 }
-                self.newest.insert(node, run.clone());
-                self.settle(node, run.last());
+                self.last_committed_runs.insert(node, run.clone());
+                self.complete_proposals(node, run.last());
             }
             Event::Appended { token, first, .. } => {
-                self.placed.insert(*token, *first);
+                self.proposal_indexes.insert(*token, *first);
             }
             Event::ReadReady { token, index } => {
                 completed_token = Some(*token);
-                if self.reading.get(&node) == Some(token) {
-                    self.reads.insert(node, *index);
+                if self.read_tokens.get(&node) == Some(token) {
+                    self.read_indexes.insert(node, *index);
                 }
             }
             Event::LeaderChanged { epoch, leader } => {
@@ -289,7 +292,7 @@ where
                 self.members.insert(node, (**members).clone());
             }
             Event::Restore(manifest) => {
-                self.restored.insert(node, manifest.index);
+                self.restored_indexes.insert(node, manifest.index);
                 // The state is replaced: entries beyond the snapshot are gone with the old one.
                 let snapshot_index = manifest.index;
                 self.committed
@@ -297,32 +300,35 @@ where
                 self.snapshots.insert(node, (**manifest).clone());
                 let (_, members) = manifest.newest();
                 self.committed_members.insert(node, members.clone());
-                self.settle(node, manifest.index);
+                self.complete_proposals(node, manifest.index);
             }
             Event::SendSnapshot { to, manifest } => {
-                self.sending.insert((node, *to), manifest.index);
+                self.snapshots_to_send.insert((node, *to), manifest.index);
                 // A driver sends the manifest as the protocol has completed it.
-                let newest = self.snapshots.get_mut(&node);
-                if let Some(newest) = newest.filter(|newest| newest.id == manifest.id) {
-                    newest.clone_from(manifest);
+                let last_committed_runs = self.snapshots.get_mut(&node);
+                if let Some(last_committed_runs) = last_committed_runs
+                    .filter(|last_committed_runs| last_committed_runs.id == manifest.id)
+                {
+                    last_committed_runs.clone_from(manifest);
                 }
             }
             Event::Rejected { token, reason } => {
                 completed_token = *token;
                 let reason: &Reason = reason;
-                self.rejected.insert(node, format!("{reason:?}"));
+                self.rejection_reasons.insert(node, format!("{reason:?}"));
             }
         }
         if let Some(token) = completed_token {
-            self.waiting.remove(&token);
+            self.pending_requests.remove(&token);
         }
     }
 
     fn crashed(&mut self, node: NodeId) {
-        self.waiting.retain(|_, waiting| *waiting != node);
+        self.pending_requests
+            .retain(|_, pending_requests| *pending_requests != node);
         self.leaders.remove(&node);
-        self.newest.remove(&node);
-        self.reads.remove(&node);
+        self.last_committed_runs.remove(&node);
+        self.read_indexes.remove(&node);
         self.committed.retain(|(_, reporter), _| *reporter != node);
     }
 
@@ -331,6 +337,6 @@ where
     }
 
     fn waiting(&self) -> usize {
-        self.waiting.len()
+        self.pending_requests.len()
     }
 }

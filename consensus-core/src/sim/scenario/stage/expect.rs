@@ -1,13 +1,13 @@
 //! Checks expectations.
 
-use super::Stage;
+use super::ScenarioCluster;
 use crate::{
     Algorithm,
     sim::{
         scenario::{
             plain::plain,
             play::Words,
-            step::{self, Choice, Expect},
+            step::{self, Expect, MessagePattern},
         },
         trace,
     },
@@ -19,7 +19,7 @@ use alloc::{
 };
 
 /// Keywords in a contract's expectations that are followed by a node name.
-const BEFORE_NODES: [&str; 9] = [
+const KEYWORDS_BEFORE_NODE: [&str; 9] = [
     "at", "leader", "not", "sending", "answer", "locked", "free", "blocked", "damage",
 ];
 
@@ -27,40 +27,44 @@ const BEFORE_NODES: [&str; 9] = [
 /// them would hold vacuously.
 fn named_nodes<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
     let pairs = words.windows(2).map(|pair| (pair[0], pair[1]));
-    let node_positions = pairs.filter(|(before, _)| BEFORE_NODES.contains(before));
+    let node_positions = pairs.filter(|(keyword, _)| KEYWORDS_BEFORE_NODE.contains(keyword));
     let is_node_name = |word: &&str| matches!(word.as_bytes(), [b'a'..=b'z']);
     node_positions.map(|(_, word)| word).filter(is_node_name)
 }
 
-impl<A: Algorithm, W: Words<A>> Stage<A, W> {
-    pub(super) fn expect(&mut self, expect: &Expect) -> Result<(), String> {
+impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
+    pub(super) fn check_expectation(&mut self, expectation: &Expect) -> Result<(), String> {
         let ensure = |condition: bool, error: String| if condition { Ok(()) } else { Err(error) };
-        match expect {
-            Expect::Sent(choice) => self.chosen(choice).map(|_| ()),
+        match expectation {
+            Expect::Sent(pattern) => self.matching_slots(pattern).map(|_| ()),
             Expect::NoMessage { kind, from } => {
                 let text = String::new();
-                let choice = Choice {
+                let pattern = MessagePattern {
                     from: *from,
                     to: None,
                     kind: kind.clone(),
                     text,
                 };
-                self.is_known(&choice)?;
+                self.validate_pattern(&pattern)?;
                 match self
                     .world
                     .typed
                     .in_flight()
                     .iter()
-                    .find(|(_, f)| Self::matches(f, &choice))
+                    .find(|(_, packet)| Self::matches(packet, &pattern))
                 {
                     None => Ok(()),
-                    Some((_, f)) => Err(format!(
+                    Some((_, packet)) => Err(format!(
                         "this message is in flight: {}",
-                        plain(&format!("{:?}", f.message))
+                        plain(&format!("{:?}", packet.message))
                     )),
                 }
             }
-            Expect::Disk { node, holds, text } => {
+            Expect::Disk {
+                node,
+                is_expected,
+                text,
+            } => {
                 self.node_index(*node)?;
                 let records: Vec<_> = (self.world.typed.records(*node))
                     .filter(|(_, _, is_synced)| *is_synced)
@@ -68,7 +72,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                     .collect();
                 let is_present = records.iter().any(|record| record.contains(text));
                 ensure(
-                    is_present == *holds,
+                    is_present == *is_expected,
                     format!("on disk are: {}", records.join("; ")),
                 )
             }
@@ -89,14 +93,14 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             }
             Expect::Blocked => {
                 let waiting = self.vocabulary.waiting();
-                let in_flight = self.next_free().len();
+                let in_flight = self.deliverable_slots().len();
                 ensure(
                     waiting > 0 && in_flight == 0,
                     format!("{waiting} requests wait and {in_flight} messages are in flight"),
                 )
             }
             Expect::Stuck => {
-                if self.free()? {
+                if self.run_until_converged()? {
                     return Err("every request has a response".to_string());
                 }
                 self.is_ended = true;
@@ -116,8 +120,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     /// Rejects an expectation that cannot be checked, which `until` would otherwise wait for in
     /// vain.
-    pub(super) fn is_judged(&mut self, expect: &Expect) -> Result<(), String> {
-        match expect {
+    pub(super) fn validate_expectation(&mut self, expectation: &Expect) -> Result<(), String> {
+        match expectation {
             Expect::Contract(words) => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
                 let is_expectation = self.vocabulary.expect(&words).is_some();
@@ -125,7 +129,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                     .then_some(())
                     .ok_or_else(|| step::unknown_expectation(&words, W::EXPECTATIONS, W::EXAMPLES))
             }
-            Expect::Sent(choice) => self.is_known(choice),
+            Expect::Sent(pattern) => self.validate_pattern(pattern),
             _ => Ok(()),
         }
     }

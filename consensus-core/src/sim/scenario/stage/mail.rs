@@ -1,13 +1,13 @@
 //! Steps that deliver, drop, duplicate, hold and release messages.
 
-use super::{STEPS, Stage, is_kind};
+use super::{STEPS_MAX, ScenarioCluster, validate_kind};
 use crate::{
     Algorithm, NodeId, Wire,
     sim::{
         scenario::{
             plain::plain,
             play::Words,
-            step::{Choice, Verb},
+            step::{MessageAction, MessagePattern},
         },
         trace::{self, What},
         world::Packet,
@@ -19,35 +19,36 @@ use alloc::{
     vec::Vec,
 };
 
-impl<A: Algorithm, W: Words<A>> Stage<A, W> {
-    pub(super) fn matches(packet: &Packet<A::Message>, choice: &Choice) -> bool {
-        let matches_node =
-            |end: Option<NodeId>, node_index: u16| end.is_none_or(|node| node.0 == node_index + 1);
-        matches_node(choice.from, packet.from)
-            && matches_node(choice.to, packet.to)
-            && choice
+impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
+    pub(super) fn matches(packet: &Packet<A::Message>, pattern: &MessagePattern) -> bool {
+        let matches_node = |endpoint: Option<NodeId>, node_index: u16| {
+            endpoint.is_none_or(|node| node.0 == node_index + 1)
+        };
+        matches_node(pattern.from, packet.from)
+            && matches_node(pattern.to, packet.to)
+            && pattern
                 .kind
                 .as_ref()
                 .is_none_or(|kind| packet.message.kind() == kind)
-            && (choice.text.is_empty()
-                || plain(&format!("{:?}", packet.message)).contains(&choice.text))
+            && (pattern.text.is_empty()
+                || plain(&format!("{:?}", packet.message)).contains(&pattern.text))
     }
 
     /// Checks that the named nodes and message kind exist.
-    pub(super) fn is_known(&self, choice: &Choice) -> Result<(), String> {
-        for node in [choice.from, choice.to].into_iter().flatten() {
+    pub(super) fn validate_pattern(&self, pattern: &MessagePattern) -> Result<(), String> {
+        for node in [pattern.from, pattern.to].into_iter().flatten() {
             self.node_index(node)?;
         }
-        is_kind::<A>(choice.kind.as_deref())
+        validate_kind::<A>(pattern.kind.as_deref())
     }
 
     /// The oldest matching message on each link.
-    pub(super) fn chosen(&self, choice: &Choice) -> Result<Vec<u32>, String> {
-        self.is_known(choice)?;
+    pub(super) fn matching_slots(&self, pattern: &MessagePattern) -> Result<Vec<u32>, String> {
+        self.validate_pattern(pattern)?;
         let mut links = Vec::new();
         let mut slots = Vec::new();
         for (slot, packet) in self.world.typed.in_flight() {
-            if Self::matches(packet, choice) && !links.contains(&(packet.from, packet.to)) {
+            if Self::matches(packet, pattern) && !links.contains(&(packet.from, packet.to)) {
                 links.push((packet.from, packet.to));
                 slots.push(slot);
             }
@@ -59,11 +60,11 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 .in_flight()
                 .iter()
                 .map(|(_, packet)| {
-                    let end = |node_index: u16| trace::name(NodeId(node_index + 1));
+                    let node_name = |node_index: u16| trace::name(NodeId(node_index + 1));
                     format!(
                         "{}->{} {}",
-                        end(packet.from),
-                        end(packet.to),
+                        node_name(packet.from),
+                        node_name(packet.to),
                         packet.message.kind()
                     )
                 })
@@ -77,93 +78,98 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     /// The message with this ID, as shown in traces and the playground.
-    fn numbered(&self, id: u64) -> Result<u32, String> {
-        let all = self.world.typed.in_flight();
-        let entry = all.iter().find(|(_, packet)| packet.id == id);
+    fn slot_by_id(&self, id: u64) -> Result<u32, String> {
+        let in_flight = self.world.typed.in_flight();
+        let entry = in_flight.iter().find(|(_, packet)| packet.id == id);
         entry
             .map(|(slot, _)| *slot)
             .ok_or_else(|| format!("message {id} is not in flight"))
     }
 
-    pub(super) fn one_message(&mut self, verb: Verb, id: u64) -> Result<(), String> {
-        let slot = self.numbered(id)?;
-        self.waiting.retain(|waiting| *waiting != id);
+    pub(super) fn act_on_message(&mut self, verb: MessageAction, id: u64) -> Result<(), String> {
+        let slot = self.slot_by_id(id)?;
+        self.held_ids.retain(|held_id| *held_id != id);
         match verb {
-            Verb::Deliver => self.deliver(slot)?,
-            Verb::Drop => self.lose(slot),
-            Verb::Duplicate => self.world.typed.double(slot),
-            Verb::Hold => self.waiting.push(id),
+            MessageAction::Deliver => self.deliver(slot)?,
+            MessageAction::Drop => self.drop_message(slot),
+            MessageAction::Duplicate => self.world.typed.duplicate_packet(slot),
+            MessageAction::Hold => self.held_ids.push(id),
             // Restart the message's delay, as if it had just been sent.
-            Verb::Release => self.resent.push((id, self.world.now)),
+            MessageAction::Release => self.release_times.push((id, self.world.now)),
         }
         Ok(())
     }
 
-    pub(super) fn message(&mut self, verb: Verb, choice: &Choice) -> Result<(), String> {
-        self.is_known(choice)?;
+    pub(super) fn act_on_matching(
+        &mut self,
+        verb: MessageAction,
+        pattern: &MessagePattern,
+    ) -> Result<(), String> {
+        self.validate_pattern(pattern)?;
         match verb {
-            Verb::Hold => self.held.push(choice.clone()),
-            Verb::Release => {
-                let count_before = self.held.len();
-                self.held.retain(|hold| hold != choice);
-                if self.held.len() == count_before {
+            MessageAction::Hold => self.held_patterns.push(pattern.clone()),
+            MessageAction::Release => {
+                let count_before = self.held_patterns.len();
+                self.held_patterns.retain(|hold| hold != pattern);
+                if self.held_patterns.len() == count_before {
                     return Err("no `hold` step matches this one".to_string());
                 }
             }
-            Verb::Deliver => {
-                for slot in self.chosen(choice)? {
+            MessageAction::Deliver => {
+                for slot in self.matching_slots(pattern)? {
                     self.deliver(slot)?;
                 }
             }
-            Verb::Duplicate => {
-                for slot in self.chosen(choice)? {
-                    self.world.typed.double(slot);
+            MessageAction::Duplicate => {
+                for slot in self.matching_slots(pattern)? {
+                    self.world.typed.duplicate_packet(slot);
                 }
             }
-            Verb::Drop => {
-                self.chosen(choice)?;
-                let all: Vec<_> = self
+            MessageAction::Drop => {
+                self.matching_slots(pattern)?;
+                let slots: Vec<_> = self
                     .world
                     .typed
                     .in_flight()
                     .iter()
-                    .filter(|(_, packet)| Self::matches(packet, choice))
+                    .filter(|(_, packet)| Self::matches(packet, pattern))
                     .map(|(slot, _)| *slot)
                     .collect();
-                for slot in all {
-                    self.lose(slot);
+                for slot in slots {
+                    self.drop_message(slot);
                 }
             }
         }
         Ok(())
     }
 
-    pub(super) fn lose(&mut self, slot: u32) {
-        if let Some(packet) = self.world.typed.take_flight(slot) {
-            self.lost(&packet);
+    pub(super) fn drop_message(&mut self, slot: u32) {
+        if let Some(packet) = self.world.typed.take_packet(slot) {
+            self.trace_loss(&packet);
         }
     }
 
-    pub(super) fn lost(&mut self, packet: &Packet<A::Message>) {
+    pub(super) fn trace_loss(&mut self, packet: &Packet<A::Message>) {
         let (id, kind) = (packet.id, packet.message.kind());
         let (from, to) = (NodeId(packet.from + 1), NodeId(packet.to + 1));
-        let lost = What::Lost { id, from, to, kind };
-        self.world.note(Some(usize::from(packet.from)), || lost);
+        let event = What::Lost { id, from, to, kind };
+        self.world
+            .trace_event(Some(usize::from(packet.from)), || event);
     }
 
     pub(super) fn deliver(&mut self, slot: u32) -> Result<(), String> {
-        if let Some(packet) = self.world.typed.take_flight(slot) {
+        if let Some(packet) = self.world.typed.take_packet(slot) {
             self.world.now += 100_000;
             self.world
                 .driver()
-                .arrive(packet)
+                .deliver_packet(packet)
                 .map_err(|e| e.to_string())?;
         }
         self.settle()
     }
 
     /// Delivers a message that no step names, or drops it if its link is cut.
-    pub(super) fn carry(&mut self, slot: u32) -> Result<(), String> {
+    pub(super) fn deliver_if_open(&mut self, slot: u32) -> Result<(), String> {
         let endpoints = self
             .world
             .typed
@@ -173,32 +179,33 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let endpoints =
             endpoints.map(|(_, packet)| (usize::from(packet.from), usize::from(packet.to)));
         match endpoints {
-            Some((from, to)) if !self.world.network.is_open(from, to) => self.lose(slot),
+            Some((from, to)) if !self.world.network.is_open(from, to) => self.drop_message(slot),
             _ => self.deliver(slot)?,
         }
         Ok(())
     }
 
-    pub(super) fn next_free(&self) -> Vec<u32> {
+    pub(super) fn deliverable_slots(&self) -> Vec<u32> {
         let packets = self.world.typed.in_flight();
-        let free = |f: &Packet<A::Message>| {
-            !self.waiting.contains(&f.id) && !self.held.iter().any(|hold| Self::matches(f, hold))
+        let is_deliverable = |f: &Packet<A::Message>| {
+            !self.held_ids.contains(&f.id)
+                && !self.held_patterns.iter().any(|hold| Self::matches(f, hold))
         };
         packets
             .iter()
-            .filter(|(_, packet)| free(packet))
+            .filter(|(_, packet)| is_deliverable(packet))
             .map(|(slot, _)| *slot)
             .collect()
     }
 
     pub(super) fn deliver_all(&mut self) -> Result<(), String> {
-        for _ in 0..STEPS {
-            match self.next_free().first() {
-                Some(slot) => self.carry(*slot)?,
+        for _ in 0..STEPS_MAX {
+            match self.deliverable_slots().first() {
+                Some(slot) => self.deliver_if_open(*slot)?,
                 None => return Ok(()),
             }
         }
-        Err(format!("messages are still in flight after {STEPS}"))
+        Err(format!("messages are still in flight after {STEPS_MAX}"))
     }
 
     pub(super) fn inject(
@@ -210,16 +217,16 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let message = A::Message::decode(bytes.into()).map_err(|e| e.to_string())?;
         let (from, to) = (self.node_index(from)? as u16, self.node_index(to)? as u16);
         let packet = Packet {
-            is_void: false,
+            is_stale: false,
             id: u64::MAX,
             from,
             to,
-            sent: self.world.now,
+            sent_at: self.world.now,
             message,
         };
         self.world
             .driver()
-            .arrive(packet)
+            .deliver_packet(packet)
             .map_err(|e| e.to_string())
     }
 }

@@ -7,14 +7,14 @@ mod time;
 
 use super::{
     play::{Configure, Transcript, Words},
-    step::{self, Choice, Expect, NodeSelector, Step},
+    step::{self, Expect, MessagePattern, NodeSelector, Step},
 };
 use crate::{
     Algorithm, Input, Lsn, Members, NodeId, Wire as _,
     sim::{
         chance::Chance,
         trace::{self, What},
-        world::{AnyWorld as _, Hooked, Watch, World, WorldConfig},
+        world::{AnyWorld as _, HookedWorld, Watch, World, WorldConfig},
     },
 };
 use alloc::{
@@ -24,24 +24,24 @@ use alloc::{
     vec::Vec,
 };
 use core::time::Duration;
-use time::Pace;
+use time::Timing;
 
 /// The virtual time within which a freely running cluster must converge.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The same limit in messages, for protocols that duel.
-const STEPS: usize = 20_000;
+const STEPS_MAX: usize = 20_000;
 
-pub(super) struct Stage<A: Algorithm, W> {
-    world: Hooked<A>,
+pub(super) struct ScenarioCluster<A: Algorithm, W> {
+    world: HookedWorld<A>,
     vocabulary: W,
     /// Sync durations and message delays while time passes.
-    pace: Pace,
+    timing: Timing,
     /// Patterns of held messages, which move only in steps that name them.
-    held: Vec<Choice>,
+    held_patterns: Vec<MessagePattern>,
     /// IDs of individually held messages.
-    waiting: Vec<u64>,
+    held_ids: Vec<u64>,
     /// The ID and release time of messages that were held.
-    resent: Vec<(u64, u64)>,
+    release_times: Vec<(u64, u64)>,
     rng: Chance,
     /// Whether syncs take their configured time. False while the cluster runs freely.
     is_timed: bool,
@@ -50,29 +50,29 @@ pub(super) struct Stage<A: Algorithm, W> {
 }
 
 /// Checks that a line parses, without running anything.
-pub(super) fn read<A: Algorithm, W: Words<A>>(
+pub(super) fn validate_line<A: Algorithm, W: Words<A>>(
     line: &str,
     configure: &Configure<'_, A::Options>,
 ) -> Result<(), String> {
     if line.is_empty() {
         return Ok(());
     }
-    match step::read(line)? {
+    match step::parse(line)? {
         Step::Algorithm(names) if !names.iter().any(|name| name == A::NAME) => {
             Err(format!("this is not {}", A::NAME))
         }
         Step::Nodes { options, .. } => {
-            let mut chosen = A::Options::default();
-            let mut set = options.iter();
-            set.try_for_each(|(name, value)| match name.as_str() {
-                QUIESCE_OPTION => rest(value).map(|_| ()),
-                _ => configure(&mut chosen, name, value),
+            let mut algorithm_options = A::Options::default();
+            let mut assignments = options.iter();
+            assignments.try_for_each(|(name, value)| match name.as_str() {
+                QUIESCE_OPTION => parse_quiesce_after(value).map(|_| ()),
+                _ => configure(&mut algorithm_options, name, value),
             })
         }
-        Step::Message(_, choice) | Step::Expect(Expect::Sent(choice)) => {
-            is_kind::<A>(choice.kind.as_deref())
+        Step::Message(_, pattern) | Step::Expect(Expect::Sent(pattern)) => {
+            validate_kind::<A>(pattern.kind.as_deref())
         }
-        Step::Expect(Expect::NoMessage { kind, .. }) => is_kind::<A>(kind.as_deref()),
+        Step::Expect(Expect::NoMessage { kind, .. }) => validate_kind::<A>(kind.as_deref()),
         Step::Expect(Expect::Contract(words)) | Step::Until(Expect::Contract(words)) => {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             let is_expectation = W::default().expect(&words).is_some();
@@ -85,7 +85,7 @@ pub(super) fn read<A: Algorithm, W: Words<A>>(
             let is_request = W::default().request(&words).is_some();
             is_request
                 .then_some(())
-                .ok_or_else(|| step::unknown(&words, W::STEPS, W::EXAMPLES))
+                .ok_or_else(|| step::unknown_step(&words, W::STEPS, W::EXAMPLES))
         }
         _ => Ok(()),
     }
@@ -93,7 +93,7 @@ pub(super) fn read<A: Algorithm, W: Words<A>>(
 
 /// Checks that the message kind exists. An unknown kind is never in flight, so a mistyped step
 /// could pass unnoticed.
-fn is_kind<A: Algorithm>(kind: Option<&str>) -> Result<(), String> {
+fn validate_kind<A: Algorithm>(kind: Option<&str>) -> Result<(), String> {
     let known_kinds = A::Message::KINDS;
     match kind {
         Some(kind) if !known_kinds.is_empty() && !known_kinds.contains(&kind) => Err(format!(
@@ -108,7 +108,7 @@ fn is_kind<A: Algorithm>(kind: Option<&str>) -> Result<(), String> {
 /// The option that enables quiescence, for any algorithm.
 const QUIESCE_OPTION: &str = "rest";
 
-fn rest(after: &str) -> Result<u8, String> {
+fn parse_quiesce_after(after: &str) -> Result<u8, String> {
     let after = after.parse();
     after.map_err(|_| {
         format!(
@@ -118,8 +118,8 @@ fn rest(after: &str) -> Result<u8, String> {
     })
 }
 
-impl<A: Algorithm, W: Words<A>> Stage<A, W> {
-    pub(super) fn set(
+impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
+    pub(super) fn new(
         count: u16,
         options: &[(String, String)],
         configure: &Configure<'_, A::Options>,
@@ -127,29 +127,29 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         watch: Option<Watch<A>>,
     ) -> Result<Self, String> {
         let members = Members::new((1..=count).map(NodeId)).map_err(|e| e.to_string())?;
-        let (mut chosen, mut quiesce_after) = (A::Options::default(), None);
+        let (mut algorithm_options, mut quiesce_after) = (A::Options::default(), None);
         for (name, value) in options {
             if name == QUIESCE_OPTION {
-                quiesce_after = Some(rest(value)?);
+                quiesce_after = Some(parse_quiesce_after(value)?);
             } else {
-                configure(&mut chosen, name, value)?;
+                configure(&mut algorithm_options, name, value)?;
             }
         }
         let config = WorldConfig::constant(Duration::from_millis(1), Duration::ZERO);
-        let mut world = Hooked::new(World::new(1, members, chosen, config)?);
+        let mut world = HookedWorld::new(World::new(1, members, algorithm_options, config)?);
         world.is_manual = true;
         world.typed.observe();
         world.trace = Some(Vec::new());
         world.hooks.watch = watch;
         world.quiesce_after = quiesce_after;
-        world.note(None, || What::Note(line.to_string()));
+        world.trace_event(None, || What::Note(line.to_string()));
         let mut stage = Self {
             world,
             vocabulary: W::default(),
-            pace: Pace::new(usize::from(count)),
-            held: Vec::new(),
-            waiting: Vec::new(),
-            resent: Vec::new(),
+            timing: Timing::new(usize::from(count)),
+            held_patterns: Vec::new(),
+            held_ids: Vec::new(),
+            release_times: Vec::new(),
             rng: Chance::new(1, 1),
             is_timed: false,
             is_ended: false,
@@ -164,7 +164,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn transcript(&self, title: &str) -> Transcript {
         Transcript {
             title: title.to_string(),
-            nodes: self.pace.disks.len() as u16,
+            nodes: self.timing.sync_modes.len() as u16,
             happenings: self.world.trace.clone().unwrap_or_default(),
         }
     }
@@ -183,23 +183,25 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     fn node_indexes(&self, targets: NodeSelector) -> Result<Vec<usize>, String> {
         match targets {
             NodeSelector::One(node) => Ok(vec![self.node_index(node)?]),
-            NodeSelector::All => Ok((0..self.pace.disks.len()).collect()),
+            NodeSelector::All => Ok((0..self.timing.sync_modes.len()).collect()),
         }
     }
 
-    pub(super) fn play(&mut self, step: Step, line: &str) -> Result<(), String> {
+    pub(super) fn execute_step(&mut self, step: Step, line: &str) -> Result<(), String> {
         match &step {
             Step::Breaks(..) => {}
             // Use the same text as when the time passes in several small steps.
-            Step::Pass(span) => self
+            Step::Pass(duration) => self
                 .world
-                .note(None, || What::Note(format!("pass {span:?}"))),
-            _ => self.world.note(None, || What::Note(line.to_string())),
+                .trace_event(None, || What::Note(format!("pass {duration:?}"))),
+            _ => self
+                .world
+                .trace_event(None, || What::Note(line.to_string())),
         }
         if !matches!(step, Step::Pass(_)) {
             self.world.now += 1_000_000;
         }
-        self.is_timed = !step.is_free();
+        self.is_timed = !step.runs_freely();
         if !matches!(step, Step::Expect(_)) {
             self.is_ended = false;
         }
@@ -207,24 +209,27 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             Step::Nodes { .. } | Step::Algorithm(_) => {
                 return Err("there are nodes already".to_string());
             }
-            Step::Disk { who, syncs } => {
+            Step::Disk {
+                targets: who,
+                sync_mode,
+            } => {
                 for node_index in self.node_indexes(who)? {
-                    self.pace.disks[node_index] = syncs;
+                    self.timing.sync_modes[node_index] = sync_mode;
                 }
             }
-            Step::Seed(seed) => self.seed(seed),
-            Step::Pass(span) => {
-                self.pass(span)?;
+            Step::Seed(seed) => self.reseed(seed),
+            Step::Pass(duration) => {
+                self.pass_time(duration)?;
                 self.is_ended = true;
             }
-            Step::Delay(link, span) => self.delay(&link, span)?,
-            Step::Lose(link, rate) => self.lose_share(&link, rate)?,
+            Step::Delay(link, duration) => self.set_delay(&link, duration)?,
+            Step::Lose(link, rate) => self.set_loss_rate(&link, rate)?,
             Step::Cut(links) => self.cut(&links)?,
             Step::Mend(links) => self.heal_link(&links)?,
             Step::Pause(targets) => self.pause(targets)?,
             Step::Resume(targets) => self.resume(targets)?,
-            Step::OneMessage(verb, id) => self.one_message(verb, id)?,
-            Step::Message(verb, choice) => self.message(verb, &choice)?,
+            Step::MessageById(verb, id) => self.act_on_message(verb, id)?,
+            Step::Message(verb, pattern) => self.act_on_matching(verb, &pattern)?,
             Step::DeliverAll => self.deliver_all()?,
             Step::Inject { from, to, bytes } => self.inject(from, to, bytes)?,
             Step::Sync(targets) => {
@@ -244,38 +249,39 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 let node_index = self.node_index(node)?;
                 self.world.nodes[node_index].disk.damage = Some(crate::fault::FaultKind::Wipe);
                 let text = "its disk is emptied".to_string();
-                self.world.note(Some(node_index), || What::Fault(text));
+                self.world
+                    .trace_event(Some(node_index), || What::Fault(text));
                 self.forget_wiped(node_index);
             }
             Step::Reclaim(node) => {
                 let node_index = self.node_index(node)?;
-                let before = self.world.nodes[node_index].disk.last().next();
+                let before = self.world.nodes[node_index].disk.last_lsn().next();
                 self.input(node_index, Input::Reclaim(before))?;
             }
-            Step::Report { lost, at } => {
+            Step::ReportUnreachable { lost, at } => {
                 self.node_index(lost)?;
                 self.input(self.node_index(at)?, Input::Unreachable(lost))?;
             }
             Step::Tick { timer, node } => self.tick(&timer, node)?,
-            Step::Advance(span) => self.advance(span)?,
+            Step::Advance(duration) => self.advance(duration)?,
             Step::Heal => self.heal()?,
             Step::UntilConverged => {
-                if !self.free()? {
-                    return Err(self.unfinished());
+                if !self.run_until_converged()? {
+                    return Err(self.describe_pending_work());
                 }
                 self.is_ended = true;
             }
-            Step::Until(expect) => self.until(&expect)?,
-            Step::Run(span) => self.run(span)?,
+            Step::Until(expect) => self.run_until_expected(&expect)?,
+            Step::Run(duration) => self.run_for(duration)?,
             Step::Elect(node) => self.elect(node)?,
-            Step::Expect(expect) => return self.expect(&expect),
+            Step::Expect(expect) => return self.check_expectation(&expect),
             Step::Breaks(property, step) => return self.expect_violation(&property, *step, line),
             Step::Contract(words) => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
                 let (node, request) = self
                     .vocabulary
                     .request(&words)
-                    .ok_or_else(|| step::unknown(&words, W::STEPS, W::EXAMPLES))??;
+                    .ok_or_else(|| step::unknown_step(&words, W::STEPS, W::EXAMPLES))??;
                 let node_index = self.node_index(node)?;
                 self.input(node_index, Input::Request(request))?;
             }
@@ -303,11 +309,11 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 A::EXPECTED
             ));
         }
-        match self.play(step, line) {
+        match self.execute_step(step, line) {
             Ok(()) => Err("everything still holds".to_string()),
             Err(violation) if violation.starts_with(property) => {
                 self.world
-                    .note(None, || What::Fault(format!("expected: {violation}")));
+                    .trace_event(None, || What::Fault(format!("expected: {violation}")));
                 self.is_ended = true;
                 Ok(())
             }
@@ -359,23 +365,23 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let upto = node.disk.start_sync();
         self.world
             .driver()
-            .sync_ended(node_index, upto)
+            .on_sync_finished(node_index, upto)
             .map_err(|e| e.to_string())?;
         Ok(true)
     }
 
-    fn sync_up_to(&mut self, node: NodeId, record: Lsn) -> Result<(), String> {
+    fn sync_up_to(&mut self, node: NodeId, lsn: Lsn) -> Result<(), String> {
         let node_index = self.node_index(node)?;
         let disk = &mut self.world.nodes[node_index].disk;
-        if record <= disk.synced() || record > disk.last() {
+        if lsn <= disk.synced_lsn() || lsn > disk.last_lsn() {
             return Err(format!(
                 "records {} to {} wait for the disk",
-                disk.synced().next(),
-                disk.last()
+                disk.synced_lsn().next(),
+                disk.last_lsn()
             ));
         }
-        let upto = disk.start_sync_up_to(record);
-        let result = self.world.driver().sync_ended(node_index, upto);
+        let upto = disk.start_sync_up_to(lsn);
+        let result = self.world.driver().on_sync_finished(node_index, upto);
         result.map_err(|e| e.to_string())
     }
 
@@ -385,13 +391,13 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         if !node.is_up || !node.disk.is_dirty() {
             return Err("there is nothing to sync".to_string());
         }
-        node.disk.fails = true;
+        node.disk.fails_next_sync = true;
         // Take the harder case, in which no unsynced record survives.
         self.world.crash_damage = (true, false);
         let upto = self.world.nodes[node_index].disk.start_sync();
         self.world
             .driver()
-            .sync_ended(node_index, upto)
+            .on_sync_finished(node_index, upto)
             .map_err(|e| e.to_string())?;
         self.vocabulary.crashed(self.world.nodes[node_index].id);
         self.forget_wiped(node_index);

@@ -1,6 +1,6 @@
 //! Steps that control processes and timers, or let the cluster run freely.
 
-use super::{STEPS, Stage, TIMEOUT};
+use super::{CONVERGENCE_TIMEOUT, STEPS_MAX, ScenarioCluster};
 use crate::{
     Algorithm, Input, NodeId, Time,
     sim::{
@@ -20,15 +20,15 @@ use alloc::{
 };
 use core::time::Duration;
 
-impl<A: Algorithm, W: Words<A>> Stage<A, W> {
+impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     pub(super) fn crash(&mut self, targets: NodeSelector, keep: Keep) -> Result<(), String> {
         for node_index in self.node_indexes(targets)? {
             let crashed = self.world.crash(node_index, Some(keep));
             if !crashed && targets != NodeSelector::All {
                 return Err("it is already down".to_string());
             }
-            self.world.nodes[node_index].paused = 0;
-            self.pace.syncing[node_index] = None;
+            self.world.nodes[node_index].pause_depth = 0;
+            self.timing.syncs_in_flight[node_index] = None;
             self.vocabulary.crashed(self.world.nodes[node_index].id);
             self.forget_wiped(node_index);
         }
@@ -59,7 +59,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             match damage {
                 Some(kind) => {
                     let text = format!("does not start: {kind}");
-                    self.world.note(Some(node_index), || What::Fault(text));
+                    self.world
+                        .trace_event(Some(node_index), || What::Fault(text));
                 }
                 None if !started && targets != NodeSelector::All => {
                     return Err("it is already running".to_string());
@@ -75,29 +76,29 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let Some(process) = &mut self.world.typed.processes[node_index] else {
             return Err("it is down".to_string());
         };
-        let set: Vec<_> = process.timers.iter().map(|(_, timer)| timer).collect();
-        let matching = set
+        let pending: Vec<_> = process.timers.iter().map(|(_, timer)| timer).collect();
+        let matching_timer = pending
             .iter()
-            .find(|set| format!("{set:?}").starts_with(timer))
+            .find(|pending| format!("{pending:?}").starts_with(timer))
             .copied();
-        let Some(matching) = matching else {
-            return Err(format!("no such timer is set; the timers are {set:?}"));
+        let Some(matching_timer) = matching_timer else {
+            return Err(format!("no such timer is set; the timers are {pending:?}"));
         };
-        process.timers.cancel(matching);
-        self.input(node_index, Input::Timer(matching))
+        process.timers.cancel(matching_timer);
+        self.input(node_index, Input::Timer(matching_timer))
     }
 
     /// The earliest timer deadline in the cluster, and its node.
     pub(super) fn next_timer(&self) -> Option<(Time, usize)> {
         let nodes = self.world.nodes.iter().enumerate();
         nodes
-            .filter(|(_, node)| node.paused == 0)
+            .filter(|(_, node)| node.pause_depth == 0)
             .filter_map(|(node_index, _)| Some((self.world.next_wake(node_index)?, node_index)))
             .min()
     }
 
-    pub(super) fn advance(&mut self, span: Duration) -> Result<(), String> {
-        let end = self.world.now() + span;
+    pub(super) fn advance(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.world.now() + duration;
         while let Some((deadline, node_index)) = self.next_timer()
             && deadline <= end
         {
@@ -120,13 +121,13 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(super) fn heal(&mut self) -> Result<(), String> {
-        self.held.clear();
-        self.waiting.clear();
-        self.pace.heal();
+        self.held_patterns.clear();
+        self.held_ids.clear();
+        self.timing.heal();
         self.heal_link(&Link::ALL)?;
-        for node_index in 0..self.pace.disks.len() {
+        for node_index in 0..self.timing.sync_modes.len() {
             self.start(node_index)?;
-            if self.world.nodes[node_index].paused > 0 {
+            if self.world.nodes[node_index].pause_depth > 0 {
                 self.world.resume(node_index).map_err(|e| e.to_string())?;
             }
         }
@@ -134,45 +135,50 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     /// Runs freely. Returns true once no request is pending and nothing is in flight.
-    pub(super) fn free(&mut self) -> Result<bool, String> {
-        self.move_until(|stage| stage.vocabulary.waiting() == 0 && stage.next_free().is_empty())
+    pub(super) fn run_until_converged(&mut self) -> Result<bool, String> {
+        self.run_until(|stage| {
+            stage.vocabulary.waiting() == 0 && stage.deliverable_slots().is_empty()
+        })
     }
 
     /// Runs freely until the expectation holds.
-    pub(super) fn until(&mut self, expect: &Expect) -> Result<(), String> {
-        self.is_judged(expect)?;
-        if self.move_until(|stage| stage.expect(expect).is_ok())? {
+    pub(super) fn run_until_expected(&mut self, expectation: &Expect) -> Result<(), String> {
+        self.validate_expectation(expectation)?;
+        if self.run_until(|stage| stage.check_expectation(expectation).is_ok())? {
             return Ok(());
         }
-        let reason = self.expect(expect).err().unwrap_or_default();
-        Err(format!("{reason}; {}", self.unfinished()))
+        let reason = self
+            .check_expectation(expectation)
+            .err()
+            .unwrap_or_default();
+        Err(format!("{reason}; {}", self.describe_pending_work()))
     }
 
-    /// Runs freely for `span`.
-    pub(super) fn run(&mut self, span: Duration) -> Result<(), String> {
-        let end = self.world.now() + span;
-        let passed = |stage: &mut Self| {
+    /// Runs freely for `duration`.
+    pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.world.now() + duration;
+        let has_elapsed = |stage: &mut Self| {
             let next = stage.next_timer().map(|(deadline, _)| deadline);
-            stage.next_free().is_empty() && next.is_none_or(|deadline| deadline > end)
+            stage.deliverable_slots().is_empty() && next.is_none_or(|deadline| deadline > end)
         };
-        if !self.move_until(passed)? {
-            return Err(self.unfinished());
+        if !self.run_until(has_elapsed)? {
+            return Err(self.describe_pending_work());
         }
         self.world.now = self.world.now.max(end.as_nanos());
         Ok(())
     }
 
     /// Delivers messages in random order, and fires timers when nothing is in flight. Returns
-    /// whether `done` became true in time.
-    fn move_until(&mut self, done: impl Fn(&mut Self) -> bool) -> Result<bool, String> {
-        let end = self.world.now() + TIMEOUT;
-        for _ in 0..STEPS {
-            if done(self) {
+    /// whether `is_done` became true in time.
+    fn run_until(&mut self, is_done: impl Fn(&mut Self) -> bool) -> Result<bool, String> {
+        let end = self.world.now() + CONVERGENCE_TIMEOUT;
+        for _ in 0..STEPS_MAX {
+            if is_done(self) {
                 return Ok(true);
             }
-            let free = self.next_free();
-            match (self.rng.pick(&free), self.next_timer()) {
-                (Some(slot), _) => self.carry(slot)?,
+            let deliverable_slots = self.deliverable_slots();
+            match (self.rng.pick(&deliverable_slots), self.next_timer()) {
+                (Some(slot), _) => self.deliver_if_open(slot)?,
                 (None, Some((deadline, node_index))) if deadline <= end => {
                     self.expire(deadline, node_index)?
                 }
@@ -186,16 +192,16 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     /// Delivers messages in order and fires only the timers of `node`, until it leads.
     pub(super) fn elect(&mut self, node: NodeId) -> Result<(), String> {
         let node_index = self.node_index(node)?;
-        let end = self.world.now() + TIMEOUT;
-        for _ in 0..STEPS {
+        let end = self.world.now() + CONVERGENCE_TIMEOUT;
+        for _ in 0..STEPS_MAX {
             let process = self.world.typed.processes[node_index].as_ref();
             let process = process.ok_or("it is down")?;
             if process.protocol.leader() == Some(node) {
                 return Ok(());
             }
             let timer = self.world.next_wake(node_index);
-            match (self.next_free().first(), timer) {
-                (Some(slot), _) => self.carry(*slot)?,
+            match (self.deliverable_slots().first(), timer) {
+                (Some(slot), _) => self.deliver_if_open(*slot)?,
                 (None, Some(deadline)) if deadline <= end => self.expire(deadline, node_index)?,
                 (None, _) => break,
             }
@@ -203,12 +209,12 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         Err(format!("{} is not elected", trace::name(node)))
     }
 
-    pub(super) fn unfinished(&self) -> String {
+    pub(super) fn describe_pending_work(&self) -> String {
         format!(
-            "{} requests have no response and {} messages are in flight after {} messages or {TIMEOUT:?}",
+            "{} requests have no response and {} messages are in flight after {} messages or {CONVERGENCE_TIMEOUT:?}",
             self.vocabulary.waiting(),
-            self.next_free().len(),
-            STEPS
+            self.deliverable_slots().len(),
+            STEPS_MAX
         )
     }
 }

@@ -1,6 +1,6 @@
 //! Timed execution, in which messages, disks and timers take as long as configured.
 
-use super::Stage;
+use super::ScenarioCluster;
 use crate::{
     Algorithm, Lsn, NodeId,
     fault::Rate,
@@ -8,7 +8,7 @@ use crate::{
         chance::{Chance, TraceHash},
         scenario::{
             play::Words,
-            step::{Link, NodeSelector, Syncs},
+            step::{Link, NodeSelector, SyncMode},
         },
         trace::What,
         world::{AnyWorld as _, Packet, World, purpose},
@@ -22,55 +22,56 @@ use alloc::{
 };
 use core::{hash::Hasher as _, time::Duration};
 
-const MILLI: u64 = 1_000_000;
+const NANOS_PER_MS: u64 = 1_000_000;
 
 /// Sync durations, and link delays and loss rates.
-pub(super) struct Pace {
+pub(super) struct Timing {
     seed: u64,
-    pub(super) disks: Vec<Syncs>,
+    pub(super) sync_modes: Vec<SyncMode>,
     /// For each node, the end time and last LSN of the sync in progress.
-    pub(super) syncing: Vec<Option<(u64, Lsn)>>,
+    pub(super) syncs_in_flight: Vec<Option<(u64, Lsn)>>,
     /// Each link's delay in nanoseconds, and its loss rate.
     links: Vec<(u64, Rate)>,
 }
 
-impl Pace {
-    pub(super) fn new(count: usize) -> Self {
+impl Timing {
+    pub(super) fn new(node_count: usize) -> Self {
         Self {
             seed: 1,
-            disks: vec![Syncs::AtOnce; count],
-            syncing: vec![None; count],
-            links: vec![(MILLI, Rate(0)); count * count],
+            sync_modes: vec![SyncMode::Immediate; node_count],
+            syncs_in_flight: vec![None; node_count],
+            links: vec![(NANOS_PER_MS, Rate(0)); node_count * node_count],
         }
     }
 
     /// Makes manually controlled disks sync on their own again, and stops message loss.
     pub(super) fn heal(&mut self) {
-        for disk in &mut self.disks {
-            if *disk == Syncs::ByHand {
-                *disk = Syncs::AtOnce;
+        for disk in &mut self.sync_modes {
+            if *disk == SyncMode::Manual {
+                *disk = SyncMode::Immediate;
             }
         }
         self.links.iter_mut().for_each(|link| link.1 = Rate(0));
     }
 
     fn link(&self, from: usize, to: usize) -> (u64, Rate) {
-        self.links[from * self.disks.len() + to]
+        self.links[from * self.sync_modes.len() + to]
     }
 
     /// A random number generator seeded by the ID of one message or sync. Its values thus depend
     /// neither on other events nor on how time is divided into steps.
-    fn draw(&self, purpose: u64, id: u64) -> Chance {
+    fn rng_for(&self, purpose: u64, id: u64) -> Chance {
         let mut hash = TraceHash::default();
         hash.write_u64(self.seed);
         hash.write_u64(id);
         Chance::new(hash.finish(), purpose)
     }
 
-    /// A random duration between 80 % and 120 % of `span`.
-    fn jittered(&self, span: u64, purpose: u64, id: u64) -> u64 {
-        let min = span - span / 5;
-        self.draw(purpose, id).within(min..=span + span / 5)
+    /// A random duration between 80 % and 120 % of `duration`.
+    fn jittered(&self, duration: u64, purpose: u64, id: u64) -> u64 {
+        let min = duration - duration / 5;
+        self.rng_for(purpose, id)
+            .within(min..=duration + duration / 5)
     }
 }
 
@@ -78,35 +79,43 @@ impl Pace {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum NextEvent {
     Synced(usize),
-    Arrives(u64, u32),
+    Arrival(u64, u32),
     Timer(usize),
 }
 
-impl<A: Algorithm, W: Words<A>> Stage<A, W> {
+impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     /// Reseeds all random number generators.
-    pub(super) fn seed(&mut self, seed: u64) {
-        self.pace.seed = seed;
+    pub(super) fn reseed(&mut self, seed: u64) {
+        self.timing.seed = seed;
         self.rng = Chance::new(seed, 1);
         self.world.timer_rng = Chance::new(seed, purpose::TIMER);
     }
 
     /// When a message arrives.
-    fn arrival(&self, packet: &Packet<A::Message>) -> u64 {
-        let resent = self.resent.iter().rev().find(|(id, _)| *id == packet.id);
-        let sent = resent.map_or(packet.sent, |(_, sent_at)| *sent_at);
-        let (span, _) = self.pace.link(packet.from.into(), packet.to.into());
-        sent + self.pace.jittered(span, purpose::NETWORK, packet.id)
+    fn arrival_time(&self, packet: &Packet<A::Message>) -> u64 {
+        let release = self
+            .release_times
+            .iter()
+            .rev()
+            .find(|(id, _)| *id == packet.id);
+        let sent = release.map_or(packet.sent_at, |(_, sent_at)| *sent_at);
+        let (duration, _) = self.timing.link(packet.from.into(), packet.to.into());
+        sent + self.timing.jittered(duration, purpose::NETWORK, packet.id)
     }
 
     fn next_due(&self) -> Option<(u64, NextEvent)> {
-        let syncs = self.pace.syncing.iter().enumerate();
+        let syncs = self.timing.syncs_in_flight.iter().enumerate();
         let syncs = syncs
             .filter_map(|(node_index, sync)| Some(((*sync)?.0, NextEvent::Synced(node_index))));
-        let free = self.next_free();
+        let deliverable_slots = self.deliverable_slots();
         let packets = self.world.typed.in_flight().into_iter();
-        let arrivals = packets.filter(|(slot, _)| free.contains(slot));
-        let arrivals = arrivals
-            .map(|(slot, packet)| (self.arrival(packet), NextEvent::Arrives(packet.id, slot)));
+        let arrivals = packets.filter(|(slot, _)| deliverable_slots.contains(slot));
+        let arrivals = arrivals.map(|(slot, packet)| {
+            (
+                self.arrival_time(packet),
+                NextEvent::Arrival(packet.id, slot),
+            )
+        });
         let timers = self.next_timer();
         let timers =
             timers.map(|(due_at, node_index)| (due_at.as_nanos(), NextEvent::Timer(node_index)));
@@ -114,32 +123,33 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     /// The time until the next event, or `None` if there is none.
-    pub(in crate::sim::scenario) fn idle(&self) -> Option<Duration> {
+    pub(in crate::sim::scenario) fn time_until_next_event(&self) -> Option<Duration> {
         let (due_at, _) = self.next_due()?;
         Some(Duration::from_nanos(due_at.saturating_sub(self.world.now)))
     }
 
     /// The arrival times of the messages in flight, if no step intervenes.
     pub(in crate::sim::scenario) fn arrivals(&self) -> Vec<(u64, Option<u64>)> {
-        let free = self.next_free();
-        let all = self.world.typed.in_flight().into_iter();
-        all.map(|(slot, packet)| {
-            let moves = free.contains(&slot);
-            (packet.id, moves.then(|| self.arrival(packet)))
-        })
-        .collect()
+        let deliverable_slots = self.deliverable_slots();
+        let packets = self.world.typed.in_flight().into_iter();
+        packets
+            .map(|(slot, packet)| {
+                let is_deliverable = deliverable_slots.contains(&slot);
+                (packet.id, is_deliverable.then(|| self.arrival_time(packet)))
+            })
+            .collect()
     }
 
-    pub(super) fn pass(&mut self, span: Duration) -> Result<(), String> {
-        let end = self.world.now + span.as_nanos() as u64;
+    pub(super) fn pass_time(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.world.now + duration.as_nanos() as u64;
         self.settle()?;
-        while let Some((due_at, due)) = self.next_due()
+        while let Some((due_at, event)) = self.next_due()
             && due_at <= end
         {
             self.world.now = self.world.now.max(due_at);
-            match due {
-                NextEvent::Synced(node_index) => self.synced(node_index)?,
-                NextEvent::Arrives(id, slot) => self.on_arrival(id, slot)?,
+            match event {
+                NextEvent::Synced(node_index) => self.finish_sync(node_index)?,
+                NextEvent::Arrival(id, slot) => self.on_arrival(id, slot)?,
                 NextEvent::Timer(node_index) => self.expire(self.world.now(), node_index)?,
             }
             self.settle()?;
@@ -149,30 +159,30 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     /// Extends the last step, a `pass`, and changes its text to `line`.
-    pub(in crate::sim::scenario) fn pass_on(
+    pub(in crate::sim::scenario) fn extend_pass(
         &mut self,
-        span: Duration,
+        duration: Duration,
         line: &str,
     ) -> Result<(), String> {
         let trace = self.world.trace.iter_mut().flatten();
-        let notes = trace.rev().find_map(|event| match &mut event.what {
+        let last_note = trace.rev().find_map(|event| match &mut event.what {
             What::Note(text) => Some(text),
             _ => None,
         });
-        if let Some(note) = notes {
+        if let Some(note) = last_note {
             *note = line.to_string();
         }
-        self.pass(span)
+        self.pass_time(duration)
     }
 
     pub(in crate::sim::scenario) fn world(&self) -> &World<A> {
         &self.world.typed
     }
 
-    fn synced(&mut self, node_index: usize) -> Result<(), String> {
-        match self.pace.syncing[node_index].take() {
+    fn finish_sync(&mut self, node_index: usize) -> Result<(), String> {
+        match self.timing.syncs_in_flight[node_index].take() {
             Some((_, upto)) => {
-                let result = self.world.driver().sync_ended(node_index, upto);
+                let result = self.world.driver().on_sync_finished(node_index, upto);
                 result.map_err(|violation| violation.to_string())
             }
             None => Ok(()),
@@ -180,32 +190,33 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     fn on_arrival(&mut self, id: u64, slot: u32) -> Result<(), String> {
-        let Some(packet) = self.world.typed.take_flight(slot) else {
+        let Some(packet) = self.world.typed.take_packet(slot) else {
             return Ok(());
         };
-        self.resent.retain(|(resent, _)| *resent != id);
+        self.release_times
+            .retain(|(released_id, _)| *released_id != id);
         let (from, to) = (usize::from(packet.from), usize::from(packet.to));
-        let (_, rate) = self.pace.link(from, to);
-        let is_lost = self.pace.draw(purpose::FAULT, id).hits(rate);
+        let (_, rate) = self.timing.link(from, to);
+        let is_lost = self.timing.rng_for(purpose::FAULT, id).hits(rate);
         if is_lost || !self.world.network.is_open(from, to) {
-            self.lost(&packet);
+            self.trace_loss(&packet);
             return Ok(());
         }
-        let arrived = self.world.driver().arrive(packet);
-        arrived.map_err(|violation| violation.to_string())
+        let result = self.world.driver().deliver_packet(packet);
+        result.map_err(|violation| violation.to_string())
     }
 
     /// Finds a node whose disk has unsynced records and syncs on its own.
     pub(super) fn next_automatic_sync(&self) -> Option<usize> {
-        (0..self.pace.disks.len()).find(|node_index| {
+        (0..self.timing.sync_modes.len()).find(|node_index| {
             let node = &self.world.nodes[*node_index];
-            let is_syncing = self.pace.syncing[*node_index].is_some();
+            let is_syncing = self.timing.syncs_in_flight[*node_index].is_some();
             let needs_sync = node.disk.is_dirty() && (!self.is_timed || !is_syncing);
             node.is_up
-                && match self.pace.disks[*node_index] {
-                    Syncs::ByHand => false,
-                    Syncs::AtOnce => node.disk.is_dirty(),
-                    Syncs::Takes(_) => needs_sync || is_syncing && !self.is_timed,
+                && match self.timing.sync_modes[*node_index] {
+                    SyncMode::Manual => false,
+                    SyncMode::Immediate => node.disk.is_dirty(),
+                    SyncMode::Delayed(_) => needs_sync || is_syncing && !self.is_timed,
                 }
         })
     }
@@ -214,15 +225,17 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     /// runs freely.
     pub(super) fn sync_automatically(&mut self, node_index: usize) -> Result<(), String> {
         let now = self.world.now;
-        match self.pace.disks[node_index] {
-            Syncs::Takes(span) if self.is_timed => {
+        match self.timing.sync_modes[node_index] {
+            SyncMode::Delayed(duration) if self.is_timed => {
                 let upto = self.world.nodes[node_index].disk.start_sync();
                 let id = upto.0 << 8 | node_index as u64;
-                let span = self.pace.jittered(span, purpose::DISK, id);
-                self.pace.syncing[node_index] = Some((now + span, upto));
+                let duration = self.timing.jittered(duration, purpose::DISK, id);
+                self.timing.syncs_in_flight[node_index] = Some((now + duration, upto));
                 Ok(())
             }
-            Syncs::Takes(_) if self.pace.syncing[node_index].is_some() => self.synced(node_index),
+            SyncMode::Delayed(_) if self.timing.syncs_in_flight[node_index].is_some() => {
+                self.finish_sync(node_index)
+            }
             _ => self.sync(node_index).map(|_| ()),
         }
     }
@@ -245,18 +258,18 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         Ok(pairs)
     }
 
-    pub(super) fn delay(&mut self, link: &Link, span: Duration) -> Result<(), String> {
+    pub(super) fn set_delay(&mut self, link: &Link, duration: Duration) -> Result<(), String> {
         for (from, to) in self.selected_links(link)? {
-            let count = self.pace.disks.len();
-            self.pace.links[from * count + to].0 = span.as_nanos() as u64;
+            let node_count = self.timing.sync_modes.len();
+            self.timing.links[from * node_count + to].0 = duration.as_nanos() as u64;
         }
         Ok(())
     }
 
-    pub(super) fn lose_share(&mut self, link: &Link, rate: Rate) -> Result<(), String> {
+    pub(super) fn set_loss_rate(&mut self, link: &Link, rate: Rate) -> Result<(), String> {
         for (from, to) in self.selected_links(link)? {
-            let count = self.pace.disks.len();
-            self.pace.links[from * count + to].1 = rate;
+            let node_count = self.timing.sync_modes.len();
+            self.timing.links[from * node_count + to].1 = rate;
         }
         Ok(())
     }
@@ -288,25 +301,27 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn pause(&mut self, targets: NodeSelector) -> Result<(), String> {
         for node_index in self.node_indexes(targets)? {
             let node = &mut self.world.nodes[node_index];
-            if !node.is_up || node.paused > 0 {
+            if !node.is_up || node.pause_depth > 0 {
                 return Err("it is not running".to_string());
             }
-            node.paused = 1;
+            node.pause_depth = 1;
             let text = "pauses".to_string();
-            self.world.note(Some(node_index), || What::Fault(text));
+            self.world
+                .trace_event(Some(node_index), || What::Fault(text));
         }
         Ok(())
     }
 
     pub(super) fn resume(&mut self, targets: NodeSelector) -> Result<(), String> {
         for node_index in self.node_indexes(targets)? {
-            if self.world.nodes[node_index].paused == 0 {
+            if self.world.nodes[node_index].pause_depth == 0 {
                 return Err("it is not paused".to_string());
             }
             let text = "goes on".to_string();
-            self.world.note(Some(node_index), || What::Fault(text));
-            let resumed = self.world.resume(node_index);
-            resumed.map_err(|violation| format!("{violation}"))?;
+            self.world
+                .trace_event(Some(node_index), || What::Fault(text));
+            let result = self.world.resume(node_index);
+            result.map_err(|violation| format!("{violation}"))?;
         }
         Ok(())
     }

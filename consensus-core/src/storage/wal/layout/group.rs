@@ -1,13 +1,13 @@
 //! A write group and its frames, encoded by [`GroupBuffer`] and decoded by [`GroupHeader`].
 
-use super::{Flaw, VERSION, align, u32_at, u64_at};
+use super::{Flaw, VERSION, align_to_sector, u32_at, u64_at};
 use crate::{GroupId, Lsn, storage::Append, wire::Splices};
 use std::vec::Vec;
 
 const GROUP_MAGIC: u32 = u32::from_le_bytes(*b"grp\x01");
-const GROUP_FIXED: usize = 40;
-const FRAME_FIXED: usize = 28;
-const SEAL_ENTRY: usize = 12;
+const GROUP_HEADER_BYTES: usize = 40;
+const FRAME_HEADER_BYTES: usize = 28;
+const SEAL_ENTRY_BYTES: usize = 12;
 
 /// The initial checksum value for the write group at `offset`.
 fn start(seed: u32, offset: u64, sequence: u64) -> u32 {
@@ -20,7 +20,7 @@ const KIND_RELEASE: u8 = 2;
 
 /// An append of at least this size is written directly from the driver's buffer. Copying it would
 /// cost as much as checksumming it.
-const LARGE: usize = 32 << 10;
+const LARGE_APPEND_BYTES: usize = 32 << 10;
 
 /// The records of a large append.
 #[derive(Debug)]
@@ -45,36 +45,42 @@ pub(in super::super) struct GroupBuffer {
     /// Everything except large appends, plus the padding once the write group is finished.
     bytes: Vec<u8>,
     /// Large appends, each with the offset in `bytes` at which it is inserted.
-    large: Vec<(usize, LargeAppend)>,
+    large_appends: Vec<(usize, LargeAppend)>,
     /// Large buffers whose small content was copied. They are recycled, or the next large append
     /// would need a new allocation.
-    copied: Vec<Vec<u8>>,
+    copied_buffers: Vec<Vec<u8>>,
     /// The length of `bytes` without padding.
-    inline: usize,
-    frames: u32,
-    sealed: u32,
+    inline_len: usize,
+    frame_count: u32,
+    seal_count: u32,
 }
 
 /// A write group that is ready to be written.
 #[derive(Debug)]
 pub(in super::super) struct EncodedGroup<'a> {
     bytes: &'a [u8],
-    large: &'a [(usize, LargeAppend)],
-    pub(in super::super) chain: u32,
+    large_appends: &'a [(usize, LargeAppend)],
+    pub(in super::super) chain_crc: u32,
 }
 
 impl EncodedGroup<'_> {
     /// The write group's bytes as consecutive slices.
     pub(in super::super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let start_offsets =
-            core::iter::once(0).chain(self.large.iter().map(|(position, _)| *position));
-        let end_offsets = self.large.iter().map(|(position, _)| *position);
+            core::iter::once(0).chain(self.large_appends.iter().map(|(position, _)| *position));
+        let end_offsets = self.large_appends.iter().map(|(position, _)| *position);
         let inline = start_offsets.zip(end_offsets.chain([self.bytes.len()]));
         let inline = inline.map(|(begin, end)| &self.bytes[begin..end]);
-        let large = self.large.iter().map(|(_, large)| Some(large));
-        inline.zip(large.chain([None])).flat_map(|(inline, large)| {
-            core::iter::once(inline).chain(large.into_iter().flat_map(LargeAppend::pieces))
-        })
+        let large_appends = self
+            .large_appends
+            .iter()
+            .map(|(_, large_appends)| Some(large_appends));
+        inline
+            .zip(large_appends.chain([None]))
+            .flat_map(|(inline, large_appends)| {
+                core::iter::once(inline)
+                    .chain(large_appends.into_iter().flat_map(LargeAppend::pieces))
+            })
     }
 
     /// The length in bytes, including padding.
@@ -84,31 +90,35 @@ impl EncodedGroup<'_> {
 }
 
 impl GroupBuffer {
-    /// Starts a write group after an acknowledged one. `sealed` has the newest LSN of each protocol
+    /// Starts a write group after an acknowledged one. `seal_count` has the newest LSN of each protocol
     /// group in that previous write group.
-    pub(in super::super) fn start(&mut self, sealed: &[(GroupId, Lsn)]) {
+    pub(in super::super) fn start(&mut self, seal_count: &[(GroupId, Lsn)]) {
         self.bytes.clear();
-        self.large.clear();
-        self.copied.clear();
-        self.bytes.resize(GROUP_FIXED, 0);
-        for (group, lsn) in sealed {
+        self.large_appends.clear();
+        self.copied_buffers.clear();
+        self.bytes.resize(GROUP_HEADER_BYTES, 0);
+        for (group, lsn) in seal_count {
             self.bytes.extend_from_slice(&group.0.to_le_bytes());
             self.bytes.extend_from_slice(&lsn.0.to_le_bytes());
         }
-        self.sealed = sealed.len() as u32;
-        self.frames = 0;
-        self.inline = self.bytes.len();
+        self.seal_count = seal_count.len() as u32;
+        self.frame_count = 0;
+        self.inline_len = self.bytes.len();
     }
 
     /// The current length in bytes.
     pub(in super::super) fn length(&self) -> u64 {
-        let large: usize = self.large.iter().map(|(_, large)| large.bytes()).sum();
-        (self.inline + large) as u64
+        let large_appends: usize = self
+            .large_appends
+            .iter()
+            .map(|(_, large_appends)| large_appends.bytes())
+            .sum();
+        (self.inline_len + large_appends) as u64
     }
 
     /// The encoded size of an append of `count` records with `bytes` in total.
-    pub(in super::super) const fn cost(count: usize, bytes: usize) -> u64 {
-        (FRAME_FIXED + 4 * count + bytes) as u64
+    pub(in super::super) const fn encoded_len(count: usize, bytes: usize) -> u64 {
+        (FRAME_HEADER_BYTES + 4 * count + bytes) as u64
     }
 
     #[cfg(test)]
@@ -117,46 +127,49 @@ impl GroupBuffer {
     }
 
     pub(in super::super) fn append_spliced(&mut self, append: Append, splices: Splices) {
-        let body = (4 * append.count() + append.bytes.len() + splices.bytes()) as u32;
+        let body_len = (4 * append.count() + append.bytes.len() + splices.bytes()) as u32;
         let count = append.count() as u32;
-        self.frame(KIND_RECORDS, body, append.group, count, append.first);
+        self.push_frame_header(KIND_RECORDS, body_len, append.group, count, append.first);
         for end in &append.ends {
             self.bytes.extend_from_slice(&end.to_le_bytes());
         }
-        if append.bytes.len() < LARGE && splices.bytes() == 0 {
+        if append.bytes.len() < LARGE_APPEND_BYTES && splices.bytes() == 0 {
             self.bytes.extend_from_slice(&append.bytes);
-            if append.bytes.capacity() >= LARGE {
-                self.copied.push(append.bytes);
+            if append.bytes.capacity() >= LARGE_APPEND_BYTES {
+                self.copied_buffers.push(append.bytes);
             }
         } else {
             let buffer = append.bytes;
-            self.large
+            self.large_appends
                 .push((self.bytes.len(), LargeAppend { buffer, splices }));
         }
-        self.inline = self.bytes.len();
+        self.inline_len = self.bytes.len();
     }
 
     pub(in super::super) fn release(&mut self, group: GroupId, before: Lsn) {
-        self.frame(KIND_RELEASE, 0, group, 0, before);
-        self.inline = self.bytes.len();
+        self.push_frame_header(KIND_RELEASE, 0, group, 0, before);
+        self.inline_len = self.bytes.len();
     }
 
-    fn frame(&mut self, kind: u8, body: u32, group: GroupId, count: u32, lsn: Lsn) {
+    fn push_frame_header(&mut self, kind: u8, body_len: u32, group: GroupId, count: u32, lsn: Lsn) {
         self.bytes.extend_from_slice(&[0; 4]);
-        self.bytes.extend_from_slice(&body.to_le_bytes());
+        self.bytes.extend_from_slice(&body_len.to_le_bytes());
         self.bytes.extend_from_slice(&group.0.to_le_bytes());
         self.bytes.extend_from_slice(&count.to_le_bytes());
         self.bytes.extend_from_slice(&lsn.0.to_le_bytes());
         self.bytes.extend_from_slice(&[kind, VERSION as u8, 0, 0]);
-        self.frames += 1;
+        self.frame_count += 1;
     }
 
     /// Clears the buffer after its write group is durable, and yields the large buffers for reuse.
     pub(in super::super) fn recycle(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.bytes.clear();
-        self.inline = 0;
-        let large = self.large.drain(..).map(|(_, large)| large.buffer);
-        large.chain(self.copied.drain(..))
+        self.inline_len = 0;
+        let large_appends = self
+            .large_appends
+            .drain(..)
+            .map(|(_, large_appends)| large_appends.buffer);
+        large_appends.chain(self.copied_buffers.drain(..))
     }
 
     /// Fills in all checksums for this location. May be called again for a different location.
@@ -165,43 +178,47 @@ impl GroupBuffer {
         seed: u32,
         offset: u64,
         sequence: u64,
-        previous: u32,
+        previous_crc: u32,
     ) -> EncodedGroup<'_> {
         let length = self.length();
-        self.bytes.truncate(self.inline);
-        let mut tail = start(seed, offset, sequence);
-        let mut large = self.large.iter().peekable();
-        let mut position = GROUP_FIXED + SEAL_ENTRY * self.sealed as usize;
-        while position < self.inline {
-            let mut end = position + FRAME_FIXED + u32_at(&self.bytes, position + 4) as usize;
+        self.bytes.truncate(self.inline_len);
+        let mut tail_crc = start(seed, offset, sequence);
+        let mut large_appends = self.large_appends.iter().peekable();
+        let mut position = GROUP_HEADER_BYTES + SEAL_ENTRY_BYTES * self.seal_count as usize;
+        while position < self.inline_len {
+            let mut end =
+                position + FRAME_HEADER_BYTES + u32_at(&self.bytes, position + 4) as usize;
             // The body of a large frame is not in `bytes`: it follows the frame's inline part.
-            let body = large.next_if(|(body_offset, _)| *body_offset <= end);
+            let body = large_appends.next_if(|(body_offset, _)| *body_offset <= end);
             if let Some((body_offset, _)) = body {
                 end = *body_offset;
             }
-            tail = crc32c::crc32c_append(tail, &self.bytes[position + 4..end]);
+            tail_crc = crc32c::crc32c_append(tail_crc, &self.bytes[position + 4..end]);
             if let Some((_, body)) = body {
-                tail = body.pieces().fold(tail, crc32c::crc32c_append);
+                tail_crc = body.pieces().fold(tail_crc, crc32c::crc32c_append);
             }
-            self.bytes[position..position + 4].copy_from_slice(&tail.to_le_bytes());
+            self.bytes[position..position + 4].copy_from_slice(&tail_crc.to_le_bytes());
             position = end;
         }
         self.bytes[4..8].copy_from_slice(&GROUP_MAGIC.to_le_bytes());
         self.bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
         self.bytes[16..20].copy_from_slice(&(length as u32).to_le_bytes());
-        self.bytes[20..24].copy_from_slice(&tail.to_le_bytes());
-        self.bytes[24..28].copy_from_slice(&previous.to_le_bytes());
-        self.bytes[28..32].copy_from_slice(&self.frames.to_le_bytes());
-        self.bytes[32..36].copy_from_slice(&self.sealed.to_le_bytes());
-        let head = GROUP_FIXED + SEAL_ENTRY * self.sealed as usize;
-        let chain = crc32c::crc32c_append(start(seed, offset, sequence), &self.bytes[4..head]);
-        self.bytes[..4].copy_from_slice(&chain.to_le_bytes());
-        self.bytes
-            .resize(self.inline + (align(length) - length) as usize, 0);
+        self.bytes[20..24].copy_from_slice(&tail_crc.to_le_bytes());
+        self.bytes[24..28].copy_from_slice(&previous_crc.to_le_bytes());
+        self.bytes[28..32].copy_from_slice(&self.frame_count.to_le_bytes());
+        self.bytes[32..36].copy_from_slice(&self.seal_count.to_le_bytes());
+        let header_len = GROUP_HEADER_BYTES + SEAL_ENTRY_BYTES * self.seal_count as usize;
+        let chain_crc =
+            crc32c::crc32c_append(start(seed, offset, sequence), &self.bytes[4..header_len]);
+        self.bytes[..4].copy_from_slice(&chain_crc.to_le_bytes());
+        self.bytes.resize(
+            self.inline_len + (align_to_sector(length) - length) as usize,
+            0,
+        );
         EncodedGroup {
             bytes: &self.bytes,
-            large: &self.large,
-            chain,
+            large_appends: &self.large_appends,
+            chain_crc,
         }
     }
 }
@@ -217,17 +234,24 @@ impl GroupBuffer {
         offset: u64,
         change: impl FnOnce(&mut [u8]),
     ) {
-        let frame = GROUP_FIXED + FRAME_FIXED + u32_at(&self.bytes, GROUP_FIXED + 4) as usize;
+        let frame_end = GROUP_HEADER_BYTES
+            + FRAME_HEADER_BYTES
+            + u32_at(&self.bytes, GROUP_HEADER_BYTES + 4) as usize;
         change(&mut self.bytes);
-        let start = start(seed, offset, u64_at(&self.bytes, 8));
-        let body = u32_at(&self.bytes, GROUP_FIXED + 4) as usize;
-        let end = (GROUP_FIXED + FRAME_FIXED).saturating_add(body);
-        let end = if end > self.bytes.len() { frame } else { end };
-        let tail = crc32c::crc32c_append(start, &self.bytes[GROUP_FIXED + 4..end]);
-        self.bytes[GROUP_FIXED..GROUP_FIXED + 4].copy_from_slice(&tail.to_le_bytes());
-        self.bytes[20..24].copy_from_slice(&tail.to_le_bytes());
-        let chain = crc32c::crc32c_append(start, &self.bytes[4..GROUP_FIXED]);
-        self.bytes[..4].copy_from_slice(&chain.to_le_bytes());
+        let initial_crc = start(seed, offset, u64_at(&self.bytes, 8));
+        let body_len = u32_at(&self.bytes, GROUP_HEADER_BYTES + 4) as usize;
+        let end = (GROUP_HEADER_BYTES + FRAME_HEADER_BYTES).saturating_add(body_len);
+        let end = if end > self.bytes.len() {
+            frame_end
+        } else {
+            end
+        };
+        let tail_crc = crc32c::crc32c_append(initial_crc, &self.bytes[GROUP_HEADER_BYTES + 4..end]);
+        self.bytes[GROUP_HEADER_BYTES..GROUP_HEADER_BYTES + 4]
+            .copy_from_slice(&tail_crc.to_le_bytes());
+        self.bytes[20..24].copy_from_slice(&tail_crc.to_le_bytes());
+        let chain_crc = crc32c::crc32c_append(initial_crc, &self.bytes[4..GROUP_HEADER_BYTES]);
+        self.bytes[..4].copy_from_slice(&chain_crc.to_le_bytes());
     }
 
     pub(in super::super) fn bytes(&self) -> &[u8] {
@@ -241,13 +265,13 @@ pub(in super::super) struct GroupHeader {
     pub(in super::super) sequence: u64,
     /// Including the header, excluding padding.
     pub(in super::super) length: u64,
-    pub(in super::super) previous: u32,
+    pub(in super::super) previous_crc: u32,
     pub(in super::super) frames: u32,
-    pub(in super::super) sealed: Vec<(GroupId, Lsn)>,
-    pub(in super::super) chain: u32,
-    tail: u32,
-    start: u32,
-    head: usize,
+    pub(in super::super) sealed_lsns: Vec<(GroupId, Lsn)>,
+    pub(in super::super) chain_crc: u32,
+    tail_crc: u32,
+    initial_crc: u32,
+    header_len: usize,
 }
 
 impl GroupHeader {
@@ -262,46 +286,46 @@ impl GroupHeader {
 
     /// Decodes the header at the start of `bytes`, which were read from `offset` of a segment.
     pub(in super::super) fn decode_at(bytes: &[u8], offset: u64, seed: u32) -> Result<Self, Flaw> {
-        if bytes.len() < GROUP_FIXED {
-            return Err(Flaw::Bytes("the file ends in the header of a group"));
+        if bytes.len() < GROUP_HEADER_BYTES {
+            return Err(Flaw::Corrupt("the file ends in the header of a group"));
         }
         if u32_at(bytes, 4) != GROUP_MAGIC {
-            return Err(Flaw::Bytes("no header of a group"));
+            return Err(Flaw::Corrupt("no header of a group"));
         }
-        let sealed = u32_at(bytes, 32) as usize;
-        if sealed > (bytes.len() - GROUP_FIXED) / SEAL_ENTRY {
-            return Err(Flaw::Bytes("a seal is longer than the file"));
+        let seal_count = u32_at(bytes, 32) as usize;
+        if seal_count > (bytes.len() - GROUP_HEADER_BYTES) / SEAL_ENTRY_BYTES {
+            return Err(Flaw::Corrupt("a seal is longer than the file"));
         }
-        let head = GROUP_FIXED + SEAL_ENTRY * sealed;
+        let header_len = GROUP_HEADER_BYTES + SEAL_ENTRY_BYTES * seal_count;
         let sequence = u64_at(bytes, 8);
-        let start = start(seed, offset, sequence);
-        let chain = u32_at(bytes, 0);
-        if crc32c::crc32c_append(start, &bytes[4..head]) != chain {
-            return Err(Flaw::Bytes("the checksum of a group's header is wrong"));
+        let initial_crc = start(seed, offset, sequence);
+        let chain_crc = u32_at(bytes, 0);
+        if crc32c::crc32c_append(initial_crc, &bytes[4..header_len]) != chain_crc {
+            return Err(Flaw::Corrupt("the checksum of a group's header is wrong"));
         }
         let length = u64::from(u32_at(bytes, 16));
-        if length < head as u64 {
-            return Err(Flaw::Content("a group is shorter than its header"));
+        if length < header_len as u64 {
+            return Err(Flaw::InvalidContent("a group is shorter than its header"));
         }
         Ok(Self {
             sequence,
             length,
-            previous: u32_at(bytes, 24),
+            previous_crc: u32_at(bytes, 24),
             frames: u32_at(bytes, 28),
-            sealed: bytes[GROUP_FIXED..head]
-                .chunks_exact(SEAL_ENTRY)
+            sealed_lsns: bytes[GROUP_HEADER_BYTES..header_len]
+                .chunks_exact(SEAL_ENTRY_BYTES)
                 .map(|entry| (GroupId(u32_at(entry, 0)), Lsn(u64_at(entry, 4))))
                 .collect(),
-            chain,
-            tail: u32_at(bytes, 20),
-            start,
-            head,
+            chain_crc,
+            tail_crc: u32_at(bytes, 20),
+            initial_crc,
+            header_len,
         })
     }
 
     /// Verifies and decodes all frames of the write group at `offset`. On an error, `frames` still
     /// receives the frames before the invalid one.
-    pub(in super::super) fn frames(
+    pub(in super::super) fn decode_frames(
         &self,
         segment: &[u8],
         offset: u64,
@@ -309,26 +333,28 @@ impl GroupHeader {
     ) -> Result<(), Flaw> {
         let group = &segment[offset as usize..];
         let length = self.length as usize;
-        let mut tail = self.start;
-        let mut position = self.head;
+        let mut tail_crc = self.initial_crc;
+        let mut position = self.header_len;
         for _ in 0..self.frames {
-            if length - position < FRAME_FIXED {
-                return Err(Flaw::Content("a group has fewer frames than it says"));
+            if length - position < FRAME_HEADER_BYTES {
+                return Err(Flaw::InvalidContent(
+                    "a group has fewer frames than it says",
+                ));
             }
-            if group.len() < position + FRAME_FIXED {
-                return Err(Flaw::Bytes("the file ends in a frame"));
+            if group.len() < position + FRAME_HEADER_BYTES {
+                return Err(Flaw::Corrupt("the file ends in a frame"));
             }
-            let body = u32_at(group, position + 4) as usize;
-            if body > length - position - FRAME_FIXED {
-                return Err(Flaw::Bytes("a frame is longer than its group"));
+            let body_len = u32_at(group, position + 4) as usize;
+            if body_len > length - position - FRAME_HEADER_BYTES {
+                return Err(Flaw::Corrupt("a frame is longer than its group"));
             }
-            let end = position + FRAME_FIXED + body;
+            let end = position + FRAME_HEADER_BYTES + body_len;
             if end > group.len() {
-                return Err(Flaw::Bytes("the file ends in a frame"));
+                return Err(Flaw::Corrupt("the file ends in a frame"));
             }
-            tail = crc32c::crc32c_append(tail, &group[position + 4..end]);
-            if tail != u32_at(group, position) {
-                return Err(Flaw::Bytes("the checksum of a frame is wrong"));
+            tail_crc = crc32c::crc32c_append(tail_crc, &group[position + 4..end]);
+            if tail_crc != u32_at(group, position) {
+                return Err(Flaw::Corrupt("the checksum of a frame is wrong"));
             }
             frames.push(Frame::decode(
                 &group[position..end],
@@ -337,10 +363,10 @@ impl GroupHeader {
             position = end;
         }
         if position != length {
-            return Err(Flaw::Content("a group is longer than its frames"));
+            return Err(Flaw::InvalidContent("a group is longer than its frames"));
         }
-        if tail != self.tail {
-            return Err(Flaw::Bytes(
+        if tail_crc != self.tail_crc {
+            return Err(Flaw::Corrupt(
                 "a frame is not the one its group was sealed with",
             ));
         }
@@ -356,8 +382,8 @@ pub(in super::super) enum Frame {
         group: GroupId,
         first: Lsn,
         /// The offset of the first record's payload in the segment.
-        at: u64,
-        /// The end offset of each record, relative to `at`.
+        payload_offset: u64,
+        /// The end offset of each record, relative to `payload_offset`.
         ends: Vec<u32>,
     },
     /// The records of `group` before `before` are no longer needed.
@@ -367,7 +393,7 @@ pub(in super::super) enum Frame {
 impl Frame {
     /// Decodes `bytes`, which must be exactly one frame with a verified checksum.
     fn decode(bytes: &[u8], offset: u64) -> Result<Self, Flaw> {
-        let body = &bytes[FRAME_FIXED..];
+        let body = &bytes[FRAME_HEADER_BYTES..];
         let group = GroupId(u32_at(bytes, 8));
         let count = u32_at(bytes, 12) as usize;
         let lsn = Lsn(u64_at(bytes, 16));
@@ -381,29 +407,30 @@ impl Frame {
             }
             KIND_RECORDS => {
                 if count > body.len() / 4 {
-                    return Err(Flaw::Content("a frame is too short for its count"));
+                    return Err(Flaw::InvalidContent("a frame is too short for its count"));
                 }
                 let (end_offsets, records) = body.split_at(4 * count);
                 let end_offsets: Vec<u32> = end_offsets
                     .chunks_exact(4)
                     .map(|end| u32_at(end, 0))
                     .collect();
-                let ascending = end_offsets.is_sorted();
-                if !ascending || end_offsets.last().copied().unwrap_or(0) as usize != records.len()
+                let is_ascending = end_offsets.is_sorted();
+                if !is_ascending
+                    || end_offsets.last().copied().unwrap_or(0) as usize != records.len()
                 {
-                    return Err(Flaw::Content("records do not fill their frame"));
+                    return Err(Flaw::InvalidContent("records do not fill their frame"));
                 }
                 if lsn == Lsn::ZERO || lsn.0.checked_add(count as u64).is_none() {
-                    return Err(Flaw::Content("a record's number is out of range"));
+                    return Err(Flaw::InvalidContent("a record's number is out of range"));
                 }
                 Ok(Self::Records {
                     group,
                     first: lsn,
-                    at: offset + (FRAME_FIXED + 4 * count) as u64,
+                    payload_offset: offset + (FRAME_HEADER_BYTES + 4 * count) as u64,
                     ends: end_offsets,
                 })
             }
-            _ => Err(Flaw::Content("unknown kind of frame")),
+            _ => Err(Flaw::InvalidContent("unknown kind of frame")),
         }
     }
 }

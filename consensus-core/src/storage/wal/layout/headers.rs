@@ -1,19 +1,21 @@
 //! The identity file and the segment header.
 
-use super::{Flaw, NO_DOWNGRADE, VERSION, align, u16_at, u32_at, u64_at, u128_at};
+use super::{
+    Flaw, NO_DOWNGRADE_VERSION, VERSION, align_to_sector, u16_at, u32_at, u64_at, u128_at,
+};
 use crate::{Boot, ClusterId, DiskId, GroupId, Lsn, NodeId};
 use std::vec::Vec;
 
 const IDENTITY_MAGIC: [u8; 8] = *b"agreenod";
 const SEGMENT_MAGIC: [u8; 8] = *b"agreelog";
 const IDENTITY_LENGTH: usize = 72;
-const SEGMENT_FIXED: usize = 88;
-const HEADER_ENTRY: usize = 20;
+const SEGMENT_HEADER_BYTES: usize = 88;
+const POSITION_ENTRY_BYTES: usize = 20;
 
 /// The content of the identity file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in super::super) struct Stored {
-    /// [`VERSION`] or [`NO_DOWNGRADE`].
+pub(in super::super) struct StoredIdentity {
+    /// [`VERSION`] or [`NO_DOWNGRADE_VERSION`].
     pub(in super::super) version: u16,
     pub(in super::super) cluster: ClusterId,
     pub(in super::super) node: NodeId,
@@ -26,7 +28,7 @@ pub(in super::super) struct Stored {
     pub(in super::super) sequence: u64,
 }
 
-impl Stored {
+impl StoredIdentity {
     pub(in super::super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(IDENTITY_LENGTH);
         out.extend_from_slice(&IDENTITY_MAGIC);
@@ -46,16 +48,16 @@ impl Stored {
 
     pub(in super::super) fn decode(bytes: &[u8]) -> Result<Self, Flaw> {
         if bytes.len() < 14 || bytes[..8] != IDENTITY_MAGIC {
-            return Err(Flaw::Bytes("not an identity file"));
+            return Err(Flaw::Corrupt("not an identity file"));
         }
         let version = u16_at(bytes, 12);
-        if bytes.len() != IDENTITY_LENGTH && version <= NO_DOWNGRADE {
-            return Err(Flaw::Bytes("wrong length"));
+        if bytes.len() != IDENTITY_LENGTH && version <= NO_DOWNGRADE_VERSION {
+            return Err(Flaw::Corrupt("wrong length"));
         }
         if crc32c::crc32c(&bytes[12..]) != u32_at(bytes, 8) {
-            return Err(Flaw::Bytes("wrong checksum"));
+            return Err(Flaw::Corrupt("wrong checksum"));
         }
-        if !(VERSION..=NO_DOWNGRADE).contains(&version) {
+        if !(VERSION..=NO_DOWNGRADE_VERSION).contains(&version) {
             return Err(Flaw::Version(version));
         }
         Ok(Self {
@@ -75,9 +77,9 @@ impl Stored {
 pub(in super::super) struct GroupPosition {
     pub(in super::super) group: GroupId,
     /// The group's newest LSN in older segments.
-    pub(in super::super) last: Lsn,
+    pub(in super::super) last_lsn: Lsn,
     /// The group's records before this LSN were released.
-    pub(in super::super) released: Lsn,
+    pub(in super::super) released_before: Lsn,
 }
 
 /// A segment's header.
@@ -93,15 +95,15 @@ pub(in super::super) struct SegmentHeader {
     /// The sequence number of the last write group before this segment.
     pub(in super::super) sequence: u64,
     /// The checksum of that write group.
-    pub(in super::super) chain: u32,
+    pub(in super::super) chain_crc: u32,
     pub(in super::super) positions: Vec<GroupPosition>,
 }
 
 impl SegmentHeader {
     /// Returns the encoded header and the checksum seed for the segment's write groups.
     pub(in super::super) fn encode(&self) -> (Vec<u8>, u32) {
-        let length = SEGMENT_FIXED + HEADER_ENTRY * self.positions.len();
-        let mut out = Vec::with_capacity(align(length as u64) as usize);
+        let length = SEGMENT_HEADER_BYTES + POSITION_ENTRY_BYTES * self.positions.len();
+        let mut out = Vec::with_capacity(align_to_sector(length as u64) as usize);
         out.extend_from_slice(&SEGMENT_MAGIC);
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&(length as u32).to_le_bytes());
@@ -113,44 +115,47 @@ impl SegmentHeader {
         out.extend_from_slice(&self.number.to_le_bytes());
         out.extend_from_slice(&self.previous_end.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
-        out.extend_from_slice(&self.chain.to_le_bytes());
+        out.extend_from_slice(&self.chain_crc.to_le_bytes());
         out.extend_from_slice(&(self.positions.len() as u32).to_le_bytes());
         for position in &self.positions {
             out.extend_from_slice(&position.group.0.to_le_bytes());
-            out.extend_from_slice(&position.last.0.to_le_bytes());
-            out.extend_from_slice(&position.released.0.to_le_bytes());
+            out.extend_from_slice(&position.last_lsn.0.to_le_bytes());
+            out.extend_from_slice(&position.released_before.0.to_le_bytes());
         }
         let crc = crc32c::crc32c(&out[12..]);
         out[8..12].copy_from_slice(&crc.to_le_bytes());
-        out.resize(align(length as u64) as usize, 0);
+        out.resize(align_to_sector(length as u64) as usize, 0);
         (out, crc)
     }
 
     /// The offset of the first write group.
-    pub(in super::super) fn end(&self) -> u64 {
-        align((SEGMENT_FIXED + HEADER_ENTRY * self.positions.len()) as u64)
+    pub(in super::super) fn first_group_offset(&self) -> u64 {
+        align_to_sector((SEGMENT_HEADER_BYTES + POSITION_ENTRY_BYTES * self.positions.len()) as u64)
     }
 
     /// Returns the decoded header and the checksum seed for the segment's write groups.
     pub(in super::super) fn decode(bytes: &[u8]) -> Result<(Self, u32), Flaw> {
-        if bytes.len() < SEGMENT_FIXED || bytes[..8] != SEGMENT_MAGIC {
-            return Err(Flaw::Bytes("no segment header"));
+        if bytes.len() < SEGMENT_HEADER_BYTES || bytes[..8] != SEGMENT_MAGIC {
+            return Err(Flaw::Corrupt("no segment header"));
         }
         let length = u32_at(bytes, 12) as usize;
-        if length < SEGMENT_FIXED || length > bytes.len() {
-            return Err(Flaw::Bytes("the header's length is out of range"));
+        if length < SEGMENT_HEADER_BYTES || length > bytes.len() {
+            return Err(Flaw::Corrupt("the header's length is out of range"));
         }
         let crc = crc32c::crc32c(&bytes[12..length]);
         if crc != u32_at(bytes, 8) {
-            return Err(Flaw::Bytes("the header's checksum is wrong"));
+            return Err(Flaw::Corrupt("the header's checksum is wrong"));
         }
         let version = u16_at(bytes, 16);
         if version != VERSION {
             return Err(Flaw::Version(version));
         }
-        let standings = &bytes[SEGMENT_FIXED..length];
-        if standings.len() as u64 != HEADER_ENTRY as u64 * u64::from(u32_at(bytes, 84)) {
-            return Err(Flaw::Content("the header's count does not fit its length"));
+        let position_bytes = &bytes[SEGMENT_HEADER_BYTES..length];
+        if position_bytes.len() as u64 != POSITION_ENTRY_BYTES as u64 * u64::from(u32_at(bytes, 84))
+        {
+            return Err(Flaw::InvalidContent(
+                "the header's count does not fit its length",
+            ));
         }
         let header = Self {
             node: NodeId(u16_at(bytes, 18)),
@@ -160,13 +165,13 @@ impl SegmentHeader {
             number: u64_at(bytes, 56),
             previous_end: u64_at(bytes, 64),
             sequence: u64_at(bytes, 72),
-            chain: u32_at(bytes, 80),
-            positions: standings
-                .chunks_exact(HEADER_ENTRY)
+            chain_crc: u32_at(bytes, 80),
+            positions: position_bytes
+                .chunks_exact(POSITION_ENTRY_BYTES)
                 .map(|entry| GroupPosition {
                     group: GroupId(u32_at(entry, 0)),
-                    last: Lsn(u64_at(entry, 4)),
-                    released: Lsn(u64_at(entry, 12)),
+                    last_lsn: Lsn(u64_at(entry, 4)),
+                    released_before: Lsn(u64_at(entry, 12)),
                 })
                 .collect(),
         };

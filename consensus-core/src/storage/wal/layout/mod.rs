@@ -20,7 +20,7 @@ mod group;
 mod headers;
 
 pub(super) use group::{EncodedGroup, Frame, GroupBuffer, GroupHeader};
-pub(super) use headers::{GroupPosition, SegmentHeader, Stored};
+pub(super) use headers::{GroupPosition, SegmentHeader, StoredIdentity};
 
 use std::string::String;
 
@@ -28,18 +28,18 @@ use std::string::String;
 pub(super) const VERSION: u16 = 1;
 /// The version of an identity file that has the same layout, but whose log release 0.1.0 must not
 /// open. That release accepts only version 1.
-pub(super) const NO_DOWNGRADE: u16 = 2;
+pub(super) const NO_DOWNGRADE_VERSION: u16 = 2;
 /// Write groups start at multiples of this size, so that a sector that is being written never
 /// contains acknowledged data.
-pub(super) const SECTOR: u64 = 512;
+pub(super) const SECTOR_BYTES: u64 = 512;
 /// The maximum size of any file of a log.
-pub(super) const FILE_MAX: u64 = 1 << 30;
+pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
 
-pub(super) const IDENTITY: &str = "identity";
-pub(super) const IDENTITY_NEW: &str = "identity.new";
-pub(super) const LOCK: &str = "lock";
-pub(super) const RESERVE: &str = "reserve";
-pub(super) const SEGMENT_NEW: &str = "segment.new";
+pub(super) const IDENTITY_FILE: &str = "identity";
+pub(super) const IDENTITY_TEMP_FILE: &str = "identity.new";
+pub(super) const LOCK_FILE: &str = "lock";
+pub(super) const RESERVE_FILE: &str = "reserve";
+pub(super) const SEGMENT_TEMP_FILE: &str = "segment.new";
 
 /// The file name of a segment. Names sort in the order of the segment numbers.
 pub(super) fn segment_name(number: u64) -> String {
@@ -53,8 +53,8 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
     (segment_name(number) == name).then_some(number)
 }
 
-pub(super) const fn align(offset: u64) -> u64 {
-    offset.next_multiple_of(SECTOR)
+pub(super) const fn align_to_sector(offset: u64) -> u64 {
+    offset.next_multiple_of(SECTOR_BYTES)
 }
 
 fn u16_at(bytes: &[u8], offset: usize) -> u16 {
@@ -81,9 +81,9 @@ fn u128_at(bytes: &[u8], offset: usize) -> u128 {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Flaw {
     /// Torn, corrupt or never written.
-    Bytes(&'static str),
+    Corrupt(&'static str),
     /// The checksum is valid but the content is not, which a crash cannot cause.
-    Content(&'static str),
+    InvalidContent(&'static str),
     /// An unsupported format version.
     Version(u16),
 }

@@ -17,24 +17,24 @@ use net_quic::{
 use std::time::Duration;
 
 /// The pause before retrying a change that was rejected temporarily.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Removes a member, although a busy machine may elect another leader meanwhile.
 async fn remove(operator: &Client, node: NodeId) {
     let mut may_be_done = false;
-    let removed = async {
+    let removal = async {
         loop {
             match operator.remove(node, TIMEOUT).await {
                 Err(ManageError::Unknown) => may_be_done = true,
                 Err(ManageError::Impossible) if may_be_done => return,
-                Err(error) if error.is_transient() => tokio::time::sleep(PAUSE).await,
+                Err(error) if error.is_transient() => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => panic!("node {node} is not removed: {error}"),
                 Ok(_) => return,
             }
         }
     };
-    let removed = tokio::time::timeout(2 * TIMEOUT, removed).await;
-    assert!(removed.is_ok(), "node {node} is never removed");
+    let removal = tokio::time::timeout(2 * TIMEOUT, removal).await;
+    assert!(removal.is_ok(), "node {node} is never removed");
 }
 
 /// A client learns the members and the leader from the group, even if the leader joined later and
@@ -44,8 +44,8 @@ async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
 ) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
-    let before = group.client_of_initial_members();
-    let mut session = before.session(TIMEOUT).await.unwrap();
+    let early_client = group.client_of_initial_members();
+    let mut session = early_client.session(TIMEOUT).await.unwrap();
     let mut put = async |value: &'static str| {
         let (key, value) = (Bytes::from("key"), Bytes::from(value));
         session
@@ -53,10 +53,10 @@ async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
             .await
     };
     put("one").await.unwrap();
-    group.grow(4..=4).await;
-    group.lead(4).await;
+    group.add_voters(4..=4).await;
+    group.make_leader(4).await;
     put("two").await.unwrap();
-    drop(before.session(TIMEOUT).await.unwrap());
+    drop(early_client.session(TIMEOUT).await.unwrap());
     drop(
         group
             .client_of_initial_members()
@@ -65,10 +65,10 @@ async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
             .unwrap(),
     );
 
-    group.grow(5..=6).await;
+    group.add_voters(5..=6).await;
     put("three").await.unwrap();
     until("the client has heard of them", || {
-        before.nodes().count() == 6
+        early_client.nodes().count() == 6
     })
     .await;
     for id in 1..=3 {
@@ -78,7 +78,7 @@ async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
         group.stop(id).await;
     }
     put("four").await.unwrap();
-    drop(before.session(TIMEOUT).await.unwrap());
+    drop(early_client.session(TIMEOUT).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,7 +98,7 @@ async fn clients_that_know_the_initial_members_follow_a_multipaxos_group() {
 async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
-    group.grow(4..=6).await;
+    group.add_voters(4..=6).await;
     for id in 1..=3 {
         remove(&operator, NodeId(id)).await;
     }
@@ -109,14 +109,14 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     for id in 1..=6 {
         group.stop(id).await;
     }
-    let moved = free_addresses(4..=6);
+    let new_addresses = free_addresses(4..=6);
     for id in 4..=6u16 {
-        let moves = |settings: &mut Settings<A>| {
+        let use_new_address = |settings: &mut Settings<A>| {
             settings.joins = Joins::New;
-            settings.listen = Some(moved[&NodeId(id)]);
-            settings.contacts = moved.clone();
+            settings.listen = Some(new_addresses[&NodeId(id)]);
+            settings.contacts = new_addresses.clone();
         };
-        group.start(id, moves).await;
+        group.start(id, use_new_address).await;
     }
     until("one of them leads", || group.leader().is_some()).await;
 
@@ -125,16 +125,18 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     for id in 4..=6 {
         group.stop(id).await;
     }
-    let moved = free_addresses(4..=6);
+    let new_addresses = free_addresses(4..=6);
     for id in 4..=6u16 {
-        group.join(id, Joins::New, Some(moved[&NodeId(id)])).await;
+        group
+            .join(id, Joins::New, Some(new_addresses[&NodeId(id)]))
+            .await;
     }
     for node in group.nodes.values() {
-        node.set_addresses(moved.clone());
+        node.set_addresses(new_addresses.clone());
     }
     until("one of them leads", || group.leader().is_some()).await;
     let identity = group.directory.authority().issue(Role::Client).unwrap();
-    let only_node_4 = [(NodeId(4), moved[&NodeId(4)])].into();
+    let only_node_4 = [(NodeId(4), new_addresses[&NodeId(4)])].into();
     let client = Client::connect(only_node_4, &identity, Limits::default(), None).unwrap();
     drop(client.session(TIMEOUT).await.unwrap());
 }

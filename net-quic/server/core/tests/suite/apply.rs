@@ -15,14 +15,14 @@ use std::iter::Once;
 
 /// Adds up numbers. Its first version panics at zero.
 struct Sum {
-    fixed: bool,
+    is_fixed: bool,
     sum: u64,
 }
 
 impl StateMachine for Sum {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         let number: u64 = str::from_utf8(command).unwrap().parse().unwrap();
-        assert!(self.fixed || number > 0, "zero was not expected");
+        assert!(self.is_fixed || number > 0, "zero was not expected");
         self.sum += number;
         self.sum.to_string().into()
     }
@@ -38,10 +38,10 @@ impl StateMachine for Sum {
 async fn an_application_panics_and_is_fixed(placement: Placement) {
     let cluster = TestDir::new(1);
 
-    let start = async |fixed| {
+    let start = async |is_fixed| {
         let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
         settings.runtime.placement = placement;
-        let machine = Sum { fixed, sum: 0 };
+        let machine = Sum { is_fixed, sum: 0 };
         node::start_replica(settings, Limits::default(), machine)
             .await
             .unwrap()

@@ -5,7 +5,7 @@
 use crate::support::{
     TIMEOUT,
     group::{Group, is_leader},
-    until, until_free,
+    until, until_port_free,
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -28,7 +28,7 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
     let links: BTreeMap<u16, _> = (1..=3).map(|id| (id, LinkControl::new(1))).collect();
     for id in 1..=3 {
         group.stop(id).await;
-        until_free(group.initial_members[&NodeId(id)]).await;
+        until_port_free(group.initial_members[&NodeId(id)]).await;
         let link = links[&id].clone();
         group.start(id, |settings| settings.link = Some(link)).await;
     }
@@ -42,32 +42,32 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         let result = session.call(kv::encode(&Operation::Put { key, value }));
         result.await.unwrap();
     };
-    let mut fastest = Duration::MAX;
+    let mut min_extra_wait = Duration::MAX;
     for _ in 0..10 {
         put().await;
         let leader = group.leader().unwrap();
-        let (link, killed) = (&links[&leader.0], Instant::now());
+        let (link, killed_at) = (&links[&leader.0], Instant::now());
         link.command("isolate").unwrap();
         link.command("loss clients 100%").unwrap();
-        let elected = async {
+        let election_time = async {
             let others = || group.nodes.iter().filter(|(id, _)| **id != leader.0);
             until("another leads", || {
                 others().any(|(_, node)| is_leader(node))
             })
             .await;
-            killed.elapsed()
+            killed_at.elapsed()
         };
-        let served = async {
+        let response_time = async {
             put().await;
-            killed.elapsed()
+            killed_at.elapsed()
         };
-        let (elected, served) = tokio::join!(elected, served);
+        let (election_time, response_time) = tokio::join!(election_time, response_time);
         println!(
-            "{}: elected after {elected:?}, served after {served:?}",
+            "{}: elected after {election_time:?}, served after {response_time:?}",
             A::NAME
         );
-        fastest = fastest.min(served.saturating_sub(elected));
-        if fastest < Duration::from_millis(250) {
+        min_extra_wait = min_extra_wait.min(response_time.saturating_sub(election_time));
+        if min_extra_wait < Duration::from_millis(250) {
             return;
         }
         link.command("clear").unwrap();
@@ -76,7 +76,7 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         })
         .await;
     }
-    panic!("{fastest:?} longer");
+    panic!("{min_extra_wait:?} longer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,13 +94,13 @@ async fn a_caller_of_a_multipaxos_group_waits_little_longer_than_the_election() 
 /// although clients were calling them.
 async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
     let group = Group::<A>::of_three(options).await;
-    for calls in [true, false] {
-        let all_rest = || group.nodes.values().all(RunningNode::is_quiescent);
-        until("the group rests", all_rest).await;
+    for sends_call in [true, false] {
+        let all_quiescent = || group.nodes.values().all(RunningNode::is_quiescent);
+        until("the group rests", all_quiescent).await;
         let follower = group.nodes.values().find(|node| !is_leader(node)).unwrap();
-        let sent = || follower.counts().messages_sent;
-        let (node, before) = (follower.id(), sent());
-        if calls {
+        let messages_sent = || follower.counts().messages_sent;
+        let (node, sent_before) = (follower.id(), messages_sent());
+        if sends_call {
             let call = group
                 .clients
                 .call_at(node, ClientId(1), Sequence(0), Bytes::new(), TIMEOUT);
@@ -109,7 +109,7 @@ async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
             group.clients.inspect(node, TIMEOUT).await.unwrap();
         }
         // Without a client, the follower would stay quiescent for a minute.
-        until("it asks its leader", || sent() > before).await;
+        until("it asks its leader", || messages_sent() > sent_before).await;
     }
 }
 

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{until, until_free};
+use crate::support::{until, until_port_free};
 use consensus_core::{
     NodeId,
     runtime::Runnable,
@@ -22,11 +22,11 @@ use raft::Raft;
 use std::collections::BTreeMap;
 
 /// Three nodes whose directories are formatted one by one.
-struct Formatted {
+struct FormattedCluster {
     directory: TestDir,
 }
 
-impl Formatted {
+impl FormattedCluster {
     fn new() -> Self {
         Self {
             directory: TestDir::formatted_separately(3),
@@ -40,7 +40,7 @@ impl Formatted {
     ) -> Result<RunningNode<A>, StartError> {
         let peer_entry = |id: &u16| (NodeId(*id), self.directory.address(NodeId(*id)));
         let members = initial_members.iter().map(peer_entry).collect();
-        until_free(self.directory.address(NodeId(id))).await;
+        until_port_free(self.directory.address(NodeId(id))).await;
         let identity = self
             .directory
             .authority()
@@ -52,7 +52,7 @@ impl Formatted {
     }
 
     /// Starts nodes, waits until one of them leads, and stops them.
-    async fn run(&self, ids: &[u16]) {
+    async fn elect_and_stop(&self, ids: &[u16]) {
         let mut nodes = Vec::new();
         for id in ids {
             nodes.push(self.start::<Raft>(*id, &[1, 2, 3]).await.unwrap());
@@ -79,8 +79,8 @@ impl Formatted {
 /// they never get.
 #[tokio::test]
 async fn a_start_with_other_initial_members_or_another_protocol_is_rejected_by_name() {
-    let group = Formatted::new();
-    group.run(&[1, 2, 3]).await;
+    let group = FormattedCluster::new();
+    group.elect_and_stop(&[1, 2, 3]).await;
     for initial_members in [&[1][..], &[1, 2]] {
         let error = group.start::<Raft>(1, initial_members).await.unwrap_err();
         assert!(matches!(error, StartError::OtherFounders { .. }), "{error}");
@@ -92,39 +92,42 @@ async fn a_start_with_other_initial_members_or_another_protocol_is_rejected_by_n
     let error = group.start::<MultiPaxos>(1, &[1, 2, 3]).await.unwrap_err();
     assert!(matches!(error, StartError::OtherProtocol { .. }), "{error}");
     assert!(error.to_string().contains("a node of raft"), "{error}");
-    group.run(&[1, 2]).await;
+    group.elect_and_stop(&[1, 2]).await;
 }
 
 /// Nothing was promised yet, so a mistake in the list of initial members can be corrected.
 #[tokio::test]
 async fn the_initial_members_of_a_node_that_has_written_nothing_may_be_changed() {
-    let group = Formatted::new();
+    let group = FormattedCluster::new();
     let lone_node = group.start::<Raft>(1, &[1, 2]).await.unwrap();
     lone_node.shutdown().await.unwrap();
-    group.run(&[1, 2, 3]).await;
+    group.elect_and_stop(&[1, 2, 3]).await;
 }
 
 /// Whether node 2 rejects the disk of node 3, and the two elect no leader.
-async fn is_rejected(two: RunningNode<Raft>, three: RunningNode<Raft>) {
+async fn assert_disk_rejected(node_2: RunningNode<Raft>, node_3: RunningNode<Raft>) {
     until("the blank disk is rejected", || {
-        two.stats().count(Counter::OtherDisk) > 1
+        node_2.stats().count(Counter::OtherDisk) > 1
     })
     .await;
-    assert_eq!((two.status().leader, three.status().leader), (None, None));
-    two.shutdown().await.unwrap();
-    three.shutdown().await.unwrap();
+    assert_eq!(
+        (node_2.status().leader, node_3.status().leader),
+        (None, None)
+    );
+    node_2.shutdown().await.unwrap();
+    node_3.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_blank_disk_does_not_vote_in_place_of_a_recorded_disk() {
-    let group = Formatted::new();
-    group.run(&[1, 2, 3]).await;
+    let group = FormattedCluster::new();
+    group.elect_and_stop(&[1, 2, 3]).await;
     group.directory.format(NodeId(3));
     // Both nodes have restarted, so they know each other only from their stored records.
-    let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
-    let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
-    is_rejected(two, three).await;
-    group.run(&[1, 2]).await;
+    let node_2 = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
+    let node_3 = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
+    assert_disk_rejected(node_2, node_3).await;
+    group.elect_and_stop(&[1, 2]).await;
 }
 
 /// Node 2 has never run, and has never met node 3. It knows the disks of all nodes since they were formatted
@@ -134,7 +137,7 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
     let cluster = TestDir::new(3);
     let start = async |id| {
         let settings = cluster.settings::<Raft>(NodeId(id)).unwrap();
-        until_free(settings.members[&NodeId(id)]).await;
+        until_port_free(settings.members[&NodeId(id)]).await;
         node::start(settings).await.unwrap()
     };
     let (node_1, node_3) = (start(1).await, start(3).await);
@@ -143,14 +146,14 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
     node_3.shutdown().await.unwrap();
 
     cluster.format(NodeId(3));
-    is_rejected(start(2).await, start(3).await).await;
+    assert_disk_rejected(start(2).await, start(3).await).await;
 }
 
 /// Nodes that were formatted separately get the same protection once the operator has named their
 /// disks.
 #[tokio::test]
 async fn disks_can_be_named_by_hand() {
-    let group = Formatted::new();
+    let group = FormattedCluster::new();
     let disk = group.directory.format(NodeId(3));
     node::name_disks(
         &group.directory.data(NodeId(2)),
@@ -171,11 +174,11 @@ async fn disks_can_be_named_by_hand() {
         )
         .unwrap();
     }
-    group.run(&[1, 3]).await;
+    group.elect_and_stop(&[1, 3]).await;
     group.directory.format(NodeId(3));
-    let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
-    let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
-    is_rejected(two, three).await;
+    let node_2 = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
+    let node_3 = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
+    assert_disk_rejected(node_2, node_3).await;
 
     // The list may contain the node itself.
     node::name_disks(

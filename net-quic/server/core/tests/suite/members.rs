@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{TIMEOUT, group::Group, load::Load, until, until_free};
+use crate::support::{TIMEOUT, group::Group, load::Load, until, until_port_free};
 use consensus_core::{
     DiskId, NodeId,
     runtime::{ManageError, Management},
@@ -19,33 +19,33 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     let load = Load::start(&group.clients);
-    load.goes_on(200).await;
+    load.wait_for_operations(200).await;
 
     // Requests that are impossible or too early are rejected with their reason.
-    let unknown = operator.promote(NodeId(9), TIMEOUT).await;
-    assert_eq!(unknown, Err(ManageError::Impossible));
+    let unknown_node_result = operator.promote(NodeId(9), TIMEOUT).await;
+    assert_eq!(unknown_node_result, Err(ManageError::Impossible));
     let disk = group.format(4);
     let address = ([127, 0, 0, 1], 9).into();
     let unreachable_member = net_quic::member(NodeId(4), disk, address);
-    group.add(unreachable_member).await;
+    group.add_learner(unreachable_member).await;
     // An election may take the whole time of an attempt.
     let (no_leader, mut attempts) = (Err(ManageError::NotLeader(None)), 0..100);
-    let early = loop {
-        let early = operator
+    let early_promotion = loop {
+        let early_promotion = operator
             .promote(NodeId(4), Duration::from_millis(100))
             .await;
-        if early != no_leader || attempts.next().is_none() {
-            break early;
+        if early_promotion != no_leader || attempts.next().is_none() {
+            break early_promotion;
         }
     };
     assert!(
         matches!(
-            early,
+            early_promotion,
             Err(ManageError::NotCaughtUp(NodeId(4)) | ManageError::Unknown)
         ),
-        "{early:?}"
+        "{early_promotion:?}"
     );
-    group.lead(1).await;
+    group.make_leader(1).await;
     let follower_response = group.nodes[&2].handle().remove(NodeId(4), TIMEOUT).await;
     assert!(
         matches!(follower_response, Err(ManageError::NotLeader(_))),
@@ -56,7 +56,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     // A new node is started first, then added; it catches up, and votes.
     let address = group.join(4, Joins::New, None).await;
     let member = net_quic::member(NodeId(4), disk, address);
-    group.add(member).await;
+    group.add_learner(member).await;
     group.promote(4).await;
     // The response comes from the leader; the new node learns of it one message later.
     until(
@@ -79,13 +79,15 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
 
     // The leader removes itself: it steps down, and the others elect another.
     let leader = NodeId(1);
-    group.lead(leader.0).await;
+    group.make_leader(leader.0).await;
     group.remove(leader.0).await;
     until("another leads", || {
-        group.leader().is_some_and(|now| now != leader)
+        group
+            .leader()
+            .is_some_and(|current_leader| current_leader != leader)
     })
     .await;
-    load.goes_on(50).await;
+    load.wait_for_operations(50).await;
     group.stop(leader.0).await;
     until("no node dials it any more", || {
         let mut nodes = group.nodes.values();
@@ -95,20 +97,20 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
         })
     })
     .await;
-    group.lead(4).await;
-    load.goes_on(50).await;
+    group.make_leader(4).await;
+    load.wait_for_operations(50).await;
 
     // A leader that joined later can be removed like any other, and comes back like a new node.
     group.remove(4).await;
-    load.goes_on(50).await;
+    load.wait_for_operations(50).await;
     let member = net_quic::member(NodeId(4), disk, address);
-    group.add(member).await;
+    group.add_learner(member).await;
     group.promote(4).await;
 
     // Two of three are left, one of them the new node: its vote and its disk count.
     let other = *group.nodes.keys().find(|id| **id != 4).unwrap();
     group.stop(other).await;
-    load.goes_on(50).await;
+    load.wait_for_operations(50).await;
     group.stop(4).await;
 
     // The same node number with another disk is not the member: the others reject its connections.
@@ -136,8 +138,8 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     )
     .unwrap();
     group.join(4, Joins::New, Some(address)).await;
-    load.goes_on(50).await;
-    load.end().await;
+    load.wait_for_operations(50).await;
+    load.stop_and_check().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,11 +169,11 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
     let mut group = Group::<A>::of_three(options).await;
     let operator = group.operator.clone();
     let load = Load::start(&group.clients);
-    load.goes_on(200).await;
+    load.wait_for_operations(200).await;
     let address = group.initial_members[&NodeId(2)];
     group.stop(2).await;
     fs::remove_dir_all(group.directory.data(NodeId(2))).unwrap();
-    load.goes_on(50).await;
+    load.wait_for_operations(50).await;
 
     let disk = Some(group.format(2))
         .filter(|_| names_disk)
@@ -195,12 +197,12 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
     })
     .await;
     group.stop(3).await;
-    load.goes_on(50).await;
+    load.wait_for_operations(50).await;
     // The node is also accepted after a restart, because its log now contains its membership.
     group.stop(2).await;
     group.join(2, Joins::Again(index), Some(address)).await;
-    load.goes_on(50).await;
-    load.end().await;
+    load.wait_for_operations(50).await;
+    load.stop_and_check().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -231,38 +233,41 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
             .is_some_and(|bootstrap_record| bootstrap_record.disks.contains_key(&second))
     })
     .await;
-    group.lead(3).await;
+    group.make_leader(3).await;
     group.stop(2).await;
     fs::remove_dir_all(group.directory.data(NodeId(2))).unwrap();
     group.format(2);
     let any_disk = net_quic::member(second, DiskId::default(), address);
-    let entry = group.readmit(any_disk).await;
+    let admission_index = group.readmit(any_disk).await;
 
     let link = LinkControl::new(1);
     link.command("cut 1").unwrap();
-    until_free(address).await;
+    until_port_free(address).await;
     let cut_off = |settings: &mut Settings<_>| {
-        (settings.joins, settings.link) = (Joins::Again(entry), Some(link.clone()));
+        (settings.joins, settings.link) = (Joins::Again(admission_index), Some(link.clone()));
     };
     group.start(2, cut_off).await;
     // A busy machine may have made the first node the leader, which cannot reach the second.
-    let votes = |node: u16| {
+    let knows_promotion = |node: u16| {
         let membership = group.nodes[&node].group();
         membership.is_some_and(|membership| membership.is_settled && membership.is_voter(second))
     };
     for _ in 0..30 {
-        if votes(3) {
+        if knows_promotion(3) {
             break;
         }
-        group.lead(3).await;
+        group.make_leader(3).await;
         let _ = group.operator.promote(second, TIMEOUT / 30).await;
     }
-    until("the first node knows that the second votes", || votes(1)).await;
+    until("the first node knows that the second votes", || {
+        knows_promotion(1)
+    })
+    .await;
     link.command("heal").unwrap();
     group.stop(3).await;
     let load = Load::start(&group.clients);
-    load.goes_on(50).await;
-    load.end().await;
+    load.wait_for_operations(50).await;
+    load.stop_and_check().await;
 }
 
 /// The first node was down while the group grew. It and the blank disk are a majority of the members that it knows: it was elected,
@@ -279,24 +284,26 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     })
     .await;
     group.stop(1).await;
-    group.grow(4..=5).await;
+    group.add_voters(4..=5).await;
     group.stop(3).await;
     fs::remove_dir_all(group.directory.data(NodeId(3))).unwrap();
     let member = net_quic::member(NodeId(3), group.format(3), initial_members[&NodeId(3)]);
-    let entry = group.readmit(member).await;
+    let admission_index = group.readmit(member).await;
     let others = [4, 5].map(|id| (id, group.nodes[&id].address()));
     for id in [2, 4, 5] {
         group.stop(id).await;
     }
 
-    let third = Some(initial_members[&NodeId(3)]);
-    group.join(3, Joins::Again(entry), third).await;
+    let third_address = Some(initial_members[&NodeId(3)]);
+    group
+        .join(3, Joins::Again(admission_index), third_address)
+        .await;
     group
         .join(1, Joins::Founds, Some(initial_members[&NodeId(1)]))
         .await;
-    let rejected = || group.nodes[&1].stats().count(Counter::OtherDisk);
+    let rejection_count = || group.nodes[&1].stats().count(Counter::OtherDisk);
     until("it is turned away, or has voted", || {
-        rejected() > 2 || group.leader().is_some()
+        rejection_count() > 2 || group.leader().is_some()
     })
     .await;
     assert_eq!(group.leader(), None);
@@ -311,14 +318,14 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
         group.join(id, Joins::New, Some(address)).await;
     }
     group.promote(3).await;
-    group.lead(3).await;
+    group.make_leader(3).await;
     group
         .join(1, Joins::Founds, Some(initial_members[&NodeId(1)]))
         .await;
     until("the first node has caught up", || {
         group.nodes[&1]
             .group()
-            .is_some_and(|membership| membership.index > entry)
+            .is_some_and(|membership| membership.index > admission_index)
     })
     .await;
 }
@@ -330,7 +337,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
 async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let fourth = NodeId(4);
-    group.grow(4..=4).await;
+    group.add_voters(4..=4).await;
     until("the first node knows the fourth", || {
         group.nodes[&1]
             .group()
@@ -343,17 +350,19 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     group.stop(4).await;
     fs::remove_dir_all(group.directory.data(NodeId(4))).unwrap();
     let member = net_quic::member(fourth, group.format(4), address);
-    let entry = group.readmit(member).await;
-    group.join(4, Joins::Again(entry), Some(address)).await;
+    let admission_index = group.readmit(member).await;
+    group
+        .join(4, Joins::Again(admission_index), Some(address))
+        .await;
     group.promote(4).await;
-    group.lead(4).await;
+    group.make_leader(4).await;
 
-    let first = group.initial_members[&NodeId(1)];
-    group.join(1, Joins::Founds, Some(first)).await;
+    let first_address = group.initial_members[&NodeId(1)];
+    group.join(1, Joins::Founds, Some(first_address)).await;
     until("the first node has caught up", || {
         group.nodes[&1]
             .group()
-            .is_some_and(|membership| membership.index > entry)
+            .is_some_and(|membership| membership.index > admission_index)
     })
     .await;
 }

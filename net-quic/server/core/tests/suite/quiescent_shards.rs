@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANY_PORT, CLUSTER, TIMEOUT, introduce};
+use crate::support::{ANY_PORT, CLUSTER, TIMEOUT, exchange_addresses};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, NodeId, Wire, kv,
@@ -20,15 +20,15 @@ type Machines = BTreeMap<NodeId, RunningNode<OverShards>>;
 
 /// Waits until no machine sends any more.
 async fn until_quiescent(machines: &Machines) {
-    let sent = || -> u64 {
+    let messages_sent = || -> u64 {
         let counts = machines.values().map(|node| node.counts().messages_sent);
         counts.sum()
     };
-    until_quiet(0, sent).await;
+    until_quiet(0, messages_sent).await;
 }
 
 /// Adds one to a number in the first shard.
-async fn add(client: &Client) {
+async fn increment_in_first_shard(client: &Client) {
     let shards = <OverShards as Algorithm>::Options::default().shards;
     let mut keys = (0..u8::MAX).map(|key| Bytes::from(vec![key]));
     let key = keys.find(|key| shard_of(key, shards) == NodeId(1)).unwrap();
@@ -55,15 +55,15 @@ async fn a_quiescent_shard_gets_another_leader_when_its_machine_is_lost() {
         links.insert(id, link);
         machines.insert(id, node::start(settings).await.unwrap());
     }
-    let mut addresses = introduce(machines.values());
+    let mut addresses = exchange_addresses(machines.values());
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
-    add(&connect(addresses.clone()).unwrap()).await;
+    increment_in_first_shard(&connect(addresses.clone()).unwrap()).await;
     until_quiescent(&machines).await;
 
     let leader = machines.values().find_map(|node| node.status().leader);
-    let lost = leader.unwrap();
-    links[&lost].command("isolate").unwrap();
-    addresses.remove(&lost);
-    add(&connect(addresses).unwrap()).await;
+    let lost_node = leader.unwrap();
+    links[&lost_node].command("isolate").unwrap();
+    addresses.remove(&lost_node);
+    increment_in_first_shard(&connect(addresses).unwrap()).await;
 }

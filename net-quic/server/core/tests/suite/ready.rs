@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{TIMEOUT, until_free};
+use crate::support::{TIMEOUT, until_port_free};
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, runtime::Progress};
 use multipaxos::MultiPaxos;
@@ -22,9 +22,9 @@ use tokio::time::timeout;
 
 /// Counts commands in a counter that the test can read.
 #[derive(Clone, Default)]
-struct Count(Arc<AtomicU64>);
+struct CommandCounter(Arc<AtomicU64>);
 
-impl StateMachine for Count {
+impl StateMachine for CommandCounter {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         self.0.fetch_add(1, SeqCst);
         Bytes::new()
@@ -38,12 +38,16 @@ impl StateMachine for Count {
     }
 }
 
-async fn start<A: LogProtocol>(cluster: &TestDir, id: u16, count: &Count) -> ReplicaNode<A> {
-    until_free(cluster.address(NodeId(id))).await;
+async fn start<A: LogProtocol>(
+    cluster: &TestDir,
+    id: u16,
+    count: &CommandCounter,
+) -> ReplicaNode<A> {
+    until_port_free(cluster.address(NodeId(id))).await;
     cluster.start(NodeId(id), count.clone()).await.unwrap()
 }
 
-async fn ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
+async fn wait_until_ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
     let ready = timeout(TIMEOUT, node.wait_until_ready()).await;
     ready.expect("it waits for ever").expect("it runs")
 }
@@ -52,17 +56,17 @@ async fn ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_multi_paxos_are_ready_without_a_client() {
     let cluster = TestDir::new(3);
-    let count = Count::default();
-    let mut running = Vec::new();
+    let count = CommandCounter::default();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
-        running.push(start::<MultiPaxos>(&cluster, id, &count).await);
+        nodes.push(start::<MultiPaxos>(&cluster, id, &count).await);
     }
-    for node in &running {
-        let ready = ready(node).await;
-        assert_eq!(ready.epoch, ready.leadership.epoch);
+    for node in &nodes {
+        let progress = wait_until_ready(node).await;
+        assert_eq!(progress.epoch, progress.leadership.epoch);
     }
     assert_eq!(count.0.load(SeqCst), 0, "the state machine sees nothing");
-    for node in running {
+    for node in nodes {
         node.shutdown().await.unwrap();
     }
 }
@@ -71,25 +75,25 @@ async fn nodes_of_multi_paxos_are_ready_without_a_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
     let cluster = TestDir::new(3);
-    let mut running = Vec::new();
+    let mut nodes = Vec::new();
     for id in 1..=3 {
-        running.push(start::<Raft>(&cluster, id, &Count::default()).await);
+        nodes.push(start::<Raft>(&cluster, id, &CommandCounter::default()).await);
     }
     let client = cluster.client().unwrap();
     let mut session = client.session(TIMEOUT).await.unwrap();
-    let leader = ready(&running[0]).await.leadership.leader.unwrap();
+    let leader = wait_until_ready(&nodes[0]).await.leadership.leader.unwrap();
     session.call("before").await.unwrap();
-    for node in &running {
-        ready(node).await;
+    for node in &nodes {
+        wait_until_ready(node).await;
     }
-    let follower_index = running.iter().position(|node| node.id() != leader).unwrap();
-    let id = running[follower_index].id().0;
-    running.remove(follower_index).shutdown().await.unwrap();
+    let follower_index = nodes.iter().position(|node| node.id() != leader).unwrap();
+    let id = nodes[follower_index].id().0;
+    nodes.remove(follower_index).shutdown().await.unwrap();
     for _ in 0..200 {
         session.call(vec![b'w'; 10_000]).await.unwrap();
     }
-    let count = Count::default();
+    let count = CommandCounter::default();
     let restarted = start::<Raft>(&cluster, id, &count).await;
-    ready(&restarted).await;
+    wait_until_ready(&restarted).await;
     assert_eq!(count.0.load(SeqCst), 201);
 }

@@ -3,7 +3,9 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANY_PORT, TIMEOUT, call_until_final, holdings, introduce, payment, transfer};
+use crate::support::{
+    ANY_PORT, TIMEOUT, call_until_final, exchange_addresses, holdings, payment, transfer,
+};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Wire,
@@ -23,10 +25,10 @@ use twophase::TwoPhase;
 const CLIENT: ClientId = ClientId(9);
 
 async fn start<A: Runnable>(directory: &TestDir, id: u16) -> RunningNode<A> {
-    start_behind(None, directory, id).await
+    start_with_link(None, directory, id).await
 }
 
-async fn start_behind<A: Runnable>(
+async fn start_with_link<A: Runnable>(
     link: Option<LinkControl>,
     directory: &TestDir,
     id: u16,
@@ -74,7 +76,7 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
 
-    let client = connect(introduce(nodes.values())).unwrap();
+    let client = connect(exchange_addresses(nodes.values())).unwrap();
     call_until_final(&client, CLIENT, 0, Bytes::new()).await;
     for sequence in 1..=100 {
         put(&client, sequence, "first").await;
@@ -95,7 +97,7 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
     nodes.insert(2, restarted);
     // With another node removed, everything from here on needs the restarted one.
     nodes.remove(&3).unwrap().shutdown().await.unwrap();
-    let client = connect(introduce(nodes.values())).unwrap();
+    let client = connect(exchange_addresses(nodes.values())).unwrap();
     assert_eq!(get(&client, 111, "first").await, "100");
     assert_eq!(get(&client, 112, "second").await, "110");
     put(&client, 113, "third").await;
@@ -123,7 +125,7 @@ async fn a_multipaxos_node_comes_back_from_its_directory() {
 /// The coordinator and a participant stop and restart between transfers. In the end every node
 /// holds exactly the committed transfers.
 #[tokio::test]
-async fn transfers_survive_the_nodes_that_made_them() {
+async fn transfers_survive_node_restarts() {
     let directory = TestDir::formatted_separately(3);
     let ca = directory.authority();
     let mut nodes = BTreeMap::new();
@@ -134,7 +136,7 @@ async fn transfers_survive_the_nodes_that_made_them() {
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
     let (mut committed, mut sequence) = (0, 0);
     for stopped_node in [2, 1, 3] {
-        let client = connect(introduce(nodes.values())).unwrap();
+        let client = connect(exchange_addresses(nodes.values())).unwrap();
         transfer(&client, CLIENT, &mut sequence, 20).await;
         committed += 20;
         nodes
@@ -148,7 +150,7 @@ async fn transfers_survive_the_nodes_that_made_them() {
             start::<TwoPhase>(&directory, stopped_node).await,
         );
     }
-    let client = connect(introduce(nodes.values())).unwrap();
+    let client = connect(exchange_addresses(nodes.values())).unwrap();
     for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
         let node_holdings = holdings(&client, CLIENT, node).await;
         assert_eq!(node_holdings.len(), 1);
@@ -169,11 +171,11 @@ async fn a_session_makes_no_transfer_twice() {
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
         let link = (id == 1).then(|| link.clone());
-        let node = start_behind::<TwoPhase>(link, &directory, id).await;
+        let node = start_with_link::<TwoPhase>(link, &directory, id).await;
         nodes.insert(id, node);
     }
     let identity = ca.issue(Role::Client).unwrap();
-    let addresses = introduce(nodes.values());
+    let addresses = exchange_addresses(nodes.values());
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
     transfer(&client, CLIENT, &mut 0, 1).await;
     // With a long attempt timeout, the session stays with the node that has responded, however busy
@@ -196,9 +198,9 @@ async fn a_session_makes_no_transfer_twice() {
     arrived.expect("it is committed");
     assert!(matches!(result, Err(SessionError::Unknown)), "{result:?}");
     link.command("clear").unwrap();
-    let repeated = session.repeat(second_transfer).await;
+    let retry_result = session.repeat(second_transfer).await;
     let expired = Refusal::SessionExpired;
-    assert!(matches!(&repeated, Err(SessionError::Refused(why)) if *why == expired));
+    assert!(matches!(&retry_result, Err(SessionError::Refused(why)) if *why == expired));
     for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
         let node_holdings = holdings(&client, CLIENT, node).await;
         assert_eq!(node_holdings[0].delta, 2 * delta, "node {node}");

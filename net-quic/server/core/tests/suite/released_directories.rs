@@ -6,7 +6,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANY_PORT, call_until_final, holdings, introduce, transfer, until};
+use crate::support::{ANY_PORT, call_until_final, exchange_addresses, holdings, transfer, until};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, ClientId, Contract, NodeId, Wire,
@@ -89,8 +89,13 @@ impl Group {
             nodes.push(self.start::<A>(*id, &[1, 2, 3]).await.unwrap());
         }
         let identity = self.identity(Role::Client);
-        let client =
-            Client::connect(introduce(nodes.iter()), &identity, Limits::default(), None).unwrap();
+        let client = Client::connect(
+            exchange_addresses(nodes.iter()),
+            &identity,
+            Limits::default(),
+            None,
+        )
+        .unwrap();
         (nodes, client)
     }
 }

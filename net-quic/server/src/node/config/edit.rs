@@ -1,21 +1,21 @@
 //! Edits a node's configuration file, and preserves its comments and layout.
 
-use super::{Peer, file::sentence};
+use super::{Peer, file::describe_toml_error};
 use anyhow::{anyhow, bail};
 use consensus_core::text;
 use consensus_node_core::files::replace;
 use std::{fs, path::Path};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Key, Table, TomlError, Value, value};
 
-/// Rewrites a file unchanged, to learn whether [`set_and_list`] will work before anything depends
+/// Rewrites a file unchanged, to learn whether [`set_values_and_add_peers`] will work before anything depends
 /// on it.
 ///
 /// # Errors
-/// As [`set`].
-pub(crate) fn rewrite(file: &Path, keys: &[&str], peers: &[Peer]) -> anyhow::Result<()> {
+/// As [`set_values`].
+pub(crate) fn check_editable(file: &Path, keys: &[&str], peers: &[Peer]) -> anyhow::Result<()> {
     let bytes = fs::read(file)?;
     let values: Vec<_> = keys.iter().map(|key| (*key, "0".to_owned())).collect();
-    edited(&bytes, &values, peers)?;
+    apply_edits(&bytes, &values, peers)?;
     Ok(replace(file, &bytes)?)
 }
 
@@ -25,27 +25,27 @@ pub(crate) fn rewrite(file: &Path, keys: &[&str], peers: &[Peer]) -> anyhow::Res
 ///
 /// # Errors
 /// If the file is not TOML, or cannot be read or written.
-pub(crate) fn set(file: &Path, values: &[(&str, String)]) -> anyhow::Result<()> {
-    set_and_list(file, values, &[])
+pub(crate) fn set_values(file: &Path, values: &[(&str, String)]) -> anyhow::Result<()> {
+    set_values_and_add_peers(file, values, &[])
 }
 
-/// Like [`set`], and appends `peers` to the list of nodes.
+/// Like [`set_values`], and appends `peers` to the list of nodes.
 ///
 /// # Errors
-/// As [`set`].
-pub(crate) fn set_and_list(
+/// As [`set_values`].
+pub(crate) fn set_values_and_add_peers(
     file: &Path,
     values: &[(&str, String)],
     peers: &[Peer],
 ) -> anyhow::Result<()> {
-    let document = edited(&fs::read(file)?, values, peers)?;
+    let document = apply_edits(&fs::read(file)?, values, peers)?;
     Ok(replace(file, document.to_string().as_bytes())?)
 }
 
 /// Removes the disk IDs of the node and of every `[[peer]]`.
 ///
 /// # Errors
-/// As [`set`].
+/// As [`set_values`].
 pub(crate) fn remove_disks(file: &Path) -> anyhow::Result<()> {
     let mut document = parse(&fs::read(file)?)?;
     document.remove("disk");
@@ -61,30 +61,40 @@ fn parse(bytes: &[u8]) -> anyhow::Result<DocumentMut> {
     let text = text::decode(bytes)?;
     // Typographic quotes in comments stay as they are, unless the syntax has some too.
     text.parse().or_else(|_| {
-        let typed = text::typed(&text);
-        let invalid = |error: TomlError| anyhow!(sentence(error.message(), error.span(), &typed));
-        typed.parse().map_err(invalid)
+        let normalized = text::typed(&text);
+        let syntax_error = |error: TomlError| {
+            anyhow!(describe_toml_error(
+                error.message(),
+                error.span(),
+                &normalized
+            ))
+        };
+        normalized.parse().map_err(syntax_error)
     })
 }
 
-fn edited(bytes: &[u8], values: &[(&str, String)], peers: &[Peer]) -> anyhow::Result<DocumentMut> {
+fn apply_edits(
+    bytes: &[u8],
+    values: &[(&str, String)],
+    peers: &[Peer],
+) -> anyhow::Result<DocumentMut> {
     let mut document = parse(bytes)?;
-    let mut added = Vec::new();
-    for (key, new) in values {
-        let mut new: Value = new.parse()?;
-        if let Some(Item::Value(old)) = document.get_mut(key) {
+    let mut added_keys = Vec::new();
+    for (key, new_value) in values {
+        let mut new_value: Value = new_value.parse()?;
+        if let Some(Item::Value(old_value)) = document.get_mut(key) {
             // The decor holds a comment at the end of the line.
-            *new.decor_mut() = old.decor().clone();
-            *old = new;
+            *new_value.decor_mut() = old_value.decor().clone();
+            *old_value = new_value;
         } else {
             // The key may exist as a table: `[joins]` or `joins.again = 7`.
             document.remove(key);
-            document.insert(key, value(new));
-            added.push(*key);
+            document.insert(key, value(new_value));
+            added_keys.push(*key);
         }
     }
     // New keys go to the top, where earlier releases wrote them. The sort is stable.
-    let is_old = |key: &Key| !added.contains(&key.get());
+    let is_old = |key: &Key| !added_keys.contains(&key.get());
     document.sort_values_by(|a, _, b, _| is_old(a).cmp(&is_old(b)));
     for Peer { node, address, .. } in peers {
         let mut peer = Table::new();
@@ -125,13 +135,14 @@ mod tests {
     fn a_file_that_is_written_in_place_stays_whole_when_its_disk_is_full() {
         use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
         use std::{io::Write as _, os::fd::AsRawFd as _, path::PathBuf};
-        let full = memfd_create("full", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
-        let mut full = fs::File::from(full);
+        let sealed_file =
+            memfd_create("full", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
+        let mut sealed_file = fs::File::from(sealed_file);
         // The kernel splits a large write into several parts.
         let old = vec![b'a'; 8 << 20];
-        full.write_all(&old).expect("there is room");
-        fcntl_add_seals(&full, SealFlags::GROW).expect("it can be sealed");
-        let file = PathBuf::from(format!("/proc/self/fd/{}", full.as_raw_fd()));
+        sealed_file.write_all(&old).expect("there is room");
+        fcntl_add_seals(&sealed_file, SealFlags::GROW).expect("it can be sealed");
+        let file = PathBuf::from(format!("/proc/self/fd/{}", sealed_file.as_raw_fd()));
         let longer = vec![b'b'; old.len() + 1];
         write_in_place(&file, &longer).expect_err("there is no room");
         assert!(fs::read(&file).expect("it is there") == old);

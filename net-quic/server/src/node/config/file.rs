@@ -41,16 +41,19 @@ impl Config {
             .with_context(|| format!("cannot read {}", file.display()))
             .map_err(refused)?;
         let mut config: Self = toml::from_str(&text).map_err(|error| {
-            let (file, sentence) = (
+            let (file, description) = (
                 file.display(),
-                sentence(error.message(), error.span(), &text),
+                describe_toml_error(error.message(), error.span(), &text),
             );
-            refusal(format!("{file}: {sentence}{}", misplaced(error.message())))
+            refusal(format!(
+                "{file}: {description}{}",
+                misplaced_key_hint(error.message())
+            ))
         })?;
         let mut problems = config.problems();
-        problems.extend(config.problem_of_own_name(&text));
+        problems.extend(config.loopback_listen_problem(&text));
         let directory = file.parent().unwrap_or(Path::new(""));
-        problems.extend(config.problems_of_paths(directory));
+        problems.extend(config.path_problems(directory));
         for path in [
             &mut config.data,
             &mut config.identity.certificate,
@@ -86,7 +89,7 @@ impl Config {
                 "commit_delay = {delay:?}: clients would time out; use at most {COMMIT_DELAY_MAX:?}"
             ));
         }
-        problems.extend(self.problems_of_groups());
+        problems.extend(self.groups_problem());
         if self.supervisor.is_some() {
             if !self.peers.is_empty() {
                 problems
@@ -99,8 +102,11 @@ impl Config {
         }
         let mut nodes: Vec<_> = self.peers.iter().map(|peer| peer.node).collect();
         nodes.sort_unstable();
-        if let Some(twice) = nodes.windows(2).find(|pair| pair[0] == pair[1]) {
-            problems.push(format!("node {} has two [[peer]] entries", twice[0]));
+        if let Some(duplicate_pair) = nodes.windows(2).find(|pair| pair[0] == pair[1]) {
+            problems.push(format!(
+                "node {} has two [[peer]] entries",
+                duplicate_pair[0]
+            ));
         }
         // The node's own address matters only if it has to announce it.
         let others = self.peers.iter().filter(|peer| peer.node != self.node);
@@ -119,7 +125,7 @@ impl Config {
     /// Reports a `listen` host name that resolves to a loopback address while a peer is on another
     /// machine. Many machines resolve their own name to 127.0.1.1, which would cut the node off.
     /// `text` is the file's content, because `self.listen` is already resolved.
-    fn problem_of_own_name(&self, text: &str) -> Option<String> {
+    fn loopback_listen_problem(&self, text: &str) -> Option<String> {
         if self.supervisor.is_some() || !self.listen.ip().is_loopback() {
             return None;
         }
@@ -137,7 +143,7 @@ impl Config {
 
     /// Reports paths that start with `~`, which would otherwise create a directory named `~`.
     /// Accepts such a path if it exists.
-    fn problems_of_paths(&self, directory: &Path) -> Vec<String> {
+    fn path_problems(&self, directory: &Path) -> Vec<String> {
         let identity = &self.identity;
         let paths = [
             ("data", Some(&self.data)),
@@ -150,7 +156,7 @@ impl Config {
             .into_iter()
             .filter_map(|(key, path)| Some((key, path?.display())));
         let paths = paths.map(|(key, path)| (key, path.to_string()));
-        let unknown =
+        let tilde_paths =
             paths.filter(|(_, path)| path.starts_with('~') && !directory.join(path).exists());
         let problem = |(key, path)| {
             format!(
@@ -158,10 +164,10 @@ impl Config {
                  directory of that name"
             )
         };
-        unknown.map(problem).collect()
+        tilde_paths.map(problem).collect()
     }
 
-    fn problems_of_groups(&self) -> Option<String> {
+    fn groups_problem(&self) -> Option<String> {
         match self.joins {
             _ if self.groups == 0 => Some("groups = 0: a node has at least one".to_owned()),
             _ if self.groups > GROUPS_MAX => Some(format!(
@@ -186,13 +192,13 @@ fn is_remote(host: &HostAddress) -> bool {
 }
 
 /// A TOML error in one line: its line number and message, without the excerpt of the file.
-pub(super) fn sentence(message: &str, span: Option<Range<usize>>, text: &str) -> String {
+pub(super) fn describe_toml_error(message: &str, span: Option<Range<usize>>, text: &str) -> String {
     let message = message.lines().collect::<Vec<_>>().join(", ");
-    let Some(before) = span.and_then(|span| text.get(..span.start)) else {
+    let Some(preceding_text) = span.and_then(|span| text.get(..span.start)) else {
         return message;
     };
-    let index = before.matches('\n').count();
-    let advice = text.lines().nth(index).and_then(missing_quotes);
+    let index = preceding_text.matches('\n').count();
+    let advice = text.lines().nth(index).and_then(missing_quotes_hint);
     format!(
         "line {}: {message}{}",
         index + 1,
@@ -201,7 +207,7 @@ pub(super) fn sentence(message: &str, span: Option<Range<usize>>, text: &str) ->
 }
 
 /// Advice for a line such as `commit_delay = 2ms`, whose value TOML takes for a malformed number.
-fn missing_quotes(line: &str) -> Option<String> {
+fn missing_quotes_hint(line: &str) -> Option<String> {
     let (key, value) = line.split('#').next()?.split_once('=')?;
     let (key, value) = (key.trim(), value.trim());
     let is_quantity = quantity::duration(value).is_ok()
@@ -213,7 +219,7 @@ fn missing_quotes(line: &str) -> Option<String> {
 
 /// Advice for a top-level setting that was written below a table, such as at the end of the file.
 /// Empty for other errors.
-fn misplaced(message: &str) -> String {
+fn misplaced_key_hint(message: &str) -> String {
     let key = message.strip_prefix("unknown field `");
     let Some((key, _)) = key.and_then(|rest| rest.split_once('`')) else {
         return String::new();

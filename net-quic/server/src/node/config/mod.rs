@@ -8,7 +8,7 @@ mod values;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use edit::{remove_disks, rewrite, set, set_and_list};
+pub(crate) use edit::{check_editable, remove_disks, set_values, set_values_and_add_peers};
 pub use file::COMMIT_DELAY_MAX;
 pub use units::Span;
 pub use values::{Disk, IdentityFiles, Joins, Link, Peer, Supervisor};
@@ -250,14 +250,14 @@ impl Config {
         hosts.collect()
     }
 
-    /// Reports two nodes with the same address. `can_change` is whether the membership can change,
+    /// Reports two nodes with the same address. `members_can_change` is whether the membership can change,
     /// in which case one `[[peer]]` may belong to a removed node.
-    pub fn shared_address(&self, can_change: bool) -> Option<String> {
+    pub fn shared_address(&self, members_can_change: bool) -> Option<String> {
         let addresses = self.peers.iter().map(|peer| (&peer.address, peer.node));
         let mut addresses: Vec<_> = addresses.collect();
         addresses.sort_unstable();
         let [(address, first), (_, other)] = addresses.array_windows().find(|[a, b]| a.0 == b.0)?;
-        let remedy = match can_change {
+        let remedy = match members_can_change {
             true => ". If one of them was removed from the group, give it an unused address",
             false => "",
         };
@@ -308,8 +308,11 @@ impl Config {
             let preferred = preferred_leader(group, voters);
             return preferred.map(|node| (node, 1)).into_iter().collect();
         }
-        let best_last = self.preferred_leaders.iter().rev();
-        best_last.map(|node| NodeId(*node)).zip(1..).collect()
+        let ascending_preference = self.preferred_leaders.iter().rev();
+        ascending_preference
+            .map(|node| NodeId(*node))
+            .zip(1..)
+            .collect()
     }
 
     /// The nodes that the file or the supervisor lists, sorted by ID.

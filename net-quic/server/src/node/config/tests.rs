@@ -17,7 +17,7 @@ node = 1
 address = "127.0.0.1:4700"
 "#;
 
-fn read(name: &str, text: &str) -> anyhow::Result<Config> {
+fn read_config(name: &str, text: &str) -> anyhow::Result<Config> {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join(format!("{name}.toml"));
     fs::write(&file, text).expect("the test directory is writable");
@@ -131,7 +131,7 @@ fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
     ] {
         let text = VALID_CONFIG.replacen(from, to, 1);
         assert_ne!(text, VALID_CONFIG, "{name}");
-        let error = read(name, &text).expect_err(name).to_string();
+        let error = read_config(name, &text).expect_err(name).to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
@@ -142,7 +142,7 @@ fn values_take_the_units_of_flags() {
     let lines =
         "snapshot_bytes = \"64MiB\"\nclients = \"2k\"\ncalls_open = 1_000\nidle_poll = \"1.5 us\"";
     let lines = format!("log_memory = \"8MiB\"\n{lines}");
-    let config = read("units", &format!("{lines}{VALID_CONFIG}")).expect("it is good");
+    let config = read_config("units", &format!("{lines}{VALID_CONFIG}")).expect("it is good");
     assert_eq!(config.log_memory, Some(8 << 20));
     assert_eq!(config.snapshot_bytes, 64 << 20);
     assert_eq!(
@@ -168,7 +168,7 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
         ("idle_poll = true", "such as 500ms"),
         ("clients = \"many\"", "such as 64 or 10k"),
     ] {
-        let error = read("quantity", &format!("{line}{VALID_CONFIG}")).expect_err(line);
+        let error = read_config("quantity", &format!("{line}{VALID_CONFIG}")).expect_err(line);
         let error = error.to_string();
         assert!(
             error.contains("line 1: ") && error.contains(advice),
@@ -182,15 +182,17 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
 #[test]
 fn an_unknown_key_gets_no_advice_to_move_it() {
     let text = VALID_CONFIG.replacen("authority", "autority", 1);
-    let error = read("typo", &text).expect_err("no such key").to_string();
+    let error = read_config("typo", &text)
+        .expect_err("no such key")
+        .to_string();
     assert!(error.contains("unknown field `autority`"), "{error}");
     assert!(!error.contains("above `[identity]`"), "{error}");
 }
 
 #[test]
 fn peers_receive_the_advertised_address_and_not_the_listen_address() {
-    let everywhere = VALID_CONFIG.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
-    let config = read("announced", &everywhere).expect("it is good");
+    let with_wildcard = VALID_CONFIG.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
+    let config = read_config("announced", &with_wildcard).expect("it is good");
     let announced = config.announced().map(|host| host.to_string());
     assert_eq!(announced.as_deref(), Ok("127.0.0.1:4700"));
     let mut single_node = config;
@@ -209,11 +211,11 @@ fn peers_receive_the_advertised_address_and_not_the_listen_address() {
 
 #[test]
 fn leaders_of_many_groups_are_spread_unless_the_file_prefers_some() {
-    let two = "[[peer]]\nnode = 4\naddress = \"127.0.0.1:4704\"\n[[peer]]";
+    let second_peer = "[[peer]]\nnode = 4\naddress = \"127.0.0.1:4704\"\n[[peer]]";
     let text = VALID_CONFIG
         .replacen("node = 1\nlisten", "groups = 3\nnode = 1\nlisten", 1)
-        .replacen("[[peer]]", two, 1);
-    let mut config = read("spread", &text).expect("it is good");
+        .replacen("[[peer]]", second_peer, 1);
+    let mut config = read_config("spread", &text).expect("it is good");
     let groups: Vec<_> = config.group_ids().collect();
     assert_eq!(groups, [1, 2, 3].map(GroupId));
     let weights = |config: &Config| {
@@ -240,10 +242,10 @@ fn leaders_of_many_groups_are_spread_unless_the_file_prefers_some() {
 }
 
 #[test]
-fn host_names_are_taken_for_peers_and_to_listen_at() {
+fn host_names_are_accepted_for_peers_and_listen_addresses() {
     let with_host_name = VALID_CONFIG.replace("127.0.0.1:4700", "localhost:4700");
     let with_host_name = format!("monitor = \"localhost:9464\"{with_host_name}");
-    let config = read("names", &with_host_name).expect("it is good");
+    let config = read_config("names", &with_host_name).expect("it is good");
     assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
     assert_eq!(config.monitor, Some(([127, 0, 0, 1], 9464).into()));
     let announced = config.announced().map(|host| host.to_string());
@@ -255,9 +257,9 @@ fn host_names_are_taken_for_peers_and_to_listen_at() {
 #[test]
 fn a_node_does_not_listen_at_a_name_that_other_machines_cannot_reach() {
     let with_host_name = VALID_CONFIG.replacen("127.0.0.1:4700", "localhost:4700", 1);
-    let listing = |other| format!("{with_host_name}[[peer]]\nnode = 2\naddress = \"{other}\"\n");
-    read("all here", &listing("127.0.0.1:4701")).expect("both are on this machine");
-    let error = read("own name", &listing("10.0.0.2:4700")).expect_err("it is elsewhere");
+    let with_peer = |other| format!("{with_host_name}[[peer]]\nnode = 2\naddress = \"{other}\"\n");
+    read_config("all here", &with_peer("127.0.0.1:4701")).expect("both are on this machine");
+    let error = read_config("own name", &with_peer("10.0.0.2:4700")).expect_err("it is elsewhere");
     let error = error.to_string();
     assert!(
         error.contains("where 10.0.0.2:4700 cannot reach it"),
@@ -267,13 +269,13 @@ fn a_node_does_not_listen_at_a_name_that_other_machines_cannot_reach() {
 }
 
 #[test]
-fn a_file_is_read_as_editors_save_it() {
+fn files_with_bom_crlf_or_utf16_are_accepted() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("saved.toml");
     fs::write(&file, VALID_CONFIG).expect("the test directory is writable");
     let expected = Config::read(&file).expect("it is good");
-    let marked = format!("\u{feff}{VALID_CONFIG}");
-    let utf16 = marked.encode_utf16();
+    let with_bom = format!("\u{feff}{VALID_CONFIG}");
+    let utf16 = with_bom.encode_utf16();
     for bytes in [
         format!("\u{feff}{VALID_CONFIG}").into_bytes(),
         VALID_CONFIG.replace('\n', "\r\n").into_bytes(),
@@ -298,7 +300,7 @@ fn keys_are_set_once_and_comments_stay() {
             ("joins", format!("{{ again = {readmitted_at} }}")),
             ("disk", "\"5\"".to_owned()),
         ];
-        set(&file, &values).expect("it is ours");
+        set_values(&file, &values).expect("it is ours");
     }
     let written = fs::read_to_string(&file).expect("it is ours");
     assert_eq!(
@@ -308,7 +310,7 @@ fn keys_are_set_once_and_comments_stay() {
 }
 
 #[test]
-fn nodes_are_listed_behind_all_others() {
+fn new_peers_are_appended() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
     fs::write(&file, VALID_CONFIG.trim_end()).expect("the test directory is writable");
@@ -318,7 +320,7 @@ fn nodes_are_listed_behind_all_others() {
         disk: None,
     });
     let joins = [("joins", "{ again = 12 }".to_owned())];
-    set_and_list(&file, &joins, &peers).expect("it is ours");
+    set_values_and_add_peers(&file, &joins, &peers).expect("it is ours");
     let config = Config::read(&file).expect("it is good");
     assert_eq!(config.joins, Joins::Again(12));
     assert_eq!(config.peers[1..], peers);
@@ -327,7 +329,7 @@ fn nodes_are_listed_behind_all_others() {
     let text = format!("peer = [{{ node = 1, address = \"127.0.0.1:4700\" }}]{rest}");
     fs::write(&file, &text).expect("the test directory is writable");
     Config::read(&file).expect("it is good");
-    set_and_list(&file, &joins, &peers).expect("an inline list can grow too");
+    set_values_and_add_peers(&file, &joins, &peers).expect("an inline list can grow too");
     assert_eq!(Config::read(&file).expect("it is good").peers[1..], peers);
 }
 
@@ -346,8 +348,8 @@ fn a_key_is_set_however_it_was_written() {
     ] {
         fs::write(&file, &text).expect("the test directory is writable");
         Config::read(&file).expect(&text);
-        rewrite(&file, &["joins"], &[]).expect("it can be set");
-        set(&file, &overrides).expect("it is ours");
+        check_editable(&file, &["joins"], &[]).expect("it can be set");
+        set_values(&file, &overrides).expect("it is ours");
         assert_eq!(Config::read(&file).expect(&text).joins, Joins::Again(12));
     }
 }
@@ -376,7 +378,7 @@ joins = {{
         ("disk", "\"5\"".to_owned()),
         ("joins", "{ again = 12 }".to_owned()),
     ];
-    set(&file, &values).expect("it is ours");
+    set_values(&file, &values).expect("it is ours");
     let after = Config::read(&file).expect("it is good");
     assert_eq!(after.peers, before.peers);
     assert_eq!(after.peers[0].disk, Some(Disk(DiskId(10))));
@@ -389,7 +391,7 @@ joins = {{
 fn invisible_characters_are_skipped_in_addresses_and_disks() {
     let text = VALID_CONFIG.replace(":4700\"", ":4700\u{200b}\"");
     let text = format!("disk = \"0a\u{200b}\"{text}");
-    let config = read("invisible", &text).expect("it is good");
+    let config = read_config("invisible", &text).expect("it is good");
     assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
     let announced = config.announced().map(|host| host.to_string());
     assert_eq!(announced.as_deref(), Ok("127.0.0.1:4700"));
@@ -398,7 +400,7 @@ fn invisible_characters_are_skipped_in_addresses_and_disks() {
 
 #[test]
 fn a_serialized_configuration_reads_back_unchanged() {
-    let mut config = read("round", VALID_CONFIG).expect("it is good");
+    let mut config = read_config("round", VALID_CONFIG).expect("it is good");
     config.peers.clear();
     config.supervisor = Some(Supervisor {
         process: 7,
@@ -411,26 +413,28 @@ fn a_serialized_configuration_reads_back_unchanged() {
         commands: vec!["delay 20ms".to_owned()],
     });
     let text = toml::to_string(&config).expect("it can be written");
-    assert_eq!(read("again", &text).expect("it can be read"), config);
+    assert_eq!(read_config("again", &text).expect("it can be read"), config);
 }
 
 /// Nodes with host names listen on `[::]`, even on machines where IPv6 is disabled.
 #[test]
-fn a_node_that_listens_everywhere_needs_no_ipv6() {
-    let all = |text: &str, has_v6| {
+fn a_wildcard_listen_address_needs_no_ipv6() {
+    let listen_address = |text: &str, has_v6| {
         let address = text.parse().expect("an address");
         values::supported_wildcard(address, || has_v6).to_string()
     };
-    assert_eq!(all("[::]:4700", true), "[::]:4700");
-    assert_eq!(all("[::]:4700", false), "0.0.0.0:4700");
-    assert_eq!(all("[::1]:4700", false), "[::1]:4700");
+    assert_eq!(listen_address("[::]:4700", true), "[::]:4700");
+    assert_eq!(listen_address("[::]:4700", false), "0.0.0.0:4700");
+    assert_eq!(listen_address("[::1]:4700", false), "[::1]:4700");
 }
 
 /// The error for an unknown key lists all keys.
 #[test]
 fn the_manual_explains_every_key() {
     let text = VALID_CONFIG.replacen("data =", "date =", 1);
-    let error = read("keys", &text).expect_err("no such key").to_string();
+    let error = read_config("keys", &text)
+        .expect_err("no such key")
+        .to_string();
     let (_, keys) = error.split_once("expected one of").expect("a list");
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = fs::read_to_string(page).expect("it is there");

@@ -11,9 +11,9 @@ use std::{collections::BTreeMap, time::Duration};
 pub struct Span(Duration);
 
 impl<'de> Deserialize<'de> for Span {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let span = value::span(&text(from)?);
-        span.map(Self).map_err(in_quotes::<D>)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let span = value::span(&deserialize_as_text(deserializer)?);
+        span.map(Self).map_err(error_with_quoting_hint::<D>)
     }
 }
 
@@ -43,29 +43,36 @@ impl From<Duration> for Span {
 }
 
 /// A number of bytes: `4096` or `"64MiB"`.
-pub(super) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    quantity::size(&text(from)?).map_err(in_quotes::<D>)
+pub(super) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    quantity::size(&deserialize_as_text(deserializer)?).map_err(error_with_quoting_hint::<D>)
 }
 
 /// A [`size`] for an optional key.
-pub(super) fn some_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    size(from).map(Some)
+pub(super) fn some_size<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u64>, D::Error> {
+    size(deserializer).map(Some)
 }
 
 /// A count: `4096` or `"4k"`.
-pub(super) fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, D::Error> {
-    let count = quantity::count(&text(from)?).map_err(in_quotes::<D>)?;
+pub(super) fn count<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    let count = quantity::count(&deserialize_as_text(deserializer)?)
+        .map_err(error_with_quoting_hint::<D>)?;
     T::try_from(count).map_err(|_| D::Error::custom(format!("{count} is too large")))
 }
 
 /// A [`count`] for an optional key.
-pub(super) fn some_count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<usize>, D::Error> {
-    count(from).map(Some)
+pub(super) fn some_count<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<usize>, D::Error> {
+    count(deserializer).map(Some)
 }
 
 /// Named options. Numbers need no quotes, and `true` and `false` mean `on` and `off`.
 pub(super) fn options<'de, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
     let as_text = |(name, value)| match value {
         toml::Value::String(text) => (name, text),
@@ -73,21 +80,21 @@ pub(super) fn options<'de, D: Deserializer<'de>>(
         toml::Value::Boolean(false) => (name, "off".to_owned()),
         other => (name, other.to_string()),
     };
-    Ok(toml::Table::deserialize(from)?
+    Ok(toml::Table::deserialize(deserializer)?
         .into_iter()
         .map(as_text)
         .collect())
 }
 
 /// A value of any type as text, so that every mistake gets the parser's message and its example.
-fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    Ok(match toml::Value::deserialize(from)? {
+fn deserialize_as_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(match toml::Value::deserialize(deserializer)? {
         toml::Value::String(text) => text,
         other => other.to_string(),
     })
 }
 
 /// The parser's examples are written as for a flag.
-fn in_quotes<'de, D: Deserializer<'de>>(error: impl std::fmt::Display) -> D::Error {
+fn error_with_quoting_hint<'de, D: Deserializer<'de>>(error: impl std::fmt::Display) -> D::Error {
     D::Error::custom(format!("{error} (a value with a unit needs quotes)"))
 }

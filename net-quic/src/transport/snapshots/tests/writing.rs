@@ -5,21 +5,22 @@ use super::*;
 /// A long shared WAL makes all idle groups request a snapshot together, but only a few are written
 /// at a time.
 #[tokio::test]
-async fn no_state_is_written_after_the_end_of_its_replica() {
+async fn no_snapshot_is_written_after_its_replica_stops() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = endpoint(&authority, 1, Limits::default());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let directory = |group: GroupId| dir.join(group.0.to_string());
-    let keep = |group, chunk: Box<dyn FnOnce() -> Bytes + Send>| {
+    let write_snapshot = |group, chunk: Box<dyn FnOnce() -> Bytes + Send>| {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory(group), CLUSTER);
-        let transfers = endpoint.transfers(group, store.unwrap(), SnapshotReports::default());
+        let transfers =
+            endpoint.enable_snapshot_transfers(group, store.unwrap(), SnapshotReports::default());
         let chunks = Chunks::new(std::iter::once_with(chunk));
-        Keeper(Arc::clone(&transfers)).keep(manifest(), chunks);
+        SnapshotKeeperAdapter(Arc::clone(&transfers)).keep(manifest(), chunks);
         transfers
     };
     let (started_tx, mut started_rx) = mpsc::unbounded_channel();
-    let (mut writers, mut released) = (Vec::new(), Vec::new());
+    let (mut writers, mut release_senders) = (Vec::new(), Vec::new());
     for group in 1..=CONCURRENT_SNAPSHOTS_MAX {
         let (started_tx, (release, release_rx)) =
             (started_tx.clone(), std::sync::mpsc::channel::<()>());
@@ -28,8 +29,8 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
             let _ = release_rx.recv();
             Bytes::new()
         };
-        writers.push(keep(GroupId(group as u32), Box::new(chunk)));
-        released.push(release);
+        writers.push(write_snapshot(GroupId(group as u32), Box::new(chunk)));
+        release_senders.push(release);
     }
     for _ in &writers {
         started_rx.recv().await.unwrap();
@@ -40,20 +41,26 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
         drop(drop_guard);
         Bytes::new()
     };
-    let mut snapshot_saves = keep(group_5, Box::new(chunk)).last_save_error.subscribe();
+    let mut snapshot_saves = write_snapshot(group_5, Box::new(chunk))
+        .last_save_error
+        .subscribe();
     for group in [group_1, group_5] {
-        endpoint.forget(group);
+        endpoint.unregister_group(group);
     }
     let first = writers.remove(0);
-    let written = tokio::spawn(blocking(move || first.wait_until_written()));
-    released.clear();
+    let writes_finished = tokio::spawn(blocking(move || first.wait_until_written()));
+    release_senders.clear();
     dropped.await.unwrap_err();
     // A backup that is waiting for this snapshot is notified of the failure.
     snapshot_saves.changed().await.unwrap();
     assert!(snapshot_saves.borrow().is_some());
-    assert_eq!(names(&directory(group_5)), [""; 0]);
-    written.await.unwrap();
-    assert_eq!(names(&directory(group_1)), [""; 0], "it was being written");
+    assert_eq!(file_names(&directory(group_5)), [""; 0]);
+    writes_finished.await.unwrap();
+    assert_eq!(
+        file_names(&directory(group_1)),
+        [""; 0],
+        "it was being written"
+    );
     for transfers in writers {
         blocking(move || transfers.wait_until_written()).await;
     }
@@ -61,9 +68,9 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
 
 /// Makes enough groups hang in their snapshots to occupy every slot. They resume when the result is
 /// dropped.
-async fn hanging(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync::mpsc::Sender<()>> {
+async fn start_hung_snapshots(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync::mpsc::Sender<()>> {
     let (started_tx, mut started_rx) = mpsc::unbounded_channel();
-    let mut blocked = Vec::new();
+    let mut release_senders = Vec::new();
     for group in 1..=CONCURRENT_SNAPSHOTS_MAX as u32 {
         let (started_tx, (release, release_rx)) =
             (started_tx.clone(), std::sync::mpsc::channel::<()>());
@@ -74,11 +81,11 @@ async fn hanging(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync::mpsc::Sender
         };
         let transfers = group_transfers_in(GroupId(group), &dir.join(group.to_string()), endpoint);
         let chunks = Chunks::new(std::iter::once_with(chunk));
-        Keeper(transfers).keep(manifest(), chunks);
+        SnapshotKeeperAdapter(transfers).keep(manifest(), chunks);
         started_rx.recv().await.unwrap();
-        blocked.push(release);
+        release_senders.push(release);
     }
-    blocked
+    release_senders
 }
 
 /// Regression test: the logs of all groups grew until the disk was full.
@@ -87,15 +94,16 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    for have_ended in [true, false] {
+    for are_replicas_stopped in [true, false] {
         let endpoint = endpoint(&authority, 1, Limits::default());
-        let _blocked = hanging(&endpoint, dir).await;
+        let _blocked = start_hung_snapshots(&endpoint, dir).await;
         let other = group_transfers_in(GroupId(9), &dir.join("other"), &endpoint);
         let mut snapshot_saves = other.last_save_error.subscribe();
         let chunks = Chunks::new(std::iter::once(Bytes::from_static(b"state")));
-        Keeper(Arc::clone(&other)).keep(manifest(), chunks);
-        if have_ended {
-            (1..=CONCURRENT_SNAPSHOTS_MAX as u32).for_each(|group| endpoint.forget(GroupId(group)));
+        SnapshotKeeperAdapter(Arc::clone(&other)).keep(manifest(), chunks);
+        if are_replicas_stopped {
+            (1..=CONCURRENT_SNAPSHOTS_MAX as u32)
+                .for_each(|group| endpoint.unregister_group(GroupId(group)));
         } else {
             tokio::time::pause();
             tokio::time::advance(keeper::FIRST_CHUNK_TIMEOUT).await;
@@ -109,7 +117,7 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
 
 /// Regression test: every snapshot of a large database was reported as hung.
 #[tokio::test(start_paused = true)]
-async fn a_state_that_is_copied_before_its_first_chunk_comes_does_not_hang() {
+async fn a_slow_first_chunk_is_not_reported_as_a_stall() {
     // The sessions come before the state.
     let count = AtomicU64::new(1);
     let mut hang_detector = std::pin::pin!(keeper::wait_for_stall(&count));
@@ -122,25 +130,26 @@ async fn a_state_that_is_copied_before_its_first_chunk_comes_does_not_hang() {
 
 /// No blocking thread may be available, and the state machine would be blamed for the delay.
 #[test]
-fn a_replica_that_writes_no_snapshot_ends_without_waiting() {
+fn a_replica_that_writes_no_snapshot_stops_without_waiting() {
     let transfers = Arc::new(detached_transfers());
-    assert!(transfers.end_writing().now_or_never().is_some());
+    assert!(transfers.stop_writing_and_wait().now_or_never().is_some());
     assert!(transfers.write(|_| ()).is_none());
 }
 
 /// A state machine may hang in its snapshot until its node has been started again in the same
 /// process.
 #[tokio::test]
-async fn a_late_writer_does_not_take_the_file_of_the_next_start_for_its_own() {
+async fn a_late_writer_does_not_touch_the_file_of_the_next_incarnation() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = endpoint(&authority, 1, Limits::default());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let (started_tx, mut started_rx) = mpsc::unbounded_channel();
-    let mut starts = Vec::new();
+    let mut incarnations = Vec::new();
     for _ in 0..2 {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
-        let transfers = endpoint.transfers(GroupId(0), store, SnapshotReports::default());
+        let transfers =
+            endpoint.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
         let (started_tx, (release, release_rx)) =
             (started_tx.clone(), std::sync::mpsc::channel::<()>());
         let chunk = move || {
@@ -149,16 +158,16 @@ async fn a_late_writer_does_not_take_the_file_of_the_next_start_for_its_own() {
             Bytes::from_static(b"state")
         };
         let chunks = Chunks::new(std::iter::once_with(chunk));
-        Keeper(Arc::clone(&transfers)).keep(manifest(), chunks);
+        SnapshotKeeperAdapter(Arc::clone(&transfers)).keep(manifest(), chunks);
         started_rx.recv().await.unwrap();
-        starts.push((transfers, release));
+        incarnations.push((transfers, release));
     }
     let complete_files = || {
-        let mut names = names(dir);
+        let mut names = file_names(dir);
         names.retain(|name| name.ends_with(".snapshot"));
         names.len()
     };
-    for (index, (transfers, release)) in starts.into_iter().enumerate() {
+    for (index, (transfers, release)) in incarnations.into_iter().enumerate() {
         if index == 0 {
             transfers.stop_writing();
         }
@@ -173,7 +182,7 @@ async fn a_late_writer_does_not_take_the_file_of_the_next_start_for_its_own() {
 
 /// The next incarnation, or someone moving the directory, may be using it.
 #[test]
-fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
+fn no_snapshot_is_deleted_after_its_replica_stops() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     // A single blocking thread runs the work in order.
     let runtime = runtime.max_blocking_threads(1).enable_all().build();
@@ -184,7 +193,7 @@ fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
         let dir = dir.path();
         let transfers = transfers_in(dir, &endpoint);
         let (keeper, mut snapshot_saves) = (
-            Keeper(Arc::clone(&transfers)),
+            SnapshotKeeperAdapter(Arc::clone(&transfers)),
             transfers.last_save_error.subscribe(),
         );
         for number in 1..=3 {
@@ -203,7 +212,7 @@ fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
         let files_after_checkpoint = async |number| {
             keeper.rests_on(SnapshotId(number));
             tokio::task::spawn_blocking(|| ()).await.unwrap();
-            names(dir).len()
+            file_names(dir).len()
         };
         assert_eq!(files_after_checkpoint(2).await, 2);
         transfers.stop_writing();

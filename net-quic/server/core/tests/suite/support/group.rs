@@ -1,6 +1,6 @@
 //! A group of a replicated log on real nodes, whose members a test changes.
 
-use super::{ANY_PORT, TIMEOUT, introduce, until, until_free};
+use super::{ANY_PORT, TIMEOUT, exchange_addresses, until, until_port_free};
 use consensus_core::{
     DiskId, Index, NodeId,
     contract::replicated_log::{LogRole, Member},
@@ -34,13 +34,14 @@ impl<A: LogProtocol> Group<A> {
     /// Bootstraps a group of nodes 1 to 3.
     pub(crate) async fn of_three(options: A::Options) -> Self {
         let directory = TestDir::formatted_separately(3);
-        let unknown: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), ANY_PORT.into())).collect();
+        let placeholder_addresses: BTreeMap<_, _> =
+            (1..=3).map(|id| (NodeId(id), ANY_PORT.into())).collect();
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
-            let settings = settings::<A>(&directory, id, &options, &unknown);
+            let settings = settings::<A>(&directory, id, &options, &placeholder_addresses);
             nodes.insert(id, node::start(settings).await.unwrap());
         }
-        let initial_members = introduce(nodes.values());
+        let initial_members = exchange_addresses(nodes.values());
         // Bootstrap needs all three, so a test may stop a node only afterwards.
         let has_leader = |node: &RunningNode<A>| node.status().leader.is_some();
         until("all know a leader", || nodes.values().all(has_leader)).await;
@@ -78,13 +79,13 @@ impl<A: LogProtocol> Group<A> {
         listen: Option<SocketAddr>,
     ) -> SocketAddr {
         if let Some(address) = listen {
-            until_free(address).await;
+            until_port_free(address).await;
         }
-        let joining = |settings: &mut Settings<A>| {
+        let configure_join = |settings: &mut Settings<A>| {
             settings.joins = joins;
             settings.listen = Some(listen.unwrap_or(ANY_PORT.into()));
         };
-        self.start(id, joining).await;
+        self.start(id, configure_join).await;
         let address = self.nodes[&id].address();
         for client in [&self.clients, &self.operator] {
             client.set_address(NodeId(id), address);
@@ -93,17 +94,18 @@ impl<A: LogProtocol> Group<A> {
     }
 
     /// Adds nodes, and promotes them to voters.
-    pub(crate) async fn grow(&mut self, ids: impl Iterator<Item = u16>) {
+    pub(crate) async fn add_voters(&mut self, ids: impl Iterator<Item = u16>) {
         for id in ids {
             let disk = self.format(id);
             let address = self.join(id, Joins::New, None).await;
-            self.add(net_quic::member(NodeId(id), disk, address)).await;
+            self.add_learner(net_quic::member(NodeId(id), disk, address))
+                .await;
             self.promote(id).await;
         }
     }
 
     /// Adds a learner.
-    pub(crate) async fn add(&self, member: Member) {
+    pub(crate) async fn add_learner(&self, member: Member) {
         retry_change(async || self.operator.add_learner(member.clone(), TIMEOUT).await).await;
     }
 
@@ -122,8 +124,8 @@ impl<A: LogProtocol> Group<A> {
     }
 
     /// Transfers leadership until this node leads.
-    pub(crate) async fn lead(&self, id: u16) {
-        let transferred = timeout(TIMEOUT, async {
+    pub(crate) async fn make_leader(&self, id: u16) {
+        let transfer = timeout(TIMEOUT, async {
             while !is_leader(&self.nodes[&id]) {
                 let to = Some(NodeId(id));
                 match self.operator.transfer_leadership(to, TIMEOUT).await {
@@ -134,7 +136,7 @@ impl<A: LogProtocol> Group<A> {
                 }
             }
         });
-        assert!(transferred.await.is_ok(), "node {id} does not lead");
+        assert!(transfer.await.is_ok(), "node {id} does not lead");
     }
 
     pub(crate) async fn stop(&mut self, id: u16) {

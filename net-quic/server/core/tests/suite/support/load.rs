@@ -21,7 +21,7 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     history: Arc<Mutex<History>>,
-    done: watch::Sender<u64>,
+    completed_ops: watch::Sender<u64>,
     clients: JoinSet<()>,
 }
 
@@ -30,13 +30,13 @@ impl Load {
         let mut load = Self {
             stop: Arc::default(),
             history: Arc::default(),
-            done: watch::Sender::default(),
+            completed_ops: watch::Sender::default(),
             clients: JoinSet::new(),
         };
         let started_at = Instant::now();
-        for number in 0..4 {
+        for client_index in 0..4 {
             let (stop, history) = (Arc::clone(&load.stop), Arc::clone(&load.history));
-            let (done, client) = (load.done.clone(), clients.clone());
+            let (completed_ops, client) = (load.completed_ops.clone(), clients.clone());
             load.clients.spawn(async move {
                 let now = || Time::from_nanos(started_at.elapsed().as_nanos() as u64);
                 let mut session = client.session(TIMEOUT).await.unwrap();
@@ -49,20 +49,20 @@ impl Load {
                         Operation::Get { key }
                     } else {
                         // No other client writes this value. It is large enough to cause snapshots.
-                        let value = Bytes::from(format!("{number} {round} {:500}", ""));
+                        let value = Bytes::from(format!("{client_index} {round} {:500}", ""));
                         Operation::Put { key, value }
                     };
                     let invocation =
                         history
                             .lock()
                             .unwrap()
-                            .invoke(number, now(), operation.clone());
+                            .invoke(client_index, now(), operation.clone());
                     // The session's timeout is longer than every change of members, so an error
                     // here is a real one.
                     let result = session.call(kv::encode(&operation)).await.unwrap();
                     let outcome = kv::Outcome::decode(result).unwrap();
                     history.lock().unwrap().answer(invocation, now(), outcome);
-                    done.send_modify(|done| *done += 1);
+                    completed_ops.send_modify(|completed_ops| *completed_ops += 1);
                 }
             });
         }
@@ -70,15 +70,18 @@ impl Load {
     }
 
     /// Waits until `count` more operations are done.
-    pub(crate) async fn goes_on(&self, count: u64) {
-        let mut done = self.done.subscribe();
-        let goal = *done.borrow() + count;
-        let wait = timeout(TIMEOUT, done.wait_for(|done| *done >= goal));
+    pub(crate) async fn wait_for_operations(&self, count: u64) {
+        let mut completed_ops = self.completed_ops.subscribe();
+        let goal = *completed_ops.borrow() + count;
+        let wait = timeout(
+            TIMEOUT,
+            completed_ops.wait_for(|completed_ops| *completed_ops >= goal),
+        );
         assert!(wait.await.is_ok(), "the clients do not go on");
     }
 
     /// Ends the load, and checks that its history is linearizable.
-    pub(crate) async fn end(self) {
+    pub(crate) async fn stop_and_check(self) {
         self.stop.store(true, SeqCst);
         for result in self.clients.join_all().await {
             let () = result;

@@ -30,7 +30,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const ANY_PORT: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
 /// A node that was stopped a moment ago may still hold its port.
-pub(crate) async fn until_free(address: SocketAddr) {
+pub(crate) async fn until_port_free(address: SocketAddr) {
     until("the port is free", || UdpSocket::bind(address).is_ok()).await;
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn free_addresses(nodes: RangeInclusive<u16>) -> BTreeMap<NodeId, Soc
 }
 
 /// Tells each node the addresses of all.
-pub(crate) fn introduce<'a, A: Runnable>(
+pub(crate) fn exchange_addresses<'a, A: Runnable>(
     nodes: impl Iterator<Item = &'a RunningNode<A>> + Clone,
 ) -> BTreeMap<NodeId, SocketAddr> {
     let addresses: BTreeMap<_, _> = nodes
@@ -101,7 +101,7 @@ pub(crate) fn payment(age: u64) -> Operation {
 /// that the client has used.
 pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, count: u64) {
     let mut committed = 0;
-    let all = timeout(TIMEOUT, async {
+    let transfers = timeout(TIMEOUT, async {
         while committed < count {
             *sequence += 1;
             let transfer = payment(*sequence);
@@ -113,7 +113,10 @@ pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, 
             }
         }
     });
-    assert!(all.await.is_ok(), "{committed} of {count} are committed");
+    assert!(
+        transfers.await.is_ok(),
+        "{committed} of {count} are committed"
+    );
 }
 
 /// The accounts that a node has changed, once none of its transactions is in doubt: after a restart it asks
