@@ -76,6 +76,7 @@ pub(crate) use durability::SNAPSHOTS_DIR;
 pub use error::StartError;
 pub(crate) use founding::write_initial_members;
 pub use founding::{check, name_disks};
+pub(crate) use host::identity as replica_identity;
 pub use host::{GroupState, Host, HostSettings, HostedGroup, ReplicaSettings};
 pub use joins::Joins;
 pub use offline::{IntactDisk, OfflineDirectory};

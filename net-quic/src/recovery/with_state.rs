@@ -7,10 +7,13 @@
 //! all the same: a protocol delivers nothing while its disk still holds entries that it has
 //! overwritten. Only a damaged log can end before such an overwrite.
 
-use super::{RecoveryError, Survivor, group_dir, map_io_error, seed::SeedData};
+use super::{
+    RecoveryError, Survivor, group_dir, map_io_error, seed::SeedData,
+    stopped_node::read_bootstrap_record,
+};
 use crate::{
     backup::Backup,
-    node::{LogProtocol, disk_state},
+    node::{LogProtocol, disk_state, replica_identity},
 };
 use consensus_core::{
     ClusterId, Epoch, Index, StateMachine, Time,
@@ -95,6 +98,9 @@ fn wrong_state_error(survivor: &Survivor, reason: String) -> RecoveryError {
 
 fn check_owner(survivor: &Survivor, state: &impl StateMachine) -> Result<(), RecoveryError> {
     let (_, disk) = wal::whose(survivor.dir())?;
+    // A replica that has replaced another on the same host has an identity of its own.
+    let bootstrap_record = read_bootstrap_record(&group_dir(survivor.dir(), survivor.group()))?;
+    let disk = replica_identity(disk, bootstrap_record.removed);
     let expected = disk_state::format_owner(survivor.group(), survivor.node(), disk);
     match state.on_disk().and_then(|state| state.owner) {
         Some(owner) if owner != expected => {

@@ -44,7 +44,7 @@ use std::{
 use tokio::sync::watch;
 
 /// The identity of a replica on `disk` whose predecessors wrote records up to `removed_through`.
-pub(in crate::node) const fn identity(disk: DiskId, removed_through: Lsn) -> DiskId {
+pub(crate) const fn identity(disk: DiskId, removed_through: Lsn) -> DiskId {
     DiskId(disk.0 ^ removed_through.0 as u128)
 }
 

@@ -21,7 +21,7 @@ mod storage;
 mod wiring;
 
 pub use groups::{GroupState, HostedGroup};
-pub(super) use identity::identity;
+pub(crate) use identity::identity;
 pub(super) use plan::{ReplicaPlan, ReplicaRequest};
 pub use settings::{HostSettings, ReplicaSettings};
 pub(super) use wiring::Wiring;
