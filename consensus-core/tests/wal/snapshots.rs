@@ -222,6 +222,22 @@ fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reade
     assert_eq!(store.retire_before(manifest(11).id), Ok(0));
 }
 
+/// Regression: the duplicate took the room of the next snapshot, so a follower never caught up.
+#[test]
+fn a_second_snapshot_at_the_current_index_is_deleted() {
+    let disk = FaultyDisk::default();
+    let store = open_store(&disk);
+    let received = Manifest {
+        id: SnapshotId(8 << 64 | 5),
+        ..manifest(5)
+    };
+    let [_, current, unrecorded] = [manifest(5), received, manifest(9)]
+        .map(|manifest| store.keep(&manifest, chunks(5).into_iter()).unwrap());
+    store.retire_orphans(Some(current.id)).unwrap();
+    assert_eq!(store.manifests(), [current, unrecorded]);
+    assert_eq!(disk.names().len(), 2);
+}
+
 /// A full ZFS cannot delete files, and a file on a network share may be in use.
 #[test]
 fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {

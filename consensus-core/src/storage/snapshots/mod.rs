@@ -574,7 +574,8 @@ impl SnapshotStore {
 
     /// Deletes the snapshots that an earlier process completed but never recorded in the log. They
     /// are newer than `current`, which the log durably refers to, so only the next snapshot would
-    /// retire them, and they may occupy its space.
+    /// retire them, and they may occupy its space. The same holds for a second snapshot at the
+    /// index of `current`: a node may both take and receive one there, and the log keeps the first.
     ///
     /// # Errors
     /// If a deletion fails. It is retried before the next snapshot is written.
@@ -589,9 +590,15 @@ impl SnapshotStore {
             Some(_) => return Ok(()),
         };
         let mut result = Ok(());
-        snapshots.retain(|_, stored| {
-            let is_unused = stored.is_inherited && Arc::strong_count(&stored.readers) == 1;
-            let is_orphan = is_unused && stored.index > current_index && stored.manifest.is_ok();
+        // Only a snapshot of another kind can replace the current one at its index.
+        let kind = |id: SnapshotId| (id.is_checkpoint(), id.is_self_contained());
+        snapshots.retain(|id, stored| {
+            let is_duplicate = stored.index == current_index
+                && current.is_some_and(|current| current != *id && kind(current) == kind(*id));
+            let is_unrecorded = stored.is_inherited && stored.index > current_index;
+            let is_orphan = (is_duplicate || is_unrecorded)
+                && Arc::strong_count(&stored.readers) == 1
+                && stored.manifest.is_ok();
             if is_orphan
                 && let Err(error) = self.failed_deletions.delete(self.files(), &stored.path)
             {
