@@ -27,7 +27,10 @@ pub enum Topic {
     /// The latency of writes and reads.
     Latency,
     /// Goodput, retries and fairness, in a sweep of proposers.
-    Contention,
+    Contention {
+        /// The clients' timeout. It ends a back-off, and defines the stall that counts as a livelock.
+        timeout_ms: u64,
+    },
     /// Outages and the time in doubt after kills.
     Failover {
         /// The time after which a killed node was restarted.

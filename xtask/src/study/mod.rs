@@ -39,7 +39,7 @@ pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Resul
     let work = async {
         let hosts = Hosts::open(&host_specs, &flags.ssh, &shells).await?;
         let command = cluster::seeded_command(seed);
-        run(&batches, &hosts, &command, &directory.path, flags.json).await
+        run(&batches, &hosts, &command, &directory.path, flags).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
     signals.run_then(work, shells.clone().wait_for_exit())
@@ -82,7 +82,7 @@ async fn run(
     hosts: &Hosts,
     command: &str,
     directory: &Path,
-    json: bool,
+    flags: &StudyFlags,
 ) -> anyhow::Result<u8> {
     let total: usize = batches.iter().map(|(_, batch)| batch.run_count()).sum();
     let (started_at, mut run_number, mut sections) = (Instant::now(), 0, Vec::new());
@@ -101,7 +101,7 @@ async fn run(
         };
         let report = batch.run(hosts, progress_label).await;
         let mut section = Experiment::new(question.name, question.title, question.text, report);
-        section.topic = Some(question.topic());
+        section.topic = Some(question.topic(flags));
         sections.push(section);
         // After each section, so that an interrupted study keeps its results.
         write_result = write_results(command, &sections, directory);
@@ -110,7 +110,7 @@ async fn run(
         }
     }
     // Shown even if the disk is full: then nothing else is left of the measurement.
-    match json {
+    match flags.json {
         true => show!("{}", Study::new(command, &sections).to_json()),
         false => show!("{}", Study::new(command, &sections).to_text()),
     }

@@ -138,11 +138,13 @@ pub(super) const QUESTIONS: [Question; 7] = [
 
 impl Question {
     /// The figures that answer it.
-    pub(super) const fn topic(&self) -> Topic {
+    pub(super) fn topic(&self, study_flags: &StudyFlags) -> Topic {
         match self.study {
             Study::Throughput => Topic::Throughput,
             Study::Latency => Topic::Latency,
-            Study::Contention => Topic::Contention,
+            Study::Contention => Topic::Contention {
+                timeout_ms: study_flags.timeout.unwrap_or(CONTENTION_TIMEOUT_MS),
+            },
             Study::Failover => Topic::Failover {
                 downtime_ms: DOWNTIME_MS,
             },

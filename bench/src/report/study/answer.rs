@@ -42,7 +42,7 @@ impl<'a> Answer<'a> {
         let (mut sentences, columns) = match topic {
             Topic::Throughput => results.throughput(),
             Topic::Latency => results.latency(),
-            Topic::Contention => results.contention(),
+            Topic::Contention { timeout_ms } => results.contention(timeout_ms),
             Topic::Failover { downtime_ms } => results.failover(downtime_ms),
             Topic::Regions => results.regions(),
             Topic::Size => results.cluster_size(report.environment.hosts.len()),
@@ -78,7 +78,7 @@ struct Results<'g, 'a> {
 impl<'g, 'a> Results<'g, 'a> {
     fn new(topic: Topic, groups: &'g [RunGroup<'a>]) -> Self {
         let axis = match topic {
-            Topic::Contention => Setting::Proposers,
+            Topic::Contention { .. } => Setting::Proposers,
             Topic::Size => Setting::Nodes,
             _ => Setting::Clients,
         };
@@ -123,7 +123,7 @@ impl<'g, 'a> Results<'g, 'a> {
         )
     }
 
-    fn contention(&self) -> Draft {
+    fn contention(&self, timeout_ms: u64) -> Draft {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
         let livelocked_runs = self.rows_with(|group| is_usable(group) && group.livelocks() > 0);
         let lacks_backoff = |run: &&Run| {
@@ -131,10 +131,14 @@ impl<'g, 'a> Results<'g, 'a> {
                 .get("backoff")
                 .is_some_and(|policy| policy == "none")
         };
+        let livelock = format!(
+            "Livelock with a timeout of {}",
+            short_time(timeout_ms as f64 * 1e3)
+        );
         let livelocks = match livelocked_runs.iter().all(lacks_backoff) {
             true if livelocked_runs.is_empty() => None,
-            true => Some("Livelock only without back-off.".to_owned()),
-            false => self.list_sentence("Livelock", &livelocked_runs),
+            true => Some(format!("{livelock}: only without back-off.")),
+            false => self.list_sentence(&livelock, &livelocked_runs),
         };
         let mut columns = self.goodput_columns();
         columns.retain(|(_, _, value)| [self.lowest, self.highest].contains(value));
@@ -228,7 +232,7 @@ impl<'g, 'a> Results<'g, 'a> {
         };
         let shares: Vec<_> = self.rows.iter().filter_map(share).collect();
         let sentence = format!(
-            "Throughput of {} relative to {}, on {}: {}.",
+            "Throughput of {} relative to {}, on {} (not ranked): {}.",
             phrase(self.axis, self.highest),
             self.lowest,
             count_with_noun(hosts.max(1) as f64, "machine"),

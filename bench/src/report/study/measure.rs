@@ -11,6 +11,8 @@ use crate::{
 
 /// Election timeouts are random within this factor, so a few outages cannot show less.
 const OUTAGE_SCATTER: f64 = 2.0;
+/// A study's runs are short and have up to nine nodes, so a single one scatters more than usual.
+const SHORT_RUN_SCATTER: f64 = 1.5;
 
 /// A figure of a group of runs. Times are in microseconds, and infinite if they outlasted the run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,6 +89,9 @@ impl Measure {
     pub(super) fn is_better(self, a: &RunGroup<'_>, b: &RunGroup<'_>) -> bool {
         let median_of = |run: &Run| median(&self.samples(run)).unwrap_or(f64::NAN);
         match self {
+            Self::Goodput if a.runs.len() == 1 => {
+                a.is_ahead_of(b) && b.is_lower_than(a, median_of, SHORT_RUN_SCATTER)
+            }
             Self::Goodput => a.is_ahead_of(b),
             Self::WriteOutage | Self::InDoubt => a.is_lower_than(b, median_of, OUTAGE_SCATTER),
             // In a closed loop, latency scatters as throughput does.

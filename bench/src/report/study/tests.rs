@@ -131,10 +131,10 @@ fn a_livelock_is_blamed_on_missing_backoff_only_if_backoff_prevented_it() {
             run("paxos", |run| run.livelocked = other_livelocks),
             run("paxos:backoff=none", |run| run.livelocked = true),
         ];
-        answer(Topic::Contention, runs)
+        answer(Topic::Contention { timeout_ms: 2_000 }, runs)
     };
-    assert!(report_with(false).ends_with("Livelock only without back-off."));
-    assert!(report_with(true).ends_with("Livelock: paxos and paxos:backoff=none."));
+    assert!(report_with(false).ends_with("timeout of 2 s: only without back-off."));
+    assert!(report_with(true).ends_with("timeout of 2 s: paxos and paxos:backoff=none."));
 }
 
 #[test]
