@@ -23,6 +23,8 @@ const LONG_RUN_OPERATIONS_MIN: u64 = 200;
 /// A long run ends after this many calm phases even if it is not deep yet.
 const CALM_PHASES_MAX: usize = 8;
 const CALM_PHASE_DURATION: Duration = Duration::from_millis(1500);
+/// The delay of a full queue on a link of limited bandwidth.
+const SATURATED_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The faults whose remedy is a membership procedure.
 const MAINTENANCE_FAULTS: [FaultKind; 4] = [
     FaultKind::Add,
@@ -55,12 +57,14 @@ pub(super) async fn run(
             }
         };
         let load = async {
-            join(
-                client_load,
-                world.inject_random_faults(&injected_faults, duration),
-            )
-            .await
-            .0
+            let injection = async {
+                world.inject_random_faults(&injected_faults, duration).await;
+                // With shorter timeouts, nodes only warn, so the slow link is a fault that must end.
+                if !cluster.launcher.tolerates_round_trip(SATURATED_ROUND_TRIP) {
+                    world.set_bandwidth(None);
+                }
+            };
+            join(client_load, injection).await.0
         };
         let operate = async {
             await_bootstrap(cluster).await?;

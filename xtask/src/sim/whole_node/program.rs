@@ -47,6 +47,8 @@ pub(crate) trait Launcher {
     fn tolerates(&self, kind: FaultKind) -> bool;
     /// Whether every quorum is a majority, so that any one node may be replaced.
     fn has_majority_quorums(&self) -> bool;
+    /// Whether the timeouts allow for `round_trip`, or adapt to it.
+    fn tolerates_round_trip(&self, round_trip: Duration) -> bool;
     /// The algorithm's options, as a node may have them.
     fn options(&self, cluster: &Cluster) -> Box<dyn Any>;
     /// Calls [`Rejoin::verify`].
@@ -436,6 +438,12 @@ impl<A: Runnable> Launcher for NodeProgram<A> {
 
     fn verify(&self, cluster: &Cluster, rejoin: &mut Rejoin) {
         rejoin.verify::<A>(&self.draw_options(cluster));
+    }
+
+    fn tolerates_round_trip(&self, round_trip: Duration) -> bool {
+        A::timeouts(&self.options).is_none_or(|timeouts| {
+            timeouts.are_stretched() || timeouts.needed(round_trip) <= timeouts.value()
+        })
     }
 
     fn has_majority_quorums(&self) -> bool {
