@@ -177,12 +177,12 @@ pub fn markdown<R: Registry>() -> Result<String, String> {
     );
     for rows in rows.chunks(NODES.len()) {
         let name = rows[0].algorithm;
-        let cell = |part: fn(&Row) -> u64| {
-            let mut parts: Vec<String> = rows.iter().map(|row| part(row).to_string()).collect();
-            if parts.iter().all(|part| *part == parts[0]) {
-                parts.truncate(1);
+        let cell = |metric: fn(&Row) -> u64| {
+            let mut values: Vec<String> = rows.iter().map(|row| metric(row).to_string()).collect();
+            if values.iter().all(|value| *value == values[0]) {
+                values.truncate(1);
             }
-            parts.join(" / ")
+            values.join(" / ")
         };
         let _ = writeln!(
             text,

@@ -246,23 +246,23 @@ impl Recorder {
         self.occupied_ns += end.saturating_sub(begin).as_nanos();
         let is_abandoned = self.was_abandoned(sample);
         let counts_in_latency = is_abandoned || sample.outcome == Outcome::Done;
-        let (response_times, service_times) = self.response_and_service_time(sample, is_abandoned);
+        let (response_time, service_time) = self.response_and_service_time(sample, is_abandoned);
         if self.window.contains(sample.ended) {
             self.ended_in_window.add(sample.outcome);
             let second = &mut self.seconds[end.as_secs() as usize];
             second.done += u64::from(sample.outcome == Outcome::Done);
             if counts_in_latency {
-                second.response_times.record(response_times);
+                second.response_times.record(response_time);
             }
         }
         if self.window.contains(sample.intended) {
             self.counts.add(sample.outcome);
             if counts_in_latency {
-                self.response_times.record(response_times);
-                self.service_times.record(service_times);
+                self.response_times.record(response_time);
+                self.service_times.record(service_time);
                 match sample.kind {
-                    Kind::Read => self.reads.record(response_times),
-                    Kind::Write => self.writes.record(response_times),
+                    Kind::Read => self.reads.record(response_time),
+                    Kind::Write => self.writes.record(response_time),
                 }
             }
         }
@@ -292,13 +292,13 @@ impl Recorder {
         sample: &Sample,
         is_abandoned: bool,
     ) -> (Duration, Duration) {
-        let response_times = sample.ended.saturating_sub(sample.intended);
-        let service_times = sample.ended.saturating_sub(sample.started);
+        let response_time = sample.ended.saturating_sub(sample.intended);
+        let service_time = sample.ended.saturating_sub(sample.started);
         if is_abandoned {
             let timeout = self.window.timeout;
-            return (response_times.max(timeout), service_times.max(timeout));
+            return (response_time.max(timeout), service_time.max(timeout));
         }
-        (response_times, service_times)
+        (response_time, service_time)
     }
 
     /// Merges another worker's recorder of the same run into this one.

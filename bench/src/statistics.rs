@@ -226,10 +226,10 @@ mod tests {
         let mut stalled = base;
         stalled[..4].fill(0.0);
         assert_eq!(ratio(&stalled, &base, 0.95, 1).unwrap().value, 1.0);
-        let interval = ratio_of_means(&stalled, &base, 0.95, 1).unwrap();
+        let mean_ratio = ratio_of_means(&stalled, &base, 0.95, 1).unwrap();
         assert!(
-            interval.value == 0.6 && interval.is_below(0.95),
-            "{interval:?}"
+            mean_ratio.value == 0.6 && mean_ratio.is_below(0.95),
+            "{mean_ratio:?}"
         );
     }
 

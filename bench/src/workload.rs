@@ -235,7 +235,7 @@ impl Schedule {
                 InterArrival::Constant(1.0 / worker_rate),
                 f64::from(worker) / rate,
             ),
-            // Independent Poisson processes add up to one.
+            // The sum of independent Poisson processes is a Poisson process.
             Arrivals::Poisson => {
                 let gaps = Exp::new(worker_rate).map_err(|_| WorkloadError::Rate(rate))?;
                 let first = gaps.sample(&mut rng);
@@ -272,7 +272,7 @@ pub(crate) enum RngStream {
 }
 
 pub(crate) fn seeded_rng(seed: u64, stream: RngStream, worker: u32) -> Pcg64 {
-    // The seed is the state; worker and purpose choose the stream.
+    // The seed is the state; `worker` and `stream` select the PCG stream.
     Pcg64::new(u128::from(seed), u128::from(worker) << 8 | stream as u128)
 }
 

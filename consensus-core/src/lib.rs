@@ -55,7 +55,7 @@
 //! enum Record { Value { value: u64 } }
 //! codec! { Record version 1 { 1 since 1 Log => Value { value } } }
 //!
-//! struct Cell { other: NodeId, value: u64, at: Lsn, here: bool, there: bool }
+//! struct Cell { other: NodeId, value: u64, lsn: Lsn, durable: bool, acked: bool }
 //!
 //! impl Protocol for Cell {
 //!     type Config = NodeId;
@@ -70,8 +70,8 @@
 //!         -> Result<Self, RecoverError>
 //!     {
 //!         let last = records.into_iter().last();
-//!         let (at, Record::Value { value }) = last.unwrap_or((Lsn::ZERO, Record::Value { value: 0 }));
-//!         Ok(Self { other, value, at, here: true, there: false })
+//!         let (lsn, Record::Value { value }) = last.unwrap_or((Lsn::ZERO, Record::Value { value: 0 }));
+//!         Ok(Self { other, value, lsn, durable: true, acked: false })
 //!     }
 //!
 //!     fn handle(&mut self, _: Time, input: Input<Self>, effects: &mut Effects<Self>) {
@@ -86,11 +86,11 @@
 //!                 self.write(value, effects);
 //!                 effects.send(from, Message::Stored {}); // held until the record is on disk
 //!             }
-//!             Input::Receive { message: Message::Stored {}, .. } => self.there = true,
-//!             Input::Durable(lsn) => self.here = lsn >= self.at,
+//!             Input::Receive { message: Message::Stored {}, .. } => self.acked = true,
+//!             Input::Durable(lsn) => self.durable = lsn >= self.lsn,
 //!             _ => return,
 //!         }
-//!         if self.here && self.there {
+//!         if self.durable && self.acked {
 //!             effects.emit_early(self.value, Early::QuorumHolds);
 //!         }
 //!     }
@@ -101,8 +101,8 @@
 //!
 //! impl Cell {
 //!     fn write(&mut self, value: u64, effects: &mut Effects<Self>) {
-//!         self.at = effects.persist(Record::Value { value });
-//!         (self.value, self.here, self.there) = (value, false, false);
+//!         self.lsn = effects.persist(Record::Value { value });
+//!         (self.value, self.durable, self.acked) = (value, false, false);
 //!     }
 //! }
 //!

@@ -88,14 +88,14 @@ proptest! {
         calls in vec((0..3_u128, number(), vec(any::<u8>(), 0..4)), 0..200),
     ) {
         let mut sessions = Sessions::new(2);
-        for (index, (client, sequence, said)) in (1..).zip(calls) {
+        for (index, (client, sequence, response)) in (1..).zip(calls) {
             let (index, client) = (Index(index), ClientId(client));
             if sequence == 0 {
                 sessions.open(index, client);
                 continue;
             }
             let mut result = Vec::new();
-            let execute = |result: &mut Vec<u8>| result.extend_from_slice(&said);
+            let execute = |result: &mut Vec<u8>| result.extend_from_slice(&response);
             sessions.once(index, client, Sequence(sequence), &mut result, execute);
         }
     }
@@ -111,7 +111,7 @@ proptest! {
         ],
     ) {
         let mut bank = Bank::new(NodeId(1), INITIAL_BALANCE, policy, 4);
-        let mut exact: BTreeMap<u64, i128> = BTreeMap::new();
+        let mut expected_changes: BTreeMap<u64, i128> = BTreeMap::new();
         for (sequence, (age, changes, commits)) in (1..).zip(transfers) {
             let updates = changes.iter().map(|(account, delta)| Update {
                 node: NodeId(1),
@@ -119,25 +119,25 @@ proptest! {
                 delta: *delta,
             });
             let work = Work { age, updates: updates.collect(), note: Bytes::new() };
-            let (name, mut votes) = (transaction(sequence), Votes::new());
-            bank.prepare(name, work.encode(), &mut votes);
+            let (transaction_id, mut votes) = (transaction(sequence), Votes::new());
+            bank.prepare(transaction_id, work.encode(), &mut votes);
             let Some((_, Vote::Yes { redo })) = votes.pop() else {
                 continue;
             };
             if !commits {
-                bank.abort(name, &mut votes);
+                bank.abort(transaction_id, &mut votes);
                 continue;
             }
-            bank.commit(name, redo, &mut votes);
+            bank.commit(transaction_id, redo, &mut votes);
             bank.checkpoint();
             for (account, delta) in changes {
-                *exact.entry(account).or_default() += i128::from(delta);
+                *expected_changes.entry(account).or_default() += i128::from(delta);
             }
         }
-        exact.retain(|_, held| *held != 0);
+        expected_changes.retain(|_, held| *held != 0);
         let held = bank.holdings().0.into_iter();
         let held: BTreeMap<_, _> = held.map(|u| (u.account, i128::from(u.delta))).collect();
-        prop_assert_eq!(held, exact);
+        prop_assert_eq!(held, expected_changes);
     }
 }
 

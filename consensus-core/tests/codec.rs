@@ -191,20 +191,20 @@ proptest! {
         one in proptest::collection::vec(payload(), 0..6),
         other in proptest::collection::vec(payload(), 0..6),
     ) {
-        let gather = |payloads: &[Bytes]| {
+        let to_commands = |payloads: &[Bytes]| {
             let mut commands = Commands::default();
             payloads.iter().for_each(|payload| commands.push(payload));
             commands
         };
-        let all = [one.clone(), other.clone()].concat();
-        let mut commands = gather(&one);
-        commands.append(gather(&other));
-        prop_assert!(commands.iter().eq(all.iter().map(|payload| &payload[..])));
-        prop_assert_eq!(commands.payload_bytes(), all.iter().map(Bytes::len).sum::<usize>());
-        prop_assert_eq!(&commands, &gather(&all));
+        let all_payloads = [one.clone(), other.clone()].concat();
+        let mut commands = to_commands(&one);
+        commands.append(to_commands(&other));
+        prop_assert!(commands.iter().eq(all_payloads.iter().map(|payload| &payload[..])));
+        prop_assert_eq!(commands.payload_bytes(), all_payloads.iter().map(Bytes::len).sum::<usize>());
+        prop_assert_eq!(&commands, &to_commands(&all_payloads));
         if !commands.is_empty() {
             let run = commands.place(Place { first: Index(1), ..Place::default() });
-            prop_assert!(run.iter().eq(all.iter().map(|payload| &payload[..])));
+            prop_assert!(run.iter().eq(all_payloads.iter().map(|payload| &payload[..])));
         }
     }
 
@@ -232,11 +232,11 @@ proptest! {
     }
 
     #[test]
-    fn a_run_with_flipped_bits_is_rejected_or_is_a_run(run in run(), at: prop::sample::Index, bit in 0..8u8) {
+    fn a_run_with_flipped_bits_is_rejected_or_is_a_run(run in run(), byte_index: prop::sample::Index, bit in 0..8u8) {
         let mut bytes = Vec::new();
         run.put(&mut bytes);
-        let at = at.index(bytes.len());
-        bytes[at] ^= 1 << bit;
+        let byte_index = byte_index.index(bytes.len());
+        bytes[byte_index] ^= 1 << bit;
         if let Ok(run) = decode_field::<Run>(bytes.into()) {
             check_field_codec(&run);
             prop_assert!(run.count() > 0 && run.last() >= run.first());

@@ -188,8 +188,8 @@ impl RealGate {
         let mut released = GateOutput::default();
         let to = NodeId(1);
         let mut records = 0;
-        for (action, number) in actions.iter().copied() {
-            let message = Number::Is { it: number };
+        for (action, item_id) in actions.iter().copied() {
+            let message = Number::Is { it: item_id };
             match action {
                 Action::Persist | Action::PersistLazily => {
                     let next = self.effects.last().next();
@@ -202,9 +202,9 @@ impl RealGate {
                 }
                 Action::Send => self.effects.send(to, message),
                 Action::SendEarly => self.effects.send_early(to, message, Early::Campaign),
-                Action::Emit => self.effects.emit(number),
-                Action::EmitEarly => self.effects.emit_early(number, Early::QuorumHolds),
-                Action::Release => self.effects.release(Lsn(self.base.0 + number)),
+                Action::Emit => self.effects.emit(item_id),
+                Action::EmitEarly => self.effects.emit_early(item_id, Early::QuorumHolds),
+                Action::Release => self.effects.release(Lsn(self.base.0 + item_id)),
             }
         }
         self.gate.admit(&mut self.effects, &mut released);
@@ -259,24 +259,24 @@ proptest! {
 
     #[test]
     fn everything_leaves_exactly_when_the_rule_says(batches in batches()) {
-        let mut twin = ModelGate::default();
+        let mut model = ModelGate::default();
         let mut real = RealGate::new(Lsn::ZERO);
         for (acts, synced) in number_actions(&batches) {
-            prop_assert_eq!(real.run_batch(&acts), twin.run_batch(&acts, Lsn::ZERO), "{:?}", acts);
-            prop_assert_eq!(real.gate.is_waiting(), twin.is_waiting());
+            prop_assert_eq!(real.run_batch(&acts), model.run_batch(&acts, Lsn::ZERO), "{:?}", acts);
+            prop_assert_eq!(real.gate.is_waiting(), model.is_waiting());
             if let Some(eighths) = synced {
-                twin.durable_lsn += (twin.last_lsn - twin.durable_lsn) * eighths / 8;
+                model.durable_lsn += (model.last_lsn - model.durable_lsn) * eighths / 8;
                 let mut left = GateOutput::default();
-                twin.release_ready(&mut left);
-                prop_assert_eq!(real.open(twin.durable_lsn), left, "open {}", twin.durable_lsn);
-                prop_assert_eq!(real.gate.is_waiting(), twin.is_waiting());
+                model.release_ready(&mut left);
+                prop_assert_eq!(real.open(model.durable_lsn), left, "open {}", model.durable_lsn);
+                prop_assert_eq!(real.gate.is_waiting(), model.is_waiting());
             }
         }
-        let left = real.open(twin.last_lsn);
-        twin.durable_lsn = twin.last_lsn;
-        let mut rest = GateOutput::default();
-        twin.release_ready(&mut rest);
-        prop_assert_eq!(left, rest);
+        let left = real.open(model.last_lsn);
+        model.durable_lsn = model.last_lsn;
+        let mut expected = GateOutput::default();
+        model.release_ready(&mut expected);
+        prop_assert_eq!(left, expected);
         prop_assert!(!real.gate.is_waiting(), "nothing waits for a disk that has everything");
     }
 
@@ -351,7 +351,7 @@ fn authority_on_disk_may_overtake_later_writes() {
     real.effects
         .send_early(to, message, Early::Authority(term_lsn));
     real.effects.emit_early(4, Early::Authority(term_lsn));
-    // Bypass `batch`, which expects only the records that it wrote itself.
+    // Bypass `run_batch`, which expects only the records that it wrote itself.
     let mut released = GateOutput::default();
     real.gate.admit(&mut real.effects, &mut released);
     assert_eq!((released.early, released.events), (vec![3], vec![4]));

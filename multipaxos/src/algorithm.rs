@@ -130,10 +130,11 @@ impl Algorithm for MultiPaxos {
     }
 
     fn cluster_settings(options: &Options) -> Vec<(&'static str, String)> {
-        let size = |size: Option<usize>| size.map_or("majority".into(), |size| size.to_string());
+        let describe_size =
+            |size: Option<usize>| size.map_or("majority".into(), |size| size.to_string());
         let mut settings = alloc::vec![
-            ("phase1", size(options.phase1)),
-            ("phase2", size(options.phase2)),
+            ("phase1", describe_size(options.phase1)),
+            ("phase2", describe_size(options.phase2)),
             ("alpha", options.alpha.to_string()),
         ];
         match options.lease {
@@ -198,15 +199,15 @@ impl Algorithm for MultiPaxos {
     }
 
     fn draw_for_node(
-        cluster: &Options,
+        cluster_options: &Options,
         rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Options {
         let mut options = Options {
             unrest: Churn::default(),
             learners: 0,
             // Each membership change costs α no-ops.
-            alpha: 2 + cluster.alpha % 30,
-            ..cluster.clone()
+            alpha: 2 + cluster_options.alpha % 30,
+            ..cluster_options.clone()
         };
         if rng(0..=1) == 0 {
             return options;

@@ -78,11 +78,11 @@ impl MultiPaxos {
             Role::Leader(leader) if leader.has_promise_quorum => return,
             Role::Leader(leader) => &leader.promises,
         };
-        for (peer, reported) in promises.incomplete_acceptors() {
+        for (peer, reported_through) in promises.incomplete_acceptors() {
             if self.group.active().iter().any(|c| c.contains(peer)) {
                 self.send_prepare(
                     peer,
-                    reported.max(self.chosen),
+                    reported_through.max(self.chosen),
                     promises.released_ballot,
                     effects,
                 );
@@ -255,8 +255,8 @@ impl MultiPaxos {
                 if page_result.is_some() {
                     let first_slot = first_slot.max(leader.last_proposed.next());
                     leader.promises.merge(&page, first_slot, ballot);
-                    let reported = leader.promises.highest_accepted.last();
-                    leader.last_recovered = leader.last_recovered.max(reported);
+                    let last_reported = leader.promises.highest_accepted.last();
+                    leader.last_recovered = leader.last_recovered.max(last_reported);
                 }
                 page_result
             }

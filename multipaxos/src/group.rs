@@ -8,7 +8,7 @@
 //! ```text
 //!   chosen c: {2, 3, 4} from c + α on             α = 4
 //!   ── c ── c+1 ── c+2 ── c+3 ─│─ c+4 ── c+5 ──
-//!      └──── {1, 2, 3} ────────┘  └─ {2, 3, 4} ─   the leader fills what is left with no-ops
+//!      └──── {1, 2, 3} ────────┘  └─ {2, 3, 4} ─   the leader fills unused slots with no-ops
 //! ```
 
 use crate::config::Options;
@@ -134,7 +134,7 @@ impl MembershipHistory {
         if group
             .memberships
             .get(1)
-            .is_some_and(|d| d.first_slot <= next)
+            .is_some_and(|membership| membership.first_slot <= next)
         {
             // The list already has the current membership, with its real entry index, after the
             // earlier ones.
@@ -150,7 +150,7 @@ impl MembershipHistory {
         members: Membership,
         options: &Options,
     ) {
-        let memberships = ChosenMembership {
+        let membership = ChosenMembership {
             entry_index: entry,
             members,
             first_slot: if planted!(options, ChangeInForceAtOnce) {
@@ -159,10 +159,9 @@ impl MembershipHistory {
                 Index(entry.0.saturating_add(options.alpha))
             },
         };
-        let configuration =
-            Configuration::new(&memberships.members, memberships.first_slot, options);
+        let configuration = Configuration::new(&membership.members, membership.first_slot, options);
         self.active.push(configuration);
-        self.memberships.push(memberships);
+        self.memberships.push(membership);
     }
 
     /// Drops the configurations that decide only slots up to `chosen`. Returns whether there were
@@ -247,7 +246,7 @@ impl MembershipHistory {
     /// All known memberships with their entries, oldest first.
     pub(crate) fn history(&self) -> impl Iterator<Item = (Index, &Membership)> {
         let memberships = self.memberships.iter();
-        memberships.map(|memberships| (memberships.entry_index, &memberships.members))
+        memberships.map(|membership| (membership.entry_index, &membership.members))
     }
 
     /// Whether the initial membership decides the slot after `index`.
@@ -255,7 +254,7 @@ impl MembershipHistory {
         let in_force = self
             .memberships
             .iter()
-            .rfind(|d| d.first_slot <= index.next());
+            .rfind(|membership| membership.first_slot <= index.next());
         in_force.is_some_and(|memberships| memberships.entry_index == Index::ZERO)
     }
 
@@ -279,7 +278,7 @@ impl MembershipHistory {
     /// reports from before that entry came from another disk.
     pub(crate) fn admission_index(&self, node: NodeId) -> Index {
         let includes_node =
-            |memberships: &ChosenMembership| memberships.members.nodes().contains(&node);
+            |membership: &ChosenMembership| membership.members.nodes().contains(&node);
         let mut pairs = self.memberships.windows(2).rev();
         let admitted = pairs.find(|pair| !includes_node(&pair[0]) && includes_node(&pair[1]));
         admitted.map_or(Index::ZERO, |pair| pair[1].entry_index)
@@ -296,7 +295,7 @@ impl MembershipHistory {
                 .memberships
                 .iter()
                 .rev()
-                .flat_map(|d| &d.members.voters);
+                .flat_map(|membership| &membership.members.voters);
             for node in self.voters() {
                 let contains_node = |c: &Configuration| c.contains(node);
                 if self.active[..self.active.len() - 1]
@@ -322,7 +321,7 @@ impl MembershipHistory {
         let active_position = self
             .memberships
             .iter()
-            .rposition(|d| d.first_slot <= index.next());
+            .rposition(|membership| membership.first_slot <= index.next());
         let active_position = active_position.unwrap_or(0);
         let mut listed_memberships = Vec::new();
         let earlier = self.memberships[..=active_position].windows(2).map(|pair| {
@@ -338,7 +337,9 @@ impl MembershipHistory {
         }
         let upcoming = self.memberships[active_position + 1..].iter();
         let upcoming = upcoming.take_while(|memberships| memberships.entry_index <= index);
-        listed_memberships.extend(upcoming.map(|d| (d.entry_index, d.members.clone())));
+        listed_memberships.extend(
+            upcoming.map(|membership| (membership.entry_index, membership.members.clone())),
+        );
         (current.members.clone(), listed_memberships)
     }
 
@@ -348,7 +349,7 @@ impl MembershipHistory {
         let active_position = self
             .memberships
             .iter()
-            .rposition(|d| d.first_slot <= index.next());
+            .rposition(|membership| membership.first_slot <= index.next());
         let surplus = self.memberships.len().saturating_sub(MEMBERSHIPS_RETAINED);
         self.memberships
             .drain(..active_position.unwrap_or(0).min(surplus));

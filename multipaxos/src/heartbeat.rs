@@ -9,8 +9,8 @@
 //! ```text
 //!   quorum lost            chain                 what the others see
 //!   b   d                  a --- b --- c         a hears from b that c leads, and that b
-//!    \ /                   (c leads)             has heard c itself: a keeps quiet.
-//!     a --- c (leads)                            If b is lost to c, c says that it reaches no
+//!    \ /                   (c leads)             has heard c itself: a does not campaign.
+//!     a --- c (leads)                            If c loses b, c reports that it reaches no
 //!    /                                           quorum, and a campaigns.
 //!   e
 //! ```
@@ -151,8 +151,8 @@ impl HeartbeatState {
 
     /// Sets the peers to which `node` sends heartbeats.
     pub(crate) fn sync_members(&mut self, nodes: &BTreeSet<NodeId>, node: NodeId) {
-        let mismatched_peers = nodes.iter().filter(|peer| **peer != node);
-        let peers = mismatched_peers.map(|peer| {
+        let other_nodes = nodes.iter().filter(|peer| **peer != node);
+        let peers = other_nodes.map(|peer| {
             let existing = self.peers.iter().find(|status| status.peer == *peer);
             existing.cloned().unwrap_or(PeerStatus::silent(*peer))
         });
@@ -217,8 +217,8 @@ impl HeartbeatState {
     /// have not noticed that it was preempted or restarted.
     fn leader_reported_by_peers(&self, node: NodeId) -> Ballot {
         let reported_leaders = self.responsive_peers().map(|status| status.leader);
-        let mismatched_peers = reported_leaders.filter(|leader| leader.node != node);
-        mismatched_peers.max().unwrap_or_default()
+        let other_leaders = reported_leaders.filter(|leader| leader.node != node);
+        other_leaders.max().unwrap_or_default()
     }
 
     /// Whether the owner of `ballot` has itself recently reported that it leads.
@@ -310,7 +310,7 @@ impl MultiPaxos {
     /// Sends a heartbeat or its response. These wait for pending writes, so that a node with a hung
     /// disk falls silent. A healthy disk may take several rounds for a large write, so they overtake
     /// one. They never overtake a promise or a membership change, because `readmission.rs` and
-    /// [`settle_group`](Self::settle_group) rely on those being durable when they are reported.
+    /// [`Self::try_complete_handover`] rely on those being durable when they are reported.
     fn send_liveness(&self, to: NodeId, message: Message, effects: &mut Effects<Self>) {
         let writes = &self.heartbeats.writes;
         let is_writing =
@@ -347,8 +347,8 @@ impl MultiPaxos {
                 self.send_liveness(node, heartbeat.clone(), effects);
             }
         }
-        let heartbeat = self.config.options.heartbeat;
-        effects.set_timer(Timer::Heartbeat, heartbeat..=heartbeat + heartbeat / 8);
+        let interval = self.config.options.heartbeat;
+        effects.set_timer(Timer::Heartbeat, interval..=interval + interval / 8);
         if offers_quiescence {
             self.quiesce_if_all_accept(effects);
         }
@@ -409,7 +409,7 @@ impl MultiPaxos {
         &mut self,
         from: NodeId,
         round: u64,
-        (promised, leader): (Ballot, Ballot),
+        (promised, peer_leader): (Ballot, Ballot),
         chosen: Index,
         effects: &mut Effects<Self>,
     ) {
@@ -419,7 +419,7 @@ impl MultiPaxos {
             settings_check::round_number(round),
         );
         let current_round = self.heartbeats.round;
-        let are_ballots_valid = [promised, leader]
+        let are_ballots_valid = [promised, peer_leader]
             .iter()
             .all(|ballot| *ballot == Ballot::ZERO || ballot.is_sound());
         // The round length is tuned to the links between voters, so a distant learner may always
@@ -427,14 +427,14 @@ impl MultiPaxos {
         // leader that it reports, which may have failed since. Also require that it knows its own
         // admission: otherwise the response may come from a lost disk.
         let is_late = current_round.saturating_sub(round) >= UNREACHABLE_AFTER_ROUNDS;
-        let has_admission =
+        let is_admitted_learner =
             || !self.group.is_voter(from) && chosen >= self.group.admission_index(from);
-        if round > current_round || !are_ballots_valid || is_late && !has_admission() {
+        if round > current_round || !are_ballots_valid || is_late && !is_admitted_learner() {
             return;
         }
         let (rounds_ago, reported_leader) = match is_late {
             true => (0, Ballot::ZERO),
-            false => (current_round - round, leader),
+            false => (current_round - round, peer_leader),
         };
         if let Some(status) = self.heartbeats.peers.iter_mut().find(|h| h.peer == from) {
             status.rounds_ago = status.rounds_ago.min(rounds_ago);
@@ -450,7 +450,7 @@ impl MultiPaxos {
             // The peer missed this node's election, and knows of it only through other peers.
             window.announced_chosen = None;
         }
-        let agrees = (promised, leader, chosen) == (self.promised, self.promised, self.chosen);
+        let agrees = (promised, peer_leader, chosen) == (self.promised, self.promised, self.chosen);
         self.on_quiesce_response((from, round, accepts_quiescence && agrees), effects);
     }
 
@@ -528,7 +528,7 @@ impl MultiPaxos {
         let is_preempted = self
             .heartbeats
             .responsive_peers()
-            .any(|h| h.promised > self.promised);
+            .any(|status| status.promised > self.promised);
         if is_preempted || !self.heartbeats.quorum_connected {
             return self.become_follower(effects);
         }

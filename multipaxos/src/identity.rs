@@ -5,7 +5,7 @@
 //!
 //! | request | is answered |
 //! |---|---|
-//! | `Prepare` | once this node knows its admission as chosen. The promise then reports all earlier slots as chosen, and the candidate learns the current membership before it takes office |
+//! | `Prepare` | once this node knows its admission as chosen. The promise then reports all earlier slots as chosen, and the candidate learns the current membership before it becomes leader |
 //! | `Accept`, `Confirm` | once the leader has shown that it knows the admission too. Any other leader would count the response for the earlier disk, which may have promised a higher ballot |
 
 use crate::node::{MultiPaxos, Role};

@@ -292,12 +292,12 @@ impl MultiPaxosInvariants {
     /// membership from an entry or from a snapshot.
     fn check_same_membership(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         // Only the memberships in entries that some node has reported are known here.
-        let delivered_values = self
+        let last_delivered = self
             .delivered_values
             .last_key_value()
             .map(|(index, _)| *index);
         let version = (state.base_ballot.boot, *state.roster_version);
-        if Some(state.chosen) > delivered_values
+        if Some(state.chosen) > last_delivered
             || self.compared_versions.insert(node, version) == Some(version)
             || self.replaced_nodes.contains(&node) && state.group.is_initial_after(state.chosen)
         {
@@ -324,10 +324,10 @@ impl MultiPaxosInvariants {
             return Ok(());
         }
         disk.boot = state.base_ballot.boot;
-        let snapshot = state.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
+        let snapshot_index = state.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         let is_lost =
             |slot: &Index| *slot > state.slots.base() && state.slots.run_at(*slot).is_none();
-        let lost_slot = match disk.snapshot_index > snapshot {
+        let lost_slot = match disk.snapshot_index > snapshot_index {
             true => Some(disk.snapshot_index),
             false => disk.slots.iter().copied().find(is_lost),
         };
@@ -341,18 +341,18 @@ impl MultiPaxosInvariants {
     /// gaps are filled with no-ops.
     fn check_holes(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
         let range_start = self.voter_range(run.first()).from;
-        let (recovery_bounds, first_new_slot) = self
+        let (last_recovered_slot, first_new_slot) = self
             .recovery_bounds
             .entry((ballot, range_start))
             .or_insert((Index::ZERO, Index(u64::MAX)));
         if run.epoch() < ballot.into() {
-            *recovery_bounds = (*recovery_bounds).max(run.last());
+            *last_recovered_slot = (*last_recovered_slot).max(run.last());
         } else if run.kind() != EntryKind::Noop {
             *first_new_slot = (*first_new_slot).min(run.first());
         }
-        let (recovery_bounds, first_new_slot) = (*recovery_bounds, *first_new_slot);
-        self.check(HOLES, recovery_bounds < first_new_slot, || {
-            format!("node {node}, under {ballot}: a new command in {first_new_slot}, before {recovery_bounds}")
+        let (last_recovered_slot, first_new_slot) = (*last_recovered_slot, *first_new_slot);
+        self.check(HOLES, last_recovered_slot < first_new_slot, || {
+            format!("node {node}, under {ballot}: a new command in {first_new_slot}, before {last_recovered_slot}")
         })
     }
 }

@@ -145,11 +145,16 @@ impl Leader {
 
     /// Splits a batch that is larger than the α window into consecutive parts.
     #[cold]
-    fn propose_parts(&mut self, mut token: Option<Token>, commands: &Commands, free_slots: u64) {
+    fn propose_parts(
+        &mut self,
+        mut token: Option<Token>,
+        commands: &Commands,
+        part_slots_max: u64,
+    ) {
         let mut part = Commands::default();
         for command in commands.iter() {
             part.push(command);
-            if part.count() as u64 == free_slots {
+            if part.count() as u64 == part_slots_max {
                 let part = core::mem::take(&mut part);
                 self.pending_proposals
                     .push_back(PendingProposal::Commands(token.take(), part));
@@ -257,21 +262,21 @@ impl MultiPaxos {
             return;
         }
         leader.unchosen_bytes += bytes;
-        let free_slots = self.config.0.options.alpha - 1;
-        if commands.count() as u64 <= free_slots {
+        let batch_slots_max = self.config.0.options.alpha - 1;
+        if commands.count() as u64 <= batch_slots_max {
             leader
                 .pending_proposals
                 .push_back(PendingProposal::Commands(token, commands));
         } else {
-            leader.propose_parts(token, &commands, free_slots);
+            leader.propose_parts(token, &commands, batch_slots_max);
         }
     }
 
     pub(crate) fn propose_members(&mut self, token: Token, members: Box<Membership>) {
         if let Role::Leader(leader) = &mut self.role {
             leader.membership_index = Index(u64::MAX);
-            let members = PendingProposal::Members(Some(token), members);
-            leader.pending_proposals.push_back(members);
+            let proposal = PendingProposal::Members(Some(token), members);
+            leader.pending_proposals.push_back(proposal);
         }
     }
 

@@ -12,7 +12,7 @@
 //! clock within [`Options::clock_drift_percent`] can see it expire first:
 //!
 //! ```text
-//!   leader    asked ├────── trusted ──────┤ ← less by what two clocks may drift apart
+//!   leader    asked ├────── trusted ──────┤ ← shortened by the maximum clock drift
 //!   acceptor          answered ├────────── lease ──────────┤ promises others again
 //! ```
 //!
@@ -97,7 +97,7 @@ impl Lease {
     pub(crate) fn grant(&mut self, round: u64) {
         self.latest_grant = self
             .latest_grant
-            .filter(|(latest_grant, _)| *latest_grant <= round);
+            .filter(|(granted_round, _)| *granted_round <= round);
         while let Some(oldest_round) = self.round_starts.front().copied()
             && oldest_round.0 <= round
         {
@@ -132,7 +132,7 @@ impl MultiPaxos {
     }
 
     /// Grants a lease to the leader of `ballot`, unless `requested_nanos` is
-    /// zero or exceeds the configured one. Returns whether it was granted.
+    /// zero or exceeds the configured lease. Returns whether it was granted.
     pub(crate) fn grant_if_acceptable(
         &mut self,
         now: Time,
@@ -165,10 +165,10 @@ impl MultiPaxos {
         released: Ballot,
     ) -> bool {
         self.lease_grant.is_some_and(|grant| {
-            let is_free = grant.expires_at <= now
+            let is_allowed = grant.expires_at <= now
                 || grant.holder.node == ballot.node
                 || grant.holder == released;
-            !is_free && !planted!(self.config.options, LeaseNotKept)
+            !is_allowed && !planted!(self.config.options, LeaseNotKept)
         })
     }
 

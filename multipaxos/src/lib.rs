@@ -184,7 +184,7 @@
 //! #     }
 //! }
 //!
-//! // In a test, thousands.
+//! // A real test would run thousands of seeds.
 //! run_machine::<multipaxos::MultiPaxos, Sum>(0..20, |random| vec![b'+'; random.below(9) as usize]);
 //! ```
 //!

@@ -196,7 +196,7 @@ impl Message {
         let (Self::Accept { ballot, chosen, .. } | Self::Decide { ballot, chosen }) = self else {
             return false;
         };
-        matches!(earlier, Self::Decide { ballot: by, chosen: up_to } if by == ballot && up_to <= chosen)
+        matches!(earlier, Self::Decide { ballot: earlier_ballot, chosen: earlier_chosen } if earlier_ballot == ballot && earlier_chosen <= chosen)
     }
 
     /// The sender's ballot, if only a leader sends this kind of message.

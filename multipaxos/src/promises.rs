@@ -93,8 +93,9 @@ impl Promises {
         own_promise: Option<NodeId>,
     ) -> bool {
         configuration.has_enough(configuration.quorums.phase1_size(), |voter| {
-            let promised = |acceptor: &AcceptorPromise| acceptor.peer == voter && acceptor.complete;
-            own_promise == Some(voter) || self.acceptors.iter().any(promised)
+            let has_promised =
+                |acceptor: &AcceptorPromise| acceptor.peer == voter && acceptor.complete;
+            own_promise == Some(voter) || self.acceptors.iter().any(has_promised)
         })
     }
 

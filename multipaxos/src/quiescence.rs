@@ -138,7 +138,7 @@ impl MultiPaxos {
         offers
     }
 
-    /// Quiesces if all followers have accepted or are away, and the leader and those that accepted
+    /// Quiesces if all followers have accepted or are unresponsive, and the leader and those that accepted
     /// form quorums. Called after a heartbeat response, and also when there are no followers.
     pub(crate) fn quiesce_if_all_accept(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &self.role else {

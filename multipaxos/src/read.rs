@@ -56,9 +56,9 @@ impl Reads {
     /// keep their original round, whose responses may just be slow: on a link slower than the
     /// heartbeat interval, no later round would complete in time either.
     pub(crate) fn retry_unconfirmed(&mut self) {
-        let unconfirmed =
+        let is_unconfirmed =
             |read: &PendingRead| read.round.is_some_and(|round| round > self.confirmed_round);
-        self.must_repeat = self.waiting.iter().any(unconfirmed);
+        self.must_repeat = self.waiting.iter().any(is_unconfirmed);
     }
 
     /// Starts a round if a new read needs one, a retry is due, or the lease is to be renewed.
@@ -113,7 +113,7 @@ impl MultiPaxos {
     /// Starts one `Confirm` round for all reads of a batch.
     #[inline]
     pub(crate) fn start_confirm_round(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (ballot, promise_lsn, lease) = (
+        let (ballot, promise_lsn, lease_nanos) = (
             self.promised,
             self.promise_record.lsn(),
             self.requested_lease_nanos(),
@@ -127,12 +127,12 @@ impl MultiPaxos {
             return;
         };
         let requests_lease = leader.lease.begin_round(round, now, trusted_duration);
-        let lease = if requests_lease { lease } else { 0 };
+        let lease_nanos = if requests_lease { lease_nanos } else { 0 };
         for window in &leader.windows {
             let message = Message::Confirm {
                 ballot,
                 round,
-                lease,
+                lease: lease_nanos,
             };
             effects.send_early(window.peer, message, Early::Authority(promise_lsn));
         }

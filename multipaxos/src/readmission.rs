@@ -7,7 +7,7 @@
 //! ```text
 //!   slots     1 ── 100      101 ── 50,000    50,001: node 3 is removed
 //!   node 1    has them      has them         accepts it, and leads
-//!   node 2    has them      lacks them       accepts it, and will go on with slot 101 if node 1 is lost
+//!   node 2    has them      lacks them       accepts it, and resumes at slot 101 if node 1 is lost
 //!   node 3    (lost)        (lost)           added again: "I have accepted nothing after slot 100"
 //! ```
 //!
@@ -67,7 +67,7 @@ impl MultiPaxos {
                 continue;
             }
             let uninformed = &self.uninformed_nodes(&current_nodes, &next_nodes, last) & &voters;
-            if uninformed.len() >= self.smaller_quorum(&voters) {
+            if uninformed.len() >= self.smaller_quorum_size(&voters) {
                 let lagging = uninformed.intersection(&current_nodes).next();
                 return Err(
                     lagging.map_or(Reason::Impossible, |node| Reason::TooFarBehind {
@@ -91,7 +91,9 @@ impl MultiPaxos {
         // If all of them are blank, they are most likely new nodes, which a single-node group may
         // add together.
         match uninformed.intersection(&current_nodes).next() {
-            Some(node) if is_readmission || uninformed.len() >= self.smaller_quorum(&voters) => {
+            Some(node)
+                if is_readmission || uninformed.len() >= self.smaller_quorum_size(&voters) =>
+            {
                 Err(Reason::TooFarBehind { node: *node })
             }
             _ => Ok(()),
@@ -125,7 +127,7 @@ impl MultiPaxos {
     }
 
     /// The smaller of the two quorum sizes for these voters.
-    fn smaller_quorum(&self, voters: &BTreeSet<NodeId>) -> usize {
+    fn smaller_quorum_size(&self, voters: &BTreeSet<NodeId>) -> usize {
         let members = Members::new(voters.iter().copied().take(Members::MAX));
         let quorums = quorums(members.expect("a group has voters"), &self.config.options);
         // At least 2: a sole voter asks no other node, and a blank disk does not know that

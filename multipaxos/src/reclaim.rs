@@ -25,7 +25,7 @@ const MARKS_MAX: usize = 1 << 15;
 pub(crate) struct WalMarks {
     /// `(lsn, slot)` pairs, ascending in both. No record before a mark's `lsn` holds a slot beyond
     /// the previous mark's `slot`.
-    slots: VecDeque<(Lsn, Index)>,
+    marks: VecDeque<(Lsn, Index)>,
     /// The last slot of the record that opened the latest mark.
     latest_mark_start: Index,
     /// Bytes of the slots from that record on.
@@ -44,19 +44,19 @@ impl WalMarks {
         };
         // In a long log, additional marks would only displace the older ones.
         let is_due = last.0 >= self.latest_mark_start.0 + MARK_INTERVAL_SLOTS
-            || (self.slots.back().is_some_and(exceeds_interval)
-                && self.slots.len() < MARKS_MAX / 4);
-        match self.slots.back_mut() {
+            || (self.marks.back().is_some_and(exceeds_interval)
+                && self.marks.len() < MARKS_MAX / 4);
+        match self.marks.back_mut() {
             // No new mark is needed if an earlier record must be retained as long, or nearly as
             // long.
             Some((_, marked_index)) if *marked_index >= last => {}
             Some((_, marked_index)) if !is_due => *marked_index = last,
             _ => {
                 (self.latest_mark_start, self.unmarked_bytes) = (last, bytes);
-                self.slots.push_back((lsn, last));
-                if self.slots.len() > MARKS_MAX {
-                    let pairs = self.slots.make_contiguous().chunks(2);
-                    self.slots = pairs
+                self.marks.push_back((lsn, last));
+                if self.marks.len() > MARKS_MAX {
+                    let pairs = self.marks.make_contiguous().chunks(2);
+                    self.marks = pairs
                         .map(|pair| (pair[0].0, pair[pair.len() - 1].1))
                         .collect();
                 }
@@ -66,14 +66,14 @@ impl WalMarks {
 
     /// An upper bound on the slots stored in records before `before`.
     fn last_slot_before(&self, before: Lsn) -> Index {
-        let earlier = self.slots.iter().rev().find(|(lsn, _)| *lsn < before);
+        let earlier = self.marks.iter().rev().find(|(lsn, _)| *lsn < before);
         earlier.map_or(Index::ZERO, |(_, last)| *last)
     }
 
     /// A lower bound on the records that hold slots beyond `base`. `None` if there are none.
     fn oldest_needed_lsn(&mut self, base: Index) -> Option<Lsn> {
-        while self.slots.pop_front_if(|(_, last)| *last <= base).is_some() {}
-        self.slots.front().map(|(lsn, _)| *lsn)
+        while self.marks.pop_front_if(|(_, last)| *last <= base).is_some() {}
+        self.marks.front().map(|(lsn, _)| *lsn)
     }
 }
 
@@ -111,14 +111,14 @@ mod tests {
 
     #[test]
     fn only_records_covered_by_the_snapshot_are_released() {
-        for slots in [1, 7, 32, 64, 100] {
+        for slots_per_record in [1, 7, 32, 64, 100] {
             let mut marks = WalMarks::default();
             for record in 1..=2_000 {
-                marks.record_write(Lsn(record), Index(record * slots), 0);
+                marks.record_write(Lsn(record), Index(record * slots_per_record), 0);
             }
             let base = 1_000;
             let oldest = marks
-                .oldest_needed_lsn(Index(base * slots))
+                .oldest_needed_lsn(Index(base * slots_per_record))
                 .map(|lsn| lsn.0);
             // The next record must be retained, and only a few before it are.
             let needed = base + 1;
@@ -126,9 +126,12 @@ mod tests {
                 oldest.is_some_and(
                     |oldest| oldest <= needed && oldest + 2 * MARK_INTERVAL_SLOTS > needed
                 ),
-                "{slots} slots a record: {oldest:?}"
+                "{slots_per_record} slots a record: {oldest:?}"
             );
-            assert_eq!(marks.oldest_needed_lsn(Index(2_000 * slots)), None);
+            assert_eq!(
+                marks.oldest_needed_lsn(Index(2_000 * slots_per_record)),
+                None
+            );
         }
     }
 
@@ -138,7 +141,7 @@ mod tests {
         for record in 1..=records {
             marks.record_write(Lsn(record), Index(record * 100), 0);
         }
-        assert!(marks.slots.len() <= MARKS_MAX);
+        assert!(marks.marks.len() <= MARKS_MAX);
         for base in 1..records {
             let oldest = marks
                 .oldest_needed_lsn(Index(base * 100))

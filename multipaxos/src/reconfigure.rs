@@ -111,7 +111,7 @@ impl MultiPaxos {
         self.heartbeats.sync_members(&nodes, self.config.node);
         // A transfer to a removed node would pin slots and keep the group from quiescing.
         self.snapshot_transfers
-            .retain(|sending| nodes.contains(&sending.to));
+            .retain(|transfer| nodes.contains(&transfer.to));
         self.sync_acceptors();
         self.send_prepares(effects);
         if self.handover_index.is_some() && !self.group.is_changing() {
@@ -160,9 +160,11 @@ impl MultiPaxos {
             || planted!(self.config.options, NewGroupNotAsked);
         leader.last_allowed = self.group.last_slot_as_voter(node);
         if !leader.has_promise_quorum {
-            let missing = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
-            let missing = self.group.active().iter().find(missing);
-            let limit = missing.map_or(Index::ZERO, |missing| missing.first_slot.previous());
+            let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
+            let first_without_quorum = self.group.active().iter().find(lacks_quorum);
+            let limit = first_without_quorum.map_or(Index::ZERO, |configuration| {
+                configuration.first_slot.previous()
+            });
             leader.last_allowed = leader.last_allowed.min(limit);
         }
         leader.fill_through = self.group.fill_through();

@@ -21,7 +21,7 @@ pub(crate) struct Recovery {
     config: Config,
     boot: Boot,
     promised: Ballot,
-    promise_record: Lsn,
+    promise_lsn: Lsn,
     last_lsn: Lsn,
     slots: Slots,
     chosen: Index,
@@ -49,7 +49,7 @@ impl Recovery {
             config,
             boot,
             promised: Ballot::ZERO,
-            promise_record: Lsn::ZERO,
+            promise_lsn: Lsn::ZERO,
             last_lsn: Lsn::ZERO,
             slots,
             chosen: Index::ZERO,
@@ -97,7 +97,7 @@ impl Recovery {
             return Err(RecoverError { lsn, reason });
         }
         if ballot > self.promised {
-            (self.promised, self.promise_record) = (ballot, lsn);
+            (self.promised, self.promise_lsn) = (ballot, lsn);
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl Recovery {
             deferred_requests: Vec::new(),
             pending_ack: None,
             lease_grant: None,
-            promise_record: Since::new(self.promise_record, self.last_lsn),
+            promise_record: Since::new(self.promise_lsn, self.last_lsn),
             overwrite_record: Since::new(Lsn::ZERO, self.last_lsn),
             role: Role::Follower,
             leader: Ballot::ZERO,

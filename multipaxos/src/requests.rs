@@ -22,15 +22,15 @@ impl Leader {
     /// transfers continue without their token.
     pub(crate) fn cancel(&mut self, token: Token) {
         self.reads.cancel(token);
-        let proposed = self
+        let proposal_tokens = self
             .pending_proposals
             .iter_mut()
-            .map(|proposed| match proposed {
+            .map(|proposal| match proposal {
                 PendingProposal::Commands(pending_token, _)
                 | PendingProposal::Members(pending_token, _) => pending_token,
             });
-        let transfer = self.transfer.iter_mut().map(|transfer| &mut transfer.token);
-        for pending_token in proposed.chain(transfer) {
+        let transfer_token = self.transfer.iter_mut().map(|transfer| &mut transfer.token);
+        for pending_token in proposal_tokens.chain(transfer_token) {
             pending_token.take_if(|pending_token| *pending_token == token);
         }
     }
@@ -42,7 +42,7 @@ impl Leader {
         let tokens = self
             .pending_proposals
             .drain(..)
-            .filter_map(|proposed| match proposed {
+            .filter_map(|proposal| match proposal {
                 PendingProposal::Commands(token, _) | PendingProposal::Members(token, _) => {
                     token.map(Some)
                 }

@@ -53,10 +53,11 @@ const fn decode_alpha_hash(round: u64) -> u64 {
 impl Options {
     /// Encodes this node's settings into `round`.
     fn encode_into_round(&self, round: u64) -> u64 {
-        let size = |size: Option<usize>| size.map_or(0, |size| size as u64 & FIELD_MASK);
-        let alpha = self.alpha.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - 7);
-        let sizes = size(self.phase1) << PHASE1_SHIFT | size(self.phase2) << PHASE2_SHIFT;
-        round | HAS_SETTINGS | sizes | alpha << ALPHA_SHIFT
+        let encode_size = |size: Option<usize>| size.map_or(0, |size| size as u64 & FIELD_MASK);
+        let alpha_hash = self.alpha.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - 7);
+        let sizes =
+            encode_size(self.phase1) << PHASE1_SHIFT | encode_size(self.phase2) << PHASE2_SHIFT;
+        round | HAS_SETTINGS | sizes | alpha_hash << ALPHA_SHIFT
     }
 }
 

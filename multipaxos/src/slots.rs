@@ -420,7 +420,7 @@ impl Slots {
         Some(self.merge(first.beginning(bytes_max), start + 1, to, bytes_max))
     }
 
-    fn merge(&self, first: Run, next: usize, to: Index, bytes_max: usize) -> Run {
+    fn merge(&self, first: Run, next_position: usize, to: Index, bytes_max: usize) -> Run {
         let mut bytes = first.payload_bytes();
         let mut last = first.last();
         let fits = |accepted: &&AcceptedRun| {
@@ -435,7 +435,7 @@ impl Slots {
                 && first.kind() == EntryKind::Command
                 && bytes <= bytes_max
         };
-        let extra_count = self.runs.range(next..).take_while(fits).count();
+        let extra_count = self.runs.range(next_position..).take_while(fits).count();
         if extra_count == 0 {
             return first;
         }
@@ -443,7 +443,7 @@ impl Slots {
         first
             .iter()
             .for_each(|payload| merged_commands.push(payload));
-        for accepted in self.runs.range(next..next + extra_count) {
+        for accepted in self.runs.range(next_position..next_position + extra_count) {
             accepted
                 .run
                 .iter()

@@ -95,9 +95,9 @@ impl MultiPaxos {
 
     /// Lowers `covered_index` to retain the slots that follow a snapshot in transfer, until its receiver
     /// has caught up.
-    fn trim_limit_for_transfers(&self, covered_index: Index, rounds: u16) -> Index {
+    fn trim_limit_for_transfers(&self, covered_index: Index, stall_period_rounds: u16) -> Index {
         let active_transfers = self.snapshot_transfers.iter().filter(|transfer| {
-            u64::from(transfer.stalled_rounds / rounds)
+            u64::from(transfer.stalled_rounds / stall_period_rounds)
                 <= transfer.manifest.size / RESTORE_BYTES_PER_PERIOD
         });
         let needed = active_transfers.map(|transfer| {
@@ -138,8 +138,8 @@ impl MultiPaxos {
 
     /// Whether a snapshot is being sent to `node`.
     pub(crate) fn is_sending_to(&self, node: NodeId) -> bool {
-        let mut sending = self.snapshot_transfers.iter();
-        sending.any(|sending| sending.to == node && sending.receiver_chosen.is_none())
+        let mut transfers = self.snapshot_transfers.iter();
+        transfers.any(|transfer| transfer.to == node && transfer.receiver_chosen.is_none())
     }
 
     /// Updates the transfers at the end of a heartbeat round, and marks stalled ones for a retry.

@@ -63,7 +63,7 @@ impl Status {
     pub(crate) fn view(&self, node: &MultiPaxos) -> LogView {
         // With elections disabled there are no heartbeats, so liveness is unknown.
         let has_heartbeats = node.config.options.elections;
-        let peer = |peer: &Peer| PeerView {
+        let peer_view = |peer: &Peer| PeerView {
             node: peer.node,
             matched: peer.through,
             next: peer.next,
@@ -81,7 +81,7 @@ impl Status {
             commit: self.chosen,
             base: self.base,
             bytes: self.log_bytes,
-            peers: self.peers.iter().map(peer).collect(),
+            peers: self.peers.iter().map(peer_view).collect(),
         }
     }
 

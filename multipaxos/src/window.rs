@@ -24,7 +24,7 @@ struct InFlightAccept {
 /// newest slot is resent with backoff, and its acknowledgement reveals which others were lost. A
 /// link that is merely slow thus carries almost no duplicates.
 ///
-/// Invariant: `through` never decreases under one ballot.
+/// Invariant: `accepted_through` never decreases under one ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Window {
     pub(crate) peer: NodeId,
@@ -160,7 +160,7 @@ impl Window {
         }
     }
 
-    /// Records an acknowledgement of `first..=last`. Returns whether `through` advanced.
+    /// Records an acknowledgement of `first..=last`. Returns whether `accepted_through` advanced.
     #[inline]
     pub(crate) fn on_accepted(&mut self, first: Index, last: Index) -> bool {
         let previous_through = self.accepted_through;
@@ -219,7 +219,7 @@ impl Window {
         }
     }
 
-    /// Drops slots up to `through` from the retransmission list.
+    /// Drops slots up to `accepted_through` from the retransmission list.
     #[cold]
     fn trim_lost_ranges(&mut self) {
         let next = self.accepted_through.next();
@@ -242,13 +242,13 @@ impl Window {
     fn find_overtaken(&mut self) {
         let in_flight = core::mem::take(&mut self.inflight);
         let is_acked = |accept: &InFlightAccept| self.covers(accept.first, accept.last);
-        let newest = in_flight.iter().rposition(is_acked);
-        let newest = newest.unwrap_or(0);
+        let newest_acked = in_flight.iter().rposition(is_acked);
+        let newest_acked = newest_acked.unwrap_or(0);
         let unacknowledged = in_flight.into_iter().enumerate();
         let unacknowledged = unacknowledged.filter(|(_, accept)| !is_acked(accept));
         let unacknowledged: VecDeque<_> = unacknowledged
             .map(|(position, accept)| InFlightAccept {
-                overtaken: accept.overtaken || position < newest,
+                overtaken: accept.overtaken || position < newest_acked,
                 ..accept
             })
             .collect();
@@ -383,7 +383,7 @@ mod tests {
         window
     }
 
-    fn resent(window: &mut Window) -> Vec<u64> {
+    fn resend_lost_slots(window: &mut Window) -> Vec<u64> {
         let mut slots = Vec::new();
         while let Some((first, last)) = window.next_range_to_send(Index(10), 256, 1 << 20) {
             slots.extend(first.0..=last.0);
@@ -399,13 +399,13 @@ mod tests {
             window.on_accepted(Index(slot), Index(slot));
         }
         window.tick(Index::ZERO, true);
-        assert_eq!(resent(&mut window), [3, 5, 6]);
+        assert_eq!(resend_lost_slots(&mut window), [3, 5, 6]);
         window.tick(Index::ZERO, true);
-        assert_eq!(resent(&mut window), [0; 0]);
+        assert_eq!(resend_lost_slots(&mut window), [0; 0]);
         // 8, 9 and 10 were sent before these retransmissions, so they are lost too.
         window.on_accepted(Index(5), Index(6));
         window.tick(Index::ZERO, true);
-        assert_eq!(resent(&mut window), [8, 9, 10, 3]);
+        assert_eq!(resend_lost_slots(&mut window), [8, 9, 10, 3]);
         window.on_accepted(Index(3), Index(3));
         window.on_accepted(Index(8), Index(10));
         assert_eq!(
@@ -420,12 +420,12 @@ mod tests {
         let mut sent = Vec::new();
         for _ in 0..14 {
             window.tick(Index::ZERO, true);
-            sent.extend(resent(&mut window));
+            sent.extend(resend_lost_slots(&mut window));
         }
         assert_eq!(sent, [10, 10, 10]);
         window.on_accepted(Index(10), Index(10));
         window.tick(Index::ZERO, true);
-        assert_eq!(resent(&mut window), (1..10).collect::<Vec<_>>());
+        assert_eq!(resend_lost_slots(&mut window), (1..10).collect::<Vec<_>>());
     }
 
     #[test]
@@ -440,7 +440,7 @@ mod tests {
         window.on_sent(Index(10), Index(10), 1);
         window.on_accepted(Index(10), Index(10));
         window.tick(Index::ZERO, true);
-        assert_eq!(resent(&mut window), (1..10).collect::<Vec<_>>());
+        assert_eq!(resend_lost_slots(&mut window), (1..10).collect::<Vec<_>>());
     }
 
     #[test]
@@ -449,7 +449,7 @@ mod tests {
         window.on_accepted(Index(6), Index(6));
         window.tick(Index(4), true);
         assert_eq!(
-            (window.accepted_through, resent(&mut window)),
+            (window.accepted_through, resend_lost_slots(&mut window)),
             (Index(4), vec![5])
         );
     }
@@ -460,11 +460,11 @@ mod tests {
         let mut window = window_with_ten_in_flight();
         window.on_accepted(Index(2), Index(2));
         window.tick(Index::ZERO, true);
-        assert_eq!(resent(&mut window), [1]);
+        assert_eq!(resend_lost_slots(&mut window), [1]);
         let mut retransmitted = Vec::new();
         for _ in 0..200 {
             window.tick(Index(2), true);
-            retransmitted.extend(resent(&mut window));
+            retransmitted.extend(resend_lost_slots(&mut window));
         }
         assert!(retransmitted.contains(&10), "{retransmitted:?}");
     }
@@ -492,9 +492,9 @@ mod tests {
     fn nothing_is_resent_to_a_silent_acceptor() {
         let mut window = window_with_ten_in_flight();
         (0..100).for_each(|_| window.tick(Index::ZERO, false));
-        assert_eq!(resent(&mut window), [0; 0]);
+        assert_eq!(resend_lost_slots(&mut window), [0; 0]);
         window.tick(Index::ZERO, true);
         window.tick(Index::ZERO, true);
-        assert_eq!(resent(&mut window), [10]);
+        assert_eq!(resend_lost_slots(&mut window), [10]);
     }
 }

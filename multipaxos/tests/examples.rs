@@ -166,10 +166,10 @@ fn sessions_wait_in_line_and_outlive_all_processes() {
     let service = start("line");
     let run_client = |args: &[&str]| service.ask(args);
     let [a, b, c] = ["a", "b", "c"].map(|_| run_client(&["open", "60"]).unwrap());
-    let first = run_client(&["lock", &a, "door"]).unwrap();
-    assert_eq!(run_client(&["lock", &a, "door"]), Ok(first.clone()));
+    let first_token = run_client(&["lock", &a, "door"]).unwrap();
+    assert_eq!(run_client(&["lock", &a, "door"]), Ok(first_token.clone()));
     let rejected = run_client(&["try-lock", &b, "door"]).unwrap_err();
-    assert!(rejected.contains(&format!("held under token {first}")));
+    assert!(rejected.contains(&format!("held under token {first_token}")));
     assert_eq!(
         run_client(&["lock", &b, "door"]),
         Ok("waiting, 0 before it".into())
@@ -187,8 +187,8 @@ fn sessions_wait_in_line_and_outlive_all_processes() {
     NODES.iter().for_each(|node| service.kill(*node));
     NODES.iter().for_each(|node| service.run(*node));
     run_client(&["release", &a, "door"]).unwrap();
-    let second: u64 = run_client(&["lock", &b, "door"]).unwrap().parse().unwrap();
-    assert!(first.parse::<u64>().unwrap() < second);
+    let second_token: u64 = run_client(&["lock", &b, "door"]).unwrap().parse().unwrap();
+    assert!(first_token.parse::<u64>().unwrap() < second_token);
     run_client(&["release", &c, "door"]).unwrap();
     run_client(&["close", &b]).unwrap();
     let expired_error = run_client(&["keep", &b]).unwrap_err();

@@ -338,7 +338,7 @@ impl Client {
             file: PathBuf::new(),
             source,
         })?;
-        let client = ClientId(u128::from_le_bytes(id));
+        let client_id = ClientId(u128::from_le_bytes(id));
         let started_at = Instant::now();
         let deadline = started_at + timeout;
         // An unresponsive node is skipped only at first, because it may have returned.
@@ -353,15 +353,15 @@ impl Client {
         };
         let next_responsive = |node| first_responsive_from(self.after(node));
         let mut node = first_responsive_from(self.preferred_node().ok_or(BackupError::NoLeader)?);
-        let mut without_log = BTreeSet::new();
+        let mut without_group_zero = BTreeSet::new();
         // A leader that cannot commit because its disk is full.
         let mut disk_full_leader: Option<NodeId> = None;
         loop {
-            let open_result =
-                self.call_at(node, client, Sequence(0), Bytes::new(), RESPONSE_TIMEOUT);
+            let open_call =
+                self.call_at(node, client_id, Sequence(0), Bytes::new(), RESPONSE_TIMEOUT);
             disk_full_leader =
                 disk_full_leader.filter(|disk_full_leader| *disk_full_leader != node);
-            let open_result = open_result.await;
+            let open_result = open_call.await;
             unresponsive.record_result(node, &open_result);
             node = match open_result {
                 Ok(Answer::Refused(Refusal::NotLeader(Some(leader)))) if leader != node => leader,
@@ -379,8 +379,8 @@ impl Client {
                     }
                     // Other nodes may have group 0.
                     (Err(BackupError::NoGroup), _) => {
-                        without_log.insert(node);
-                        if self.nodes().all(|node| without_log.contains(&node)) {
+                        without_group_zero.insert(node);
+                        if self.nodes().all(|node| without_group_zero.contains(&node)) {
                             return Err(BackupError::NoGroup);
                         }
                         next_responsive(node)
@@ -395,7 +395,7 @@ impl Client {
                     let reason = format!("node {leader} leads, and its disk is full");
                     return Err(BackupError::NotKept(reason));
                 }
-                return Err(match 2 * without_log.len() > self.nodes().count() {
+                return Err(match 2 * without_group_zero.len() > self.nodes().count() {
                     true => BackupError::NoGroup,
                     false => BackupError::NoLeader,
                 });
@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_node_without_a_log_is_distinguished_from_a_starting_node() {
-        let parse_status = |status: &str| parse_node_status(NodeId(1), status);
+        let parse_status = |status: &str| parsed(NodeId(1), status);
         let paxos = parse_status(r#"{ "status": "Status { … }", "log": null }"#);
         assert!(matches!(paxos, Err(BackupError::NothingKept)), "{paxos:?}");
         for unknown in [r#"{ "status": "", "log": null }"#, "{}", "no JSON"] {
@@ -447,7 +447,8 @@ mod tests {
         }
         let leader =
             parse_status(r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#);
-        let is_leader_parsed = matches!(&leader, Ok(Some(parse_node_status)) if parse_node_status.is_leader && parse_node_status.applied == 7);
+        let is_leader_parsed =
+            matches!(&leader, Ok(Some(parsed)) if parsed.is_leader && parsed.applied == 7);
         assert!(is_leader_parsed, "{leader:?}");
     }
 
@@ -470,10 +471,14 @@ mod tests {
     async fn a_backup_finds_the_first_group_where_most_hosts_have_others() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let nodes = [1, 2, 3].map(|id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap()));
-        let other = r#"{ "groups": [{ "group": 7 }] }"#;
+        let without_group_zero = r#"{ "groups": [{ "group": 7 }] }"#;
         // The status of a node that has the group but no log.
-        let first = r#"{ "status": "Status { … }", "log": null }"#;
-        for (node, status) in nodes.iter().zip([other, other, first]) {
+        let with_group_zero = r#"{ "status": "Status { … }", "log": null }"#;
+        for (node, status) in
+            nodes
+                .iter()
+                .zip([without_group_zero, without_group_zero, with_group_zero])
+        {
             node.serve_groups(Box::new(move || status.into()));
         }
         let addresses = nodes.iter().map(|node| node.local_address().unwrap());

@@ -157,13 +157,15 @@ impl Client {
         let deadline = deadline::from_now(timeout);
         let leader_deadline = deadline::from_now(timeout.min(LEADER_TIMEOUT));
         self.check_support(leader_deadline).await?;
-        let index = self
+        let encoded_index = self
             .commit_checksum(Command::Compute, leader_deadline)
             .await?;
-        let index = Index::take(&mut Decoder::new(index)).map_err(|_| CompareError::Unsupported)?;
+        let index =
+            Index::take(&mut Decoder::new(encoded_index)).map_err(|_| CompareError::Unsupported)?;
         let members = self.members_at(index, deadline).await?;
-        let checksum = async |node| (node, self.wait_for_checksum(node, index, deadline).await);
-        let replicas = join_all(members.into_iter().map(checksum)).await;
+        let fetch_checksum =
+            async |node| (node, self.wait_for_checksum(node, index, deadline).await);
+        let replicas = join_all(members.into_iter().map(fetch_checksum)).await;
         let report = ChecksumReport {
             index,
             replicas: replicas.into_iter().collect(),

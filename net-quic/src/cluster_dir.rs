@@ -39,7 +39,7 @@ use crate::node::{
     StartError,
     service_options::{SNAPSHOT_BYTES, start_participant},
 };
-use crate::{Client, ClusterCa, Limits, NetError, Role, naming};
+use crate::{Client, ClusterCa, Limits, NetError, Role, atomic_rename};
 use consensus_core::{
     ClusterId, NodeId, StateMachine,
     contract::atomic_commit,
@@ -177,7 +177,7 @@ impl ClusterDir {
             source,
         };
         let staging = Self {
-            dir: naming::temporary_path(&self.dir),
+            dir: atomic_rename::temporary_path(&self.dir),
             ..self.clone()
         };
         // It holds all keys and data, so only its owner may read it.
@@ -188,11 +188,12 @@ impl ClusterDir {
             .populate()
             .map_err(E::from)
             .and_then(|()| seed(&staging));
-        let rename_result =
-            populate_result.and_then(|()| match naming::rename_durably(&staging.dir, &self.dir) {
+        let rename_result = populate_result.and_then(|()| {
+            match atomic_rename::rename_durably(&staging.dir, &self.dir) {
                 Err(_) if self.dir.exists() && staging.dir.exists() => Ok(false),
                 rename_result => Ok(rename_result.map(|()| true).map_err(io_error)?),
-            });
+            }
+        });
         if !matches!(rename_result, Ok(true)) {
             let _ = fs::remove_dir_all(&staging.dir);
         }
@@ -323,8 +324,8 @@ impl ClusterDir {
         self
     }
 
-    /// The same cluster, whose nodes take a snapshot after so many bytes of commands in place of 64 MiB. For a large
-    /// state it is 1.5 to 4 times the state's size.
+    /// Makes nodes take a snapshot after `bytes` bytes of commands instead of 64 MiB. For a large
+    /// state, the interval is 1.5 to 4 times the state's size.
     #[must_use]
     pub const fn with_snapshot_every(mut self, bytes: usize) -> Self {
         self.snapshot_bytes = bytes;
@@ -531,8 +532,8 @@ mod tests {
         let addresses = ["127.0.0.1:1".parse().unwrap()];
         let cluster = ClusterDir::open_or_create(&with_trailing_slash, &addresses).unwrap();
         assert!(cluster.data(NodeId(1)).is_dir());
-        let names = || fs::read_dir(&parent).unwrap().map(|entry| entry.unwrap());
-        assert_eq!(names().count(), 1, "nothing is left beside it");
+        let entries = || fs::read_dir(&parent).unwrap().map(|entry| entry.unwrap());
+        assert_eq!(entries().count(), 1, "nothing is left beside it");
 
         // A directory that has appeared meanwhile is kept.
         let original_ca = fs::read(with_trailing_slash.join("ca.pem")).unwrap();
@@ -542,6 +543,6 @@ mod tests {
             fs::read(with_trailing_slash.join("ca.pem")).unwrap(),
             original_ca
         );
-        assert_eq!(names().count(), 1);
+        assert_eq!(entries().count(), 1);
     }
 }

@@ -185,13 +185,16 @@ pub async fn dial(
 }
 
 impl Raw {
-    /// Opens the hello stream and writes `first` to it.
+    /// Opens the hello stream and writes `first_bytes` to it.
     ///
     /// # Errors
     /// If the connection is closed.
-    pub async fn begin(&self, first: &[u8]) -> Result<(SendStream, RecvStream), HostileError> {
+    pub async fn begin(
+        &self,
+        first_bytes: &[u8],
+    ) -> Result<(SendStream, RecvStream), HostileError> {
         let (mut send, recv) = self.connection.open_bi().await?;
-        send.write_all(first).await?;
+        send.write_all(first_bytes).await?;
         Ok((send, recv))
     }
 

@@ -35,6 +35,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod atomic_rename;
 pub mod backup;
 pub mod checksum;
 mod client;
@@ -46,7 +47,6 @@ pub mod hostile;
 #[cfg(doctest)]
 mod manual;
 pub mod membership;
-mod naming;
 pub mod node;
 mod pki;
 #[cfg(feature = "processes")]

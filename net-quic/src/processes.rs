@@ -86,10 +86,10 @@ pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
     }
     // Cargo sets these variables for the test. Passing them on would rerun the build script of
     // `ring` and rebuild its dependents, both now and in the next build without them.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
+    for (variable, _) in std::env::vars_os() {
+        let text = variable.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            build.env_remove(name);
+            build.env_remove(variable);
         }
     }
     let output = build.stderr(Stdio::inherit()).output();
@@ -113,7 +113,11 @@ fn executable_from_cargo_output(cargo_output: &str, name: &str) -> Option<PathBu
 /// Whether a program exists and is no older than its sources. Cargo cannot be asked: building one
 /// package resolves other features for its dependencies, and rebuilds them all.
 fn is_up_to_date(program: &Path) -> bool {
-    let mtime_of = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+    let mtime_of = |path: &Path| {
+        path.metadata()
+            .and_then(|metadata| metadata.modified())
+            .ok()
+    };
     // Cargo's dep-info file has the form `PROGRAM: SOURCE SOURCE…`, with spaces escaped as `\ `.
     let Ok(dep_info) = fs::read_to_string(program.with_extension("d")) else {
         return false;
@@ -126,7 +130,7 @@ fn is_up_to_date(program: &Path) -> bool {
     built_at.is_some()
         && sources.split(' ').all(|source| {
             let source = source.replace('\0', " ");
-            mtime_of(Path::new(&source)).is_some_and(|source| Some(source) <= built_at)
+            mtime_of(Path::new(&source)).is_some_and(|modified_at| Some(modified_at) <= built_at)
         })
 }
 

@@ -103,7 +103,7 @@ impl<A: LogProtocol, S> fmt::Debug for TestCluster<A, S> {
 }
 
 impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluster<A, S> {
-    /// Starts nodes 1 to `nodes`, each with a new `make_state`. Does not wait for the election; a client
+    /// Starts nodes 1 to `nodes`, each with a new state. Does not wait for the election; a client
     /// does.
     ///
     /// `make_state` is called at each start of a node. Open an on-disk state there, at a per-node path
@@ -143,15 +143,15 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
             !self.nodes.contains_key(&node),
             "node {node} was started before: call `stop` first, or `ended` if it ends by itself"
         );
-        let (dir, make_state) = (self.dir.clone(), (self.make_state)(&self.dir, node));
+        let (dir, state) = (self.dir.clone(), (self.make_state)(&self.dir, node));
         let settings = self.temp.small_settings::<A>(node);
-        let started = self
+        let start_task = self
             .runtime()
-            .spawn(async move { dir.start_with(settings, dir.log_limits(), make_state).await });
-        let started = started.await.expect("a start does not panic");
-        let started =
-            started.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
-        self.nodes.insert(node, started);
+            .spawn(async move { dir.start_with(settings, dir.log_limits(), state).await });
+        let start_result = start_task.await.expect("a start does not panic");
+        let replica =
+            start_result.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
+        self.nodes.insert(node, replica);
     }
 
     /// Shuts a node down gracefully and keeps its data. A leader transfers leadership first. To

@@ -243,7 +243,7 @@ impl Slots {
         if accepted.is_none_or(|(v, a)| (*v, a.ballot) <= (instance.version, ballot)) {
             register.accepted = Some((instance.version, Acceptance { ballot, value }));
             // A crash may have cut off the promise record that followed a rewritten acceptance. The
-            // older record of that higher promise is then still needed, so advance `oldest` only if
+            // older record of that higher promise is then still needed, so advance `oldest_record` only if
             // this acceptance covers the promise.
             if (register.version, register.promised) <= (instance.version, ballot) {
                 register.oldest_record = OldestRecord(lsn);

@@ -24,10 +24,11 @@ impl Algorithm for Paxos {
     }
 
     fn cluster_settings(options: &Options) -> Vec<(&'static str, String)> {
-        let size = |size: Option<usize>| size.map_or("majority".into(), |size| size.to_string());
+        let format_size =
+            |size: Option<usize>| size.map_or("majority".into(), |size| size.to_string());
         vec![
-            ("phase1", size(options.phase1)),
-            ("phase2", size(options.phase2)),
+            ("phase1", format_size(options.phase1)),
+            ("phase2", format_size(options.phase2)),
         ]
     }
 

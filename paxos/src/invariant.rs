@@ -5,7 +5,7 @@
 //! | `agreement` | at most one value is chosen per instance, that is, durably accepted by a phase 2 quorum at one ballot |
 //! | `validity` | only proposed values are accepted |
 //! | `one_value_per_ballot` | all acceptances of one ballot carry one value |
-//! | `check_promise_monotone` | no acceptor persists a promise or acceptance below its promise, even across restarts |
+//! | `promise_monotone` | no acceptor persists a promise or acceptance below its promise, even across restarts |
 //! | `accept_needs_promises` | no `Accept` is sent before a phase 1 quorum has durably promised its ballot; in round 0, only by the owner of the lowest ballot that chose the previous version |
 //! | `succession` | no version is started before the previous one is chosen |
 //! | `told_is_chosen` | a value reported to a learner or an application as chosen is chosen |
@@ -372,18 +372,18 @@ impl Invariants<Paxos> for PaxosInvariants {
         };
         self.check_recovered(position, state)?;
         let last_number = state.last_number;
-        let last_seen_numbers = match self.last_seen_numbers[position] {
+        let last_seen_number = match self.last_seen_numbers[position] {
             // This incarnation has not started any proposal or read yet.
             _ if last_number == 0 => {
                 self.last_seen_numbers[position] = Some(0);
                 return Ok(());
             }
             None => return Ok(()),
-            Some(last_seen_numbers) if last_seen_numbers >= last_number => return Ok(()),
-            Some(last_seen_numbers) => last_seen_numbers,
+            Some(last_seen_number) if last_seen_number >= last_number => return Ok(()),
+            Some(last_seen_number) => last_seen_number,
         };
         self.last_seen_numbers[position] = Some(last_number);
-        for slot in (last_seen_numbers + 1..=last_number)
+        for slot in (last_seen_number + 1..=last_number)
             .filter_map(|number| state.proposal_slots.get(&number))
         {
             let key = &state.slots[*slot].key;

@@ -261,13 +261,8 @@ impl Paxos {
             *peer = node;
         }
         peers[..members.count() - 1].sort_unstable_by_key(|node| {
-            let silent_peers = is_thrifty && self.silent_peers.contains(node);
-            (
-                silent_peers,
-                !preferred.has(members, *node),
-                *node < me,
-                *node,
-            )
+            let is_silent = is_thrifty && self.silent_peers.contains(node);
+            (is_silent, !preferred.has(members, *node), *node < me, *node)
         });
         let count = if is_thrifty {
             quorum_size

@@ -415,7 +415,7 @@ impl Paxos {
     }
 
     fn pending_reads_of(&self, key: &Key) -> &[u64] {
-        // Every write asks, so do not hash the key while there are no reads.
+        // Every write calls this, so do not hash the key while there are no reads.
         match self.reads_by_key.is_empty() {
             true => &[],
             false => self.reads_by_key.get(key).map_or(&[], Vec::as_slice),

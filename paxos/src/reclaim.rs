@@ -77,7 +77,7 @@ impl Paxos {
             .saturating_sub(MIN_STEP_BYTES)
             .min(MAX_CALL_BYTES);
         let (mut rewritten_count, mut work_bytes) = (0, 0);
-        for (visited, id) in (start..self.slots.len()).enumerate() {
+        for (visited_in_call, id) in (start..self.slots.len()).enumerate() {
             let Slot { key, register, .. } = &mut self.slots[SlotId(id)];
             if register.oldest_record.0 < before_lsn {
                 register.rewrite(key, effects);
@@ -88,7 +88,8 @@ impl Paxos {
                 // Visiting a register also counts as work.
                 work_bytes += RECORD_OVERHEAD_BYTES / 4;
             }
-            if (rewritten_count >= min_rewrites || visited >= min_rewrites.saturating_mul(16))
+            if (rewritten_count >= min_rewrites
+                || visited_in_call >= min_rewrites.saturating_mul(16))
                 && work_bytes >= due_bytes
             {
                 let (visited, debt_bytes) =

@@ -28,7 +28,7 @@ pub(crate) struct Slot {
     pub(crate) proposal: Option<Box<Proposal>>,
     /// Proposals since this node's value was last chosen. See `turns.rs`.
     pub(crate) seniority: u32,
-    pub(crate) tenure: RoundZeroClaim,
+    pub(crate) round_zero_claim: RoundZeroClaim,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

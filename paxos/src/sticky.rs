@@ -98,7 +98,7 @@ impl Paxos {
                 if let Some((version, acceptance)) = &state.register.accepted
                     && acceptance.ballot.node == self.config.node()
                 {
-                    state.tenure.version = version.next();
+                    state.round_zero_claim.version = version.next();
                 }
             }
         }
@@ -117,27 +117,27 @@ impl Paxos {
     pub(crate) fn grant_round_zero(&mut self, slot: SlotId, version: Version, was_free: bool) {
         let any_ballot = consensus_core::planted!(self.sticky_bug, StickyBug::AdopterOwnsRoundZero);
         if self.is_sticky() && (was_free || any_ballot) {
-            self.slots[slot].tenure.version = version.next();
+            self.slots[slot].round_zero_claim.version = version.next();
         }
     }
 
     /// Called when another node has sent a `Prepare` for the key.
     pub(crate) fn revoke_round_zero(&mut self, slot: SlotId) {
-        self.slots[slot].tenure.is_contended = self.is_sticky();
+        self.slots[slot].round_zero_claim.is_contended = self.is_sticky();
     }
 
     /// Consumes the right to round 0. Returns whether a proposal for `version` may use it.
     pub(crate) fn claim_round_zero(&mut self, slot: SlotId, version: Version) -> bool {
-        let tenure = mem::take(&mut self.slots[slot].tenure);
+        let claim = mem::take(&mut self.slots[slot].round_zero_claim);
         if consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroReused) {
-            self.slots[slot].tenure.version = tenure.version;
+            self.slots[slot].round_zero_claim.version = claim.version;
         }
         let any_version =
             consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroOfAnyVersion);
-        if any_version && tenure.version > Version::ZERO && tenure.version < version {
+        if any_version && claim.version > Version::ZERO && claim.version < version {
             return true;
         }
-        tenure.version == version && !tenure.is_contended && self.all_members_are_sticky()
+        claim.version == version && !claim.is_contended && self.all_members_are_sticky()
     }
 
     /// Starts the proposals that claimed round 0 in this batch. Waiting for the end of the batch

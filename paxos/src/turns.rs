@@ -17,7 +17,7 @@ impl Paxos {
             return;
         };
         if self.config.options().backoff.takes_turns() && !proposal.is_repair {
-            // `prepare` picks a round above this one.
+            // `start_phase1` picks a round above this one.
             proposal.ballot.round = state.seniority.into();
             state.seniority = state.seniority.saturating_add(1);
             let (number, rival_ballot) = (proposal.number, proposal.highest_seen_ballot);

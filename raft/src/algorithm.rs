@@ -79,7 +79,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Sets the election timeout to `shortest..=2 * shortest` and the heartbeat interval to a third of
+    /// Sets the election timeout to `min_timeout..=2 * min_timeout` and the heartbeat to a third of
     /// `min_timeout`: the proportions of the defaults.
     #[must_use]
     pub fn with_election_timeout(self, min_timeout: Duration) -> Self {

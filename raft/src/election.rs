@@ -59,7 +59,7 @@ impl Raft {
     }
 
     pub(crate) fn on_election_timeout(&mut self, effects: &mut Effects<Self>) {
-        // Only the end of stickiness arms this timer. If the node is sticky, the timer is stale: it
+        // Only `Timer::Quiet` arms this timer. With a recent leader, the timer is stale: it
         // had already expired when the leader was heard.
         if self.has_recent_leader
             || matches!(self.role, Role::Leader(_))
@@ -385,17 +385,17 @@ impl Raft {
         } else {
             self.term
         };
-        let granted = match &mut self.role {
+        let granted_by = match &mut self.role {
             Role::PreCandidate { granted } if is_pre_vote && term == expected_term => granted,
             Role::Candidate { granted } if !is_pre_vote && term == expected_term => granted,
             _ => return,
         };
         // Ignore duplicate votes.
-        if granted.contains(&from) {
+        if granted_by.contains(&from) {
             return;
         }
-        granted.push(from);
-        granted.sort_unstable();
+        granted_by.push(from);
+        granted_by.sort_unstable();
         if self.is_elected() {
             if is_pre_vote {
                 self.campaign(false, effects)

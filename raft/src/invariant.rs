@@ -60,7 +60,7 @@ pub struct RaftInvariants {
     check_counts: [u64; 9],
 }
 
-/// A node's durable state: a snapshot up to `covered`, and the entries after it.
+/// A node's durable state: a snapshot up to `snapshot_index`, and the entries after it.
 #[derive(Clone, Debug, Default)]
 struct DurableState {
     snapshot_index: Index,
@@ -187,7 +187,7 @@ impl RaftInvariants {
         };
         let is_quorum = state
             .members
-            .any_voters_since(index, |voter_count| voter_count.is_quorum(is_durable_on));
+            .any_voters_since(index, |voters| voters.is_quorum(is_durable_on));
         self.check(QUORUM_ON_DISK, is_quorum, || {
             format!("node {node} committed {index} of term {epoch}, which no quorum's disks hold")
         })
@@ -202,11 +202,11 @@ impl RaftInvariants {
         if previous_boot.is_none() || previous_boot == disk.checked_boot {
             return Ok(());
         }
-        let snapshot = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
+        let recovered_snapshot_index = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
         let is_found = |(index, epoch): (&Index, &Epoch)| {
             *index <= state.log.base() || state.log.epoch(*index) == Some(*epoch)
         };
-        let is_recovered = disk.snapshot_index <= snapshot
+        let is_recovered = disk.snapshot_index <= recovered_snapshot_index
             && disk.term <= state.term
             && disk.entries.iter().all(is_found);
         let durable = (
@@ -387,8 +387,8 @@ impl Invariants<Raft> for RaftInvariants {
         self.check_recovered(node, state)?;
         self.check_same_membership(node, state)?;
         self.terms.insert(node, state.term);
-        let snapshot = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
-        if state.members.newest().0 > snapshot {
+        let snapshot_index = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
+        if state.members.newest().0 > snapshot_index {
             self.voter_count = None;
         }
         match state.role {

@@ -74,7 +74,7 @@ pub enum Message {
         term: u64,
         /// The leader's commit index.
         commit: Index,
-        /// The round number. The highest bit is the leader's offer to [quiesce](crate#rest).
+        /// The round number. The highest bit is the leader's offer to [quiesce](crate#quiescence).
         round: u64,
     },
     /// The response to a heartbeat. Also sent with round 0 by a follower that has unquiesced, or
@@ -218,7 +218,7 @@ impl Message {
             Self::Commit { term, commit } => (term, *commit),
             _ => return false,
         };
-        matches!(earlier, Self::Commit { term: of, commit } if of == term && *commit <= announced_commit)
+        matches!(earlier, Self::Commit { term: earlier_term, commit } if earlier_term == term && *commit <= announced_commit)
     }
 
     /// The sender's term. For a pre-vote request, the proposed term, which the sender has not

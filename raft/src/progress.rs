@@ -290,7 +290,7 @@ impl Progress {
         }
     }
 
-    /// Detects lost appends. Called once per heartbeat interval, just before `acked_round` is sent.
+    /// Detects lost appends. Called once per heartbeat interval, just before `next_round` is sent.
     ///
     /// Appends are suspect only if they have made no progress since a heartbeat that the follower
     /// has responded to. Until then they may still be in flight, because a round trip can span many
@@ -298,7 +298,7 @@ impl Progress {
     ///
     /// The link may also just be slow, so only the newest in-flight entry is resent. The response
     /// shows which earlier entries are missing, and the others are not sent twice.
-    pub(crate) fn tick(&mut self, acked_round: u64) {
+    pub(crate) fn tick(&mut self, next_round: u64) {
         if let Some(snapshot_offer) = &mut self.snapshot_offer {
             snapshot_offer.stalled_rounds += 1;
             let stalled_rounds = snapshot_offer.stalled_rounds;
@@ -323,7 +323,7 @@ impl Progress {
             if stall.is_some() {
                 self.backoff.answered();
             }
-            self.stalled_at = has_append_in_flight.then_some((self.matched, acked_round));
+            self.stalled_at = has_append_in_flight.then_some((self.matched, next_round));
         } else if stall.is_some_and(|(_, stall_round)| self.acked_round >= stall_round)
             && self.backoff.is_due()
         {
@@ -433,7 +433,7 @@ impl Progress {
     /// Returns the index after which the log must be retained for this follower, and the size of
     /// its snapshot. The index is the last one that it has, or will have once the snapshot is
     /// installed. `None` if it has no offered snapshot, or has made no progress for `max_stalled_rounds`
-    /// rounds, or longer for a [large snapshot](RESTORE_BYTES).
+    /// rounds, or longer for a [large snapshot](RESTORE_BYTES_PER_PERIOD).
     pub(crate) fn needs_log_after(&self, max_stalled_rounds: u16) -> Option<(Index, u64)> {
         let is_progressing = |o: &&SnapshotOffer| {
             u64::from(o.stalled_rounds / max_stalled_rounds)
@@ -575,8 +575,8 @@ mod tests {
     #[test]
     fn straggler_that_falls_behind_gets_the_full_window() {
         let mut progress = straggler(1);
-        let last = (0..20).map(|_| run_heartbeat_interval(&mut progress, 1 << 20, 1 << 30));
-        assert!(last.last() >= Some(1 << 30));
+        let limits = (0..20).map(|_| run_heartbeat_interval(&mut progress, 1 << 20, 1 << 30));
+        assert!(limits.last() >= Some(1 << 30));
     }
 
     /// With a round trip of many heartbeat intervals, nothing is resent before it completes.

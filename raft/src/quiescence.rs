@@ -356,11 +356,11 @@ impl Raft {
             return;
         }
         let progress = &mut leader.progress;
-        let Some(lost_peer) = progress.iter_mut().find(|p| p.peer == lost_peer) else {
+        let Some(lost_follower) = progress.iter_mut().find(|p| p.peer == lost_peer) else {
             return;
         };
-        lost_peer.mark_unreachable();
-        let lost_peer = lost_peer.peer;
+        lost_follower.mark_unreachable();
+        let lost_peer = lost_follower.peer;
         let is_alive = |n| n == node || progress.iter().any(|p| p.peer == n && p.active);
         if !self.members.voters().is_quorum(is_alive) {
             if self.wake_leader(effects) {

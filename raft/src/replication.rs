@@ -505,7 +505,7 @@ impl Raft {
             // agree up to it.
             self.verified_index = self.verified_index.max(commit);
         }
-        // The leader had already announced a commit index beyond `verified`, and has sent nothing
+        // The leader had already announced a commit beyond `verified_index`, and has sent nothing
         // since. It may be waiting for a lost acknowledgement, most likely of a snapshot.
         let leader_is_waiting = self.leader_commit > self.verified_index;
         self.leader_commit = self.leader_commit.max(commit);
@@ -529,7 +529,7 @@ impl Raft {
     pub(crate) fn flush_follower(&mut self, effects: &mut Effects<Self>) {
         if core::mem::take(&mut self.heard_from_leader) {
             if core::mem::replace(&mut self.has_recent_leader, true) {
-                // The election timer is armed only when stickiness ends, so only the quiet timer
+                // The election timer is armed only by `Timer::Quiet`, so only the quiet timer
                 // needs a reset.
                 self.set_quiet_timer(effects);
             } else {

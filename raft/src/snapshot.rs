@@ -126,7 +126,7 @@ impl Raft {
             {
                 kept_bytes += run.payload_bytes();
                 if kept_bytes > self.config.keep_bytes
-                    || min_matched.is_none_or(|b| b >= run.last())
+                    || min_matched.is_none_or(|matched| matched >= run.last())
                 {
                     break;
                 }

@@ -35,7 +35,7 @@ pub struct Status {
     pub commit: Index,
     /// The last index delivered to the application.
     pub told: Index,
-    /// The last index covered by the node's snapshot.
+    /// The last compacted index. The node's snapshot covers at least this.
     pub base: Index,
     /// Payload bytes of the log in memory.
     pub log_bytes: usize,
@@ -73,7 +73,7 @@ impl From<&Progress> for Peer {
 
 impl From<Status> for LogView {
     fn from(status: Status) -> Self {
-        let peer = |peer: &Peer| PeerView {
+        let to_peer_view = |peer: &Peer| PeerView {
             node: peer.node,
             matched: peer.matched,
             next: peer.next,
@@ -91,7 +91,7 @@ impl From<Status> for LogView {
             commit: status.commit,
             base: status.base,
             bytes: status.log_bytes,
-            peers: status.peers.iter().map(peer).collect(),
+            peers: status.peers.iter().map(to_peer_view).collect(),
         }
     }
 }

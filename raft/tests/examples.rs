@@ -166,15 +166,17 @@ fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
     let temp = TempDir::new().unwrap();
     let log = temp.path().join("log");
     let job_log = log.display();
-    let kill =
+    let killing_job =
         format!("echo $JOB $EPOCH >> {job_log}; [ $(wc -l < {job_log}) -gt 1 ] || kill -9 $PPID");
-    queue.ask(&["add", &kill]).unwrap();
+    queue.ask(&["add", &killing_job]).unwrap();
     queue
         .ask(&["add", &format!("echo $JOB $EPOCH >> {job_log}")])
         .unwrap();
     wait_until_empty(&queue);
-    let job_log = fs::read_to_string(&log).unwrap();
-    let runs = job_log.lines().map(|line| line.split_once(' ').unwrap());
+    let log_contents = fs::read_to_string(&log).unwrap();
+    let runs = log_contents
+        .lines()
+        .map(|line| line.split_once(' ').unwrap());
     let runs = runs.map(|(job, epoch)| (job, epoch.parse::<u64>().unwrap()));
     let runs: Vec<_> = runs.collect();
     // On a busy machine there may be more leaders, each of which may repeat a job.
@@ -192,10 +194,12 @@ fn start_single_node_queue(temp: &TempDir) -> (Processes, PathBuf) {
     let queue = Processes::new(example("raft", "job_queue"), dir, 1);
     let (reader, writer) = pipe().unwrap();
     drop(reader);
-    let mut node = queue.command(&["run", "1"]);
-    node.stdin(Stdio::piped());
-    node.stdout(writer.try_clone().unwrap()).stderr(writer);
-    queue.run_as(NODES[0], node);
+    let mut node_command = queue.command(&["run", "1"]);
+    node_command.stdin(Stdio::piped());
+    node_command
+        .stdout(writer.try_clone().unwrap())
+        .stderr(writer);
+    queue.run_as(NODES[0], node_command);
     (queue, log)
 }
 

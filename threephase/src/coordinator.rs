@@ -212,7 +212,7 @@ impl ThreePhase {
     }
 
     /// Resumes the transactions that wait for incarnations, after a node has been heard from.
-    pub(crate) fn resume_greetings(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn resume_awaiting_boots(&mut self, effects: &mut Effects<Self>) {
         let live = self.coordinator.live.iter();
         let awaiting_boots: Vec<_> = live
             .filter(|(_, live)| matches!(live.phase, Phase::AwaitingBoots { .. }))
@@ -363,12 +363,12 @@ impl ThreePhase {
             return;
         };
         // If no participant has been asked to vote, none needs the outcome.
-        let has_sent_prepare = !matches!(live.phase, Phase::AwaitingBoots { .. });
+        let has_sent_can_commit = !matches!(live.phase, Phase::AwaitingBoots { .. });
         let recipients = live
             .participants
             .iter()
             .copied()
-            .filter(|_| has_sent_prepare);
+            .filter(|_| has_sent_can_commit);
         live.phase = Phase::Decided {
             outcome,
             reason: reason.clone(),
@@ -393,7 +393,7 @@ impl ThreePhase {
             });
         }
         self.counters.count_outcome(outcome);
-        if has_sent_prepare {
+        if has_sent_can_commit {
             self.send_phase_message(transaction, effects);
         } else {
             self.finish_transaction(transaction, effects);

@@ -116,9 +116,9 @@ impl ThreePhase {
         // Twice the bound allows for a round trip. In quorum mode the bound is only a hint and may
         // be too short, so back off; otherwise the candidate might never hear from a quorum.
         let part = self.participant.transactions.get(&transaction);
-        let backoff_exponent = part.filter(|_| !self.config.is_classic());
+        let quorum_mode_part = part.filter(|_| !self.config.is_classic());
         let backoff_exponent =
-            backoff_exponent.map_or(0, |part| part.timeout_count.saturating_sub(1));
+            quorum_mode_part.map_or(0, |part| part.timeout_count.saturating_sub(1));
         let timeout = *backoff(
             self.config.options().bound.saturating_mul(2),
             backoff_exponent,
@@ -310,11 +310,11 @@ impl ThreePhase {
         let Some(part) = part else {
             return;
         };
-        let is_involved = part.participants.iter().any(|(node, _)| *node == from);
+        let is_participant = part.participants.iter().any(|(node, _)| *node == from);
         let election = part
             .election
             .as_mut()
-            .filter(|e| e.epoch == epoch && is_involved);
+            .filter(|e| e.epoch == epoch && is_participant);
         if let Some((_, acked_by)) = election.and_then(|e| e.attempt.as_mut()) {
             acked_by.insert(from);
             self.advance_election(transaction, false, effects);

@@ -184,10 +184,10 @@ impl ThreePhase {
         let Some(part) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        let is_finished = part.is_outcome_applied();
+        let is_applied = part.is_outcome_applied();
         if let Some(unconfirmed_peers) = &mut part.unconfirmed_peers {
             unconfirmed_peers.remove(&from);
-            if unconfirmed_peers.is_empty() && is_finished {
+            if unconfirmed_peers.is_empty() && is_applied {
                 self.forget(transaction, effects);
             }
         }
@@ -200,7 +200,7 @@ impl ThreePhase {
     pub(crate) fn on_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
         self.participant
             .redo_log
-            .retain(|_, effect| !effect.is_applied);
+            .retain(|_, redo_entry| !redo_entry.is_applied);
         let uncheckpointed = self.uncheckpointed_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
@@ -211,7 +211,9 @@ impl ThreePhase {
 
     fn uncheckpointed_commits(&self) -> Vec<Transaction> {
         let uncheckpointed = self.participant.redo_log.values();
-        uncheckpointed.map(|effect| effect.transaction).collect()
+        uncheckpointed
+            .map(|redo_entry| redo_entry.transaction)
+            .collect()
     }
 
     /// Rewrites the live records below `before_lsn`, a few per call, and releases that log prefix once
@@ -230,7 +232,7 @@ impl ThreePhase {
         }
         let all_rewritten = self.rewrite_commits(before_lsn, &mut budget, effects)
             && self.rewrite_parts(before_lsn, &mut budget, effects)
-            && self.rewrite_effects(before_lsn, &mut budget, effects);
+            && self.rewrite_redo_log(before_lsn, &mut budget, effects);
         if all_rewritten {
             effects.release(before_lsn);
         }
@@ -311,23 +313,23 @@ impl ThreePhase {
         true
     }
 
-    fn rewrite_effects(
+    fn rewrite_redo_log(
         &mut self,
         before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (order, effect) in self.participant.redo_log.iter_mut() {
-            if !effect.record.is_before(before_lsn) {
+        for (order, redo_entry) in self.participant.redo_log.iter_mut() {
+            if !redo_entry.record.is_before(before_lsn) {
                 continue;
             }
             if !take_budget(budget) {
                 return false;
             }
-            effect.record = OldestRecord::new(effects.persist_lazily(Record::Effect {
-                transaction: effect.transaction,
+            redo_entry.record = OldestRecord::new(effects.persist_lazily(Record::Effect {
+                transaction: redo_entry.transaction,
                 order: *order,
-                redo: effect.redo.clone(),
+                redo: redo_entry.redo.clone(),
             }));
         }
         true

@@ -14,13 +14,13 @@ impl ThreePhase {
             self.unreachable.insert(from);
         }
         self.note_boot(from, boot);
-        self.resume_greetings(effects);
+        self.resume_awaiting_boots(effects);
     }
 
     /// Marks `node` as reachable and resumes the work that waited for it.
     pub(crate) fn mark_reachable(&mut self, node: NodeId, effects: &mut Effects<Self>) {
         if self.unreachable.remove(&node) {
-            self.resume_greetings(effects);
+            self.resume_awaiting_boots(effects);
             self.reset_election_backoff(node, effects);
         }
     }

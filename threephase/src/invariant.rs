@@ -96,7 +96,8 @@ impl ThreePhaseInvariants {
             .next();
         let contradicting_node = contradicting_node.copied();
         let outcomes_agree = !history.is_committed() || history.aborted_nodes.is_empty();
-        let (is_committed, decided) = (history.is_committed(), history.committing_coordinator);
+        let (is_committed, committing_coordinator) =
+            (history.is_committed(), history.committing_coordinator);
         let (committed, aborted) = (
             history.committed_nodes.clone(),
             history.aborted_nodes.clone(),
@@ -111,7 +112,7 @@ impl ThreePhaseInvariants {
         })?;
         self.check(Property::Agreement, outcomes_agree, || {
             format!(
-                "{transaction}: committed at {committed:?}, aborted at {aborted:?}, committed by the coordinator {decided:?}"
+                "{transaction}: committed at {committed:?}, aborted at {aborted:?}, committed by the coordinator {committing_coordinator:?}"
             )
         })?;
         if !is_committed {
@@ -128,8 +129,8 @@ impl ThreePhaseInvariants {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Violation> {
-        let committed = self.history_of(transaction).is_committed();
-        let is_valid = outcome == Outcome::Abort || committed;
+        let is_committed = self.history_of(transaction).is_committed();
+        let is_valid = outcome == Outcome::Abort || is_committed;
         self.check(Property::ToldIsDurable, is_valid, || {
             format!("{transaction}: node {node} tells of a commit that no disk holds")
         })
@@ -187,12 +188,12 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 history.yes_voters.insert(node);
             }
             Record::Elected { epoch, .. } => {
-                let elected = history.joined_epochs.entry(node).or_insert(*epoch);
-                *elected = (*elected).max(*epoch);
+                let joined_epoch = history.joined_epochs.entry(node).or_insert(*epoch);
+                *joined_epoch = (*joined_epoch).max(*epoch);
             }
             Record::Attempted { epoch, .. } => {
-                let elected = history.joined_epochs.entry(node).or_insert(*epoch);
-                *elected = (*elected).max(*epoch);
+                let joined_epoch = history.joined_epochs.entry(node).or_insert(*epoch);
+                *joined_epoch = (*joined_epoch).max(*epoch);
                 history.attempts.insert((node, *epoch));
             }
             Record::Decided { outcome, .. } | Record::Over { outcome, .. } => {

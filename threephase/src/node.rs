@@ -253,7 +253,7 @@ impl ThreePhase {
         }
     }
 
-    /// Like [`Self::send`], but sends immediately if `depends_on`, on which the message depends, is
+    /// Like [`Self::send`], but sends immediately if the record at `depends_on` is
     /// already durable.
     pub(crate) fn send_after_record(
         &mut self,

@@ -58,11 +58,11 @@ impl ThreePhase {
         }
         // The abort may have overtaken this request and been dropped for lack of room. A yes vote
         // would then wait forever, because the other nodes have forgotten the transaction.
-        let dropped_aborts = self
+        let newest_dropped_abort = self
             .participant
             .newest_dropped_abort
             .get(&transaction.coordinator);
-        let may_be_aborted = dropped_aborts.is_some_and(|newest| transaction <= *newest);
+        let may_be_aborted = newest_dropped_abort.is_some_and(|newest| transaction <= *newest);
         if may_be_aborted || self.participant.transactions.len() >= self.config.options().parts_max
         {
             return self.send_vote(transaction, false, b"busy", effects);
@@ -344,13 +344,13 @@ impl ThreePhase {
         }
         match outcome {
             Outcome::Commit => {
-                let effect = RedoEntry {
+                let redo_entry = RedoEntry {
                     transaction,
                     redo: redo.clone(),
                     is_applied: false,
                     record: part.record,
                 };
-                self.participant.redo_log.insert(order, effect);
+                self.participant.redo_log.insert(order, redo_entry);
                 effects.emit(Event::Commit { transaction, redo });
             }
             Outcome::Abort => effects.emit(Event::Abort { transaction }),
@@ -396,8 +396,9 @@ impl ThreePhase {
             // The transaction is finished everywhere, and was replayed only to rebuild the
             // resource.
             None => {
-                let mut redo = self.participant.redo_log.iter();
-                let entry = redo.find(|(_, effect)| effect.transaction == transaction);
+                let mut redo_entries = self.participant.redo_log.iter();
+                let entry =
+                    redo_entries.find(|(_, redo_entry)| redo_entry.transaction == transaction);
                 entry.map(|(order, _)| *order)
             }
         };
@@ -418,12 +419,16 @@ impl ThreePhase {
     ) {
         for transaction in transactions {
             let part = self.participant.transactions.get(&transaction);
-            let mut redo = self.participant.redo_log.values();
-            let committed = redo.find(|effect| effect.transaction == transaction);
-            match (part.map(|part| part.state), committed) {
-                (_, Some(effect)) => {
-                    let redo = effect.redo.clone();
-                    effects.emit(Event::Commit { transaction, redo });
+            let mut redo_entries = self.participant.redo_log.values();
+            let committed_entry =
+                redo_entries.find(|redo_entry| redo_entry.transaction == transaction);
+            match (part.map(|part| part.state), committed_entry) {
+                (_, Some(redo_entry)) => {
+                    let redo_entries = redo_entry.redo.clone();
+                    effects.emit(Event::Commit {
+                        transaction,
+                        redo: redo_entries,
+                    });
                 }
                 (None | Some(State::Aborted { .. }), None) => {
                     effects.emit(Event::Abort { transaction });
@@ -431,8 +436,11 @@ impl ThreePhase {
                 // A checkpoint covers the commit, but the resource lost it because a lagging
                 // standby took over.
                 (Some(State::Committed { .. }), None) => {
-                    let redo = Bytes::new();
-                    effects.emit(Event::Commit { transaction, redo });
+                    let redo_entries = Bytes::new();
+                    effects.emit(Event::Commit {
+                        transaction,
+                        redo: redo_entries,
+                    });
                 }
                 // The transaction is being prepared or is in doubt.
                 (
@@ -451,8 +459,8 @@ impl Participant {
                 self.redo_log.remove(&order);
             }
             Kept::Log => {
-                if let Some(effect) = self.redo_log.get_mut(&order) {
-                    effect.is_applied = true;
+                if let Some(redo_entry) = self.redo_log.get_mut(&order) {
+                    redo_entry.is_applied = true;
                 }
             }
         }

@@ -24,7 +24,7 @@ pub enum Record {
         /// participant.
         oldest_live: Transaction,
     },
-    /// Participant: rejects all rounds before this one (`last_elected`). Forced before the report
+    /// Participant: rejects all rounds before this one (E3PC's `last_elected`). Forced before the report
     /// is sent. If it were lost, the participant could obey a coordinator that its own report
     /// deposed.
     Elected {
@@ -33,7 +33,7 @@ pub enum Record {
         /// The round.
         epoch: Epoch,
     },
-    /// Participant: pre-committed or pre-aborted in a round (`last_attempt`), and rejects all
+    /// Participant: pre-committed or pre-aborted in a round (E3PC's `last_attempt`), and rejects all
     /// earlier rounds. Forced before the acknowledgement. If it were lost, other sites could decide
     /// as if no coordinator had counted this attempt.
     Attempted {

@@ -99,7 +99,7 @@ impl ThreePhase {
                 redo,
             } => {
                 self.participant.commit_count = self.participant.commit_count.max(order);
-                let effect = RedoEntry {
+                let redo_entry = RedoEntry {
                     transaction,
                     redo,
                     is_applied: false,
@@ -107,11 +107,11 @@ impl ThreePhase {
                 };
                 self.participant
                     .redo_log
-                    .get_or_insert_with(order, || effect);
+                    .get_or_insert_with(order, || redo_entry);
             }
             Record::Checkpoint { state, open } => {
                 let redo = &mut self.participant.redo_log;
-                redo.retain(|_, effect| open.contains(&effect.transaction));
+                redo.retain(|_, redo_entry| open.contains(&redo_entry.transaction));
                 self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
             }
         }
@@ -135,13 +135,13 @@ impl ThreePhase {
                 if is_read_only(&redo) {
                     return;
                 }
-                let effect = RedoEntry {
+                let redo_entry = RedoEntry {
                     transaction,
                     redo,
                     is_applied: false,
                     record: part.record,
                 };
-                self.participant.redo_log.insert(order, effect);
+                self.participant.redo_log.insert(order, redo_entry);
             }
             Outcome::Abort => {
                 // The log does not show whether the resource applied the abort. A read-only
@@ -211,11 +211,11 @@ impl ThreePhase {
             let state = state.clone();
             effects.emit(Event::Restore { state });
         }
-        for (order, effect) in self.participant.redo_log.iter() {
-            let transaction = effect.transaction;
+        for (order, redo_entry) in self.participant.redo_log.iter() {
+            let transaction = redo_entry.transaction;
             effects.emit(Event::Commit {
                 transaction,
-                redo: effect.redo.clone(),
+                redo: redo_entry.redo.clone(),
             });
             // The transaction is not finished until the resource has applied it again.
             if let Some(part) = self.participant.transactions.get_mut(&transaction)

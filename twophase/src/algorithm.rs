@@ -31,9 +31,12 @@ impl Algorithm for TwoPhase {
     fn ignored_options(options: &Options, is_nested: bool) -> Vec<String> {
         let defaults = Options::default();
         // Shards and a replicated coordinator set the last two values themselves.
-        let unset = [defaults.coordinator, None, Some(HOSTED)];
+        let implicit_coordinators = [defaults.coordinator, None, Some(HOSTED)];
         let fields = [
-            ("coordinator", !unset.contains(&options.coordinator)),
+            (
+                "coordinator",
+                !implicit_coordinators.contains(&options.coordinator),
+            ),
             ("service", options.service != defaults.service),
         ];
         let ignored = fields.iter().filter(|(_, is_set)| is_nested && *is_set);

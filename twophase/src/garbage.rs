@@ -34,8 +34,8 @@ impl OldestRecord {
         self.0.0
     }
 
-    fn is_before(self, before: Lsn) -> bool {
-        self.0.is_some_and(|oldest| oldest < before)
+    fn is_before(self, before_lsn: Lsn) -> bool {
+        self.0.is_some_and(|oldest| oldest < before_lsn)
     }
 }
 
@@ -166,27 +166,27 @@ impl Part {
 
 // On disk.
 impl TwoPhase {
-    /// Rewrites the live records below `before`, a few per call, and releases that log prefix once
+    /// Rewrites the live records below `before_lsn`, a few per call, and releases that log prefix once
     /// none is left.
-    pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
+    pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         let mut budget = self.config.options().reclaim_step;
-        let all_rewritten = self.rewrite_decisions(before, &mut budget, effects)
-            && self.rewrite_in_doubt(before, &mut budget, effects)
-            && self.rewrite_outcomes(before, &mut budget, effects)
-            && self.rewrite_checkpoint_and_redo(before, &mut budget, effects);
+        let all_rewritten = self.rewrite_decisions(before_lsn, &mut budget, effects)
+            && self.rewrite_in_doubt(before_lsn, &mut budget, effects)
+            && self.rewrite_outcomes(before_lsn, &mut budget, effects)
+            && self.rewrite_checkpoint_and_redo(before_lsn, &mut budget, effects);
         if all_rewritten {
-            effects.release(before);
+            effects.release(before_lsn);
         }
     }
 
     fn rewrite_decisions(
         &mut self,
-        before: Lsn,
+        before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         for (transaction, live) in self.coordinator.live.iter_mut() {
-            if !live.oldest_record.is_before(before) {
+            if !live.oldest_record.is_before(before_lsn) {
                 continue;
             }
             let record = match &live.phase {
@@ -216,7 +216,7 @@ impl TwoPhase {
 
     fn rewrite_in_doubt(
         &mut self,
-        before: Lsn,
+        before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
@@ -242,7 +242,7 @@ impl TwoPhase {
             else {
                 continue;
             };
-            if !prepared.record.is_before(before) {
+            if !prepared.record.is_before(before_lsn) {
                 continue;
             }
             if !try_spend_budget(budget) {
@@ -271,12 +271,12 @@ impl TwoPhase {
     /// may still ask for these outcomes, and only this participant knows them.
     fn rewrite_outcomes(
         &mut self,
-        before: Lsn,
+        before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         for (transaction, (heuristic, actual, record)) in &mut self.participant.damage {
-            if record.is_before(before) {
+            if record.is_before(before_lsn) {
                 *record = OldestRecord::new(effects.persist_lazily(Record::Damage {
                     transaction: *transaction,
                     by_hand: *heuristic,
@@ -285,7 +285,7 @@ impl TwoPhase {
             }
         }
         for (transaction, record) in &mut self.participant.unilateral_aborts {
-            if !record.is_before(before) {
+            if !record.is_before(before_lsn) {
                 continue;
             }
             if !try_spend_budget(budget) {
@@ -306,7 +306,7 @@ impl TwoPhase {
                 continue;
             };
             // A commit that is still in `redo` is rewritten by `rewrite_checkpoint_and_redo`.
-            if !decision_record.is_before(before) || redo.contains_key(order) {
+            if !decision_record.is_before(before_lsn) || redo.contains_key(order) {
                 continue;
             }
             if !try_spend_budget(budget) {
@@ -323,13 +323,13 @@ impl TwoPhase {
 
     fn rewrite_checkpoint_and_redo(
         &mut self,
-        before: Lsn,
+        before_lsn: Lsn,
         budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         let open = self.participant.open_commits();
         if let Some((state, record)) = &mut self.participant.checkpoint
-            && record.is_before(before)
+            && record.is_before(before_lsn)
         {
             // List every commit that is open now, because the commits after the old checkpoint are
             // rewritten after this record anyway.
@@ -340,7 +340,7 @@ impl TwoPhase {
         }
         let Participant { parts, redo, .. } = &mut self.participant;
         for (order, redo_entry) in redo.iter_mut() {
-            if !redo_entry.record.is_before(before) {
+            if !redo_entry.record.is_before(before_lsn) {
                 continue;
             }
             let transaction = redo_entry.transaction;

@@ -165,7 +165,7 @@ impl TwoPhaseInvariants {
         let is_decision_reversed = history.is_decision_reversed;
         let is_commit = history.decision == Some(Outcome::Commit);
         let missing_voter = history.missing_yes_vote(transaction).filter(|_| is_commit);
-        let has_ended = history.has_ended && is_commit;
+        let is_ended_commit = history.has_ended && is_commit;
         let lagging_node = history.must_acknowledge.iter().copied().find(|node| {
             !history.committed.contains(node) && !history.heuristic_nodes.contains(node)
         });
@@ -185,7 +185,7 @@ impl TwoPhaseInvariants {
                 format!("{transaction} was decided to commit without the vote of {missing_voter:?}")
             })?;
         }
-        if has_ended {
+        if is_ended_commit {
             self.check(
                 Property::AcknowledgedIsDurable,
                 lagging_node.is_none(),
@@ -282,8 +282,9 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 participants,
                 ..
             } => {
-                history.is_decision_reversed |=
-                    history.decision.is_some_and(|before| before != *outcome);
+                history.is_decision_reversed |= history
+                    .decision
+                    .is_some_and(|earlier_decision| earlier_decision != *outcome);
                 history.decision.get_or_insert(*outcome);
                 if history.must_acknowledge.is_empty() {
                     history.must_acknowledge.clone_from(participants);

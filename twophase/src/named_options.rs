@@ -7,27 +7,27 @@ use consensus_core::{
     options::{LOCK_POLICIES, NamedOption, lock_policy},
 };
 
-type Named = NamedOption<Options>;
+type TwoPhaseOption = NamedOption<Options>;
 
-pub(crate) fn all() -> Vec<Named> {
+pub(crate) fn all() -> Vec<TwoPhaseOption> {
     vec![
-        Named::choice("locks", LOCK_POLICIES, |options, value| {
+        TwoPhaseOption::choice("locks", LOCK_POLICIES, |options, value| {
             options.service.policy = lock_policy(value)
         }),
-        Named::choice("coordinator", "first|any", |options, value| {
+        TwoPhaseOption::choice("coordinator", "first|any", |options, value| {
             options.coordinator = (value == "first").then_some(NodeId(1))
         }),
-        Named::choice("presumption", "abort|commit|nothing", |options, value| {
+        TwoPhaseOption::choice("presumption", "abort|commit|nothing", |options, value| {
             options.presumption = match value {
                 "commit" => Presumption::Commit,
                 "nothing" => Presumption::Nothing,
                 _ => Presumption::Abort,
             };
         }),
-        Named::choice("one_phase", "on|off", |options, value| {
+        TwoPhaseOption::choice("one_phase", "on|off", |options, value| {
             options.one_phase = value == "on"
         }),
-        Named::choice("read_only", "on|off", |options, value| {
+        TwoPhaseOption::choice("read_only", "on|off", |options, value| {
             options.read_only = value == "on"
         }),
     ]

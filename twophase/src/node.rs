@@ -151,7 +151,7 @@ impl TwoPhase {
                 {
                     self.forget_before(oldest_live);
                 }
-                let resolves_probe = self.resolves_probe(transaction);
+                let resolves_probe = self.is_probe(transaction);
                 self.on_decision(transaction, outcome, presumption, effects);
                 match resolves_probe {
                     true if from == transaction.coordinator => {
@@ -193,7 +193,7 @@ impl TwoPhase {
                     self.on_working(from, transaction);
                 }
                 self.on_undecided(from, transaction);
-                if from == transaction.coordinator && self.resolves_probe(transaction) {
+                if from == transaction.coordinator && self.is_probe(transaction) {
                     self.reset_inquiry_backoff(from, effects);
                 }
             }

@@ -81,9 +81,9 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let is_working = |part: &Part| matches!(part.state, State::Working { one_phase: true });
-        let older_transactions = transaction_lower_bound(coordinator, Boot(0))
+        let older_id_range = transaction_lower_bound(coordinator, Boot(0))
             ..transaction_lower_bound(coordinator, boot);
-        let older_transactions = self.participant.parts.range(older_transactions);
+        let older_transactions = self.participant.parts.range(older_id_range);
         let abandoned: Vec<Transaction> = older_transactions
             .filter(|(_, part)| is_working(part))
             .map(|(transaction, _)| *transaction)

@@ -194,7 +194,7 @@ impl Participant {
         in_doubt.map(|(transaction, _)| transaction)
     }
 
-    /// Rebuilds `in_doubt_parts` after replay.
+    /// Rebuilds `in_doubt` after replay.
     pub(crate) fn rebuild_in_doubt(&mut self) {
         self.in_doubt = self.scan_in_doubt().copied().collect();
     }
@@ -224,7 +224,7 @@ impl Participant {
     }
 
     pub(crate) fn in_doubt_since(&self) -> Option<Time> {
-        let in_doubt = self.in_doubt_parts().filter_map(|part| match &part.state {
+        let prepare_times = self.in_doubt_parts().filter_map(|part| match &part.state {
             State::Prepared(prepared)
             | State::Heuristic {
                 in_doubt_state: prepared,
@@ -232,17 +232,17 @@ impl Participant {
             } => Some(*prepared.since),
             _ => None,
         });
-        in_doubt.min()
+        prepare_times.min()
     }
 
     /// Summarizes the in-doubt transactions that hold locks. Excludes read-only transactions and
     /// those with a heuristic decision.
     pub(crate) fn unresolved(&self) -> Unresolved {
-        let prepared = self.in_doubt_parts().filter_map(|part| match &part.state {
+        let prepare_times = self.in_doubt_parts().filter_map(|part| match &part.state {
             State::Prepared(prepared) if !is_read_only(&prepared.redo) => Some(*prepared.since),
             _ => None,
         });
-        let (count, since) = (prepared.clone().count(), prepared.min());
+        let (count, since) = (prepare_times.clone().count(), prepare_times.min());
         Unresolved::new(count, since).with_damage(self.damage.len())
     }
 }

@@ -51,7 +51,8 @@ impl TwoPhase {
                 let previous_state =
                     core::mem::replace(&mut part.state, State::Aborted { is_applied: true });
                 // A read-only resource is not told the outcome.
-                if !matches!(previous_state, State::Prepared(doubt) if is_read_only(&doubt.redo)) {
+                if !matches!(previous_state, State::Prepared(prepared) if is_read_only(&prepared.redo))
+                {
                     self.participant.unconfirmed_aborts.insert(transaction);
                 }
                 self.participant.mark_heuristic_commit_wrong(transaction);
@@ -112,9 +113,9 @@ impl TwoPhase {
             self.coordinator.live.remove(&transaction);
             return;
         }
-        let mut record_lsn = OldestRecord::new(lsn);
+        let mut oldest_record = OldestRecord::new(lsn);
         if let Some(live) = self.coordinator.live.get(&transaction) {
-            record_lsn = live.oldest_record;
+            oldest_record = live.oldest_record;
         }
         let live = LiveTransaction {
             presumption,
@@ -129,7 +130,7 @@ impl TwoPhase {
             token: None,
             inquiries: Vec::new(),
             rounds: 0,
-            oldest_record: record_lsn,
+            oldest_record,
             since: IgnoredInEq::default(),
         };
         self.coordinator.live.insert(transaction, live);
@@ -206,7 +207,7 @@ impl TwoPhase {
                 decision_record: OldestRecord::new(lsn),
             };
         }
-        if let Some((redo, record_lsn)) = prepared_work
+        if let Some((redo, oldest_record)) = prepared_work
             && !is_read_only(&redo)
         {
             let redo_entry = RedoEntry {
@@ -214,7 +215,7 @@ impl TwoPhase {
                 redo,
                 is_applied: false,
                 is_contradicted,
-                record: record_lsn,
+                record: oldest_record,
             };
             if !self.participant.redo.contains_key(&order) {
                 self.participant.redo.insert(order, redo_entry);

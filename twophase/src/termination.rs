@@ -104,7 +104,7 @@ impl TwoPhase {
 
     /// Whether `transaction` is the probe for a coordinator that has been unresponsive, so that
     /// other in-doubt transactions are waiting on its response.
-    pub(crate) fn resolves_probe(&self, transaction: Transaction) -> bool {
+    pub(crate) fn is_probe(&self, transaction: Transaction) -> bool {
         let coordinator = transaction.coordinator;
         self.participant.retried_coordinators.contains(&coordinator)
             && self.oldest_in_doubt(coordinator) == Some(transaction)
@@ -130,10 +130,10 @@ impl TwoPhase {
         };
         let (me, coordinator) = (self.config.node(), transaction.coordinator);
         let presumption = part.presumption;
-        let mut participants: Vec<(NodeId, Boot)> = part.participants.clone();
-        participants.retain(|(node, _)| asks_peers && *node != me && *node != coordinator);
-        participants.insert(0, (coordinator, part.boot_of(coordinator)));
-        for (node, boot) in participants {
+        let mut recipients: Vec<(NodeId, Boot)> = part.participants.clone();
+        recipients.retain(|(node, _)| asks_peers && *node != me && *node != coordinator);
+        recipients.insert(0, (coordinator, part.boot_of(coordinator)));
+        for (node, boot) in recipients {
             let message = Message::Inquire {
                 transaction,
                 presumption,
@@ -152,9 +152,9 @@ impl TwoPhase {
         boot: Boot,
         effects: &mut Effects<Self>,
     ) {
-        let older_transactions = transaction_lower_bound(coordinator, Boot(0))
+        let older_id_range = transaction_lower_bound(coordinator, Boot(0))
             ..transaction_lower_bound(coordinator, boot);
-        let older_transactions = self.participant.in_doubt.range(older_transactions);
+        let older_transactions = self.participant.in_doubt.range(older_id_range);
         let in_doubt: Vec<Transaction> = older_transactions.copied().collect();
         for transaction in in_doubt {
             self.inquire(transaction, false, effects);
@@ -468,10 +468,10 @@ impl TwoPhase {
     ) {
         for transaction in transactions {
             let part = self.participant.parts.get(&transaction);
-            let redo_entry = self.participant.redo.values();
-            let mut redo_entry =
-                redo_entry.filter(|redo_entry| redo_entry.transaction == transaction);
-            match (part.map(|part| &part.state), redo_entry.next()) {
+            let redo_entries = self.participant.redo.values();
+            let mut matching_entries =
+                redo_entries.filter(|redo_entry| redo_entry.transaction == transaction);
+            match (part.map(|part| &part.state), matching_entries.next()) {
                 (_, Some(redo_entry)) => {
                     let redo = redo_entry.redo.clone();
                     effects.emit(Event::Commit { transaction, redo });

@@ -73,7 +73,7 @@ fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
         };
         let mut nodes = Bare::new(NODES, &options);
         let (small_work, large_work) = (Bytes::from(vec![1; 16]), Bytes::from(vec![1; 1 << 16]));
-        // Sharing for the first time allocates the count.
+        // The first clone of a `Bytes` allocates its reference count.
         drop((small_work.clone(), large_work.clone()));
         run_until_idle(&mut nodes);
         run_transactions(&mut nodes, 200, &small_work);

@@ -82,9 +82,9 @@ impl Machine {
             let message = Message::decode(Bytes::copy_from_slice(bytes)).expect("a valid message");
             self.inputs.push(Input::Receive { from, message });
         }
-        let due = self.timers.iter().filter(|(_, due)| **due <= now);
+        let expired_timers = self.timers.iter().filter(|(_, due)| **due <= now);
         self.inputs
-            .extend(due.map(|(timer, _)| Input::Timer(*timer)));
+            .extend(expired_timers.map(|(timer, _)| Input::Timer(*timer)));
         self.timers.retain(|_, due| *due > now);
         self.stepper.step(
             &mut self.protocol,

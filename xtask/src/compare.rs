@@ -43,9 +43,9 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         return Ok(DONE);
     };
     let mut status = DONE;
-    for invalidated in invalidated {
+    for description in invalidated {
         status = FAILED;
-        crate::output::eshowln!("FAILED {invalidated}");
+        crate::output::eshowln!("FAILED {description}");
     }
     for regression in comparison.worse_by(percent / 100.0) {
         status = FAILED;

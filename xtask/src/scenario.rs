@@ -163,9 +163,9 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
         }
         return Ok(DONE);
     }
-    let file = load_if_path(&all_scenarios, &flags.name)?;
-    let selected = match &file {
-        Some(file) => file.iter().collect(),
+    let file_scenarios = load_if_path(&all_scenarios, &flags.name)?;
+    let selected = match &file_scenarios {
+        Some(scenarios) => scenarios.iter().collect(),
         None => select_scenarios(&all_scenarios, &flags.name)?,
     };
     let has_several_files = selected.windows(2).any(|pair| pair[0].file != pair[1].file);
@@ -301,11 +301,11 @@ fn stages_for_file(path: &Path, script: &str) -> Vec<Stage> {
     if let Some(stages) = declared_stages.or(crate_stages) {
         return stages;
     }
-    let unreadable_lines = |stage: &Stage| (stage.parse_errors)(script).len();
-    let fewest_errors = STAGES.iter().map(unreadable_lines).min();
+    let error_count = |stage: &Stage| (stage.parse_errors)(script).len();
+    let fewest_errors = STAGES.iter().map(error_count).min();
     let best = STAGES
         .iter()
-        .filter(|stage| Some(unreadable_lines(stage)) == fewest_errors);
+        .filter(|stage| Some(error_count(stage)) == fewest_errors);
     best.copied().collect()
 }
 
@@ -333,8 +333,8 @@ fn select_scenarios<'a>(
         .filter(|scenario| scenario.name.starts_with(name))
         .collect();
     let is_single_file = |matches: &[&Scenario]| {
-        let names = matches.iter().map(|scenario| &scenario.file);
-        names.collect::<SortedSet<_>>().len() == 1
+        let files = matches.iter().map(|scenario| &scenario.file);
+        files.collect::<SortedSet<_>>().len() == 1
     };
     match (&exact_matches[..], &prefix_matches[..]) {
         (matches, _) if is_single_file(matches) => Ok(exact_matches),

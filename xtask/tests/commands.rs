@@ -64,10 +64,10 @@ impl TestDir {
         link.to_str().expect("the path is text").to_owned()
     }
 
-    /// A shell script in place of `ssh`: `prelude` finds the name of the machine in `$1`, and the command for it in `$2`.
-    fn fake_ssh(&self, prelude: &str) -> PathBuf {
+    /// A shell script in place of `ssh`: `body` finds the name of the machine in `$1`, and the command for it in `$2`.
+    fn fake_ssh(&self, body: &str) -> PathBuf {
         let ssh = self.path().join("ssh");
-        let script = format!("#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done\n{prelude}\n");
+        let script = format!("#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done\n{body}\n");
         fs::write(&ssh, script).expect("the test directory is writable");
         fs::set_permissions(&ssh, fs::Permissions::from_mode(0o700)).expect("it is ours");
         ssh
@@ -159,14 +159,14 @@ fn invalid_input_gives_one_line_and_status_2() {
 
 #[test]
 fn closed_stdout_ends_a_command_quietly() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"))
+    let mut child = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["sim", "--algorithm", "paxos", "--seed", "5", "--trace"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .expect("it can be run");
-    drop(command.stdout.take());
-    let output = command.wait_with_output().expect("it exits");
+    drop(child.stdout.take());
+    let output = child.wait_with_output().expect("it exits");
     let stderr = text(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(!stderr.contains("panicked"), "{stderr}");
@@ -339,7 +339,7 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
     assert!(!svg_path.exists());
 }
 
-/// The drawing beside the trace would be that of another run.
+/// Without the warning, an earlier drawing would be mistaken for that of this run.
 #[test]
 fn a_scenario_that_fails_is_not_drawn_and_warns() {
     let directory = TestDir::new();
@@ -458,13 +458,13 @@ fn a_cluster_continues_when_its_program_is_replaced() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("it can be run");
-    let node = format!("-{}-0/node-1.toml", child.id());
+    let node_pattern = format!("-{}-0/node-1.toml", child.id());
     let has_name = |pid: Pid| {
         let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()));
         name.is_ok_and(|name| name == "measured\n")
     };
     block_until("a node has the program's name", || {
-        let nodes = faults::node_processes(&node);
+        let nodes = faults::node_processes(&node_pattern);
         nodes.into_iter().any(|(pid, _)| has_name(pid))
     });
     fs::remove_file(&program).expect("it is ours");
@@ -577,7 +577,7 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
 
-    for (name, file, expected) in [
+    for (name, hosts_text, expected) in [
         (
             "lost",
             "127.0.0.1 ssh=nowhere\n".to_owned(),
@@ -598,7 +598,7 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
             "build one for that machine and name it with program=PATH",
         ),
     ] {
-        let output = run(&write_hosts_file(name, &file));
+        let output = run(&write_hosts_file(name, &hosts_text));
         let stderr = text(&output.stderr)
             .lines()
             .last()

@@ -74,15 +74,15 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Appends `batch` records and waits until at most `backlog` records are not durable.
-    fn append_and_wait(&mut self, batch: u64, backlog: u64) {
+    /// Appends `batch_records` records and waits until at most `backlog` records are not durable.
+    fn append_and_wait(&mut self, batch_records: u64, backlog: u64) {
         let mut append = Append::in_buffer(GroupId(0), Lsn(self.next_lsn), self.disk.buffer());
-        for _ in 0..batch {
+        for _ in 0..batch_records {
             append.push(|out| out.extend_from_slice(&PAYLOAD));
         }
         append.forced = true;
         self.disk.append(append);
-        self.next_lsn += batch;
+        self.next_lsn += batch_records;
         while self.durable_lsn + backlog < self.next_lsn - 1 {
             self.durable_lsn = self.durable_lsns.recv().unwrap().0;
         }
@@ -101,24 +101,24 @@ fn appends(c: &mut Criterion) {
         .sample_size(20)
         .warm_up_time(Duration::from_millis(300))
         .measurement_time(Duration::from_secs(2));
-    for batch in [1, 16, 256, 4096] {
+    for batch_records in [1, 16, 256, 4096] {
         group.throughput(Throughput::ElementsAndBytes {
-            elements: batch,
-            bytes: batch * PAYLOAD.len() as u64,
+            elements: batch_records,
+            bytes: batch_records * PAYLOAD.len() as u64,
         });
         // Criterion calls the closure once per sample. Set up the log only once, or its first write
         // would dominate the measurement.
-        if batch < 4096 {
+        if batch_records < 4096 {
             let (sender, durable_lsns) = channel();
             let mut log = Log::new(MemoryDisk::new(DurableSender(sender)), durable_lsns);
-            group.bench_function(format!("memory/batch{batch}"), |b| {
-                b.iter(|| log.append_and_wait(batch, 0));
+            group.bench_function(format!("memory/batch{batch_records}"), |b| {
+                b.iter(|| log.append_and_wait(batch_records, 0));
             });
         }
         let path = temporary_path("raw");
         let mut file = File::create(&path).unwrap();
-        let bytes = PAYLOAD.repeat(batch as usize);
-        group.bench_function(format!("raw/batch{batch}"), |b| {
+        let bytes = PAYLOAD.repeat(batch_records as usize);
+        group.bench_function(format!("raw/batch{batch_records}"), |b| {
             b.iter(|| {
                 file.write_all(&bytes).unwrap();
                 file.sync_data().unwrap();
@@ -126,16 +126,16 @@ fn appends(c: &mut Criterion) {
         });
         drop(file);
         std::fs::remove_file(path).unwrap();
-        for (name, backlog) in [("wal", 0), ("group", batch)] {
+        for (name, backlog) in [("wal", 0), ("group", batch_records)] {
             let path = temporary_path(name);
             format(&path, IDENTITY).unwrap();
             let (sender, durable_lsns) = channel();
             let opened =
                 Wal::open(&path, IDENTITY, Options::default(), DurableSender(sender)).unwrap();
             let mut log = Log::new(opened.wal, durable_lsns);
-            log.append_and_wait(batch, backlog);
-            group.bench_function(format!("{name}/batch{batch}"), |b| {
-                b.iter(|| log.append_and_wait(batch, backlog));
+            log.append_and_wait(batch_records, backlog);
+            group.bench_function(format!("{name}/batch{batch_records}"), |b| {
+                b.iter(|| log.append_and_wait(batch_records, backlog));
             });
             drop(log);
             remove_dir_all(path).unwrap();

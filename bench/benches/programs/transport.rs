@@ -227,8 +227,8 @@ fn transport(c: &mut Criterion) {
         let task = handle.spawn(async move { exchange(&mut *pair.lock().await, rounds).await });
         handle.block_on(task).expect("an answer")
     };
-    let pair_runtime = Arc::clone(&remote_runtime);
-    let setup_task = handle.spawn(async move { Arc::new(connect_udp_echo(&pair_runtime).await) });
+    let echo_runtime = Arc::clone(&remote_runtime);
+    let setup_task = handle.spawn(async move { Arc::new(connect_udp_echo(&echo_runtime).await) });
     let socket = handle.block_on(setup_task).expect("two sockets");
     c.bench_function("raw/echo", |b| {
         b.iter_custom(|rounds| {

@@ -44,7 +44,7 @@ async fn every_store_returns_the_written_value() {
 }
 
 #[tokio::test]
-async fn durable_store_responds_only_after_a_sync() {
+async fn durable_store_logs_every_acknowledged_write() {
     let temp_dir = tempfile::tempdir().unwrap();
     let directory = temp_dir.path().join("disk");
     let server = gateway(Baseline::UnreplicatedSync, &directory).unwrap();

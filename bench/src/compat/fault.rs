@@ -32,39 +32,41 @@ pub struct FaultReport {
     pub detail: Option<String>,
 }
 
-const PREFIX: &str = "planned for ";
-const END: &str = " s";
+const PLANNED_PREFIX: &str = "planned for ";
+const PLANNED_SUFFIX: &str = " s";
 const SEPARATOR: &str = "; ";
-const RECOVERY_PREFIX: &str = "the nodes served again after ";
-const SERVED_END: &str = " ms";
+const SERVED_PREFIX: &str = "the nodes served again after ";
+const SERVED_SUFFIX: &str = " ms";
 
 /// A detail without the time until the nodes served again, and that time.
 fn split_served(detail: &str) -> Option<(Option<&str>, f64)> {
     let (rest, ms) = detail
-        .strip_suffix(SERVED_END)?
-        .rsplit_once(RECOVERY_PREFIX)?;
+        .strip_suffix(SERVED_SUFFIX)?
+        .rsplit_once(SERVED_PREFIX)?;
     Some((rest.strip_suffix(SEPARATOR), ms.parse().ok()?))
 }
 
 /// The reverse of [`split_served`].
 fn with_served(rest: Option<&str>, ms: f64) -> String {
     let rest = rest.map_or_else(String::new, |rest| format!("{rest}{SEPARATOR}"));
-    format!("{rest}{RECOVERY_PREFIX}{ms}{SERVED_END}")
+    format!("{rest}{SERVED_PREFIX}{ms}{SERVED_SUFFIX}")
 }
 
-/// The moment in a detail, and the text after it.
-fn split(detail: &str) -> Option<(f64, Option<&str>)> {
+/// The planned time in a detail, and the text after it.
+fn split_planned(detail: &str) -> Option<(f64, Option<&str>)> {
     let (first, rest) = match detail.split_once(SEPARATOR) {
         Some((first, rest)) => (first, Some(rest)),
         None => (detail, None),
     };
-    let seconds = first.strip_prefix(PREFIX)?.strip_suffix(END)?;
+    let seconds = first
+        .strip_prefix(PLANNED_PREFIX)?
+        .strip_suffix(PLANNED_SUFFIX)?;
     Some((seconds.parse().ok()?, rest))
 }
 
-/// The reverse of [`split`].
-fn joined(seconds: f64, rest: Option<&str>) -> String {
-    let first = format!("{PREFIX}{seconds}{END}");
+/// The reverse of [`split_planned`].
+fn with_planned(seconds: f64, rest: Option<&str>) -> String {
+    let first = format!("{PLANNED_PREFIX}{seconds}{PLANNED_SUFFIX}");
     match rest {
         None => first,
         Some(rest) => format!("{first}{SEPARATOR}{rest}"),
@@ -89,7 +91,7 @@ impl FaultReport {
     pub fn planned_s(&self) -> Option<f64> {
         self.detail
             .as_deref()
-            .and_then(split)
+            .and_then(split_planned)
             .map(|(planned_s, _)| planned_s)
     }
 
@@ -114,11 +116,11 @@ impl FaultReport {
         let rest = self
             .detail
             .as_deref()
-            .and_then(|detail| match split(detail) {
+            .and_then(|detail| match split_planned(detail) {
                 Some((_, rest)) => rest,
                 None => Some(detail),
             });
-        self.detail = Some(joined(seconds, rest));
+        self.detail = Some(with_planned(seconds, rest));
     }
 }
 
@@ -129,7 +131,7 @@ impl From<FaultReport> for model::FaultReport {
             Some((rest, ms)) => (rest, Some(ms)),
             None => (detail, None),
         };
-        let (planned_s, detail) = match detail.and_then(split) {
+        let (planned_s, detail) = match detail.and_then(split_planned) {
             Some((planned, rest)) => (Some(planned), rest),
             None => (None, detail),
         };
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_planned_moment_has_a_field_in_the_file_and_leaves_the_detail_alone() {
+    fn planned_time_is_serialized_separately_from_the_detail() {
         let old = r#"{"kind":"kill","target":"leader","node":1,"at_s":3.7,"outage_ms":412.5}"#;
         for detail in [None, Some("node 1 refused; twice")] {
             let mut fault: FaultReport = serde_json::from_str(old).unwrap();

@@ -154,13 +154,13 @@ pub struct Environment {
 }
 
 /// Separates compiler and profile in [`Environment::rustc`].
-const PROFILE: &str = ", profile ";
+const PROFILE_SEPARATOR: &str = ", profile ";
 
 impl Environment {
     /// Returns the compiler and the Cargo profile. Older reports have no profile.
     #[must_use]
     pub fn build(&self) -> (&str, Option<&str>) {
-        match self.rustc.split_once(PROFILE) {
+        match self.rustc.split_once(PROFILE_SEPARATOR) {
             Some((rustc, profile)) => (rustc, Some(profile)),
             None => (&self.rustc, None),
         }
@@ -212,7 +212,7 @@ impl From<model::Environment> for Environment {
     fn from(new: model::Environment) -> Self {
         Self {
             rustc: match new.profile {
-                Some(profile) => format!("{}{PROFILE}{profile}", new.rustc),
+                Some(profile) => format!("{}{PROFILE_SEPARATOR}{profile}", new.rustc),
                 None => new.rustc,
             },
             git: new.git,

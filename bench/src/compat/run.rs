@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Marks the entry of the verdict that stores the details.
-const PREFIX: &str = "details: ";
+const DETAILS_PREFIX: &str = "details: ";
 
 /// One run of one algorithm, or of one baseline. The file also has the fields of its [`Details`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -180,7 +180,7 @@ impl From<model::PerOperation> for PerOperation {
 impl From<Run> for model::Run {
     fn from(old: Run) -> Self {
         let details = old.details();
-        let (placement, split) = Split::of(&old.placement);
+        let (placement, split) = Split::parse_placement(&old.placement);
         let mut new = Self {
             placement: placement.to_owned(),
             split,
@@ -300,21 +300,21 @@ impl From<model::Run> for Run {
 }
 
 const IDLE_PREFIX: &str = "idle: all nodes together use ";
-const END: &str = " % of a core";
+const IDLE_SUFFIX: &str = " % of a core";
 
-fn remark(cores: f64) -> String {
-    format!("{IDLE_PREFIX}{:.2}{END}", cores * 100.0)
+fn format_idle_cores(cores: f64) -> String {
+    format!("{IDLE_PREFIX}{:.2}{IDLE_SUFFIX}", cores * 100.0)
 }
 
-fn cores(remark: &str) -> Option<f64> {
-    let percent = remark.strip_prefix(IDLE_PREFIX)?.strip_suffix(END)?;
+fn parse_idle_cores(entry: &str) -> Option<f64> {
+    let percent = entry.strip_prefix(IDLE_PREFIX)?.strip_suffix(IDLE_SUFFIX)?;
     let hundredths = (percent.parse::<f64>().ok()? * 100.0).round();
     Some(hundredths / 10_000.0)
 }
 
 /// Whether an entry of a verdict stores the details instead of a reason.
-fn is_stored_in(entry: &str) -> bool {
-    entry.starts_with(PREFIX)
+fn is_details_entry(entry: &str) -> bool {
+    entry.starts_with(DETAILS_PREFIX)
 }
 
 impl Run {
@@ -322,7 +322,7 @@ impl Run {
     #[must_use]
     pub fn details(&self) -> Details {
         let mut entries = self.verdict.reasons.iter();
-        let stored = entries.find_map(|entry| entry.strip_prefix(PREFIX));
+        let stored = entries.find_map(|entry| entry.strip_prefix(DETAILS_PREFIX));
         stored
             .and_then(|json| serde_json::from_str(json).ok())
             .unwrap_or_default()
@@ -330,24 +330,29 @@ impl Run {
 
     /// Replaces the run's additional settings and results.
     pub fn set_details(&mut self, details: &Details) {
-        self.verdict.reasons.retain(|entry| !is_stored_in(entry));
+        self.verdict
+            .reasons
+            .retain(|entry| !is_details_entry(entry));
         if *details != Details::default() {
             let json = serde_json::to_string(details).expect("all keys are strings");
-            self.verdict.reasons.push(format!("{PREFIX}{json}"));
+            self.verdict.reasons.push(format!("{DETAILS_PREFIX}{json}"));
         }
     }
 
     /// The total number of cores that the nodes used while idle, or `None` if it was not measured.
     #[must_use]
     pub fn idle_cores(&self) -> Option<f64> {
-        self.verdict.reasons.iter().find_map(|remark| cores(remark))
+        self.verdict
+            .reasons
+            .iter()
+            .find_map(|entry| parse_idle_cores(entry))
     }
 
     /// Records how many cores its nodes used together while idle.
-    pub fn set_idle_cores(&mut self, used: f64) {
+    pub fn set_idle_cores(&mut self, used_cores: f64) {
         let reasons = &mut self.verdict.reasons;
-        reasons.retain(|remark| cores(remark).is_none());
-        reasons.push(remark(used));
+        reasons.retain(|entry| parse_idle_cores(entry).is_none());
+        reasons.push(format_idle_cores(used_cores));
     }
 
     /// The reasons why the run is invalid, and its warnings. Unlike [`Verdict::reasons`], this
@@ -355,13 +360,13 @@ impl Run {
     /// [`details`](Self::details).
     pub fn reasons(&self) -> impl Iterator<Item = &String> {
         let reasons = self.verdict.reasons.iter();
-        reasons.filter(|remark| cores(remark).is_none() && !is_stored_in(remark))
+        reasons.filter(|entry| parse_idle_cores(entry).is_none() && !is_details_entry(entry))
     }
 
     /// How its data was split.
     #[must_use]
     pub fn split(&self) -> Split {
-        Split::of(&self.placement).1
+        Split::parse_placement(&self.placement).1
     }
 
     pub(super) fn to_model(&self) -> model::Run {
@@ -436,7 +441,7 @@ impl Split {
     }
 
     /// The inverse of [`at`](Self::at).
-    fn of(placement: &str) -> (&str, Self) {
+    fn parse_placement(placement: &str) -> (&str, Self) {
         let split = || {
             let (location, last) = placement.rsplit_once(", ")?;
             let (count, unit) = last.split_once(' ')?;
@@ -459,7 +464,10 @@ mod tests {
     fn a_placement_is_read_as_it_was_written() {
         for split in [Split::Whole, Split::Groups(48), Split::Shards(1)] {
             for location in ["same host", "nodes on 10.0.0.1, 10.0.0.2"] {
-                assert_eq!(Split::of(&split.at(location)), (location, split));
+                assert_eq!(
+                    Split::parse_placement(&split.at(location)),
+                    (location, split)
+                );
             }
         }
     }

@@ -41,7 +41,7 @@ fn details_are_ordinary_fields_of_the_file() {
 
 #[test]
 fn runs_with_other_options_or_locations_are_not_repetitions() {
-    let run_with = |change: fn(&mut Details)| {
+    let is_repetition_after = |change: fn(&mut Details)| {
         let (mut run, mut details) = (sample(), Details::default());
         change(&mut details);
         run.set_details(&details);
@@ -49,12 +49,16 @@ fn runs_with_other_options_or_locations_are_not_repetitions() {
         let report = model::Report::new(String::new(), model::Environment::default(), runs);
         report.to_text().contains("in brackets")
     };
-    assert!(run_with(|details| details.retries = Some(2.0)));
-    assert!(!run_with(|details| {
+    assert!(is_repetition_after(|details| details.retries = Some(2.0)));
+    assert!(!is_repetition_after(|details| {
         details.options.insert("reads".into(), "lease".into());
     }));
-    assert!(!run_with(|details| details.sites.push(Site::default())));
-    assert!(!run_with(|details| details.regions.push("ireland".into())));
+    assert!(!is_repetition_after(|details| details
+        .sites
+        .push(Site::default())));
+    assert!(!is_repetition_after(|details| details
+        .regions
+        .push("ireland".into())));
 }
 
 #[test]
@@ -120,7 +124,7 @@ fn conversion_preserves_the_load() {
 
 /// Release 0.1.2 wrote the fixture, by joining two of its reports with `--mixed`.
 #[test]
-fn report_of_release_0_1_2_opens_whole() {
+fn report_of_release_0_1_2_round_trips_without_loss() {
     let text = include_str!("../../testdata/report-0.1.2.json");
     let new: model::Report = serde_json::from_str(text).unwrap();
     let old: Report = serde_json::from_str(text).unwrap();

@@ -427,7 +427,7 @@ where
             }
             let now = self.world.now();
             for (node, event) in events {
-                let prepared_storage = Kept::Resource;
+                let outcome_storage = Kept::Resource;
                 let request = match event {
                     Event::Prepare { transaction, work } => {
                         self.voted_at.insert(node, now);
@@ -438,14 +438,14 @@ where
                         self.outcomes.entry(node).or_insert((now, Outcome::Commit));
                         Request::Done {
                             transaction,
-                            kept: prepared_storage,
+                            kept: outcome_storage,
                         }
                     }
                     Event::Abort { transaction } => {
                         self.outcomes.entry(node).or_insert((now, Outcome::Abort));
                         Request::Done {
                             transaction,
-                            kept: prepared_storage,
+                            kept: outcome_storage,
                         }
                     }
                     _ => continue,

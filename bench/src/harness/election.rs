@@ -143,14 +143,14 @@ impl Election {
         let mut commands = Commands::default();
         commands.push(b"newest");
         let token = None;
-        let appends = world.sent_of("Append");
+        let appends_before = world.sent_of("Append");
         world
             .input(
                 index_of(leader),
                 Input::Request(Request::Propose { token, commands }),
             )
             .map_err(|e| e.to_string())?;
-        run_until(world, |world| world.sent_of("Append") > appends)?;
+        run_until(world, |world| world.sent_of("Append") > appends_before)?;
         lagging.iter().for_each(|node| world.mend(leader, *node));
         let next_heartbeat_at = last_heartbeat_at + self.heartbeat_interval();
         run_until_time(world, next_heartbeat_at)?;
@@ -227,15 +227,15 @@ pub fn cost(servers: u16, pre_vote: bool) -> Result<(u64, u64), String> {
 }
 
 /// Whether a cluster's first election ends without a leader. `alive` of `servers` start
-/// simultaneously, with free disks. `delay` is the one-way delay as a fraction of the width of the
+/// simultaneously, with free disks. `delay_fraction` is the one-way delay as a fraction of the width of the
 /// timeout range.
 ///
 /// # Errors
 /// If the options are invalid, or an invariant is violated.
-pub fn splits(servers: u16, alive: u16, delay: f64, seed: u64) -> Result<bool, String> {
+pub fn splits(servers: u16, alive: u16, delay_fraction: f64, seed: u64) -> Result<bool, String> {
     let timeout_spread = Duration::from_millis(100);
     let min_timeout = Duration::from_secs(1);
-    let delay = timeout_spread.mul_f64(delay);
+    let delay = timeout_spread.mul_f64(delay_fraction);
     let election = Election {
         servers,
         down: servers - alive,
@@ -267,14 +267,16 @@ pub fn splits(servers: u16, alive: u16, delay: f64, seed: u64) -> Result<bool, S
 /// The probability of a split vote: k of the other nodes become candidates within one delay of the
 /// first, for enough k [Ongaro14 §9.2].
 #[must_use]
-pub fn split_probability(servers: u16, alive: u16, delay: f64) -> f64 {
+pub fn split_probability(servers: u16, alive: u16, delay_fraction: f64) -> f64 {
     let candidates = alive - servers / 2 + 1;
     (candidates - 1..=alive)
         .map(|k| {
             let combinations = (0..k).fold(1.0, |combinations, i| {
                 combinations * f64::from(alive - i) / f64::from(i + 1)
             });
-            combinations * delay.powi(k.into()) * (1.0 - delay).powi((alive - k).into())
+            combinations
+                * delay_fraction.powi(k.into())
+                * (1.0 - delay_fraction).powi((alive - k).into())
         })
         .sum()
 }

@@ -266,10 +266,10 @@ where
             atomic_commit::Event::Commit { transaction, .. } => {
                 // The participant has its own storage, so the log may forget the transaction
                 // immediately.
-                let prepared_storage = atomic_commit::Kept::Resource;
+                let outcome_storage = atomic_commit::Kept::Resource;
                 submit(atomic_commit::Request::Done {
                     transaction,
-                    kept: prepared_storage,
+                    kept: outcome_storage,
                 });
                 1
             }

@@ -112,10 +112,10 @@ fn writing(name: &'static str, subject: &impl Subject) -> Result<Row, String> {
     })
 }
 
-fn measure_reads(name: &'static str, shards: u16) -> Result<Row, String> {
+fn measure_reads(name: &'static str, shard_count: u16) -> Result<Row, String> {
     let subject = ShardedTransaction {
         is_read_only: true,
-        ..ShardedTransaction::writing(shards)
+        ..ShardedTransaction::writing(shard_count)
     };
     Ok(Row {
         name,

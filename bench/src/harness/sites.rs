@@ -12,12 +12,12 @@ use std::time::Duration;
 /// Longer than any election with the options that suit these distances.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 
-/// The time from proposal to commit at a leader in site `leader` of [`SITES`], with one node per
+/// The time from proposal to commit at a leader in site `leader_site` of [`SITES`], with one node per
 /// site and free disks.
 ///
 /// # Errors
 /// If the options are invalid, an invariant is violated, or that node does not become the leader.
-pub fn commit_latency<A>(leader: usize, options: &A::Options) -> Result<Duration, String>
+pub fn commit_latency<A>(leader_site: usize, options: &A::Options) -> Result<Duration, String>
 where
     A: Algorithm<Request = Request, Event = Event>,
 {
@@ -34,19 +34,25 @@ where
     settle(&mut world)?;
     // Send the transfer request to the current leader or, if there is none, to the intended one.
     let known_leader = world.protocol(node_at_site(0)).and_then(A::leader);
-    let initial_leader = known_leader.unwrap_or(node_at_site(leader));
-    if known_leader != Some(node_at_site(leader)) {
+    let initial_leader = known_leader.unwrap_or(node_at_site(leader_site));
+    if known_leader != Some(node_at_site(leader_site)) {
         let request = Request::TransferLeadership {
             token: Token(1),
-            to: Some(node_at_site(leader)),
+            to: Some(node_at_site(leader_site)),
         };
         submit(&mut world, initial_leader, request)?;
         settle(&mut world)?;
     }
-    let is_leader =
-        world.protocol(node_at_site(leader)).and_then(A::leader) == Some(node_at_site(leader));
+    let is_leader = world
+        .protocol(node_at_site(leader_site))
+        .and_then(A::leader)
+        == Some(node_at_site(leader_site));
     if !is_leader {
-        return Err(format!("{} does not lead from {}", A::NAME, SITES[leader]));
+        return Err(format!(
+            "{} does not lead from {}",
+            A::NAME,
+            SITES[leader_site]
+        ));
     }
     world.take_told();
     let mut commands = Commands::default();
@@ -55,12 +61,12 @@ where
     let started_at = world.now();
     submit(
         &mut world,
-        node_at_site(leader),
+        node_at_site(leader_site),
         Request::Propose { token, commands },
     )?;
     loop {
         let committed = world.take_told().into_iter().any(|(node_id, event)| {
-            node_id == node_at_site(leader)
+            node_id == node_at_site(leader_site)
                 && matches!(event, Event::Committed(run) if run.kind() == EntryKind::Command)
         });
         if committed {

@@ -111,8 +111,8 @@ mod tests {
     use super::*;
 
     fn fixed_delay(nanoseconds: u64) -> Option<RangeInclusive<Duration>> {
-        let offset = Duration::from_nanos(nanoseconds);
-        Some(offset..=offset)
+        let delay = Duration::from_nanos(nanoseconds);
+        Some(delay..=delay)
     }
 
     #[test]

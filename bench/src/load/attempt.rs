@@ -134,7 +134,7 @@ impl<C: Caller> Load<C> {
         self.records.end(pending, ended_at, outcome, result);
     }
 
-    /// Sends a question, and again after every lock conflict, until it times out.
+    /// Sends a request, and again after every lock conflict, until it times out.
     async fn request_with_backoff(
         &self,
         client: &mut LoadClient,

@@ -25,7 +25,7 @@ const CONCURRENT_CONNECTS: usize = 16;
 
 /// The connections of a load. Clients at one site share a few of them.
 pub struct Connections {
-    /// Those of clients without a location.
+    /// The connections of clients without a location.
     default_connections: Vec<Connection>,
     site_connections: Vec<Vec<Connection>>,
     options: LoadOptions,
@@ -60,7 +60,7 @@ fn with_group_clients(connections: &[Client], groups: &[GroupId]) -> Vec<Connect
 }
 
 impl Connections {
-    /// Each of `connections` for all of these groups.
+    /// Shares each of `connections` between all `groups`.
     pub fn new(connections: &[Client], groups: &[GroupId]) -> Self {
         Self {
             default_connections: with_group_clients(connections, groups),
@@ -76,7 +76,7 @@ impl Connections {
         self
     }
 
-    /// Adds the lines of the next site.
+    /// Adds the connections of the next site.
     pub fn add_site(&mut self, connections: &[Client], groups: &[GroupId]) {
         self.site_connections
             .push(with_group_clients(connections, groups));
@@ -88,7 +88,7 @@ impl Connections {
         })
     }
 
-    /// Connects all lines of each site to the given node, as many at a time as a node accepts from
+    /// Opens each site's connections to the given node, as many at a time as a node accepts from
     /// one machine. The first operation retries a connection that fails here.
     pub async fn open(&self, routes: &BTreeSet<(Option<usize>, NodeId)>, timeout: Duration) {
         let mut targets = Vec::new();

@@ -152,11 +152,11 @@ mod tests {
     fn keys_are_spread_deterministically_over_all_groups() {
         let groups = Groups::new(48, 3);
         let group_of = |number| groups.of(0, Some(&Operation::Get { key: key(number) }));
-        let mut keys = [0; 48];
-        (0..10_000).for_each(|number| keys[group_of(number)] += 1);
+        let mut key_counts = [0; 48];
+        (0..10_000).for_each(|number| key_counts[group_of(number)] += 1);
         // The expected count per group is 208, and six standard deviations are 86.
-        let is_balanced = keys.iter().all(|keys| (122..295).contains(keys));
-        assert!(is_balanced, "{keys:?}");
+        let is_balanced = key_counts.iter().all(|count| (122..295).contains(count));
+        assert!(is_balanced, "{key_counts:?}");
         // Stored data is found only if this mapping never changes.
         let group_indices: Vec<_> = (0..5).map(group_of).collect();
         assert_eq!(group_indices, [23, 16, 29, 30, 43]);

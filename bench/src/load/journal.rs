@@ -61,8 +61,8 @@ pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
     for time in times {
         journal.put_u64(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
-    let outcome = OUTCOMES.iter().position(|candidate| *candidate == outcome);
-    journal.put_u8(outcome.expect("all outcomes are listed") as u8);
+    let outcome_index = OUTCOMES.iter().position(|candidate| *candidate == outcome);
+    journal.put_u8(outcome_index.expect("all outcomes are listed") as u8);
 }
 
 /// The entries of a journal, each with its client; none for an entry that is damaged or incomplete.

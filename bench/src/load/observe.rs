@@ -58,8 +58,8 @@ struct ShardLiveness {
 }
 
 impl ShardLiveness {
-    fn has_responded_since(&self, started_at: Duration) -> bool {
-        Duration::from_micros(self.last_response_micros.load(Relaxed)) > started_at
+    fn has_responded_since(&self, since: Duration) -> bool {
+        Duration::from_micros(self.last_response_micros.load(Relaxed)) > since
     }
 }
 
@@ -151,9 +151,9 @@ impl<C: Caller> Load<C> {
             let now = self.now();
             match outcome {
                 Outcome::Done => {
-                    let now = now.as_micros() as u64;
+                    let now_micros = now.as_micros() as u64;
                     for shard in shards {
-                        shard.last_response_micros.fetch_max(now, Relaxed);
+                        shard.last_response_micros.fetch_max(now_micros, Relaxed);
                     }
                     return true;
                 }

@@ -102,8 +102,8 @@ pub(super) fn start<C: Caller>(
         let pacer_thread = tokio::task::spawn_blocking(move || {
             run_schedule(&load, &pools, schedule, &stop_rx, &runtime)
         });
-        if let Ok(clients) = pacer_thread.await {
-            clients.join_all().await;
+        if let Ok(client_tasks) = pacer_thread.await {
+            client_tasks.join_all().await;
         }
     });
     Ok(pacer)
@@ -133,7 +133,7 @@ fn run_schedule<C: Caller>(
     stop_rx: &Receiver<()>,
     runtime: &Handle,
 ) -> JoinSet<()> {
-    let mut clients = JoinSet::new();
+    let mut client_tasks = JoinSet::new();
     let start_times = schedule.take_while(|time| *time < load.window.end());
     for (intended_start, pool) in start_times.zip(pools.iter().cycle()) {
         // A generator on another machine runs the clients of that site, from the same schedule.
@@ -162,12 +162,12 @@ fn run_schedule<C: Caller>(
         if let Some(client) = idle_client {
             let work =
                 run_client_until_idle(Arc::clone(load), Arc::clone(pool), client, intended_start);
-            clients.spawn_on(work, runtime);
+            client_tasks.spawn_on(work, runtime);
         }
         // Finished tasks are collected regularly, or they would accumulate.
-        while clients.try_join_next().is_some() {}
+        while client_tasks.try_join_next().is_some() {}
     }
-    clients
+    client_tasks
 }
 
 /// Performs one scheduled operation, then any that are queued.

@@ -26,7 +26,7 @@ const MAX_CONTINUOUS_WAIT_GAP: Duration = Duration::from_millis(10);
 /// its lease expires, so the outage of reads may begin later than that of writes.
 pub struct Outages {
     fault_count: usize,
-    outages: Mutex<Vec<FaultObservations>>,
+    observations: Mutex<Vec<FaultObservations>>,
 }
 
 /// A period of unavailability after a fault.
@@ -141,7 +141,7 @@ impl GroupActivity {
         self.last_failed_end = self.last_failed_end.max(Some(ended_at));
         self.first_failed_start = Some(
             self.first_failed_start
-                .map_or(started, |first_request_at| first_request_at.min(started)),
+                .map_or(started, |failed_start| failed_start.min(started)),
         );
     }
 
@@ -173,10 +173,10 @@ impl GroupActivity {
         let first_request_at = self
             .first_failed_start
             .take()
-            .map_or(started, |first_request_at| first_request_at.min(started));
-        for candidate_gaps in &self.candidate_gaps {
-            let since = candidate_gaps.since.max(first_request_at);
-            let duration = (candidate_gaps.since + candidate_gaps.lasted).saturating_sub(since);
+            .map_or(started, |failed_start| failed_start.min(started));
+        for gap in &self.candidate_gaps {
+            let since = gap.since.max(first_request_at);
+            let duration = (gap.since + gap.lasted).saturating_sub(since);
             if duration > self.longest_outage.lasted {
                 self.longest_outage = Away {
                     since,
@@ -186,7 +186,7 @@ impl GroupActivity {
         }
         let longest_outage = self.longest_outage.lasted;
         self.candidate_gaps
-            .retain(|candidate_gaps| candidate_gaps.lasted > longest_outage);
+            .retain(|gap| gap.lasted > longest_outage);
         self.last_completed_at = self.last_completed_at.max(ended_at);
     }
 }
@@ -310,7 +310,7 @@ fn longer_outage(first: Away, second: Away) -> Away {
 impl Outages {
     /// No fault has taken effect yet.
     pub fn new(fault_count: usize, groups: usize) -> Self {
-        let outage = FaultObservations {
+        let observations = FaultObservations {
             times: FaultTimes::default(),
             writes: vec![GroupActivity::default(); groups],
             has_client_writes: false,
@@ -318,12 +318,14 @@ impl Outages {
         };
         Self {
             fault_count,
-            outages: Mutex::new(vec![outage; fault_count]),
+            observations: Mutex::new(vec![observations; fault_count]),
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<FaultObservations>> {
-        self.outages.lock().unwrap_or_else(PoisonError::into_inner)
+        self.observations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether there are no faults.
@@ -371,8 +373,8 @@ impl Outages {
 
     /// A group has completed a probe.
     pub fn probed(&self, group: usize, started: Duration, ended_at: Duration) {
-        for outage in self.lock().iter_mut() {
-            outage.writes[group].record_success(outage.times, started, ended_at);
+        for observations in self.lock().iter_mut() {
+            observations.writes[group].record_success(observations.times, started, ended_at);
         }
     }
 
@@ -425,18 +427,21 @@ impl Outages {
         let gap = fault.outage(traffic)?;
         // If no operation of this kind was waiting, the clients of a closed loop may all have been
         // waiting with the other kind. Their outage then lasted beyond the nodes' recovery.
-        let kind = match traffic.kind {
+        let other_kind = match traffic.kind {
             Kind::Read => Kind::Write,
             Kind::Write => Kind::Read,
         };
-        let other = fault.outage(Traffic { kind, ..traffic });
+        let other_outage = fault.outage(Traffic {
+            kind: other_kind,
+            ..traffic
+        });
         let mut groups = fault.groups(traffic)?.iter();
         let had_no_waiting_client = fault.times.armed_at.is_none()
             && groups.all(|group| group.clients_waited_until.is_none());
         Some(
-            other
+            other_outage
                 .filter(|_| had_no_waiting_client)
-                .map_or(gap, |other| longer_outage(other, gap)),
+                .map_or(gap, |other_outage| longer_outage(other_outage, gap)),
         )
     }
 
@@ -459,9 +464,11 @@ impl Outages {
     }
 }
 
-/// Records the start of a new fault as the `next` of all earlier ones.
+/// Records the start of a new fault as the `next_fault_at` of all earlier ones.
 fn mark_next_fault(outages: &mut [FaultObservations], now: Duration) {
-    let fault_times = outages.iter_mut().map(|outage| &mut outage.times);
+    let fault_times = outages
+        .iter_mut()
+        .map(|observations| &mut observations.times);
     for earlier in fault_times.filter(|fault_times| fault_times.injected_at.is_some()) {
         earlier.next_fault_at.get_or_insert(now);
     }
@@ -595,7 +602,7 @@ mod tests {
         outages.done(0, ms(11), ms(12));
         outages.done(0, ms(500), ms(501));
         assert_eq!(outage_duration(&outages, 0), Some(ms(1)));
-        // An earlier one took long, and ends now.
+        // A slow operation that started earlier ends now.
         outages.done(0, ms(20), ms(502));
         assert_eq!(outage_duration(&outages, 0), Some(ms(481)));
     }

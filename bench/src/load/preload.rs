@@ -77,11 +77,11 @@ pub async fn fill<C: Caller>(
     mut on_progress: impl FnMut(u64),
 ) -> anyhow::Result<()> {
     let keys = load.workload.keys;
-    let clients = max_in_flight(load.workload.payload).min(CLIENTS_MAX);
-    let clients = clients.min(keys as usize) as u32;
+    let writer_count = max_in_flight(load.workload.payload).min(CLIENTS_MAX);
+    let writer_count = writer_count.min(keys as usize) as u32;
     let (next_key, written) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
-    for number in 0..clients {
+    for number in 0..writer_count {
         // Use client numbers that no measured client has, so that values stay unique.
         let mut client = load.client(u32::MAX - 2 - number)?;
         client.timeout = Some(WRITE_TIMEOUT);
@@ -113,20 +113,20 @@ pub async fn fill<C: Caller>(
                 Some(ended) => ended??,
             },
             _ = ticker.tick() => {
-                let now = written.load(Relaxed);
-                if now > last_written_count {
-                    (last_written_count, last_progress_at) = (now, Instant::now());
+                let written_count = written.load(Relaxed);
+                if written_count > last_written_count {
+                    (last_written_count, last_progress_at) = (written_count, Instant::now());
                 }
-                on_progress(now);
+                on_progress(written_count);
                 let elapsed = started_at.elapsed();
                 if last_progress_at.elapsed() > STALL_TIMEOUT
                     || elapsed > PRELOAD_TIMEOUT
-                    || is_far_too_slow(now, keys, elapsed)
+                    || is_far_too_slow(written_count, keys, elapsed)
                 {
-                    let bytes = keys.saturating_mul(load.workload.payload as u64) >> 20;
+                    let total_mib = keys.saturating_mul(load.workload.payload as u64) >> 20;
                     bail!(
-                        "the keys for reads could not be preloaded: {now} of {keys} after {} s, \
-                         and {} s is the limit; all would be {bytes} MiB per node, so use fewer \
+                        "the keys for reads could not be preloaded: {written_count} of {keys} after {} s, \
+                         and {} s is the limit; all would be {total_mib} MiB per node, so use fewer \
                          --keys or a smaller --payload",
                         elapsed.as_secs(),
                         PRELOAD_TIMEOUT.as_secs()

@@ -24,7 +24,7 @@ const MIN_READERS: u32 = 128;
 /// possibly at another node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a log, where no other node could serve the read sooner.
-const LOG_TIMEOUT: Duration = Duration::from_secs(8);
+const LOG_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause before a retry.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -66,13 +66,13 @@ pub async fn read_written<C: Caller>(
     let concurrency = concurrency.min(max_in_flight(load.workload.payload));
     for reader in 0..concurrency.min(count) {
         let mut client = load.client(FIRST_READER_NUMBER - reader as u32)?;
-        let timeout = load.slack
+        let attempt_timeout = load.slack
             + if client.keeps_session() {
-                LOG_TIMEOUT
+                LOG_ATTEMPT_TIMEOUT
             } else {
                 ATTEMPT_TIMEOUT
             };
-        client.timeout = Some(timeout.max(load.window.timeout));
+        client.timeout = Some(attempt_timeout.max(load.window.timeout));
         let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {
             let mut unread = 0;

@@ -57,11 +57,11 @@ impl Accounts {
         });
         // Put the note on the first account's shard, so that it involves no additional shard.
         let shard = shard_index(&key(self.number, 0), self.shards);
-        let note = Step::Put {
+        let note_step = Step::Put {
             key: non_account_key_on_shard(shard, self.number, self.shards),
             value: note,
         };
-        let steps = append_steps.chain([note]).collect();
+        let steps = append_steps.chain([note_step]).collect();
         let change = Transaction {
             element,
             accounts: self,
@@ -159,7 +159,7 @@ impl Transaction {
     }
 }
 
-/// The number of the accounts that a transaction has changed.
+/// The account number that a transaction has changed at every bank.
 pub(super) fn changed_account_number(entry: &Entry) -> Option<u64> {
     Some(entry.appended.first()? / BANKS_MAX)
 }

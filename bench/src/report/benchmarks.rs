@@ -84,15 +84,15 @@ fn collect_measurements(directory: &Path, since: SystemTime, measurements: &mut 
 }
 
 fn read_measurement(directory: &Path, since: SystemTime) -> Option<Measurement> {
-    let estimates = directory.join("estimates.json");
-    let modified = fs::metadata(&estimates).ok()?.modified().ok()?;
+    let estimates_path = directory.join("estimates.json");
+    let modified = fs::metadata(&estimates_path).ok()?.modified().ok()?;
     // A result from the future was saved before the clock was set back, or on another machine.
     if !(since..SystemTime::now() + CLOCK_SKEW).contains(&modified) {
         return None;
     }
     let parse = |file: &Path| serde_json::from_slice::<Value>(&fs::read(file).ok()?).ok();
     let (estimates, benchmark) = (
-        parse(&estimates)?,
+        parse(&estimates_path)?,
         parse(&directory.join("benchmark.json"))?,
     );
     // Criterion prints the slope where it has one, and otherwise the mean.
@@ -156,15 +156,18 @@ fn render(measurements: &[Measurement]) -> String {
     let mut cells: Vec<Cell> = measurements.iter().filter_map(to_cell).collect();
     cells.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
     let mut text = String::new();
-    for (number, title) in TITLES.into_iter().enumerate() {
+    for (table_index, title) in TITLES.into_iter().enumerate() {
         let cells: Vec<&Cell> = cells
             .iter()
-            .filter(|cell| cell.table_index == number)
+            .filter(|cell| cell.table_index == table_index)
             .collect();
         if !cells.is_empty() {
             text.push_str(&format!("\n{title}\n{}", render_table(&cells)));
-            for kind in cells.chunk_by(|a, b| a.sort_key.0 == b.sort_key.0) {
-                text.push_str(&wrap_paragraph(SETUPS[number][kind[0].sort_key.0], "- "));
+            for same_kind_cells in cells.chunk_by(|a, b| a.sort_key.0 == b.sort_key.0) {
+                text.push_str(&wrap_paragraph(
+                    SETUPS[table_index][same_kind_cells[0].sort_key.0],
+                    "- ",
+                ));
             }
         }
     }

@@ -10,7 +10,7 @@ use super::{
     group::{RunGroup, groups, is_repetition},
     layout::Layout,
     model::{Report, Run},
-    table::setting,
+    table::describe_setting,
 };
 use crate::{
     baseline::Baseline,
@@ -123,7 +123,11 @@ fn is_own_algorithm(group: &RunGroup<'_>) -> bool {
 }
 
 fn title(group: &RunGroup<'_>) -> String {
-    format!("{}, {}", group.first().title(), setting(group.first()))
+    format!(
+        "{}, {}",
+        group.first().title(),
+        describe_setting(group.first())
+    )
 }
 
 /// The side of 1 on which a ratio certainly lies, if its interval shows that.
@@ -169,24 +173,24 @@ impl Diff {
         let mut comparison = Self::default();
         let mut pairs = Vec::new();
         for a in &first_groups {
-            let subject = title(a);
+            let row_title = title(a);
             let counterpart = second_groups
                 .iter()
                 .find(|b| is_repetition(a.first(), b.first()));
             match counterpart {
                 None => {
                     comparison.left_out.push(format!(
-                        "{subject}: {}",
+                        "{row_title}: {}",
                         unmatched_reason(a.first(), &second_groups)
                     ));
                     // The shares of a searched rate depend on the search, which is judged itself.
                     if is_own_algorithm(a) && a.first().share.is_none() {
-                        comparison.missing.push(subject);
+                        comparison.missing.push(row_title);
                     }
                 }
                 Some(b) if [a, b].iter().any(|g| !g.is_valid() || !g.is_safe()) => comparison
                     .left_out
-                    .push(format!("{subject}: a run is invalid or broke a property")),
+                    .push(format!("{row_title}: a run is invalid or broke a property")),
                 Some(b) if !is_same_rate(a, b) => {
                     let title = a.first().title();
                     let line = format!("{title}, shares of the searched rate: the rates differ");
@@ -208,13 +212,13 @@ impl Diff {
             + searched::count(first, second))
         .max(1);
         for (a, b) in pairs {
-            let subject = title(a);
+            let row_title = title(a);
             for metric in &METRICS {
-                match compare_metric(&subject, metric, a, b, row_count) {
-                    Ok(differences) => comparison.differences.extend(differences),
+                match compare_metric(&row_title, metric, a, b, row_count) {
+                    Ok(change) => comparison.differences.extend(change),
                     Err(error) => comparison
                         .left_out
-                        .push(format!("{subject}, {}: {error}", metric.name)),
+                        .push(format!("{row_title}, {}: {error}", metric.name)),
                 }
             }
         }
@@ -226,7 +230,7 @@ impl Diff {
                 .iter()
                 .any(|a| is_repetition(a.first(), b.first()))
             {
-                let (run, setting) = (b.first(), setting(b.first()));
+                let (run, setting) = (b.first(), describe_setting(b.first()));
                 let left_out = format!("{}, {setting}: only in the second", run.title());
                 comparison.left_out.push(left_out);
             }
@@ -477,7 +481,7 @@ fn invalid_reason(group: &RunGroup<'_>) -> String {
 /// Returns `None` if the metric is zero in both reports, such as syncs in memory, or if service
 /// resumed in neither. `row_count` is the number of rows that the comparison judges.
 fn compare_metric(
-    subject: &str,
+    row_title: &str,
     metric: &Metric,
     a: &RunGroup<'_>,
     b: &RunGroup<'_>,
@@ -536,7 +540,7 @@ fn compare_metric(
         ratio.value - 1.0
     };
     Ok(Some(Change {
-        what: subject.to_owned(),
+        what: row_title.to_owned(),
         metric: metric.name,
         ratio,
         repetitions: (before.len(), after.len()),

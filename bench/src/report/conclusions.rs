@@ -166,7 +166,7 @@ fn ignored_reads_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
     ))
 }
 
-/// The group with figures that has the highest value of at least `threshold`, and how many have so much.
+/// The group with figures that has the highest value of at least `threshold`, and how many groups reach it.
 fn highest_above_threshold<'a>(
     groups: &'a [RunGroup<'a>],
     select: fn(&Run) -> f64,
@@ -210,20 +210,20 @@ fn livelock_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
 }
 
 fn search_sentences(report: &Report) -> Vec<String> {
-    let found = search_results(report);
+    let results = search_results(report);
     let family =
         |algorithm: &str| Family::of_algorithm(algorithm.split([':', ',']).next().unwrap_or(""));
     let sentence = |target_family: Family| {
-        let found: Vec<_> = found
+        let family_results: Vec<_> = results
             .iter()
             .filter(|f| family(f.algorithm) == target_family)
             .collect();
-        let rates: Vec<_> = found
+        let rates: Vec<_> = family_results
             .iter()
-            .map(|found| format!("{} {}", found.algorithm, found.rate_text()))
+            .map(|result| format!("{} {}", result.algorithm, result.rate_text()))
             .collect();
-        let bound = micros(found.first()?.bound_us as f64);
-        let lead = match found[..] {
+        let bound = micros(family_results.first()?.bound_us as f64);
+        let lead = match family_results[..] {
             [first, second, ..] => leaders::search_lead_sentence(first, second),
             _ => String::new(),
         };
@@ -238,14 +238,16 @@ fn search_sentences(report: &Report) -> Vec<String> {
 
 /// One sentence for each fault, with the shortest outage first.
 fn outage_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
-    let sentence = |fault: usize| {
-        let outages = ranked.iter().map(|group| (group, group.outages()[fault]));
+    let sentence = |fault_index: usize| {
+        let outages = ranked
+            .iter()
+            .map(|group| (group, group.outages()[fault_index]));
         let mut outages: Vec<_> = outages.filter(|(_, ms)| !ms.is_nan()).collect();
         outages.sort_by(|a, b| a.1.total_cmp(&b.1));
         let texts = outages.iter().map(|(group, ms)| {
             let run = group.first();
-            let outage = summary::format_outage(run, &run.faults[fault], *ms);
-            match group.median(|run| run.faults[fault].served_ms.unwrap_or(f64::NAN)) {
+            let outage = summary::format_outage(run, &run.faults[fault_index], *ms);
+            match group.median(|run| run.faults[fault_index].served_ms.unwrap_or(f64::NAN)) {
                 served_ms if served_ms < *ms => format!(
                     "{outage} with {} (the nodes served again after {served_ms:.0} ms, but the clients \
                      were still waiting)",
@@ -257,7 +259,7 @@ fn outage_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
         if outages.is_empty() {
             return None;
         }
-        let outage = |run: &Run| run.faults[fault].effective_outage_ms();
+        let outage = |run: &Run| run.faults[fault_index].effective_outage_ms();
         // An election waits for a random time, and may be repeated.
         let is_resolved = outages
             .windows(2)
@@ -266,8 +268,8 @@ fn outage_sentences(ranked: &[&RunGroup<'_>]) -> Vec<String> {
             true => "",
             false => " Not all of these differences are resolved.",
         };
-        let in_doubt = super::outages::in_doubt_sentence(ranked, fault);
-        let fault = &ranked[0].first().faults[fault];
+        let in_doubt = super::outages::in_doubt_sentence(ranked, fault_index);
+        let fault = &ranked[0].first().faults[fault_index];
         Some(format!(
             "After {} {}, clients saw an outage of {}.{noise_note}{in_doubt}",
             fault.kind,
@@ -371,12 +373,15 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
         let (before, after) = (leaders::ranking_figure(from), leaders::ranking_figure(to));
         let retries =
             [from, to].map(|group| group.optional_median(|run| run.per_operation.retries));
-        let retries = match retries[1] - retries[0] >= costs::MANY_RETRIES {
+        let retries_note = match retries[1] - retries[0] >= costs::MANY_RETRIES {
             true => format!(", with {} retries per operation", decimals(retries[1], 1)),
             false => String::new(),
         };
         changes.push(match from.first().rate {
-            Some(_) => format!("{} goes from {before} to {after}{retries}", series.name),
+            Some(_) => format!(
+                "{} goes from {before} to {after}{retries_note}",
+                series.name
+            ),
             None => {
                 let [before, after] = [from, to].map(RunGroup::goodput);
                 let change = match after / before {
@@ -386,7 +391,7 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
                 };
                 let verb = if after < before { "falls" } else { "rises" };
                 let (name, before, after) = (&series.name, format_rate(before), format_rate(after));
-                format!("{name} {verb} from {before} to {after} operations/s{change}{retries}")
+                format!("{name} {verb} from {before} to {after} operations/s{change}{retries_note}")
             }
         });
     }

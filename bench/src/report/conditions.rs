@@ -16,7 +16,7 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
     let run = group.first();
     let is_swept = |setting| run.swept.contains(&setting);
     // In a sweep of proposers the number of clients follows that of the proposers.
-    let clients = match is_swept(Setting::Proposers) && !is_swept(Setting::Clients) {
+    let clients_setting = match is_swept(Setting::Proposers) && !is_swept(Setting::Clients) {
         true => Setting::Proposers,
         false => Setting::Clients,
     };
@@ -51,7 +51,10 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
         swept_condition(Setting::Nodes),
         (None, durability_name(run).to_owned()),
         (Some(Setting::Proposers), sites),
-        (Some(clients), phrase(Setting::Clients, run.clients.into())),
+        (
+            Some(clients_setting),
+            phrase(Setting::Clients, run.clients.into()),
+        ),
         (None, rate),
         swept_condition(Setting::Payload),
         swept_condition(Setting::Keys),

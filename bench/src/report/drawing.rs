@@ -57,7 +57,7 @@ impl Charts {
     pub(super) fn of(groups: &[RunGroup<'_>]) -> Self {
         let plotted_runs = runs_to_plot(groups);
         let has_baselines = groups.iter().any(|group| group.first().is_baseline());
-        let curve_legend = curves(&plotted_runs);
+        let load_curves = curves(&plotted_runs);
         // For a search, the first chart shows all fractions of the rate, and the others only the
         // full rate.
         let full_rate_runs: Vec<(Style, &Run)> = plotted_runs
@@ -65,13 +65,13 @@ impl Charts {
             .filter(|plotted| is_at_full_rate(plotted.run))
             .map(|plotted| (plotted.style, plotted.run))
             .collect();
-        let points: Vec<(Style, Vec<Point>)> = curve_legend
+        let points: Vec<(Style, Vec<Point>)> = load_curves
             .iter()
             .map(|curve| (curve.style, curve.points_by_load()))
             .collect();
         Self {
             load: chart::latency_over_throughput(&points),
-            curve_legend: curve_legend
+            curve_legend: load_curves
                 .iter()
                 .map(|curve| (curve.style, curve.name(groups)))
                 .collect(),
@@ -199,12 +199,9 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
             None => {
                 let hue = plotted.style.hue;
                 let same_hue = curves.iter().filter(|curve| curve.style.hue == hue);
-                let line = same_hue.count();
+                let dash_index = same_hue.count();
                 curves.push(Curve {
-                    style: Style {
-                        hue,
-                        dash_index: line,
-                    },
+                    style: Style { hue, dash_index },
                     first_run: run,
                     are_valid,
                     points: vec![point],

@@ -203,9 +203,9 @@ mod tests {
         let untracked = git_commit(&directory);
         run("add Cargo.toml");
         run(commit);
-        let tracked_state = git_commit(&directory);
+        let tracked = git_commit(&directory);
         assert_eq!(untracked, UNKNOWN);
-        assert_eq!(tracked_state != UNKNOWN, has_git, "{tracked_state}");
+        assert_eq!(tracked != UNKNOWN, has_git, "{tracked}");
     }
 
     #[test]

@@ -153,8 +153,9 @@ impl RunGroup<'_> {
 
     /// Whether the percentile for this share of the operations is a timeout, and so only a lower bound.
     fn is_timeout(&self, share: f64) -> bool {
-        let timeouts = |run: &Run| run.timeouts as f64 / (run.operations + run.timeouts) as f64;
-        self.median(timeouts) > 1.0 - share
+        let timeout_share =
+            |run: &Run| run.timeouts as f64 / (run.operations + run.timeouts) as f64;
+        self.median(timeout_share) > 1.0 - share
     }
 
     /// The percentile of a latency below which `share` of the operations lie, as text: `≥ 1.00 s` for a
@@ -384,12 +385,12 @@ fn is_same_fault(a: &FaultReport, b: &FaultReport) -> bool {
 
 /// Describes the bracketed range after a throughput. `None` without repetitions.
 pub(super) fn range_description(groups: &[RunGroup<'_>]) -> Option<&'static str> {
-    let runs = groups
+    let run_counts = groups
         .iter()
         .map(|group| group.samples(|run| run.throughput_ops).len());
-    let (small_samples, large_samples): (Vec<_>, Vec<_>) = runs
-        .filter(|runs| *runs > 1)
-        .partition(|runs| *runs < MIN_RUNS_FOR_INTERVAL);
+    let (small_samples, large_samples): (Vec<_>, Vec<_>) = run_counts
+        .filter(|count| *count > 1)
+        .partition(|count| *count < MIN_RUNS_FOR_INTERVAL);
     match (small_samples.is_empty(), large_samples.is_empty()) {
         (true, true) => None,
         (false, true) => Some("the range of the runs"),

@@ -294,8 +294,8 @@ mod tests {
     fn reports_with_other_flags_or_times_are_not_ranked_together() {
         let mut delayed = report(64);
         delayed.command.push_str(" --commit-delay=2ms");
-        let mut other_placement = report(64);
-        other_placement.command.push_str(" --apply-apart");
+        let mut apply_apart = report(64);
+        apply_apart.command.push_str(" --apply-apart");
         let mut short = report(64);
         short.runs.iter_mut().for_each(|run| run.seconds = 2.0);
         let mut paused = report(64);
@@ -315,7 +315,7 @@ mod tests {
             ),
             (remote, "place same host and nodes on db1"),
             (delayed, "--commit-delay not given and 2ms"),
-            (other_placement, "--apply-apart not given and given"),
+            (apply_apart, "--apply-apart not given and given"),
             (short, "seconds measured 8 and 2"),
         ] {
             let mut joined = report(64);
@@ -330,8 +330,8 @@ mod tests {
 
     #[test]
     fn duplicate_run_is_rejected() {
-        let joined = report(64).join(report(64), 2, false);
-        assert_eq!(joined, Err(JoinError::Copy));
+        let join_result = report(64).join(report(64), 2, false);
+        assert_eq!(join_result, Err(JoinError::Copy));
     }
 
     #[test]
@@ -365,7 +365,7 @@ mod tests {
             rate: None,
             steps: Vec::new(),
         }];
-        let joined = report(64).join(search_report, 2, true);
-        assert_eq!(joined, Err(JoinError::Search));
+        let join_result = report(64).join(search_report, 2, true);
+        assert_eq!(join_result, Err(JoinError::Search));
     }
 }

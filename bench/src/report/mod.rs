@@ -186,7 +186,7 @@ impl Report {
         if !is_report_file(dir) {
             return dir.join("report.html");
         }
-        let is_json = dir.extension().is_some_and(|kind| kind == "json");
+        let is_json = dir.extension().is_some_and(|extension| extension == "json");
         let name = if is_json {
             dir.with_extension("")
         } else {
@@ -218,8 +218,9 @@ impl Report {
     pub fn write_drawings(&self, dir: &Path) -> Result<Vec<PathBuf>, ReportError> {
         let mut written_files = Vec::new();
         let groups = group::groups(self);
-        let sweep_svg =
-            sweep::Sweep::of(&groups).and_then(|all| sweep::render_file(&all, &all.figures()[..2]));
+        let sweep_svg = sweep::Sweep::of(&groups).and_then(|swept_groups| {
+            sweep::render_file(&swept_groups, &swept_groups.figures()[..2])
+        });
         let texts = Charts::of(&groups)
             .svg_files()
             .into_iter()

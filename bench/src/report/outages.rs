@@ -41,7 +41,7 @@ fn outage_ms(outage: Option<Outage>) -> Option<f64> {
     Some(outage?.ms.unwrap_or(f64::INFINITY))
 }
 
-/// `412 ms (32 locks)`. A fault that met no transaction says nothing about blocking.
+/// `412 ms (32 locks)`. A fault that left no transaction in doubt says nothing about blocking.
 fn in_doubt_text(group: &RunGroup<'_>, fault: usize) -> Option<String> {
     fn nonempty_in_doubt(report: &FaultReport) -> Option<InDoubt> {
         report.in_doubt.filter(|in_doubt| in_doubt.transactions > 0)
@@ -125,7 +125,7 @@ mod tests {
     };
 
     #[test]
-    fn an_open_outage_differs_from_an_unmeasured_one() {
+    fn an_unfinished_outage_differs_from_an_unmeasured_outage() {
         let mut report: Report =
             serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
         assert!(

@@ -27,7 +27,7 @@ impl SearchStep {
     #[must_use]
     pub fn is_measured(&self) -> bool {
         let mut unmeasured = UNMEASURED_REASON_PREFIXES.iter();
-        self.held || !unmeasured.any(|reason| self.why.starts_with(reason))
+        self.held || !unmeasured.any(|prefix| self.why.starts_with(prefix))
     }
 }
 
@@ -78,7 +78,7 @@ impl<'a> SearchResult<'a> {
     }
 
     /// The highest rate that each search leaves possible.
-    pub(super) fn max_possible_rate(&self) -> Vec<f64> {
+    pub(super) fn max_possible_rates(&self) -> Vec<f64> {
         let searches = self.searches.iter();
         searches.map(|search| max_possible_rate(search)).collect()
     }
@@ -143,13 +143,13 @@ fn max_possible_rate(search: &Search) -> f64 {
     if !is_limit_unknown(search) {
         return rate;
     }
-    let failed = search.steps.iter().filter(|step| {
+    let failed_steps = search.steps.iter().filter(|step| {
         let is_above = step.rate > rate;
         is_above && !step.held && step.is_measured()
     });
-    let failed = failed.map(|step| step.rate).reduce(f64::min);
+    let lowest_failed_rate = failed_steps.map(|step| step.rate).reduce(f64::min);
     // Higher than any rate, but finite, so that ratios stay defined.
-    failed.unwrap_or(1e100)
+    lowest_failed_rate.unwrap_or(1e100)
 }
 
 /// Results of the searches, the highest rate first.
@@ -194,11 +194,11 @@ fn share_latencies(report: &Report, algorithm: &str) -> Vec<ShareLatency> {
     percents.sort_unstable();
     percents.dedup();
     let share = |percent| {
-        let median_of = |time: fn(&Latency) -> u64| {
+        let median_of = |select: fn(&Latency) -> u64| {
             let valid = runs().filter(|run| run.verdict.valid);
             let times = valid.filter(|run| run.share == Some(percent));
             let times =
-                times.map(|run| figure_or_nan(&run.latency_us, |latency| time(latency) as f64));
+                times.map(|run| figure_or_nan(&run.latency_us, |latency| select(latency) as f64));
             let times: Vec<f64> = times.filter(|time| !time.is_nan()).collect();
             median(&times).unwrap_or(f64::NAN)
         };

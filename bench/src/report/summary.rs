@@ -23,7 +23,7 @@ impl LatencyGap {
         self.response_us / self.service_us.max(1.0)
     }
 
-    /// `812.00 ms beside 2.90 ms, 280 times or 2.4 orders of magnitude`.
+    /// States the response time, the service time and their ratio.
     pub(super) fn sentence(&self) -> String {
         format!(
             "{} counted from the intended start is {}, from the sending {}: {} times, {:.1} orders of magnitude",

@@ -270,7 +270,7 @@ fn location_table(groups: &[RunGroup<'_>]) -> String {
 /// The CPU usage of idle nodes, if measured:
 /// `CPU of all nodes when idle: raft 1.5 %, multipaxos 2.3 % of a core`.
 fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
-    // The load before does not matter to idle nodes, so a sweep shows each cluster once.
+    // The preceding load does not matter to idle nodes, so a sweep shows each cluster once.
     let mut clusters = SortedSet::new();
     let mut usages = Vec::new();
     let measured = groups
@@ -301,39 +301,39 @@ fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
 
 /// Results of the searches, if there are any.
 fn search_table(report: &Report) -> String {
-    let found = search_results(report);
-    let Some(first) = found.first() else {
+    let results = search_results(report);
+    let Some(first) = results.first() else {
         return String::new();
     };
     let mut rows = Vec::new();
-    let percents = found.iter().max_by_key(|found| found.shares.len());
-    let percents: Vec<u32> = percents
-        .map(|found| found.shares.iter().map(|share| share.percent).collect())
+    let result_with_most_shares = results.iter().max_by_key(|result| result.shares.len());
+    let percents: Vec<u32> = result_with_most_shares
+        .map(|result| result.shares.iter().map(|share| share.percent).collect())
         .unwrap_or_default();
     let share_headers = percents
         .iter()
         .map(|percent| format!("p50, p99 at {percent} %"));
-    let rate = format!("ops/s with p99 within {}", micros(first.bound_us as f64));
-    let header = ["algorithm".to_owned(), rate]
+    let rate_header = format!("ops/s with p99 within {}", micros(first.bound_us as f64));
+    let header = ["algorithm".to_owned(), rate_header]
         .into_iter()
         .chain(share_headers)
         .collect();
-    for found in &found {
+    for result in &results {
         let cells = percents.iter().map(|percent| {
-            let mut shares = found.shares.iter();
+            let mut shares = result.shares.iter();
             let share = shares.find(|share| share.percent == *percent && !share.p50.is_nan());
             share.map_or_else(
                 || "–".to_owned(),
                 |share| format!("{}, {}", micros(share.p50), micros(share.p99)),
             )
         });
-        let head = [found.algorithm.to_owned(), found.rate_text()];
+        let head = [result.algorithm.to_owned(), result.rate_text()];
         rows.push(head.into_iter().chain(cells).collect());
     }
     let mut text = table_of(header, 1, rows);
-    for found in &found {
-        if let Some(stop_reason) = found.stop_reason() {
-            text.push_str(&format!("{}: {stop_reason}\n", found.algorithm));
+    for result in &results {
+        if let Some(stop_reason) = result.stop_reason() {
+            text.push_str(&format!("{}: {stop_reason}\n", result.algorithm));
         }
     }
     text
@@ -504,7 +504,7 @@ pub(super) fn rank_cell(group: &RunGroup<'_>) -> String {
 }
 
 /// The settings that belong to a result's name.
-pub(super) fn setting(run: &Run) -> String {
+pub(super) fn describe_setting(run: &Run) -> String {
     format!(
         "{} × {}, {}",
         nodes(run),

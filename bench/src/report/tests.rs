@@ -409,7 +409,7 @@ fn aborted_run_is_marked_and_has_no_figures() {
 fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
     let mut report = report();
     let run = report.runs[0].clone();
-    let share = |algorithm: &str, share, p99| {
+    let run_at_share = |algorithm: &str, share, p99| {
         let mut run = Run {
             algorithm: algorithm.into(),
             share: Some(share),
@@ -421,9 +421,9 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
         run
     };
     report.runs = vec![
-        share("paxos", 50, 900),
-        share("raft", 50, 700),
-        share("raft", 100, 9_000),
+        run_at_share("paxos", 50, 900),
+        run_at_share("raft", 50, 700),
+        run_at_share("raft", 100, 9_000),
     ];
     let search = |algorithm: &str, rate| model::Search {
         algorithm: algorithm.into(),

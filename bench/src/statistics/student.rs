@@ -133,14 +133,14 @@ mod tests {
     #[test]
     fn intervals_have_their_nominal_coverage_with_unequal_variances() {
         let mut rng = Pcg64::new(1, 1);
-        for interval in [ratio, paired_ratio] {
+        for estimate_ratio in [ratio, paired_ratio] {
             for runs in [5, 10] {
                 let misses = (0..2_000).filter(|_| {
                     let [a, b] = [0.05, 0.15].map(|sigma| {
                         let noise = LogNormal::new(0.0, sigma).unwrap();
                         noise.sample_iter(&mut rng).take(runs).collect::<Vec<f64>>()
                     });
-                    let estimate = interval(&a, &b, 0.05).unwrap();
+                    let estimate = estimate_ratio(&a, &b, 0.05).unwrap();
                     estimate.is_above(1.0) || estimate.is_below(1.0)
                 });
                 let misses = misses.count();

@@ -1,4 +1,4 @@
-//! Membership, snapshots and the outcomes of proposals. `List` fails on any entry that is not one
+//! Membership, snapshots and the outcomes of proposals. `CommandList` fails on any entry that is not one
 //! of its commands.
 
 use crate::{

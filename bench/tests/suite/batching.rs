@@ -68,11 +68,11 @@ impl Disk for PausedDisk {
 async fn open_sessions<A: Runnable>(
     node: &Running<A>,
     clients: &[u128],
-    body: usize,
+    body_bytes: usize,
 ) -> Vec<Reply> {
     let mut replies = Vec::new();
     for client in clients {
-        let body = Bytes::from(vec![0; body]);
+        let body = Bytes::from(vec![0; body_bytes]);
         replies.push(node.handle().call(ClientId(*client), Sequence(0), body));
         settle().await;
     }

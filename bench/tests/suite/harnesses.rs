@@ -10,7 +10,7 @@ use bench::{
 };
 use consensus_core::{Contract, runtime::Runnable};
 
-/// In the steady state no command waits for a timer, so the time in memory is work.
+/// In the steady state no command waits for a timer, so the in-memory harness measures only CPU work.
 #[test]
 fn in_memory_every_node_decides_without_a_timer() {
     struct CheckEach;

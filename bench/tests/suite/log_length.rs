@@ -113,8 +113,8 @@ impl SnapshotKeeper for CountingStore {
             .lock()
             .unwrap_or_else(PoisonError::into_inner) += 1;
         let size = self.size;
-        let saved_count = Manifest { size, ..manifest };
-        self.reports.tell(SnapshotReport::Kept(saved_count));
+        let saved_manifest = Manifest { size, ..manifest };
+        self.reports.tell(SnapshotReport::Kept(saved_manifest));
     }
     fn send(&self, _: NodeId, _: Epoch, _: Manifest) {}
     fn open(&self, _: &Manifest) -> Result<Chunks, String> {
@@ -126,9 +126,9 @@ impl SnapshotKeeper for CountingStore {
 /// The final state of a node's log.
 #[derive(Debug)]
 struct LogStats {
-    /// The most segments at a time.
+    /// The peak number of segments.
     max_segments: usize,
-    /// All that were written.
+    /// The total number of segments written.
     segments_written: usize,
     snapshots: usize,
 }
@@ -173,7 +173,7 @@ where
         &Default::default(),
     )
     .expect("it starts");
-    let (mut max_length, mut sequence) = (0, 0);
+    let (mut max_segments, mut sequence) = (0, 0);
     for _ in 0..minutes * 60 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         for _ in 0..writes_per_second {
@@ -186,7 +186,7 @@ where
                 sequence += 1;
             }
         }
-        max_length = max_length.max(log.lock().0.len());
+        max_segments = max_segments.max(log.lock().0.len());
     }
     assert!(sequence + 100 > minutes * 60 * u64::from(writes_per_second));
     node.shutdown().await.expect("it stops in order");
@@ -195,7 +195,7 @@ where
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     LogStats {
-        max_segments: max_length,
+        max_segments,
         segments_written: log.lock().1,
         snapshots,
     }

@@ -61,11 +61,12 @@ async fn run_operations<A: Runnable>(nodes: &[Running<A>], operations: usize) ->
 
 async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
     for one_way in [1, 40, 100, 150, 300].map(ms) {
-        for count in [3, 5] {
+        for node_count in [3, 5] {
             let distances = Distances::new(one_way);
             let protocol = A::Options::default();
             let nodes =
-                distant_cluster::<A>(count, &protocol, &Options::default(), &distances).unwrap();
+                distant_cluster::<A>(node_count, &protocol, &Options::default(), &distances)
+                    .unwrap();
             let latencies = timeout(Duration::from_secs(20), run_operations(&nodes, 10)).await;
             let latencies =
                 latencies.unwrap_or_else(|_| panic!("{}: {one_way:?} one way", A::NAME));
@@ -225,12 +226,13 @@ async fn wait_for_leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
 }
 
 /// There is one leader, and no node becomes a candidate after its election.
-async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, count: u16) {
+async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, node_count: u16) {
     let protocol = A::Options::default();
-    let nodes = distant_cluster::<A>(count, &protocol, &Options::default(), distances).unwrap();
+    let nodes =
+        distant_cluster::<A>(node_count, &protocol, &Options::default(), distances).unwrap();
     let all_nodes: Vec<_> = nodes.iter().collect();
     wait_for_leader(&all_nodes).await;
-    // A better placed node may have taken over until now.
+    // A better placed node may take over during this time.
     sleep(Duration::from_secs(20)).await;
     let initial_leader = wait_for_leader(&all_nodes).await;
     for _ in 0..200 {

@@ -148,9 +148,9 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
             for (to, message) in out.messages {
                 let mut bytes = Vec::new();
                 message.encode(&mut bytes);
-                let existing = recording.messages.entry(message.kind()).or_default();
-                if existing.len() < SAMPLES_PER_KIND && !existing.contains(&bytes) {
-                    existing.push(bytes);
+                let samples = recording.messages.entry(message.kind()).or_default();
+                if samples.len() < SAMPLES_PER_KIND && !samples.contains(&bytes) {
+                    samples.push(bytes);
                 }
                 if !step.is_multiple_of(41) {
                     inboxes[usize::from(to.0) - 1].push_back(Input::Receive { from, message });
@@ -310,12 +310,12 @@ thread_local! {
 #[test]
 fn x10_no_message_of_a_member_makes_a_node_panic() {
     let mut member = MaliciousMember::default();
-    // Otherwise hundreds of expected panics would hide everything else. The hook is that of all
+    // Otherwise hundreds of expected panics would hide everything else. The hook is shared by all
     // tests, so tests that fail meanwhile must still print their message.
     let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |reason| {
+    std::panic::set_hook(Box::new(move |panic_info| {
         if !IS_SILENT.get() {
-            hook(reason);
+            hook(panic_info);
         }
     }));
     IS_SILENT.set(true);

@@ -17,7 +17,7 @@ use consensus_core::{
 use std::time::Duration;
 use twophase::Presumption;
 
-/// AC1 to AC3 and one disk under all faults, then progress once a core of nodes is healed, then a constant
+/// AC1 to AC3 and `one_disk` under all faults, then progress once a core of nodes is healed, then a constant
 /// sum of money.
 fn check_all_properties<A: Algorithm>(seeds: u64) {
     let summary = hold::<A>(0..seeds, &Settings::default(), &|_| {});
@@ -169,7 +169,7 @@ impl DeposedCluster {
 
     fn deliver_events(&mut self) {
         for (node, event) in self.world.take_told() {
-            let prepared_storage = Kept::Resource;
+            let outcome_storage = Kept::Resource;
             let request = match event {
                 Event::Started { transaction, .. } => {
                     self.started_transactions.push(transaction);
@@ -196,7 +196,7 @@ impl DeposedCluster {
                     self.outcomes.push((node, transaction, outcome));
                     Request::Done {
                         transaction,
-                        kept: prepared_storage,
+                        kept: outcome_storage,
                     }
                 }
                 Event::Abort { transaction } => {
@@ -204,7 +204,7 @@ impl DeposedCluster {
                     self.outcomes.push((node, transaction, outcome));
                     Request::Done {
                         transaction,
-                        kept: prepared_storage,
+                        kept: outcome_storage,
                     }
                 }
                 _ => continue,
@@ -355,9 +355,12 @@ fn a_commit_takes_two_delays_more_than_one_machine_would() {
     let started_at = cluster.world.now();
     cluster.begin(2);
     cluster.run_for_ms(2_000);
-    let delays = |time: Time| time.since(started_at).as_micros();
+    let elapsed_us = |time: Time| time.since(started_at).as_micros();
     assert_eq!(
-        (delays(cluster.responded_at), delays(cluster.notified_at)),
+        (
+            elapsed_us(cluster.responded_at),
+            elapsed_us(cluster.notified_at)
+        ),
         (4_000, 5_000)
     );
 }

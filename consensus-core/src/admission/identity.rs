@@ -262,7 +262,7 @@ impl Claim {
     /// The disk's standing in one log.
     #[must_use]
     pub fn standing_in(&self, log: u16) -> Standing {
-        let listed_log = self.logs.iter().find(|(listed_log, _)| *listed_log == log);
-        listed_log.map_or(self.standing, |(_, index)| Standing::Added(*index))
+        let entry = self.logs.iter().find(|(listed_log, _)| *listed_log == log);
+        entry.map_or(self.standing, |(_, index)| Standing::Added(*index))
     }
 }

@@ -108,8 +108,8 @@ fn admit_in_log(
     let other_disk_claim = history
         .previous
         .filter(|previous| previous.disk != claim.disk);
-    let other = other_disk_claim.map(|previous| previous.standing_in(listing.log));
-    let other_listed_at = other.map_or(Index::ZERO, Standing::listed_at);
+    let other_standing = other_disk_claim.map(|previous| previous.standing_in(listing.log));
+    let other_listed_at = other_standing.map_or(Index::ZERO, Standing::listed_at);
 
     // The newest committed evidence decides which disk is the member. It is the peer's claim, an
     // earlier claim of another disk, or the receiver's log. The comparison is with the committed
@@ -131,13 +131,13 @@ fn admit_in_log(
     // An unnamed voter. The receiver's log may end before a readmission, so a blank disk could be
     // counted for the disk that it replaces.
     let is_other_bootstrap_disk = history.bootstrap.is_some_and(|disk| disk != claim.disk);
-    match (standing, other) {
+    match (standing, other_standing) {
         (Standing::Joining, _) => Err(Rejection::NotReadmitted),
         (Standing::Initial, _) if is_other_bootstrap_disk => Err(Rejection::NotReadmitted),
         (Standing::Initial, Some(Standing::Initial | Standing::Added(_))) => {
             Err(Rejection::OtherDisk)
         }
-        (Standing::Added(index), Some(Standing::Added(other))) if index <= other => {
+        (Standing::Added(index), Some(Standing::Added(other_index))) if index <= other_index => {
             Err(Rejection::OtherDisk)
         }
         (Standing::Initial | Standing::Added(_), _) => Ok(()),

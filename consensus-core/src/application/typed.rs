@@ -389,15 +389,15 @@ struct ChunkReader<I> {
 }
 
 impl<I: Iterator<Item = Bytes>> Read for ChunkReader<I> {
-    fn read(&mut self, query: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
             match self.chunks.next() {
                 Some(chunk) => self.chunk = chunk,
                 None => return Ok(0),
             }
         }
-        let count = query.len().min(self.chunk.len());
-        self.chunk.copy_to_slice(&mut query[..count]);
+        let count = buffer.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut buffer[..count]);
         Ok(count)
     }
 }

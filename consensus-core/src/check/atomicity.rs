@@ -82,14 +82,14 @@ impl Outcomes {
                 then: outcome,
             });
         }
-        let (first_node, first_reports) = *self
+        let (first_node, first_outcome) = *self
             .first_reports
             .entry(transaction)
             .or_insert((node, outcome));
-        if first_reports != outcome {
+        if first_outcome != outcome {
             return Err(Broken::Agreement {
                 transaction,
-                first: first_reports,
+                first: first_outcome,
                 at: first_node,
                 then: outcome,
                 and: node,

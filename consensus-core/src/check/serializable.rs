@@ -55,7 +55,7 @@ fn violation(detail: String) -> Unserializable {
 }
 
 /// The dependency graph. Its points are the transactions, by history index, followed by auxiliary
-/// points. `before[a]` lists the points that `a` must precede.
+/// points. `successors[a]` lists the points that `a` must precede.
 struct Graph<'a> {
     entries: &'a [Entry],
     successors: Vec<Vec<(usize, Edge)>>,
@@ -220,7 +220,7 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
         successors: vec![Vec::new(); entries.len()],
     };
     // For each key, the points after the last element that was read.
-    let mut prefix_points = BTreeMap::new();
+    let mut prefix_points_by_key = BTreeMap::new();
     // A transaction with unknown outcome has taken effect if an element of it was read.
     let mut took_effect: Vec<bool> = entries
         .iter()
@@ -248,7 +248,7 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
         }
         let before_unread_appends = graph.add_point();
         graph.add_edge(after_readers, before_unread_appends, Edge::Key(*key));
-        prefix_points.insert(
+        prefix_points_by_key.insert(
             *key,
             PrefixPoints {
                 after_readers,
@@ -264,7 +264,7 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
     {
         let mut fully_read_keys = BTreeSet::new();
         for (key, list) in &entry.read {
-            let Some(prefix_points) = prefix_points.get(key) else {
+            let Some(prefix_points) = prefix_points_by_key.get(key) else {
                 continue;
             };
             // The graph has no edge from a transaction to itself, so it cannot show this cycle.
@@ -289,7 +289,7 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
         }
         for key in &entry.appended {
             // An append that no client read comes after all elements that were read.
-            let Some(prefix_points) = prefix_points
+            let Some(prefix_points) = prefix_points_by_key
                 .get_mut(key)
                 .filter(|prefix_points| !prefix_points.seen_writers.contains(&entry_index))
             else {

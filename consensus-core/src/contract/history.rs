@@ -76,9 +76,9 @@ impl History {
                     previous: run.previous(),
                     kind: EntryKind::Noop,
                 };
-                let mut no_commands = crate::log::Commands::default();
-                run.iter().for_each(|_| no_commands.push(b""));
-                *run = no_commands.place(place);
+                let mut noop_entries = crate::log::Commands::default();
+                run.iter().for_each(|_| noop_entries.push(b""));
+                *run = noop_entries.place(place);
             }
         }
         self

@@ -11,7 +11,7 @@
 //!   the disk, and may overtake held messages. It must state one of the reasons in [`Early`]. An
 //!   early event does not wait for the disk either, but events are never reordered: it waits for
 //!   any held event that was emitted before it.
-//! * A release ([`Effects::release_before`]) allows the log to delete old records. It waits for all
+//! * A release ([`Effects::release`]) allows the log to delete old records. It waits for all
 //!   records written up to the end of its batch, including lazy ones, because the rewritten copies
 //!   must be durable before the originals are deleted.
 
@@ -36,8 +36,8 @@ pub trait Outlet<M, E> {
     fn release(&mut self, before: Lsn);
 }
 
-/// The held output of one batch. It is delivered once record `after` is durable. `messages` and
-/// `events` are the offsets at which the batch ends in `Effects::held_messages` and `Effects::events`.
+/// The held output of one batch. It waits until `required_lsn` is durable. The other fields
+/// are the offsets at which the batch ends in `Effects::held_messages` and `Effects::events`.
 #[derive(Clone, Copy, Debug)]
 struct HeldBatch {
     required_lsn: Lsn,
@@ -56,7 +56,7 @@ struct HeldBatch {
 pub struct Gate {
     durable: Lsn,
     held_batches: VecDeque<HeldBatch>,
-    /// Pending releases as `(after, before)`: once record `after` is durable, the records before
+    /// Pairs `(required_lsn, before)`: once `required_lsn` is durable, the records before
     /// `before` may be deleted.
     pending_releases: VecDeque<(Lsn, Lsn)>,
 }
@@ -117,7 +117,7 @@ impl Gate {
         } else {
             self.hold(effects, outlet);
         }
-        // Compare with `last`, not `forced`: a release also waits for lazy records.
+        // Compare with `last_lsn`, not `forced_lsn`: a release also waits for lazy records.
         if let Some(before) = effects.release_before.take() {
             if effects.last_lsn <= self.durable {
                 outlet.release(before);
@@ -147,7 +147,7 @@ impl Gate {
                     .for_each(|event| outlet.event(event));
             }
         }
-        // A batch that holds nothing needs no mark.
+        // A batch that holds nothing needs no `HeldBatch`.
         let (messages_end, events_end) = self
             .held_batches
             .back()
@@ -162,7 +162,7 @@ impl Gate {
         effects.held_event_count = effects.events.len();
     }
 
-    /// Adds `early_events` events to the newest mark that holds an event. Later marks hold no events and
+    /// Adds `early_events` to the newest batch that holds an event. Later batches hold none and
     /// so have the same end offset, which must move as well.
     #[cold]
     fn extend_last_events(&mut self, early_events: usize) {

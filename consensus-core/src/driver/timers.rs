@@ -79,7 +79,7 @@ impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
         }
     }
 
-    /// Restores the invariant of `order` after the deadline of `changed_timer` was replaced or removed.
+    /// Restores the invariant of `heap` after `changed_timer` was reset or cancelled.
     fn drop_stale(&mut self, changed_timer: T) {
         // Without this, stale entries would accumulate below a timer that stays on top.
         if self.heap.len() > 2 * self.deadlines.len() + 2 {

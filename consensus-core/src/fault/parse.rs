@@ -152,13 +152,13 @@ fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
 
 fn parse_skew(text: &str) -> Option<Result<Fault, FaultError>> {
     let sign_offset = text.find(['+', '±', '-'])?;
-    let (target, offset) = text.split_at(sign_offset);
-    let is_behind = offset.starts_with('-');
-    let offset = offset.trim_start_matches(['+', '±', '-']);
+    let (target, drift) = text.split_at(sign_offset);
+    let is_behind = drift.starts_with('-');
+    let drift = drift.trim_start_matches(['+', '±', '-']);
     Some(target.parse().and_then(|target| {
         Ok(Fault::Skew {
             target,
-            by: duration(offset)?,
+            by: duration(drift)?,
             behind: is_behind,
         })
     }))

@@ -278,7 +278,7 @@ impl Eviction {
     }
 
     /// Call at the end of a flush. Evicts the oldest commands while the log exceeds its limit, but
-    /// only entries up to `through` whose records are `durable_lsn`. `bytes` is the total payload size
+    /// only entries up to `through` in records up to `durable_lsn`. `bytes` is the payload size
     /// of `runs`, placeholders included.
     #[inline]
     pub fn enforce<T: Evictable>(
@@ -322,17 +322,17 @@ impl Eviction {
         let run_bytes = |run: &Run| run.payload_bytes() + run.count() + RUN_OVERHEAD_BYTES;
         let size_max = PLACEHOLDER_BYTES_MAX.min(self.bytes_max / 2);
         let (mut end, mut total_bytes) = (start + 1, run_bytes(runs[start].run()));
-        while let Some(next_to_evict) = runs.get(end) {
+        while let Some(candidate) = runs.get(end) {
             let last = &runs[end - 1];
-            total_bytes += run_bytes(next_to_evict.run());
-            let is_mergeable = next_to_evict.run().first() == last.run().last().next()
-                && next_to_evict.run().epoch() == last.run().epoch()
-                && (last.lsn().0..=last.lsn().0 + RECORD_GAP_MAX).contains(&next_to_evict.lsn().0)
-                && last.can_merge(next_to_evict);
+            total_bytes += run_bytes(candidate.run());
+            let is_mergeable = candidate.run().first() == last.run().last().next()
+                && candidate.run().epoch() == last.run().epoch()
+                && (last.lsn().0..=last.lsn().0 + RECORD_GAP_MAX).contains(&candidate.lsn().0)
+                && last.can_merge(candidate);
             if total_bytes > size_max
                 || !is_mergeable
-                || !has_commands(next_to_evict.run())
-                || !may_evict(next_to_evict)
+                || !has_commands(candidate.run())
+                || !may_evict(candidate)
             {
                 break;
             }
@@ -393,7 +393,7 @@ impl Eviction {
             cached.run.epoch() == run.epoch()
                 && (cached.run.first()..=cached.run.last()).contains(&from)
         };
-        // The application must not outrun its pace with entries that were read for a follower.
+        // While delivery is paused, the application must not get entries cached for a follower.
         let may_serve = self.may_serve(consumer);
         let Some(cached) = self.cache.iter_mut().find(has_entry).filter(|_| may_serve) else {
             let rest = run.cut(from..run.last().next())?;
@@ -414,23 +414,26 @@ impl Eviction {
         (from, to): (Index, Index),
         mut deliver: impl FnMut(Run),
     ) -> Index {
-        let mut next_to_evict = from;
+        let mut next_to_deliver = from;
         let start = runs.partition_point(|stored| stored.run().last() < from);
         for run in runs.range(start..).map(T::run) {
-            while next_to_evict <= to.min(run.last()) {
-                let Some(part) =
-                    self.read_for(Consumer::Application, run, (next_to_evict, to), usize::MAX)
-                else {
-                    return next_to_evict.previous();
+            while next_to_deliver <= to.min(run.last()) {
+                let Some(part) = self.read_for(
+                    Consumer::Application,
+                    run,
+                    (next_to_deliver, to),
+                    usize::MAX,
+                ) else {
+                    return next_to_deliver.previous();
                 };
-                next_to_evict = part.last().next();
+                next_to_deliver = part.last().next();
                 deliver(part);
             }
-            if next_to_evict > to {
+            if next_to_deliver > to {
                 break;
             }
         }
-        next_to_evict.previous()
+        next_to_deliver.previous()
     }
 }
 

@@ -199,10 +199,10 @@ impl<A: Checkable> World<A> {
             let leader = node_state.protocol().leader();
             leader.filter(|leader| *leader != node)
         });
-        let mut lost: Vec<NodeId> = leaders.collect();
-        lost.sort_unstable();
-        lost.dedup();
-        for lost in lost {
+        let mut distinct_leaders: Vec<NodeId> = leaders.collect();
+        distinct_leaders.sort_unstable();
+        distinct_leaders.dedup();
+        for lost in distinct_leaders {
             let mut stuck_state = None;
             catch_panic(|| {
                 stuck_state = self.run_without_node(state, lost, *has_recovered);

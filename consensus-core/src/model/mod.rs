@@ -17,7 +17,7 @@
 //! | [`Action::Fire`] | a timer expires, regardless of its duration |
 //! | [`Action::Reclaim`] | a node is asked to rewrite all its records; the records it then releases are gone after a crash |
 //!
-//! With [`World::unreachable_reports_max`], hosts may also report nodes as unreachable at any time, which a
+//! With [`World::reports`], hosts may also report nodes as unreachable at any time, which a
 //! protocol that [quiesces](crate::Protocol::may_rest) relies on.
 //!
 //! Some faults need no action. A lost message is simply never delivered. A node that is down simply
@@ -385,7 +385,7 @@ pub struct Exploration {
     pub depth: usize,
     /// Whether every state within the bounds was visited without a violation.
     pub exhausted: bool,
-    /// Names given to [`World::reachability_properties`] that no state satisfied.
+    /// Names given to [`World::sometimes`] that no state satisfied.
     pub unreached: Vec<&'static str>,
     /// A path to a violation, from which no step can be removed.
     pub counterexample: Option<Counterexample>,
@@ -393,7 +393,7 @@ pub struct Exploration {
 
 impl Exploration {
     /// Prints the exploration under `name`. Asserts that it was exhaustive and found no violation,
-    /// that it visited more than `states` states, and that it reached every [`World::reachability_properties`]
+    /// that it visited more than `states` states, and that it reached every [`World::sometimes`]
     /// property except those in `unreached`.
     ///
     /// # Panics

@@ -33,7 +33,7 @@ pub(super) fn with_fingerprint<T: Hash>(value: T) -> Entry<T> {
     (fingerprint(&value), Arc::new(value))
 }
 
-/// A multiset of values that need not be `Ord`. Sorted by fingerprint, so that equal bags have the
+/// A multiset of values that need not be `Ord`. Sorted by fingerprint, so equal multisets have the
 /// same order.
 pub(super) struct Multiset<T>(Vec<Entry<T>>);
 
@@ -64,7 +64,7 @@ impl<T: Hash + Eq> Multiset<T> {
     }
 
     pub(super) fn remove(&mut self, value: &Arc<T>) {
-        // The value almost always comes from this bag, so try pointer equality first.
+        // The value almost always comes from this multiset, so try pointer equality first.
         let position_by_pointer = self.iter().position(|other| Arc::ptr_eq(other, value));
         if let Some(position) =
             position_by_pointer.or_else(|| self.iter().position(|other| other == value))
@@ -139,8 +139,8 @@ impl<A: Checkable> Node<A> {
 
     /// Recomputes the fingerprint. Must be called after every change.
     pub(super) fn update_fingerprint(&mut self) {
-        let print = fingerprint(&self.comparison_key());
-        self.fingerprint = print;
+        let new_fingerprint = fingerprint(&self.comparison_key());
+        self.fingerprint = new_fingerprint;
     }
 
     fn comparison_key(&self) -> impl Hash + Eq + '_ {

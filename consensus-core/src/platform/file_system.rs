@@ -348,29 +348,33 @@ fn read_sparse(
         let extent = match seek(SeekFrom::Data(offset)) {
             // Nothing but holes up to the end.
             Err(Errno::NXIO) => Ok((end, end)),
-            data => data.and_then(|data| Ok((data, seek(SeekFrom::Hole(data))?))),
+            data_start => data_start
+                .and_then(|data_start| Ok((data_start, seek(SeekFrom::Hole(data_start))?))),
         };
-        let (data, hole_start) = match extent {
-            Ok((data, hole_start)) => (data.min(end), hole_start.min(end)),
+        let (data_start, hole_start) = match extent {
+            Ok((data_start, hole_start)) => (data_start.min(end), hole_start.min(end)),
             Err(error) if is_unsupported(error) => {
                 seek(SeekFrom::Start(0))?;
                 return Ok(None);
             }
             Err(error) => return Err(error.into()),
         };
-        if data > offset || hole_start < end {
+        if data_start > offset || hole_start < end {
             // Disable readahead. Cached pages count as data, and reading them triggers more
             // readahead, so the whole preallocated space would be read.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
         }
-        let probe = &mut bytes[offset as usize..data.min(offset + HOLE_PROBE_BYTES) as usize];
+        let probe = &mut bytes[offset as usize..data_start.min(offset + HOLE_PROBE_BYTES) as usize];
         file.read_exact_at(probe, offset)?;
         if len_without_trailing_zeros(probe) > 0 {
             seek(SeekFrom::Start(0))?;
             return Ok(None);
         }
-        file.read_exact_at(&mut bytes[data as usize..hole_start as usize], data)?;
-        if hole_start > data {
+        file.read_exact_at(
+            &mut bytes[data_start as usize..hole_start as usize],
+            data_start,
+        )?;
+        if hole_start > data_start {
             data_end = hole_start as usize;
         }
         offset = hole_start;

@@ -230,7 +230,7 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         0
     }
 
-    /// Its log, as a new group may take it over when this one is lost. None where the contract keeps none,
+    /// The log, for bootstrapping a new group if this one is lost. `None` if there is no log,
     /// or if entries have been [evicted](Self::eviction).
     fn history(&self) -> Option<History> {
         None

@@ -221,7 +221,7 @@ impl<P: Protocol> Effects<P> {
 }
 
 // Equality and hashing cover the state that can still have an effect, with LSNs taken relative to
-// `durable`.
+// `durable_lsn`.
 impl<P: Protocol> Effects<P> {
     fn comparison_key(&self) -> impl Eq + hash::Hash + '_ {
         (

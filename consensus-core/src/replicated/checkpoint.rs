@@ -54,7 +54,7 @@ impl PendingCheckpoint {
     }
 
     /// Whether to propose a part now. One part is always in flight, and under load the checkpoint
-    /// gets its [share](WEIGHT), so that it ends before the next one is due.
+    /// gets its [share](CHECKPOINT_BANDWIDTH_RATIO), so that it ends before the next one is due.
     pub(super) fn is_part_due(&self, has_part_in_flight: bool) -> bool {
         !self.is_finished() && (!has_part_in_flight || self.lag_bytes >= self.part_bytes)
     }

@@ -32,7 +32,7 @@ pub(super) struct SnapshotPoint {
 }
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
-    /// Marks the last applied entry.
+    /// Records the last applied entry as a [`SnapshotPoint`].
     pub(super) fn record_snapshot_point(&mut self) {
         if let Some(position) = self.log.record_boundary() {
             self.snapshot_points.push_back(SnapshotPoint {
@@ -44,7 +44,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// Takes a trailing snapshot at the last mark that no record after `released_through` precedes.
+    /// Takes a trailing snapshot at the newest point whose preceding records are all released.
     pub(super) fn compact_released(&mut self, released_through: Lsn, effects: &mut Effects<Self>) {
         let is_released = |point: &SnapshotPoint| point.position.last_lsn <= released_through;
         let released_count = self.snapshot_points.partition_point(is_released);

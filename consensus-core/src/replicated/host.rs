@@ -87,10 +87,10 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     /// The requested transfer target, until the group rejects it.
     pub(super) transfer_target: Option<NodeId>,
     pub(super) epoch: Epoch,
-    /// The newest run in the log, and the machine that hosts it.
+    /// The newest incarnation in the log, and the machine that hosts it.
     pub(crate) latest_incarnation: (Boot, Option<NodeId>),
     pub(super) last_token: u64,
-    /// Tokens after this one belong to the current run, or to the attempt to start one.
+    /// Tokens after this one belong to the current incarnation, or to the attempt to start one.
     pub(super) last_stale_token: u64,
     pub(super) attempt: u64,
     /// Events of the group that are not handled yet. Empty between batches.
@@ -133,7 +133,7 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
     type Message = Message<G::Message, P::Message>;
     type Record = Record<G::Record, P::Record>;
     type Request = P::Request;
-    /// An event of the hosted node, and the run in which it was emitted.
+    /// An event of the hosted node, and the incarnation in which it was emitted.
     type Event = (Boot, P::Event);
     type Timer = Timer<G::Timer, P::Timer>;
     type Status = ();
@@ -293,7 +293,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// The run that is hosted here, if any.
+    /// The incarnation that is hosted here, if any.
     pub(crate) fn hosted_incarnation(&self) -> Option<Boot> {
         match &self.role {
             Role::Hosting(hosted) => Some(hosted.incarnation),

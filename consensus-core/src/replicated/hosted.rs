@@ -361,8 +361,8 @@ impl<P: Algorithm> HostedNode<P> {
 
     /// Handles the group's response to a read. Leadership is proved once `index` is applied.
     pub(super) fn on_read_ready(&mut self, token: Token, index: Index) {
-        let awaits_token = |condition: &&mut (Lsn, DurabilityCondition)| {
-            condition.1 == DurabilityCondition::ReadConfirmed(token)
+        let awaits_token = |pending: &&mut (Lsn, DurabilityCondition)| {
+            pending.1 == DurabilityCondition::ReadConfirmed(token)
         };
         if let Some((_, condition)) = self.pending_lsns.iter_mut().find(awaits_token) {
             *condition = DurabilityCondition::Applied(index);
@@ -391,7 +391,7 @@ impl<P: Algorithm> HostedNode<P> {
             self.pending_lsns.pop_front();
         }
         let durable_lsn = durable_lsn?;
-        let before = self.effects.held_messages.len() + self.effects.held_event_count;
+        let previous_held_count = self.effects.held_messages.len() + self.effects.held_event_count;
         let mut outlet = HostedOutlet::<G, P> {
             incarnation: self.incarnation,
             effects,
@@ -402,7 +402,7 @@ impl<P: Algorithm> HostedNode<P> {
             .release_before
             .map(|before| self.release_request(before));
         self.held_count = self.effects.held_messages.len();
-        if self.held_count + self.effects.held_event_count < before {
+        if self.held_count + self.effects.held_event_count < previous_held_count {
             self.held_batches.1 = self.held_batches.0 - self.pending_lsns.len() as u64;
         }
         self.protocol

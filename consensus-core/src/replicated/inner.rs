@@ -63,7 +63,7 @@ pub(crate) trait OuterMapping<P: Protocol, O: Protocol> {
     }
 }
 
-/// A `OuterMapping` made of two functions.
+/// An `OuterMapping` made of two functions.
 pub(crate) struct FnMapping<P: Protocol, O: Protocol> {
     pub(crate) record: fn(P::Record) -> O::Record,
     pub(crate) timer: fn(P::Timer) -> O::Timer,

@@ -3,7 +3,7 @@
 //!
 //! | property | says |
 //! |---|---|
-//! | `check_one_disk` | all replicas agree on each record of the hosted node |
+//! | `one_disk` | all replicas agree on each record of the hosted node |
 //! | `leadership_is_proven` | a host never releases non-early output that it produced after a newer incarnation recovered elsewhere |
 //!
 //! A record of the hosted node is durable as soon as the first replica knows that it is committed.
@@ -117,8 +117,8 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         }
         self.check_one_disk(node, host, outer)?;
         self.check_leadership_is_proven(node, host)?;
-        if let Some(hosted_id) = host.hosted_node() {
-            outer.stepped(self.hosted_id, hosted_id)?;
+        if let Some(hosted_node) = host.hosted_node() {
+            outer.stepped(self.hosted_id, hosted_node)?;
         }
         Ok(())
     }
@@ -163,22 +163,22 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         node: NodeId,
         host: &Host<G, P>,
     ) -> Result<(), Violation> {
-        let Role::Hosting(hosted_id) = &host.role else {
+        let Role::Hosting(hosted) = &host.role else {
             return Ok(());
         };
-        if hosted_id.incarnation > self.latest_incarnation {
-            self.latest_incarnation = hosted_id.incarnation;
+        if hosted.incarnation > self.latest_incarnation {
+            self.latest_incarnation = hosted.incarnation;
             self.allowed_batches = core::mem::take(&mut self.held_batches);
         }
-        let (produced_batches, released_batches) = hosted_id.held_batches;
-        if hosted_id.incarnation == self.latest_incarnation {
+        let (produced_batches, released_batches) = hosted.held_batches;
+        if hosted.incarnation == self.latest_incarnation {
             self.held_batches
-                .insert(node, (hosted_id.incarnation, produced_batches));
+                .insert(node, (hosted.incarnation, produced_batches));
             return Ok(());
         }
         self.check_counts[1] += 1;
         let allowed_batches = match self.allowed_batches.get(&node) {
-            Some((incarnation, produced_batches)) if *incarnation == hosted_id.incarnation => {
+            Some((incarnation, produced_batches)) if *incarnation == hosted.incarnation => {
                 *produced_batches
             }
             _ => return Ok(()),
@@ -190,7 +190,7 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
             property: "leadership_is_proven",
             detail: format!(
                 "node {node} hosts run {} and has let {released_batches} parcels go, of which it had made {allowed_batches} when run {} recovered",
-                hosted_id.incarnation, self.latest_incarnation
+                hosted.incarnation, self.latest_incarnation
             ),
         })
     }

@@ -5,7 +5,7 @@
 //! proposed to a consensus group, and a record is durable once it is committed there. The hosted
 //! node runs on the machine of the group's leader. If that leader fails, the next one recovers the
 //! node from the committed records with [`Protocol::recover`]. Each such start is an *incarnation*
-//! of the hosted node, called `run` in the code. Neither protocol knows about the other.
+//! of the hosted node, called `run` in messages. Neither protocol knows about the other.
 //!
 //! Every machine of the cluster holds:
 //!
@@ -144,5 +144,5 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
 /// The default of [`Options::compact_every`].
 pub(crate) const COMPACT_EVERY_DEFAULT: usize = 16_384;
 
-/// Records of this size are not worth any care for the disk space that they take.
+/// Records up to this total size are ignored when budgeting disk space.
 const NEGLIGIBLE_BYTES: usize = 32 << 10;

@@ -107,24 +107,19 @@ impl<H: Hosting> Protocol for Replicated<H> {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, RecordOf<H>)>,
     ) -> Result<Self, RecoverError> {
-        let (mut hosted_incarnation, mut own_records, mut last_lsn) =
-            (Vec::new(), Vec::new(), Lsn::ZERO);
+        let (mut host_records, mut own_records, mut last_lsn) = (Vec::new(), Vec::new(), Lsn::ZERO);
         for (lsn, record) in records {
             last_lsn = lsn;
             match record {
                 Record::Own(record) => own_records.push((lsn, record)),
-                record => hosted_incarnation.push((lsn, record)),
+                record => host_records.push((lsn, record)),
             }
         }
         Ok(Self {
             host: match config.is_replica() {
                 true => {
-                    let host = Host::recover_until(
-                        config.host_config(),
-                        boot,
-                        hosted_incarnation,
-                        last_lsn,
-                    )?;
+                    let host =
+                        Host::recover_until(config.host_config(), boot, host_records, last_lsn)?;
                     Some(NestedProtocol::new(host, last_lsn))
                 }
                 false => None,
@@ -250,11 +245,11 @@ impl<H: Hosting> Replicated<H> {
 
     /// The latest incarnation that this machine knows of, and its host.
     pub(super) fn latest_incarnation(&self) -> (Boot, Option<NodeId>) {
-        let current_host = self
+        let latest_in_log = self
             .replica()
             .map_or((Boot(0), None), |host| host.latest_incarnation);
-        if current_host.0 > self.last_seen_host.0 {
-            current_host
+        if latest_in_log.0 > self.last_seen_host.0 {
+            latest_in_log
         } else {
             self.last_seen_host
         }
@@ -301,9 +296,9 @@ impl<H: Hosting> Replicated<H> {
             if to != HOSTED {
                 return router.send(now, to, Message::Own(message), send);
             }
-            let hosted_incarnation =
+            let may_be_host =
                 |node: &NodeId| is_hosted_silent || Some(*node) == host || Some(*node) == leader;
-            for node in replicas.iter().copied().filter(hosted_incarnation) {
+            for node in replicas.iter().copied().filter(may_be_host) {
                 router.send(now, node, Message::ToHosted(message.clone()), send);
             }
         });

@@ -88,7 +88,7 @@ impl RecordSplitter {
             };
             commands.push_with(|out| command.encode(out));
         } else {
-            let part_bytes = PartCommand::Part {
+            let part_command = PartCommand::Part {
                 run: incarnation,
                 previous: previous_lsn,
                 lsn,
@@ -96,7 +96,7 @@ impl RecordSplitter {
                 is_last,
                 bytes,
             };
-            commands.push_with(|out| part_bytes.encode(out));
+            commands.push_with(|out| part_command.encode(out));
         }
         match is_last {
             true => (lsn, 0),

@@ -26,7 +26,7 @@ const PIECE_BYTES: usize = 2 << 20;
 pub(super) enum FollowUp {
     /// Tell the group that it may drop the covered entries.
     ReportTaken,
-    /// Tell the group to continue from the snapshot, which came from this machine.
+    /// Tell the group to continue from the snapshot, which came from the given machine.
     ReportReceived(NodeId),
     /// The snapshot was rewritten, so its older copy can be released.
     ReleaseOldCopy,
@@ -98,12 +98,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 .slice(start..pending_snapshot.written_bytes);
             if pending_snapshot.written_bytes < size {
                 let manifest = piece_manifest(pending_snapshot.manifest.id, start);
-                let first_lsn = effects.persist(Record::Snapshot { manifest, state });
+                let piece_lsn = effects.persist(Record::Snapshot { manifest, state });
                 pending_snapshot.written_lsns = Some((
                     pending_snapshot
                         .written_lsns
-                        .map_or(first_lsn, |(first, _)| first),
-                    first_lsn,
+                        .map_or(piece_lsn, |(first, _)| first),
+                    piece_lsn,
                 ));
                 return;
             }

@@ -189,7 +189,9 @@ mod tests {
         let mut proposals = Proposals::default();
         (1..=100).for_each(|lsn| proposals.push(record_splitter(lsn, 9)));
         assert_eq!(
-            proposals.next_proposal(Lsn(100)).map(|all| all.count()),
+            proposals
+                .next_proposal(Lsn(100))
+                .map(|commands| commands.count()),
             Some(100)
         );
         assert_eq!(proposals.next_proposal(Lsn(100)), None);

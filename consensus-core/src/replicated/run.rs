@@ -398,7 +398,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             }
         }
         // Count bytes as well as records, because a snapshot holds them all. Rewritten bytes count
-        // as fresh too, so require twice their size, or each reclaim would trigger the next.
+        // as new too, so require twice their size, or each reclaim would trigger the next.
         let threshold = RECLAIM_BYTES.max(2 * self.rewritten_bytes);
         let exceeds_threshold = self.bytes_since_reclaim >= threshold && count > 0;
         if exceeds_threshold

@@ -372,15 +372,15 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             .filter(|snapshot| snapshot.lsn < before);
         let old_snapshots =
             old_snapshots.filter(|snapshot| !self.is_writing_snapshot(snapshot.manifest.id));
-        let renewed = |snapshot: &Snapshot| {
+        let to_rewrite = |snapshot: &Snapshot| {
             PendingSnapshot::new(
                 snapshot.manifest.clone(),
                 snapshot.state.clone(),
                 FollowUp::ReleaseOldCopy,
             )
         };
-        let renewed: Vec<PendingSnapshot> = old_snapshots.map(renewed).collect();
-        for snapshot in renewed {
+        let rewrites: Vec<PendingSnapshot> = old_snapshots.map(to_rewrite).collect();
+        for snapshot in rewrites {
             self.store_snapshot(snapshot, effects);
         }
     }

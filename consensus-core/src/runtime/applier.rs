@@ -188,8 +188,8 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.drop_abandoned();
         }
         let mut queued_calls = mem::take(&mut self.queued_calls);
-        for queued_calls in queued_calls.drain(..self.batch_calls_max.min(queued_calls.len())) {
-            self.handle_call(now, queued_calls);
+        for queued_call in queued_calls.drain(..self.batch_calls_max.min(queued_calls.len())) {
+            self.handle_call(now, queued_call);
         }
         self.queued_calls = queued_calls;
         for id in self.abandoned_calls.drain(..) {
@@ -208,8 +208,8 @@ impl<A: Algorithm> ServiceRunner<A> {
     fn drop_abandoned(&mut self) {
         let (abandoned_calls, calls) = (&mut self.abandoned_calls, &self.calls);
         abandoned_calls.sort_unstable();
-        self.queued_calls.retain(|queued_calls| {
-            match abandoned_calls.binary_search(&queued_calls.call.id) {
+        self.queued_calls.retain(|queued_call| {
+            match abandoned_calls.binary_search(&queued_call.call.id) {
                 Ok(position) => {
                     calls.release(abandoned_calls.remove(position));
                     false
@@ -220,48 +220,47 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     #[inline]
-    fn handle_call(&mut self, now: Time, queued_calls: QueuedCall) {
-        if self.calls.reports().is_full() && !self.needs_no_disk_space(&queued_calls) {
-            return self.reject(queued_calls.call.id, Refusal::DiskFull);
+    fn handle_call(&mut self, now: Time, queued_call: QueuedCall) {
+        if self.calls.reports().is_full() && !self.needs_no_disk_space(&queued_call) {
+            return self.reject(queued_call.call.id, Refusal::DiskFull);
         }
         let reports = self.calls.reports();
-        if !reports.budget().try_admit(queued_calls.call.body.len())
-            && !self.needs_no_disk_space(&queued_calls)
+        if !reports.budget().try_admit(queued_call.call.body.len())
+            && !self.needs_no_disk_space(&queued_call)
         {
             // The pump renews the allowance if there is room.
             reports.request_reclaim();
             self.counters.refused_busy.add_shared(1);
-            return self.reject(queued_calls.call.id, Refusal::Busy);
+            return self.reject(queued_call.call.id, Refusal::Busy);
         }
         // Operator requests are exempt from the limit: one may be needed to end an overload, and a
         // service handles only one at a time.
-        if queued_calls.manage_request.is_none() && self.open_call_count >= self.calls.open_limit()
-        {
+        if queued_call.manage_request.is_none() && self.open_call_count >= self.calls.open_limit() {
             self.counters.refused_busy.add_shared(1);
-            return self.reject(queued_calls.call.id, Refusal::Busy);
+            return self.reject(queued_call.call.id, Refusal::Busy);
         }
-        if let Some(instant) = queued_calls.accepted_at {
+        if let Some(instant) = queued_call.accepted_at {
             let accepted_at = self.clock.time_of(instant);
             self.counters.queue_count.add(1);
             self.counters.queue_ns.add_duration(now.since(accepted_at));
         }
         self.open_call_count += 1;
         self.counters.calls.add(1);
-        if let Some(request) = queued_calls.manage_request {
-            let id = queued_calls.call.id;
+        if let Some(request) = queued_call.manage_request {
+            let id = queued_call.call.id;
             return self.service.manage(now, id, *request, &mut self.outbox);
         }
-        self.service.call(now, queued_calls.call, &mut self.outbox);
+        self.service.call(now, queued_call.call, &mut self.outbox);
     }
 
     /// Whether a call can be served while the disk is full.
     #[cold]
-    fn needs_no_disk_space(&self, queued_calls: &QueuedCall) -> bool {
-        match queued_calls.manage_request.as_deref() {
+    fn needs_no_disk_space(&self, queued_call: &QueuedCall) -> bool {
+        match queued_call.manage_request.as_deref() {
             // The new leader may have disk space.
             Some(Manage::Transfer(_)) => true,
             Some(Manage::Change(_)) => false,
-            None => self.service.only_reads(&queued_calls.call),
+            None => self.service.only_reads(&queued_call.call),
         }
     }
 
@@ -330,9 +329,8 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Passes a new membership to the transport.
     fn publish_membership(&mut self) {
-        if let Some(membership_tx) = self.outbox.group.take() {
-            self.membership_tx
-                .send_replace(Some(Arc::from(membership_tx)));
+        if let Some(membership) = self.outbox.group.take() {
+            self.membership_tx.send_replace(Some(Arc::from(membership)));
         }
     }
 
@@ -392,11 +390,12 @@ impl<A: Algorithm> ServiceRunner<A> {
             }
         };
         let responses = &mut self.outbox.answers;
-        let busy = |(_, response): &&(CallId, Answer)| *response == Answer::Refused(Refusal::Busy);
+        let is_busy =
+            |(_, response): &&(CallId, Answer)| *response == Answer::Refused(Refusal::Busy);
         // Count the calls that hit a limit of the protocol or the service.
-        match responses.iter().filter(busy).count() {
+        match responses.iter().filter(is_busy).count() {
             0 => {}
-            busy => counters.refused_busy.add_shared(busy as u64),
+            busy_count => counters.refused_busy.add_shared(busy_count as u64),
         }
         self.calls
             .deliver_responses(responses, &mut self.wakers, on_completed);

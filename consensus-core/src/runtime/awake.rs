@@ -48,7 +48,7 @@ impl AwakeGroups {
 pub(super) struct AwakeRegistration {
     awake_groups: AwakeGroups,
     is_awake: bool,
-    /// The time and result of the last call to `queue`.
+    /// The time and result of the last call to `queueing_delay`.
     last_estimate: (Time, Duration),
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Under load a follower always lacks the newest committed entries, so a comparison of two indexes
 //! would flap. Lag is measured in time instead: how long the replica takes to reach a commit index
-//! that it has heard of. It becomes current and falls behind at different thresholds.
+//! that it has heard of. It catches up and falls behind at different thresholds.
 
 use crate::{Index, Time};
 use alloc::vec::Vec;

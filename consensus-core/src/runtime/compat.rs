@@ -1,4 +1,4 @@
-//! Released ways to start a node, which cannot tell the protocol its disk.
+//! Deprecated functions that start a node without passing its disk ID to the protocol.
 
 use super::{
     AwakeGroups, Context, NodeError, NodeParts, Runnable, Running, Snapshots, Transport, start_on,

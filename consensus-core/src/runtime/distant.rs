@@ -84,9 +84,9 @@ impl<M: Wire + Send + 'static> LatencyTransport<M> {
 
 impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
     fn send(&mut self, to: NodeId, message: M) {
-        let peer = self.peers.iter().find(|(peer, _)| *peer == to);
+        let link = self.peers.iter().find(|(peer, _)| *peer == to);
         if let (Some((_, peer)), Some(latency)) =
-            (peer, self.distances.latency_between(self.node, to))
+            (link, self.distances.latency_between(self.node, to))
         {
             // Drop the message if too many are in flight, as a real link would.
             let _ = peer.try_send((Instant::now() + latency, message));

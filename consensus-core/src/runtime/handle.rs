@@ -224,9 +224,8 @@ impl Calls {
         self.open_limit.store(calls, Relaxed);
     }
 
-    pub(super) fn set_commit_delay(&self, commit_delay_micros: Duration) {
-        let commit_delay_micros =
-            u64::try_from(commit_delay_micros.as_micros()).unwrap_or(u64::MAX);
+    pub(super) fn set_commit_delay(&self, delay: Duration) {
+        let commit_delay_micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         self.commit_delay_micros.store(commit_delay_micros, Relaxed);
         // Release the calls held by the old delay, whose deadline may no longer be checked.
         lock(&self.queue).delayed_until = None;

@@ -200,20 +200,20 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             counters.waits.in_doubt_since.set(unresolved.since);
             counters.waits.unconfirmed_since.set(unresolved.unconfirmed);
         }
-        let mut protocol = self.protocol.describe();
+        let mut description = self.protocol.describe();
         if let Some(warning) = &self.housekeeping.last_warning {
-            protocol = format!("{warning}; {protocol}");
+            description = format!("{warning}; {description}");
         }
         let (leader, log) = (self.protocol.leader(), self.protocol.view());
         if let Some(log) = &log {
             super::invariants::check_log(self.status_tx.borrow().log.as_ref(), log);
         }
-        // Before the status, so that no reader combines a new leader with an old verdict.
+        // Before the status, so that no reader combines a new leader with a stale lag.
         let rosters = self.protocol.rosters();
         update_lag(counters, &rosters, log.as_ref(), leader.is_some());
         self.status_tx.send_replace(Status {
             at: now,
-            protocol,
+            protocol: description,
             leader,
             log,
             last: self.effects.last(),

@@ -221,7 +221,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         .sources
         .get_or_init(|| (clock, parts.reports.clone()));
     let (stopping, should_resign) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
-    let (status_tx, published) = watch::channel(Status::default());
+    let (status_tx, status_rx) = watch::channel(Status::default());
     let (leader_tx, leader_rx) = watch::channel((Epoch::ZERO, None));
     let service_wakeups = match options.placement {
         Placement::Together => Arc::clone(&wakeups),
@@ -339,18 +339,18 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let pump = Box::new(pump);
     let pump = async move {
         let result = pump.run().await;
-        let published = match &result {
+        let exit_result = match &result {
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
-        exit_tx.send_replace(Some(published));
+        exit_tx.send_replace(Some(exit_result));
         result
     };
     Ok(Running {
         node,
         handle,
         inbox: parts.inbox,
-        status: published,
+        status: status_rx,
         leadership: leader_rx,
         membership_rx,
         rosters: A::HAS_ROSTERS.then_some(rosters_rx),

@@ -25,7 +25,7 @@ pub struct Options {
     /// twice this, it reads nothing from peers. Default 64 MiB.
     pub disk_backlog: usize,
     /// Events that wait for a service on a task of its own, above which the node takes no calls and
-    /// no log messages. It takes none either while they stand for more than so many times 4 KiB of its
+    /// no log messages. The same applies while those events cover more than this number times 4 KiB of
     /// log. Default 65536, hence 256 MiB, or the
     /// [log memory](super::Running::set_log_memory) if that is less.
     pub events_waiting: usize,

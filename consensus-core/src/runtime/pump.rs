@@ -134,12 +134,12 @@ impl<A: Algorithm> Drop for CloseGuard<A> {
     }
 }
 
-/// Waits for the task of the `service_task`, if it has one, and closes the disk. Returns the first
+/// Waits for `service_task`, if there is one, and closes the disk. Returns the first
 /// failure. Boxed, so that it is compiled once and not for each protocol.
 fn shut_down(
     result: Result<(), NodeError>,
     service_task: Option<JoinHandle<()>>,
-    records: RecordWriter,
+    record_writer: RecordWriter,
     calls: &Calls,
 ) -> Pin<Box<dyn Future<Output = Result<(), NodeError>> + Send + '_>> {
     Box::pin(async move {
@@ -155,7 +155,7 @@ fn shut_down(
                 }
             }
         }
-        let RecordWriter { disk, reports, .. } = records;
+        let RecordWriter { disk, reports, .. } = record_writer;
         let is_closed = match disk.keeps() {
             // Dropping the disk writes, syncs and seals the log, which blocks.
             true => close_aside(disk).await,

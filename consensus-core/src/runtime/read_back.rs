@@ -75,7 +75,7 @@ pub fn recover<A: Algorithm>(
     log_memory: usize,
 ) -> Result<(A, Option<Lsn>), NodeError> {
     let (mut last_lsn, mut error) = (None::<Lsn>, None);
-    let mut next = |record: Result<Recovered, DiskFailure>| {
+    let mut decode_next = |record: Result<Recovered, DiskFailure>| {
         let record = record?;
         let lsn = record.lsn;
         if last_lsn
@@ -88,9 +88,9 @@ pub fn recover<A: Algorithm>(
         Ok((lsn, decode::<A>(record)?))
     };
     let replay = || {
-        let decoded_records = records.iter().map(&mut next);
+        let decoded_records = records.iter().map(&mut decode_next);
         let decoded_records =
-            decoded_records.map_while(|next| next.map_err(|cause| error = Some(cause)).ok());
+            decoded_records.map_while(|result| result.map_err(|cause| error = Some(cause)).ok());
         let mut decoded_records = decoded_records.fuse();
         let protocol = A::recover_within(config, boot, decoded_records.by_ref(), log_memory);
         // A protocol may ignore its records, but the next LSN must follow the last of them.
@@ -103,7 +103,7 @@ pub fn recover<A: Algorithm>(
         true => set_aside(replay),
         false => replay(),
     };
-    // After an error the protocol has seen only a prefix, so its own verdict means nothing.
+    // After an error the protocol has seen only a prefix, so its own result means nothing.
     error.map_or_else(|| Ok((protocol?, last_lsn)), Err)
 }
 

@@ -93,7 +93,7 @@ impl Reports {
     }
 
     /// Sets whether the next progress report wakes the node. Call this after `prepare_wait`, and
-    /// check [`durable_lsn`](Self::durable_lsn) before sleeping.
+    /// check [`durable`](Self::durable) before sleeping.
     pub(super) fn set_wakeup_needed(&self, is_needed: bool) {
         self.shared.defers_wakeup.store(!is_needed, SeqCst);
     }
@@ -151,7 +151,7 @@ impl Reports {
         }
         shared.durable_lsn.fetch_max(lsn.0, SeqCst);
         shared.sync_count.fetch_add(1, SeqCst);
-        // Read `can_wait` after publishing the progress: a node that changes the flag rechecks the
+        // Read `defers_wakeup` after publishing the progress: a node that changes it rechecks the
         // progress before it sleeps.
         if !shared.defers_wakeup.load(SeqCst) {
             shared.wakeups.notify();
@@ -193,7 +193,7 @@ impl Reports {
         }
     }
 
-    /// Returns whether it was full before.
+    /// Returns whether the disk was full before.
     pub(super) fn set_full(&self, is_full: bool) -> bool {
         let was_full = self.shared.is_full.swap(is_full, SeqCst);
         if was_full != is_full {

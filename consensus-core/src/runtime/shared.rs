@@ -36,8 +36,8 @@ use std::sync::{
 /// # }
 ///
 /// let state = Shared::new(Total::default());
-/// let mut of_the_node = state.clone(); // for `ClusterDir::start`
-/// of_the_node.apply(Index(1), b"five!");
+/// let mut node_state = state.clone(); // for `ClusterDir::start`
+/// node_state.apply(Index(1), b"five!");
 /// assert_eq!(state.read_stale(|total| total.0), 5);
 /// ```
 ///

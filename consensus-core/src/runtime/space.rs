@@ -30,10 +30,10 @@ const CHECK_INTERVAL_BYTES_MIN: u64 = 4 << 10;
 /// With default options, a log keeps up to this many segments without asking for their release.
 const IDLE_SEGMENTS: u64 = 5;
 
-/// One group's part in keeping room.
+/// One group's state for reserving the disk space of its next compaction.
 #[derive(Debug, Default)]
 pub(super) struct SpaceGuard {
-    /// Whether room is kept for this group.
+    /// Whether disk space is reserved for this group.
     pub(super) is_active: bool,
     /// Writes are paused, so even an idle node must keep checking.
     pub(super) are_writes_paused: bool,

@@ -17,7 +17,7 @@ use std::sync::{
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
         /// A node's counters since it started. Each is written by a single task, unless it is
-        /// updated with `Count::add_shared`.
+        /// updated with `Counter::add_shared`.
         #[derive(Debug, Default)]
         pub(super) struct Counters {
             $(pub(super) $name: Counter,)*

@@ -163,7 +163,7 @@ async fn a_rejected_caller_waits_for_capacity_until_the_queue_is_drained() {
 
 #[tokio::test(start_paused = true)]
 async fn options_with_which_a_node_would_do_nothing_are_rejected() {
-    let (batch, inbox_messages) = (
+    let (zero_batch_options, zero_inbox_options) = (
         Options {
             batch: 0,
             ..Options::default()
@@ -173,7 +173,10 @@ async fn options_with_which_a_node_would_do_nothing_are_rejected() {
             ..Options::default()
         },
     );
-    for (options, name) in [(batch, "`batch`"), (inbox_messages, "`inbox_messages`")] {
+    for (options, name) in [
+        (zero_batch_options, "`batch`"),
+        (zero_inbox_options, "`inbox_messages`"),
+    ] {
         let error = cluster::<Toy>(3, &Blocker::default(), &options).map(drop);
         let error = error.expect_err("it would hang").to_string();
         assert!(error.contains(name), "{error}");
@@ -202,7 +205,7 @@ async fn a_dropped_reply_abandons_the_call() {
     for options in [Options::default(), separate_task_options()] {
         let nodes = start_three_nodes(&options);
         let reply = call(&nodes[0], "later");
-        // Until the service has seen it.
+        // Complete another call, so that the service has seen the first.
         assert_eq!(call(&nodes[0], "after").await, Answer::Done(body("after")));
         wait_for_open_calls(&nodes[0], 1).await;
         drop(reply);
@@ -298,7 +301,7 @@ async fn a_service_that_blocks_does_not_delay_agreement_on_one_thread() {
 async fn a_blocked_service_does_not_delay_agreement() {
     let blocker = Blocker::default();
     let mut nodes = cluster::<Toy>(3, &blocker, &separate_task_options()).expect("starts");
-    // Two are left, so that the blocked one is needed for a majority.
+    // Two nodes are left, so that the blocked node is needed for a majority.
     nodes.remove(2).shutdown().await.expect("stops in order");
     let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked_call = call(&nodes[0], "block");

@@ -211,14 +211,14 @@ impl TimeoutScaler {
         let queueing_delay = awake_registration.map_or(Duration::ZERO, |awake_registration| {
             awake_registration.queueing_delay(now)
         });
-        let timeout_factor = |round_trip: Duration| {
+        let factor_for = |round_trip: Duration| {
             timeouts.stretch((round_trip + queueing_delay).min(ROUND_TRIP_MAX))
         };
-        self.timeout_factor = timeout_factor(self.round_trip);
+        self.timeout_factor = factor_for(self.round_trip);
         // Raise the period gradually, because the other members may notice the load later. A group
         // that one request has woken must also quiesce again soon, or the many awake groups would
         // keep each other awake.
-        self.period_factor = timeout_factor(Duration::ZERO).min(2.0 * self.period_factor);
+        self.period_factor = factor_for(Duration::ZERO).min(2.0 * self.period_factor);
         self.paths
             .retain(|path| round_trips.iter().any(|(peer, _)| *peer == path.peer));
         for (peer, round_trip) in round_trips {
@@ -241,7 +241,7 @@ impl TimeoutScaler {
         };
         let response_time = round_trip + disk_write_time.saturating_sub(max_round_trip);
         self.round_trip = response_time.min(ROUND_TRIP_MAX);
-        self.timeout_factor = timeout_factor(self.round_trip);
+        self.timeout_factor = factor_for(self.round_trip);
         let tolerated_round_trip = match timeouts.are_stretched() {
             true => timeouts.round_trip_max().max(ROUND_TRIP_MAX),
             false => timeouts.round_trip_max(),
@@ -283,22 +283,22 @@ impl TimeoutScaler {
     /// Scales a timeout by the operator's setting and the measured round trip.
     #[inline]
     pub(super) fn scale_timeout(&self, delay: Duration) -> Duration {
-        let configured_timeouts = self
+        let configured_factor = self
             .configured_timeouts
             .as_ref()
             .map_or(1.0, ConfiguredTimeouts::timeout_factor);
-        scale_duration(delay, configured_timeouts * self.timeout_factor)
+        scale_duration(delay, configured_factor * self.timeout_factor)
     }
 
     /// Scales a period that other nodes rely on, such as the heartbeat interval. It exceeds the
     /// protocol's own value only if many groups are awake.
     #[inline]
     pub(super) fn scale_period(&self, period: Duration) -> Duration {
-        let configured_timeouts = self
+        let configured_factor = self
             .configured_timeouts
             .as_ref()
             .map_or(1.0, ConfiguredTimeouts::period_factor);
-        scale_duration(period, configured_timeouts * self.period_factor)
+        scale_duration(period, configured_factor * self.period_factor)
     }
 }
 

@@ -95,20 +95,20 @@ impl TimeoutUpdater {
         leases: Leases,
     ) -> Result<(), TimeoutsError> {
         A::config(options, &self.initial_members, self.node).map_err(TimeoutsError::Config)?;
-        let (Some(sender), Some(timeouts_tx)) = (&self.timeouts_tx, A::timeouts(options)) else {
+        let (Some(sender), Some(new_timeouts)) = (&self.timeouts_tx, A::timeouts(options)) else {
             return Err(TimeoutsError::Fixed(A::NAME));
         };
         let mut result = Ok(());
         sender.send_if_modified(|current_timeouts| {
-            if timeouts_tx.value() < current_timeouts.value() && leases == Leases::Possible {
+            if new_timeouts.value() < current_timeouts.value() && leases == Leases::Possible {
                 result = Err(TimeoutsError::Shorter {
                     option: current_timeouts.option(),
                     now: current_timeouts.value(),
-                    wanted: timeouts_tx.value(),
+                    wanted: new_timeouts.value(),
                 });
                 return false;
             }
-            *current_timeouts = timeouts_tx;
+            *current_timeouts = new_timeouts;
             true
         });
         result
@@ -136,13 +136,13 @@ pub(super) struct ConfiguredTimeouts {
 
 impl ConfiguredTimeouts {
     pub(super) const fn new(
-        initial_timeout: Timeouts,
+        initial_timeouts: Timeouts,
         timeouts_rx: watch::Receiver<Timeouts>,
     ) -> Self {
         Self {
-            initial_timeout: initial_timeout.value(),
+            initial_timeout: initial_timeouts.value(),
             timeouts_rx,
-            timeouts: initial_timeout,
+            timeouts: initial_timeouts,
             shorten_at: None,
             timeout_factor: 1.0,
             period_factor: 1.0,
@@ -151,20 +151,21 @@ impl ConfiguredTimeouts {
 
     /// Checks for a change. Returns whether different timeouts have taken effect.
     pub(super) fn poll_change(&mut self, now: Time) -> bool {
-        let timeouts_rx = *self.timeouts_rx.borrow();
-        if timeouts_rx == self.timeouts {
+        let requested_timeouts = *self.timeouts_rx.borrow();
+        if requested_timeouts == self.timeouts {
             self.shorten_at = None;
             self.period_factor = self.timeout_factor.min(1.0);
             return false;
         }
-        let new_factor = self.ratio_of(timeouts_rx);
+        let new_factor = self.ratio_of(requested_timeouts);
         self.period_factor = new_factor.min(self.timeout_factor).min(1.0);
         if new_factor < self.timeout_factor
             && now < *self.shorten_at.get_or_insert(now + SHORTER_TIMEOUT_DELAY)
         {
             return false;
         }
-        (self.timeouts, self.timeout_factor, self.shorten_at) = (timeouts_rx, new_factor, None);
+        (self.timeouts, self.timeout_factor, self.shorten_at) =
+            (requested_timeouts, new_factor, None);
         self.period_factor = new_factor.min(1.0);
         true
     }
@@ -201,13 +202,14 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    const fn set(timeout_ms: u64) -> Timeouts {
+    const fn fixed_timeouts(timeout_ms: u64) -> Timeouts {
         Timeouts::fixed("election_timeout", ms(timeout_ms), ms(timeout_ms / 3))
     }
 
     fn start_with_timeout(initial_ms: u64) -> (watch::Sender<Timeouts>, ConfiguredTimeouts) {
-        let sender = watch::Sender::new(set(initial_ms));
-        let configured_timeouts = ConfiguredTimeouts::new(set(initial_ms), sender.subscribe());
+        let sender = watch::Sender::new(fixed_timeouts(initial_ms));
+        let configured_timeouts =
+            ConfiguredTimeouts::new(fixed_timeouts(initial_ms), sender.subscribe());
         (sender, configured_timeouts)
     }
 
@@ -215,7 +217,7 @@ mod tests {
     fn a_longer_timeout_is_in_force_immediately_and_heartbeats_stay_as_frequent() {
         let (timeouts_tx, mut timeouts) = start_with_timeout(150);
         assert!(!timeouts.poll_change(Time::ZERO));
-        timeouts_tx.send_replace(set(600));
+        timeouts_tx.send_replace(fixed_timeouts(600));
         assert!(timeouts.poll_change(Time::ZERO));
         assert_eq!(
             (timeouts.timeout_factor(), timeouts.period_factor()),
@@ -231,7 +233,7 @@ mod tests {
     #[test]
     fn a_shorter_timeout_waits_for_the_other_nodes_and_heartbeats_do_not() {
         let (timeouts_tx, mut timeouts) = start_with_timeout(600);
-        timeouts_tx.send_replace(set(150));
+        timeouts_tx.send_replace(fixed_timeouts(150));
         assert!(!timeouts.poll_change(Time::ZERO));
         assert_eq!(
             (timeouts.timeout_factor(), timeouts.period_factor()),
@@ -248,16 +250,16 @@ mod tests {
     #[test]
     fn a_reverted_shorter_timeout_never_takes_effect() {
         let (timeouts_tx, mut timeouts) = start_with_timeout(600);
-        timeouts_tx.send_replace(set(150));
+        timeouts_tx.send_replace(fixed_timeouts(150));
         timeouts.poll_change(Time::ZERO);
-        timeouts_tx.send_replace(set(600));
+        timeouts_tx.send_replace(fixed_timeouts(600));
         assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
         assert_eq!(
             (timeouts.timeout_factor(), timeouts.period_factor()),
             (1.0, 1.0)
         );
         // The delay starts over.
-        timeouts_tx.send_replace(set(300));
+        timeouts_tx.send_replace(fixed_timeouts(300));
         assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
         assert!(timeouts.poll_change(Time::ZERO + 2 * SHORTER_TIMEOUT_DELAY));
         assert_eq!(timeouts.timeout_factor(), 0.5);
@@ -267,7 +269,7 @@ mod tests {
     fn restoring_the_initial_timeout_resets_the_factor() {
         let (timeouts_tx, mut timeouts) = start_with_timeout(150);
         for (timeout_ms, factor) in [(450, 3.0), (150, 1.0)] {
-            timeouts_tx.send_replace(set(timeout_ms));
+            timeouts_tx.send_replace(fixed_timeouts(timeout_ms));
             timeouts.poll_change(Time::ZERO);
             timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY);
             assert_eq!(timeouts.timeout_factor(), factor);

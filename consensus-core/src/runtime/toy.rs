@@ -189,7 +189,7 @@ pub(super) type Blocker = Arc<Mutex<()>>;
 ///
 /// - `panic` panics;
 /// - `busy` is read-only and is rejected;
-/// - `block` blocks the thread while the door is locked;
+/// - `block` blocks the thread while the [`Blocker`] is locked;
 /// - `wait` blocks like `block`, but after it is stored;
 /// - `later` gets its response after a second.
 #[derive(Default)]

@@ -170,11 +170,11 @@ impl RegisterService {
                 value,
             }) => (key, JobKind::CompareAndSet { expected, value }),
         };
-        let pending_bytes = kind.value().len();
-        if pending_bytes > self.limits.value_bytes_max {
+        let value_bytes = kind.value().len();
+        if value_bytes > self.limits.value_bytes_max {
             return reject(Refusal::TooLarge);
         }
-        if exceeds_pending_bytes(pending_bytes, self.pending_bytes)
+        if exceeds_pending_bytes(value_bytes, self.pending_bytes)
             || self.calls.len() >= self.limits.calls_max
         {
             return reject(Refusal::Busy);
@@ -183,8 +183,8 @@ impl RegisterService {
             client: call.client,
             sequence: call.sequence,
         };
-        self.calls.insert(call.id, (key.clone(), pending_bytes));
-        self.pending_bytes += pending_bytes;
+        self.calls.insert(call.id, (key.clone(), value_bytes));
+        self.pending_bytes += value_bytes;
         let job = Job {
             id: call.id,
             identity,
@@ -268,14 +268,14 @@ impl RegisterService {
     fn submit_request(
         &mut self,
         key: &Key,
-        keys_by_token: InFlightRequest,
+        in_flight: InFlightRequest,
         request: Request,
         sink: &mut Sink<'_>,
     ) {
-        self.keys_by_token.insert(keys_by_token.token, key.clone());
+        self.keys_by_token.insert(in_flight.token, key.clone());
         self.queues
             .get_or_insert_with(key, || (key.clone(), Queue::default()))
-            .in_flight = Some(keys_by_token);
+            .in_flight = Some(in_flight);
         sink.requests.push(request);
     }
 
@@ -286,7 +286,7 @@ impl RegisterService {
 
     fn read(&mut self, key: &Key, jobs: Vec<Job>, sink: &mut Sink<'_>) {
         let token = self.next_token();
-        let keys_by_token = InFlightRequest {
+        let in_flight = InFlightRequest {
             token,
             jobs,
             kind: RequestKind::Reading,
@@ -296,7 +296,7 @@ impl RegisterService {
             token,
             key: key_read,
         };
-        self.submit_request(key, keys_by_token, request, sink);
+        self.submit_request(key, in_flight, request, sink);
     }
 
     /// Proposes `version`. The previous version must be cached or zero.
@@ -312,7 +312,7 @@ impl RegisterService {
             job.kind.value().clone(),
             self.limits.history,
         );
-        let keys_by_token = InFlightRequest {
+        let in_flight = InFlightRequest {
             token,
             jobs: alloc::vec![job],
             kind: RequestKind::Proposing,
@@ -325,20 +325,20 @@ impl RegisterService {
             },
             value: envelope.to_bytes(),
         };
-        self.submit_request(key, keys_by_token, request, sink);
+        self.submit_request(key, in_flight, request, sink);
     }
 
     /// Removes and returns the request in flight with this `token`.
     fn take_in_flight(&mut self, token: Token) -> Option<(Key, InFlightRequest)> {
         let key = self.keys_by_token.remove(&token)?;
-        let keys_by_token = self.queues.get_mut(&key)?.in_flight.take()?;
-        Some((key, keys_by_token))
+        let in_flight = self.queues.get_mut(&key)?.in_flight.take()?;
+        Some((key, in_flight))
     }
 
     /// Stops tracking a completed or abandoned call. Returns its key.
     fn remove_call(&mut self, id: CallId) -> Option<Key> {
-        let (key, pending_bytes) = self.calls.remove(&id)?;
-        self.pending_bytes -= pending_bytes;
+        let (key, value_bytes) = self.calls.remove(&id)?;
+        self.pending_bytes -= value_bytes;
         Some(key)
     }
 
@@ -371,8 +371,8 @@ impl RegisterService {
                 value,
             } => {
                 self.cache.update(&key, version, &value);
-                if let Some((key, keys_by_token)) = self.take_in_flight(token) {
-                    for job in keys_by_token.jobs {
+                if let Some((key, in_flight)) = self.take_in_flight(token) {
+                    for job in in_flight.jobs {
                         self.on_read_result(&key, job, version, &value, sink);
                     }
                     self.start_next_job(&key, sink);
@@ -385,13 +385,13 @@ impl RegisterService {
                 ..
             } => {
                 self.cache.invalidate(&instance.key);
-                if let Some((key, mut keys_by_token)) = self.take_in_flight(token) {
-                    for job in &mut keys_by_token.jobs {
+                if let Some((key, mut in_flight)) = self.take_in_flight(token) {
+                    for job in &mut in_flight.jobs {
                         job.unresolved_version = offered
                             .then_some(instance.version)
                             .or(job.unresolved_version);
                     }
-                    self.read(&key, keys_by_token.jobs, sink);
+                    self.read(&key, in_flight.jobs, sink);
                 }
             }
             Event::Undecided { token } => self.fail_request(token, |_, _| Answer::Unknown, sink),
@@ -413,9 +413,9 @@ impl RegisterService {
         response: impl Fn(&Job, RequestKind) -> Answer,
         sink: &mut Sink<'_>,
     ) {
-        if let Some((key, keys_by_token)) = self.take_in_flight(token) {
-            for job in keys_by_token.jobs {
-                self.respond(job.id, response(&job, keys_by_token.kind), sink);
+        if let Some((key, in_flight)) = self.take_in_flight(token) {
+            for job in in_flight.jobs {
+                self.respond(job.id, response(&job, in_flight.kind), sink);
             }
             self.start_next_job(&key, sink);
         }
@@ -431,10 +431,10 @@ impl RegisterService {
         // The protocol keeps the newest chosen value anyway, so share its buffer.
         self.cache
             .update_with(&instance.key, instance.version, || value.clone());
-        let Some((key, keys_by_token)) = token.and_then(|token| self.take_in_flight(token)) else {
+        let Some((key, in_flight)) = token.and_then(|token| self.take_in_flight(token)) else {
             return;
         };
-        for job in keys_by_token.jobs {
+        for job in in_flight.jobs {
             // A put proposes version 1 without a read, so an equal write of another node may be of
             // any age. `put` checks that it is still the newest.
             let may_be_old = instance.version == Version(1)
@@ -533,10 +533,10 @@ impl RegisterService {
             return;
         };
         queue.waiting_jobs.retain(|job| job.id != id);
-        if let Some(keys_by_token) = &mut queue.in_flight {
-            keys_by_token.jobs.retain(|job| job.id != id);
-            if keys_by_token.jobs.is_empty() {
-                let token = keys_by_token.token;
+        if let Some(in_flight) = &mut queue.in_flight {
+            in_flight.jobs.retain(|job| job.id != id);
+            if in_flight.jobs.is_empty() {
+                let token = in_flight.token;
                 queue.in_flight = None;
                 self.keys_by_token.remove(&token);
                 sink.requests.push(Request::Cancel { token });

@@ -96,7 +96,7 @@ pub struct LogService<S> {
     leader: Option<NodeId>,
     /// The newest known epoch, in which snapshots are sent to other nodes.
     newest_epoch: Epoch,
-    next_token: u64,
+    last_token: u64,
     /// Proposals passed to the protocol whose index is not yet known.
     pending_proposals: BTreeMap<Token, Vec<CallId>>,
     /// The number of commands in the newest proposal, and their size in bytes.
@@ -150,7 +150,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             is_compacting: false,
             leader: None,
             newest_epoch: Epoch::ZERO,
-            next_token: 0,
+            last_token: 0,
             pending_proposals: BTreeMap::new(),
             last_proposal_size: (1, 0),
             appended_proposals: VecDeque::new(),
@@ -200,8 +200,8 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     fn new_token(&mut self) -> Token {
-        self.next_token += 1;
-        Token(self.next_token)
+        self.last_token += 1;
+        Token(self.last_token)
     }
 
     fn respond<P: Protocol>(&mut self, id: CallId, response: Answer, out: &mut Outbox<P>) {

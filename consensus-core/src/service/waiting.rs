@@ -20,7 +20,7 @@ struct PendingCall {
 #[derive(Debug)]
 pub(super) struct PendingCalls {
     calls_max: usize,
-    next_token: u64,
+    last_token: u64,
     calls: SequenceMap<u64, PendingCall>,
     /// The sum of their sizes. Abandoned calls are not counted, because a coordinator that moves to
     /// another machine never reports their outcome.
@@ -32,7 +32,7 @@ impl PendingCalls {
     pub(super) const fn new(calls_max: usize) -> Self {
         Self {
             calls_max,
-            next_token: 0,
+            last_token: 0,
             calls: SequenceMap::new(),
             bytes: 0,
         }
@@ -60,8 +60,8 @@ impl PendingCalls {
 
     /// Allocates an unused token.
     pub(super) const fn new_token(&mut self) -> Token {
-        self.next_token += 1;
-        Token(self.next_token)
+        self.last_token += 1;
+        Token(self.last_token)
     }
 
     /// Records the ID of the call's transaction. Returns whether the client is still waiting.

@@ -146,7 +146,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
                     reclaim_every: options.reclaim_every,
                     compact_every: options.compact_every,
                     snapshot_part_bytes: options.snapshot_part,
-                    skips_leadership_proof: options.is_unproven(),
+                    skips_leadership_proof: options.skips_leadership_proof(),
                 };
                 hosts.insert(shard, host);
             }
@@ -182,7 +182,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Options<G, C> {
     }
 
     #[cfg(feature = "faults")]
-    fn is_unproven(&self) -> bool {
+    fn skips_leadership_proof(&self) -> bool {
         self.fault == Some(super::PlantedBug::UnprovenLeader)
     }
 

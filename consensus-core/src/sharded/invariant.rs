@@ -72,7 +72,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
         let Record { shard, record, .. } = record;
         match (self.shards.get_mut(shard), record) {
             (Some(shard), replicated::Record::Group(record)) => shard.group.durable(node, record),
-            // A snapshot is checked by `one_disk` when it is restored.
+            // A snapshot is checked by `check_one_disk` when it is restored.
             _ => Ok(()),
         }
     }

@@ -393,14 +393,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
 
     fn report_members(&mut self, shard: NodeId, effects: &mut Effects<Self>) {
         let host = self.shards.get(&shard);
-        if let Some((reported_memberships, index, is_settled)) =
-            host.and_then(|host| host.protocol.members())
+        if let Some((members, index, is_settled)) = host.and_then(|host| host.protocol.members())
             && self.reported_memberships.insert(shard, (index, is_settled))
                 != Some((index, is_settled))
         {
             let group = Box::new(Group {
                 index,
-                members: reported_memberships.clone(),
+                members: members.clone(),
                 is_settled,
             });
             effects.emit_early(Event::Members { shard, group }, NO_RECORD);

@@ -41,7 +41,7 @@ impl Route {
         self.unanswered_send_times = None;
     }
 
-    /// Records the host of incarnation `incarnation`, as read from the group's log.
+    /// Records the host of `incarnation`, as read from the group's log.
     pub(super) fn set_host(&mut self, incarnation: Boot, machine: Option<NodeId>) {
         if incarnation >= self.incarnation && machine.is_some() {
             (self.incarnation, self.host) = (incarnation, machine);
@@ -72,10 +72,10 @@ impl Route {
         let previous_send_times = previous_send_times
             .filter(|(_, last_sent_at)| now.since(*last_sent_at) < RETRY_GAP_MAX);
         // No reply can be expected while the message is still in transit.
-        let now = now + transfer_time(bytes);
+        let expected_arrival = now + transfer_time(bytes);
         self.unanswered_send_times = Some((
-            previous_send_times.map_or(now, |(first_sent_at, _)| first_sent_at),
-            now,
+            previous_send_times.map_or(expected_arrival, |(first_sent_at, _)| first_sent_at),
+            expected_arrival,
         ));
     }
 }

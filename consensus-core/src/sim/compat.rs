@@ -38,8 +38,8 @@ impl<A: Algorithm> Default for OperatorRun<'_, A> {
 
 impl<A: Algorithm> fmt::Debug for OperatorRun<'_, A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("OperatorRun");
-        shown
+        let mut debug_struct = f.debug_struct("OperatorRun");
+        debug_struct
             .field("planted", &self.planted)
             .finish_non_exhaustive()
     }
@@ -47,7 +47,7 @@ impl<A: Algorithm> fmt::Debug for OperatorRun<'_, A> {
 
 impl<'a, A: Algorithm> OperatorRun<'a, A> {
     fn into_options(self, settings: &Settings) -> RunOptions<'a, A> {
-        let mut options = convert(
+        let mut options = build_options(
             settings,
             self.adjust.unwrap_or(&|_| {}),
             None,
@@ -58,7 +58,7 @@ impl<'a, A: Algorithm> OperatorRun<'a, A> {
     }
 }
 
-fn convert<'a, A: Algorithm>(
+fn build_options<'a, A: Algorithm>(
     settings: &Settings,
     adjust: impl Fn(&mut A::Options) + 'a,
     quiescence: Option<fn(&mut A)>,
@@ -69,7 +69,7 @@ fn convert<'a, A: Algorithm>(
     options
 }
 
-fn watched<'a, A: Algorithm + 'a>(
+fn with_single_watch<'a, A: Algorithm + 'a>(
     mut options: RunOptions<'a, A>,
     mut watch: Option<Watch<A>>,
 ) -> RunOptions<'a, A> {
@@ -81,7 +81,7 @@ fn watched<'a, A: Algorithm + 'a>(
     options
 }
 
-fn split(report: RunReport) -> (Outcome, Operated) {
+fn split_report(report: RunReport) -> (Outcome, Operated) {
     (report.outcome, report.operated)
 }
 
@@ -95,8 +95,8 @@ pub fn run_watched<A: Algorithm>(
     workload: Option<Box<dyn Workload>>,
     watch: Option<Watch<A>>,
 ) -> Outcome {
-    let options = convert(settings, adjust, None, workload);
-    simulate(seed, watched(options, watch)).outcome
+    let options = build_options(settings, adjust, None, workload);
+    simulate(seed, with_single_watch(options, watch)).outcome
 }
 
 /// [`simulate`] with [`RunOptions::with_quiescence`].
@@ -110,8 +110,8 @@ pub fn run_hosted<A: Algorithm>(
     workload: Option<Box<dyn Workload>>,
     watch: Option<Watch<A>>,
 ) -> Outcome {
-    let options = convert(settings, adjust, Some(prepare), workload);
-    simulate(seed, watched(options, watch)).outcome
+    let options = build_options(settings, adjust, Some(prepare), workload);
+    simulate(seed, with_single_watch(options, watch)).outcome
 }
 
 /// [`simulate`] with [`RunOptions::with_groups`].
@@ -124,7 +124,7 @@ pub fn run_groups<A: Algorithm>(
     adjust: &dyn Fn(&mut A::Options),
     watch: Option<&dyn Fn(GroupId) -> Watch<A>>,
 ) -> Outcome {
-    let mut options = convert::<A>(settings, adjust, None, None).with_groups(groups);
+    let mut options = build_options::<A>(settings, adjust, None, None).with_groups(groups);
     if let Some(watch) = watch {
         options.watch = Some(Box::new(watch));
     }
@@ -139,7 +139,7 @@ pub fn run_with_operator<A: Algorithm>(
     settings: &Settings,
     run: OperatorRun<'_, A>,
 ) -> (Outcome, Operated) {
-    split(simulate(seed, run.into_options(settings)))
+    split_report(simulate(seed, run.into_options(settings)))
 }
 
 /// [`simulate`] with [`OperatorTasks::All`] and [`RunOptions::with_groups`]. Ignores the workload.
@@ -153,7 +153,7 @@ pub fn run_groups_with_operator<A: Algorithm>(
 ) -> (Outcome, Operated) {
     let mut options = run.into_options(settings).with_groups(groups);
     options.workload = None;
-    split(simulate(seed, options))
+    split_report(simulate(seed, options))
 }
 
 /// [`simulate`] with [`OperatorTasks::ReplaceNodes`]. `prepare` enables quiescence.
@@ -165,8 +165,8 @@ pub fn run_operated<A: Algorithm>(
     adjust: &dyn Fn(&mut A::Options),
     prepare: Option<fn(&mut A)>,
 ) -> (Outcome, Operated) {
-    let options = convert(settings, adjust, prepare, None);
-    split(simulate(
+    let options = build_options(settings, adjust, prepare, None);
+    split_report(simulate(
         seed,
         options.with_operator(OperatorTasks::ReplaceNodes),
     ))
@@ -182,8 +182,8 @@ pub fn run_readmitted<A: Algorithm>(
     prepare: Option<fn(&mut A)>,
     workload: Option<Box<dyn Workload>>,
 ) -> (Outcome, Operated) {
-    let options = convert(settings, adjust, prepare, workload);
-    split(simulate(
+    let options = build_options(settings, adjust, prepare, workload);
+    split_report(simulate(
         seed,
         options.with_operator(OperatorTasks::ReplaceDisks),
     ))
@@ -204,7 +204,7 @@ pub fn hold_operated<A: Algorithm>(
     simulate_seeds(seeds, |seed| {
         let quiesces = seed.is_multiple_of(2);
         let adjust = move |options: &mut A::Options| adjust(options, quiesces);
-        convert(&settings, adjust, quiesces.then_some(prepare), None)
+        build_options(&settings, adjust, quiesces.then_some(prepare), None)
             .with_operator(OperatorTasks::ReplaceNodes)
     });
 }
@@ -228,7 +228,7 @@ pub fn hold_readmitted<A: Algorithm>(
     simulate_seeds(seeds, |seed| {
         let quiesces = seed.is_multiple_of(2);
         let adjust = move |options: &mut A::Options| adjust(options, quiesces);
-        convert(&settings, adjust, quiesces.then_some(prepare), workload())
+        build_options(&settings, adjust, quiesces.then_some(prepare), workload())
             .with_operator(OperatorTasks::ReplaceDisks)
     });
 }

@@ -45,7 +45,7 @@ pub(crate) struct SnapshotFile {
 pub(crate) struct Disk {
     first_lsn: u64,
     last_lsn: u64,
-    /// The last durable record. Invariant: first − 1 ≤ synced ≤ asked ≤ last.
+    /// The last durable record. `first_lsn - 1 <= synced_lsn <= sync_target <= last_lsn`.
     synced_lsn: u64,
     /// The last record that a pending sync covers.
     sync_target: u64,

@@ -96,10 +96,13 @@ impl ListAppend {
 
     /// Checks that a read of all keys is consistent: the accounts must sum to the total.
     fn audit(&mut self, items: &[Item]) {
-        let value = |item: &Item| parse_balance(item.value.as_ref());
+        let balance_of = |item: &Item| parse_balance(item.value.as_ref());
         let accounts = &items[LIST_COUNT as usize..];
-        let sum: i64 = accounts[..ACCOUNT_COUNT as usize].iter().map(value).sum();
-        let total = value(&accounts[ACCOUNT_COUNT as usize]);
+        let sum: i64 = accounts[..ACCOUNT_COUNT as usize]
+            .iter()
+            .map(balance_of)
+            .sum();
+        let total = balance_of(&accounts[ACCOUNT_COUNT as usize]);
         self.audit_count += 1;
         if sum != total {
             self.violation.get_or_insert(Violation {
@@ -126,12 +129,12 @@ impl Workload for ListAppend {
         let mut read_lists = Vec::new();
         if percentile < 60 {
             // Make the transaction conditional on keys that the client has read.
-            for (key, item) in self.last_read_lists.remove(&client).unwrap_or_default() {
+            for (list, item) in self.last_read_lists.remove(&client).unwrap_or_default() {
                 let version = item.version;
                 let elements = decode_elements(item.value.as_ref());
-                read_lists.push((key, elements));
+                read_lists.push((list, elements));
                 steps.push(Step::Expect {
-                    key: list_key(key),
+                    key: list_key(list),
                     version,
                 });
             }
@@ -159,8 +162,8 @@ impl Workload for ListAppend {
         let entry = self.record_invocation(client, now, None);
         (entry.appended, entry.read) = (appended_lists.clone(), read_lists);
         let value = Bytes::copy_from_slice(&entry.element.to_le_bytes());
-        steps.extend(appended_lists.iter().map(|key| Step::Append {
-            key: list_key(*key),
+        steps.extend(appended_lists.iter().map(|list| Step::Append {
+            key: list_key(*list),
             value: value.clone(),
         }));
         if rng.one_in(1, 2) {

@@ -59,7 +59,7 @@ pub fn simulate_seeds<'a, A: Algorithm + 'a>(
 pub(super) fn check_reports(
     reports: &mut dyn Iterator<Item = (Option<OperatorTasks>, RunReport)>,
 ) -> RunReport {
-    let (mut sum, mut all_tasks) = (RunReport::default(), Vec::new());
+    let (mut sum, mut tasks_per_seed) = (RunReport::default(), Vec::new());
     for (tasks, RunReport { outcome, operated }) in reports {
         if let Some(violation) = &outcome.violation {
             let (seed, drawn_config) = (outcome.seed, &outcome.drawn);
@@ -70,15 +70,15 @@ pub(super) fn check_reports(
         }
         sum.outcome.add(&outcome);
         sum.operated.add(&operated);
-        all_tasks.push(tasks);
+        tasks_per_seed.push(tasks);
     }
-    let (seed_count, operator_counts) = (all_tasks.len() as u64, &sum.operated);
+    let (seed_count, operator_counts) = (tasks_per_seed.len() as u64, &sum.operated);
     println!(
         "{seed_count} seeds: {:?}, {operator_counts:?}",
         sum.outcome.checks
     );
-    all_tasks.dedup();
-    for tasks in all_tasks.into_iter().flatten() {
+    tasks_per_seed.dedup();
+    for tasks in tasks_per_seed.into_iter().flatten() {
         let is_enough = match tasks {
             OperatorTasks::All => 10 * operator_counts.quorum_lost <= seed_count,
             OperatorTasks::ReplaceNodes => {

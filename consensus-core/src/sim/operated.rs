@@ -32,7 +32,7 @@ pub(super) fn shorten_safety_phase(settings: &Settings) -> Settings {
 
 /// The operator's part of a run's configuration.
 pub(super) struct OperatorConfig {
-    duties: AllowedActions,
+    allowed_actions: AllowedActions,
     driver_bug: Option<DriverBug>,
 }
 
@@ -44,13 +44,16 @@ impl OperatorConfig {
     ) -> Self {
         let mixes_procedures = tasks == OperatorTasks::All;
         let injects = |kind| mixes_procedures && settings.faults.contains(&kind);
-        let duties = AllowedActions {
+        let allowed_actions = AllowedActions {
             changes_members: tasks != OperatorTasks::ReplaceDisks,
             loses_disks: tasks == OperatorTasks::ReplaceDisks || injects(FaultKind::Wipe),
             holds_nodes: injects(FaultKind::Kill),
             mixes_procedures,
         };
-        Self { duties, driver_bug }
+        Self {
+            allowed_actions,
+            driver_bug,
+        }
     }
 
     /// The numbers of initial members and of all nodes. `default_count` is that of a run without an
@@ -65,10 +68,10 @@ impl OperatorConfig {
         let mut rng = Chance::new(seed, purpose::OPERATED_NODES);
         let drawn_count = [1, 1, 2, 3, 3, 3, 4, 5, 5, 6, 7][rng.below(11) as usize];
         let initial_count = match settings.nodes {
-            None if self.duties.mixes_procedures => drawn_count,
+            None if self.allowed_actions.mixes_procedures => drawn_count,
             _ => default_count,
         };
-        let may_grow = self.duties.changes_members && contract == Contract::ReplicatedLog;
+        let may_grow = self.allowed_actions.changes_members && contract == Contract::ReplicatedLog;
         let spare_count = match may_grow {
             true => rng.within(2..=5) as usize,
             false => 0,
@@ -79,7 +82,7 @@ impl OperatorConfig {
     /// Randomly enables quiescence for this seed, even if the test has not asked for it.
     pub(super) fn draw_quiescence(&self, seed: u64) -> Option<u8> {
         let mut rng = Chance::new(seed, purpose::OPERATED_QUIESCENCE);
-        (self.duties.mixes_procedures && rng.one_in(1, 3)).then(|| rng.below(4) as u8)
+        (self.allowed_actions.mixes_procedures && rng.one_in(1, 3)).then(|| rng.below(4) as u8)
     }
 
     /// Creates a world whose nodes have disk IDs, and possibly different options, and its operator.
@@ -93,8 +96,10 @@ impl OperatorConfig {
     ) -> Result<(Box<dyn AnyWorld + 'a>, Operator), String> {
         let (seed, initial_members) = (plan.seed, plan.initial_members);
         let mut rng = Chance::new(seed, purpose::OPERATED_WORLD);
-        let mut world =
-            subject.create_world(plan, self.duties.mixes_procedures.then_some(&mut rng))?;
+        let mut world = subject.create_world(
+            plan,
+            self.allowed_actions.mixes_procedures.then_some(&mut rng),
+        )?;
         let bootstrap = match rng.below(3) {
             // Without rosters, a node cannot tell its peers that its disk is blank.
             _ if !world.has_rosters => BootstrapDisks::Recorded,
@@ -119,13 +124,13 @@ impl OperatorConfig {
         for (node, is_initial) in world.nodes.iter_mut().zip(is_initial) {
             node.is_held_down = !is_initial && kind == NodeKind::Single;
         }
-        Ok((world, Operator::draw(seed, kind, self.duties)))
+        Ok((world, Operator::draw(seed, kind, self.allowed_actions)))
     }
 
     /// Slows the clients down, so that their operations last for a long history of changes.
     pub(super) fn slow_down_clients(&self, seed: u64, clients: &mut ClientConfig) {
         let mut rng = Chance::new(seed, purpose::OPERATED_PACE);
-        if self.duties.mixes_procedures {
+        if self.allowed_actions.mixes_procedures {
             clients.think_time =
                 clients.count as u64 * rng.within(10 * NANOS_PER_MS..=OPERATION_INTERVAL_MAX);
         }

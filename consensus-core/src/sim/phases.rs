@@ -307,7 +307,7 @@ impl<'a> PhaseRunner<'a> {
     fn on_callback(&mut self, callback: Callback) -> Result<(), Violation> {
         match callback {
             Callback::Inject(source) => self.faults.inject(&mut *self.world, source),
-            Callback::Heal(repair_index) => self.faults.on_healed(&mut *self.world, repair_index),
+            Callback::Heal(repair_index) => self.faults.heal(&mut *self.world, repair_index),
             Callback::Client(client) => self.send_call(client as usize),
             Callback::Timeout(client, call) => self.on_timeout(client as usize, call),
             Callback::Operator => self.run_operator_turn(),
@@ -350,7 +350,7 @@ impl<'a> PhaseRunner<'a> {
     fn heal(&mut self, core: Vec<usize>) -> Result<(), Violation> {
         let names: Vec<_> = core
             .iter()
-            .map(|p| super::trace::name(self.world.nodes[*p].id))
+            .map(|node_index| super::trace::name(self.world.nodes[*node_index].id))
             .collect();
         self.world.trace_event(None, || {
             super::trace::What::Note(format!("liveness: {} are healed", names.join(" ")))

@@ -43,8 +43,8 @@ impl<A: Algorithm> Process<A> {
     /// Runs one batch. The caller handles its records and events.
     #[inline]
     pub(crate) fn run_batch(&mut self, now: Time, out: &mut Output<A>) {
-        let pending_durable_lsn = self.pending_durable_lsn.take().map(Input::Durable);
-        let inputs = pending_durable_lsn.into_iter().chain(self.inbox.drain(..));
+        let durable_input = self.pending_durable_lsn.take().map(Input::Durable);
+        let inputs = durable_input.into_iter().chain(self.inbox.drain(..));
         self.stepper.step(&mut self.protocol, now, inputs, out);
     }
 }
@@ -114,8 +114,8 @@ impl Clock {
     }
 
     #[inline]
-    pub(crate) fn read(&self, world_base: u64) -> Time {
-        let elapsed = world_base - self.world_base;
+    pub(crate) fn read(&self, world_now: u64) -> Time {
+        let elapsed = world_now - self.world_base;
         if self.rate == Self::NORMAL_RATE {
             return Time::from_nanos(self.local_base + elapsed);
         }
@@ -123,10 +123,10 @@ impl Clock {
         Time::from_nanos(self.local_base + elapsed as u64)
     }
 
-    /// The world's time when this clock shows `local_base`, or just after.
+    /// The world's time when this clock shows `local_time`, or just after.
     #[inline]
-    pub(crate) fn world_time(&self, local_base: Time) -> u64 {
-        let remaining = local_base.as_nanos().saturating_sub(self.local_base);
+    pub(crate) fn world_time(&self, local_time: Time) -> u64 {
+        let remaining = local_time.as_nanos().saturating_sub(self.local_base);
         if self.rate == Self::NORMAL_RATE {
             return self.world_base.saturating_add(remaining);
         }
@@ -142,10 +142,10 @@ impl Clock {
     }
 
     /// Changes the clock's rate from now on.
-    pub(crate) fn set_rate(&mut self, world_base: u64, rate: u64) {
+    pub(crate) fn set_rate(&mut self, world_now: u64, rate: u64) {
         *self = Self {
-            world_base,
-            local_base: self.read(world_base).as_nanos(),
+            world_base: world_now,
+            local_base: self.read(world_now).as_nanos(),
             rate,
         };
     }

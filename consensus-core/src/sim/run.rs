@@ -165,7 +165,7 @@ pub(super) fn run_subject(
         group: None,
     };
     let (mut world, operator) = match set_up(subject, plan, operator_config) {
-        Ok(member_sets) => member_sets,
+        Ok(world_and_operator) => world_and_operator,
         Err(e) => return configuration_failure(outcome, &e),
     };
     world.crash_damage = (
@@ -188,9 +188,9 @@ pub(super) fn run_subject(
             world.start_probes(timeouts);
         }
     }
-    let mut run = PhaseRunner::new(world, faults, workload, clients, nodes_needed);
-    run.operator = operator;
-    let result = catch_unwind(AssertUnwindSafe(|| run.run_all(seed, settings)));
+    let mut runner = PhaseRunner::new(world, faults, workload, clients, nodes_needed);
+    runner.operator = operator;
+    let result = catch_unwind(AssertUnwindSafe(|| runner.run_all(seed, settings)));
     outcome.violation = match result {
         Ok(Ok(check_counts)) => {
             outcome.checks.extend(check_counts);
@@ -199,10 +199,10 @@ pub(super) fn run_subject(
         Ok(Err(violation)) => Some(violation),
         Err(panic) => Some(violation_from_panic(panic)),
     };
-    run.faults.collect_counts(&*run.world);
-    outcome.collect_counts(&run);
-    outcome.trace_hash = run.world.trace_hash();
-    outcome.faults = run.faults.injected_counts;
+    runner.faults.collect_counts(&*runner.world);
+    outcome.collect_counts(&runner);
+    outcome.trace_hash = runner.world.trace_hash();
+    outcome.faults = runner.faults.injected_counts;
     let is_outside_fault_model = outcome
         .faults
         .keys()
@@ -212,10 +212,11 @@ pub(super) fn run_subject(
             |violation: &mut Violation| subject.expected_violations().contains(&violation.property);
         outcome.expected = outcome.violation.take_if(is_expected);
     }
-    outcome.trace = run.world.trace.take().unwrap_or_default();
+    outcome.trace = runner.world.trace.take().unwrap_or_default();
     (
         outcome,
-        run.operator
+        runner
+            .operator
             .map(|operator| operator.counts)
             .unwrap_or_default(),
     )
@@ -246,7 +247,7 @@ pub(super) fn draw_node_count(shape_rng: &mut Chance, settings: &Settings) -> us
     settings.nodes.unwrap_or(drawn_count).max(1)
 }
 
-/// Kinds `excluded_faults` the algorithm's fault model are injected only if requested by name.
+/// `excluded_faults`, which are outside the fault model, are injected only if requested by name.
 pub(super) fn draw_faults(
     seed: u64,
     settings: &Settings,
@@ -298,18 +299,18 @@ const FAULTS_LABEL: &str = " faults ";
 
 impl Outcome {
     /// Sets the counts of a run that has ended.
-    pub(super) fn collect_counts(&mut self, run: &PhaseRunner<'_>) {
-        let (properties, check_counts) = run.world.invariant_checks();
+    pub(super) fn collect_counts(&mut self, runner: &PhaseRunner<'_>) {
+        let (properties, check_counts) = runner.world.invariant_checks();
         self.checks
             .extend(properties.iter().copied().zip(check_counts.iter().copied()));
-        if run.world.read_back_count > 0 {
+        if runner.world.read_back_count > 0 {
             self.checks
-                .insert("evicted entries are on disk", run.world.read_back_count);
+                .insert("evicted entries are on disk", runner.world.read_back_count);
         }
-        self.events = run.world.event_count;
-        self.snapshots = run.world.counts.snapshots;
-        self.operations = run.finished_count;
-        self.unknown = run.unknown_count;
+        self.events = runner.world.event_count;
+        self.snapshots = runner.world.counts.snapshots;
+        self.operations = runner.finished_count;
+        self.unknown = runner.unknown_count;
     }
 
     /// The kinds of fault that the seed drew out of those allowed. None when the run never began.

@@ -171,8 +171,8 @@ impl Workload for KeyValue {
                     && let kv::Operation::Get { key }
                     | kv::Operation::Put { key, .. }
                     | kv::Operation::CompareAndSet { key, .. } = &entry.operation
-                    && let Some(key_number) = core::str::from_utf8(&key[1..]).ok()
-                    && let Ok(key_number) = key_number.parse()
+                    && let Some(key_digits) = core::str::from_utf8(&key[1..]).ok()
+                    && let Ok(key_number) = key_digits.parse()
                 {
                     self.versions.insert((client, key_number), version);
                 }

@@ -174,26 +174,26 @@ impl Founding {
     /// Serializes the file.
     fn serialize(&self) -> String {
         let mut text = String::new();
-        let mut line = |line: core::fmt::Arguments<'_>| {
+        let mut write_line = |line: core::fmt::Arguments<'_>| {
             let _ = writeln!(text, "{line}");
         };
-        line(format_args!("format {FORMAT_VERSION}"));
+        write_line(format_args!("format {FORMAT_VERSION}"));
         if let Some(protocol) = &self.protocol {
-            line(format_args!("protocol {protocol}"));
+            write_line(format_args!("protocol {protocol}"));
         }
         match &self.founders {
             Founders::Unknown => {}
-            Founders::InLog => line(format_args!("founders log")),
+            Founders::InLog => write_line(format_args!("founders log")),
             Founders::Nodes(nodes) => {
                 let nodes: std::vec::Vec<_> = nodes.iter().map(NodeId::to_string).collect();
-                line(format_args!("founders {}", nodes.join(" ")));
+                write_line(format_args!("founders {}", nodes.join(" ")));
             }
         }
         for (node, disk) in &self.disks {
-            line(format_args!("disk {node} {disk}"));
+            write_line(format_args!("disk {node} {disk}"));
         }
         if self.removed > Lsn::ZERO {
-            line(format_args!("removed {}", self.removed.0));
+            write_line(format_args!("removed {}", self.removed.0));
         }
         let checksum = crc32c::crc32c(text.as_bytes());
         let _ = writeln!(text, "checksum {checksum:08x}");

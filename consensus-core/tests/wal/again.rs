@@ -69,7 +69,7 @@ fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
     let small_payload = |lsn: u64| payload(lsn);
     let segment_filling_payload = |lsn: u64| vec![lsn as u8; 1500 + 512 * (lsn as usize % 2)];
     let mut cases = 0;
-    for bytes in [small_payload, segment_filling_payload] {
+    for payload_of in [small_payload, segment_filling_payload] {
         let disk = formatted_disk();
         let reports = Reports::default();
         let options = Options {
@@ -79,19 +79,23 @@ fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
         let mut opened = open_with(&disk, &reports, options).unwrap();
         disk.start_recording();
         for lsn in 1..=2 {
-            append_and_wait(&mut opened.wal, &reports, lsn, &bytes(lsn));
+            append_and_wait(&mut opened.wal, &reports, lsn, &payload_of(lsn));
         }
         let history = disk.history();
         drop(opened);
         for state in history {
-            cases += lose_power(&state.after_kill(), options, &bytes);
+            cases += lose_power(&state.after_kill(), options, &payload_of);
         }
     }
     println!("{cases} losses of power after a kill");
     assert!(cases > 1000);
 }
 
-fn lose_power(killed_disk: &FaultyDisk, options: Options, bytes: &dyn Fn(u64) -> Vec<u8>) -> u64 {
+fn lose_power(
+    killed_disk: &FaultyDisk,
+    options: Options,
+    payload_of: &dyn Fn(u64) -> Vec<u8>,
+) -> u64 {
     let mut cases = 0;
     let acknowledged_lsn = killed_disk.state().acknowledged_lsn;
     killed_disk.start_recording();
@@ -121,7 +125,7 @@ fn lose_power(killed_disk: &FaultyDisk, options: Options, bytes: &dyn Fn(u64) ->
             assert!(
                 recovered
                     .iter()
-                    .all(|(lsn, recovered)| *recovered == bytes(*lsn))
+                    .all(|(lsn, recovered)| *recovered == payload_of(*lsn))
             );
             cases += 1;
         }
@@ -165,7 +169,7 @@ fn s3_corruption_in_a_released_record_is_reported_too() {
     append_and_wait(&mut opened.wal, &reports, 8, &payload(8));
     drop(opened);
     let image = image.copy();
-    assert!(!image.names().contains(&segment_path(2)));
+    assert!(!image.paths().contains(&segment_path(2)));
     let start = group_offsets(&image, 3)[0];
     image.damage(&segment_path(3), |bytes| bytes[start + 60] ^= 1);
     let Err(OpenError::Damaged(damage)) = recovered_count(&image) else {
@@ -193,8 +197,8 @@ fn s13_a_wiped_disk_does_not_open() {
 #[test]
 fn st_05_a_damaged_record_is_never_denied() {
     let image = crate::simulated::stopped_log();
-    let last = group_offsets(&image, 1)[2];
-    for offset in last..last + 40 {
+    let last_group_offset = group_offsets(&image, 1)[2];
+    for offset in last_group_offset..last_group_offset + 40 {
         let disk = image.copy();
         disk.damage(&segment_path(1), |bytes| bytes[offset] ^= 0x40);
         for _ in 0..2 {
@@ -209,7 +213,7 @@ fn st_05_a_damaged_record_is_never_denied() {
 #[test]
 fn large_records_among_small_ones_are_one_group() {
     let sizes = [10, 40_000, 20, 100_000, 0, 33_000];
-    let bytes = |lsn: usize| vec![lsn as u8; sizes[lsn - 1]];
+    let payload_of = |lsn: usize| vec![lsn as u8; sizes[lsn - 1]];
     let options = Options {
         segment_bytes: 1 << 20,
         ..test_options()
@@ -222,7 +226,7 @@ fn large_records_among_small_ones_are_one_group() {
         disk.set_stalled(true);
         append_each(&mut opened.wal, &[vec![7]], 1);
         eventually("written", || disk.state().pending_changes() > 0);
-        let records: Vec<_> = (1..=sizes.len()).map(bytes).collect();
+        let records: Vec<_> = (1..=sizes.len()).map(payload_of).collect();
         append_each(&mut opened.wal, &records, 2);
         set_faults(&disk, |faults| faults.full_at_write = full_write);
         disk.set_stalled(false);

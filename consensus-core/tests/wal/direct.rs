@@ -65,8 +65,8 @@ fn direct_and_buffered_writes_produce_identical_logs() {
         let [buffered, others @ ..] = &disks;
         assert!(others[0].state().direct_writes >= 40);
         for disk in others {
-            assert_eq!(disk.names(), buffered.names());
-            for name in disk.names() {
+            assert_eq!(disk.paths(), buffered.paths());
+            for name in disk.paths() {
                 assert!(disk.bytes(&name) == buffered.bytes(&name), "{name:?}");
             }
         }
@@ -80,7 +80,7 @@ fn no_crash_loses_an_acknowledged_record() {
     let (mut opened, reports) = open(&disk);
     append_range(&mut opened, &reports, 1..=9);
     drop(opened);
-    assert!(disk.names().contains(&segment_path(2)) && disk.state().direct_writes > 9);
+    assert!(disk.paths().contains(&segment_path(2)) && disk.state().direct_writes > 9);
     assert!(check_every_crash(&disk.history(), 1) > 100);
 }
 

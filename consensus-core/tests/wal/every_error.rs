@@ -125,7 +125,7 @@ const WRITE_PATH_OPERATIONS: [Operation; 8] = [
 /// before.
 #[test]
 fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
-    let (mut coverage, mut images) = (Coverage::default(), 0);
+    let (mut coverage, mut image_count) = (Coverage::default(), 0);
     for nth in 1.. {
         let disk = formatted_disk();
         let failure_plan = FailurePlan {
@@ -161,10 +161,10 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
             "{case}: no error was reported"
         );
         set_failure_plan(&disk, None);
-        images += assert_survives_crashes(&disk, observed.durable(), &case);
+        image_count += assert_survives_crashes(&disk, observed.durable(), &case);
     }
     coverage.assert_covers(&WRITE_PATH_OPERATIONS);
-    println!("{:?} calls failed, {images} crash images", coverage.0);
+    println!("{:?} calls failed, {image_count} crash images", coverage.0);
     assert!(coverage.0.values().sum::<usize>() > 60);
 }
 
@@ -211,7 +211,7 @@ fn an_interrupted_call_is_retried_transparently() {
 /// full disk is an error, because it is unknown which bytes it wrote.
 #[test]
 fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
-    let (mut coverage, mut images, mut full_at_start) = (Coverage::default(), 0, false);
+    let (mut coverage, mut image_count, mut full_at_start) = (Coverage::default(), 0, false);
     for nth in 1.. {
         let disk = formatted_disk();
         let failure_plan = FailurePlan {
@@ -234,7 +234,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
                 if observed.durable() < Lsn(lsn) && observed.failure.is_none() && !is_fault_cleared
                 {
                     let case = format!("full from call {nth}");
-                    images += assert_survives_crashes(&disk, observed.durable(), &case);
+                    image_count += assert_survives_crashes(&disk, observed.durable(), &case);
                     let failed_operation = disk.state().faults.failed_operation;
                     set_failure_plan(&disk, None);
                     disk.state().faults.failed_operation = failed_operation;
@@ -257,7 +257,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
             );
         }
         set_failure_plan(&disk, None);
-        images += assert_survives_crashes(&disk, observed.durable(), &case);
+        image_count += assert_survives_crashes(&disk, observed.durable(), &case);
     }
     coverage.assert_covers(&[
         Operation::Create,
@@ -267,7 +267,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         Operation::Allocate,
     ]);
     println!(
-        "{:?} calls found no room, {images} crash images",
+        "{:?} calls found no room, {image_count} crash images",
         coverage.0
     );
     assert!(full_at_start, "a start without space reports it");
@@ -287,7 +287,7 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
             kind: io::ErrorKind::Other,
         };
         set_failure_plan(&disk, Some(failure_plan));
-        let opened = recovered_count(&disk);
+        let recovery_result = recovered_count(&disk);
         let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
         };
@@ -296,7 +296,7 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
             Operation::Read | Operation::List | Operation::Open
         ) {
             coverage.record(failed_operation);
-            match opened {
+            match recovery_result {
                 Ok(recovered) => assert_eq!(recovered, 3, "call {nth}, {failed_operation:?}"),
                 Err(OpenError::Io { file, .. }) => assert!(file.starts_with(dir())),
                 Err(other) => panic!("call {nth}, {failed_operation:?}: {other}"),

@@ -53,15 +53,15 @@ fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
     let mut opened = open_with(&disk, &reports, options).unwrap();
     append_range(&mut opened, &reports, 1..=6);
     assert!(
-        disk.names().len() > 5,
+        disk.paths().len() > 5,
         "too few segments: {:?}",
-        disk.names()
+        disk.paths()
     );
     opened.wal.release(GROUP, Lsn(RELEASE_LSN));
     append_range(&mut opened, &reports, 7..=7);
     drop(opened);
     assert!(
-        !disk.names().contains(&segment_path(1)),
+        !disk.paths().contains(&segment_path(1)),
         "nothing was deleted"
     );
     let cases = check_every_crash(&disk.history(), 1);

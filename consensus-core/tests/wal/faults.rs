@@ -101,7 +101,7 @@ fn a_full_disk_acknowledges_no_record_before_the_no_downgrade_mark() {
     assert_eq!(recovered_count(&disk).unwrap(), 2);
 }
 
-/// DESIGN: a reserved segment leaves space for the records that a reclaim writes. Allocations fail and writes
+/// A reserved segment leaves space for the records that a reclaim writes. Allocations fail and writes
 /// into reserved space succeed, as on a real disk.
 #[test]
 fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
@@ -118,7 +118,7 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
         lsn += 1;
         append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     }
-    let before = disk.names();
+    let names_before = disk.paths();
     // The log now uses the reserve. Live records are rewritten, and the others released.
     lsn += 1;
     append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
@@ -128,7 +128,11 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     // The group after the release is written when the release has been processed.
     lsn += 1;
     append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
-    assert!(disk.names().len() < before.len(), "{:?}", disk.names());
+    assert!(
+        disk.paths().len() < names_before.len(),
+        "{:?}",
+        disk.paths()
+    );
     set_faults(&disk, |_| {});
     let observed = reports.wait_until("with room again", |observed| {
         observed.full_reports.len() == 2
@@ -228,8 +232,8 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
         assert!(file.ends_with("0001.wal"), "{file}");
         assert_eq!(observed.durable(), Lsn(nth as u64 - 1));
         // Later records are not written at all.
-        let (first, writes) = (observed.durable().0 + 2, disk.state().pending_changes());
-        opened.wal.append(record(first, &payload(first)));
+        let (next_lsn, writes) = (observed.durable().0 + 2, disk.state().pending_changes());
+        opened.wal.append(record(next_lsn, &payload(next_lsn)));
         drop(opened);
         assert_eq!(disk.state().pending_changes(), writes);
         assert_eq!(reports.current().durable(), observed.durable());
@@ -423,7 +427,7 @@ fn a_long_log_requests_a_reclaim_and_shrinks() {
     lsn += 1;
     append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
     assert_eq!(opened.wal.reclaim(GROUP), None);
-    assert!(!disk.names().contains(&segment_path(1)));
+    assert!(!disk.paths().contains(&segment_path(1)));
     drop(opened);
     let (opened, _) = open(&disk);
     assert_eq!(opened.records[0].lsn, before);
@@ -445,7 +449,7 @@ fn a_release_of_one_group_deletes_nothing_of_another() {
     opened.wal.release(GROUP, Lsn(7));
     append_range(&mut opened, &reports, 7..=7);
     drop(opened);
-    assert!(disk.names().contains(&segment_path(1)));
+    assert!(disk.paths().contains(&segment_path(1)));
     let (opened, _) = open(&disk);
     let recovered: Vec<_> = opened.records.iter().map(|r| (r.group, r.lsn)).collect();
     assert_eq!(recovered, [(GROUP, Lsn(7)), (GroupId(9), Lsn(1))]);
@@ -503,7 +507,7 @@ fn leftovers_of_a_crash_are_cleared_away() {
     }
     assert_eq!(recovered_count(&disk).unwrap(), 3);
     assert!(disk.bytes(&dir().join("reserve")).iter().all(|b| *b == 0));
-    assert!(!disk.names().contains(&dir().join("segment.new")));
+    assert!(!disk.paths().contains(&dir().join("segment.new")));
 }
 
 /// Each start truncates the previous segment to its contents, so frequent restarts leave many short

@@ -179,7 +179,7 @@ impl FaultyDisk {
         history
     }
 
-    pub(crate) fn names(&self) -> Vec<PathBuf> {
+    pub(crate) fn paths(&self) -> Vec<PathBuf> {
         self.state().live_files.keys().cloned().collect()
     }
 
@@ -245,12 +245,12 @@ impl State {
         // If there are more changes than bits, the others are all kept or all lost.
         let bit = |bit| survivor_mask.checked_shr(bit).map(|bits| bits & 1 == 1);
         let mut bits = (0..).map(|bit_index| bit(bit_index).unwrap_or(survivor_mask == u64::MAX));
-        let mut keep = move || bits.next().unwrap_or(false);
+        let mut next_survives = move || bits.next().unwrap_or(false);
         let mut image = State {
             live_files: self.durable_files.clone(),
             ..State::default()
         };
-        for change in self.directory_changes.iter().filter(|_| keep()) {
+        for change in self.directory_changes.iter().filter(|_| next_survives()) {
             match change {
                 DirectoryChange::Create(path, id) => {
                     image.live_files.insert(path.clone(), *id);
@@ -265,12 +265,12 @@ impl State {
             }
         }
         for content in &self.contents {
-            let mut live_files = content.synced.clone();
-            for change in content.pending.iter().filter(|_| keep()) {
-                change.apply(&mut live_files);
+            let mut surviving_bytes = content.synced.clone();
+            for change in content.pending.iter().filter(|_| next_survives()) {
+                change.apply(&mut surviving_bytes);
             }
             image.contents.push(Content {
-                live: live_files,
+                live: surviving_bytes,
                 ..Content::default()
             });
         }
@@ -306,21 +306,21 @@ impl State {
     /// Checks that there is space for a file of `end` bytes.
     fn check_space(&mut self, file: usize, end: usize) -> io::Result<()> {
         self.faults.write_count += 1;
-        let write = self.faults.write_count;
+        let write_number = self.faults.write_count;
         let length = self.contents[file].live.len();
-        let others = self.live_files.values().filter(|id| **id != file);
-        let others: usize = others.map(|id| self.contents[*id].live.len()).sum();
-        let required_bytes = (others + end.max(length)) as u64;
-        let is_persistent = self
+        let other_files = self.live_files.values().filter(|id| **id != file);
+        let other_bytes: usize = other_files.map(|id| self.contents[*id].live.len()).sum();
+        let required_bytes = (other_bytes + end.max(length)) as u64;
+        let is_full = self
             .faults
             .full_from_write
-            .is_some_and(|from| from <= write)
+            .is_some_and(|from| from <= write_number)
             || self
                 .faults
                 .capacity
                 .is_some_and(|capacity| required_bytes > capacity)
             || (self.faults.files_cannot_grow && end > length + SMALL_FILE_BYTES);
-        if is_persistent || self.faults.full_at_write == Some(write) {
+        if is_full || self.faults.full_at_write == Some(write_number) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -348,12 +348,12 @@ impl FileSystem for FaultyDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut state = self.state();
         state.begin_operation(Operation::List)?;
-        let names = state
+        let paths = state
             .live_files
             .keys()
             .filter(|file| file.parent() == Some(dir));
         let name = |file: &PathBuf| file.file_name().unwrap().to_string_lossy().into_owned();
-        let names: Vec<_> = names.map(name).collect();
+        let names: Vec<_> = paths.map(name).collect();
         if names.is_empty() && !state.directories.contains(dir) {
             return Err(no_such_file());
         }
@@ -478,9 +478,9 @@ impl LogFile for FaultyFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let state = self.0.state();
         let live = &state.contents[self.1].live;
-        let from = live.get(offset as usize..).unwrap_or_default();
-        let count = from.len().min(bytes.len());
-        bytes[..count].copy_from_slice(&from[..count]);
+        let remaining = live.get(offset as usize..).unwrap_or_default();
+        let count = remaining.len().min(bytes.len());
+        bytes[..count].copy_from_slice(&remaining[..count]);
         Ok(count)
     }
 
@@ -509,15 +509,15 @@ impl LogFile for FaultyFile {
         let mut start = offset as usize;
         let end = start + count;
         while start < end {
-            let next = ((start / SECTOR_BYTES + 1) * SECTOR_BYTES).min(end);
-            let part = &bytes[start - offset as usize..next - offset as usize];
-            let is_unchanged = |content: &[u8]| content.get(start..next) == Some(part);
+            let part_end = ((start / SECTOR_BYTES + 1) * SECTOR_BYTES).min(end);
+            let part = &bytes[start - offset as usize..part_end - offset as usize];
+            let is_unchanged = |content: &[u8]| content.get(start..part_end) == Some(part);
             // A write that changes nothing cannot be lost.
             if !is_unchanged(&content.live) || !is_unchanged(&content.synced) {
                 content.pending.push(Change::Write(start, part.to_vec()));
             }
             overwrite(&mut content.live, start, part);
-            start = next;
+            start = part_end;
         }
         Ok(count)
     }

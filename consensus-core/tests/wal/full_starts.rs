@@ -17,7 +17,7 @@ use consensus_core::{
 
 /// Bytes of all files together.
 fn total_bytes(disk: &FaultyDisk) -> u64 {
-    let names = disk.names();
+    let names = disk.paths();
     names.iter().map(|name| disk.bytes(name).len() as u64).sum()
 }
 
@@ -52,7 +52,7 @@ fn released_segments_make_room_for_a_start() {
     let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
     let mut last_lsn = 0;
-    while !disk.names().contains(&segment_path(5)) {
+    while !disk.paths().contains(&segment_path(5)) {
         last_lsn += 1;
         append_range(&mut opened, &reports, last_lsn..=last_lsn);
     }
@@ -64,13 +64,13 @@ fn released_segments_make_room_for_a_start() {
         &payload(last_lsn + 1),
     );
     let killed_disk = disk.state().after_kill();
-    assert!(killed_disk.names().contains(&segment_path(3)));
+    assert!(killed_disk.paths().contains(&segment_path(3)));
     killed_disk.delete(&dir().join("reserve"));
     killed_disk.state().faults.capacity = Some(total_bytes(&killed_disk));
     let reports = Reports::default();
     let opened = open_with(&killed_disk, &reports, test_options()).expect("it makes room");
     assert_eq!(opened.records.len(), 2);
-    assert!(!killed_disk.names().contains(&segment_path(3)));
+    assert!(!killed_disk.paths().contains(&segment_path(3)));
 }
 
 /// With no space at all, the start fails and nothing is lost.

@@ -14,7 +14,7 @@ use crate::{
 use consensus_core::storage::wal::{inspect_on, places_on};
 use std::path::Path;
 
-/// Applies the edits: one changes a byte, cuts the file, or copies a sector over another.
+/// Applies the edits: each changes a byte, truncates the file, or copies a sector over another.
 fn apply_edits(disk: &FaultyDisk, file: &Path, edits: &[u8]) {
     disk.damage(file, |bytes| {
         for edit in edits.chunks_exact(3) {
@@ -59,7 +59,7 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
             0 => dir().join("identity"),
             number => segment_path(u64::from(number)),
         };
-        if disk.names().contains(&file) {
+        if disk.paths().contains(&file) {
             apply_edits(&disk, &file, edits);
         }
         let inspect_result = inspect_on(&disk, dir());

@@ -19,14 +19,15 @@ use std::{path::PathBuf, sync::Arc};
 use tempfile::TempDir;
 
 fn expect_open_error(disk: &FaultyDisk) -> OpenError {
-    let before = (disk.names(), disk.bytes(&segment_path(1)));
+    let before = (disk.paths(), disk.bytes(&segment_path(1)));
     let error = recovered_count(disk).expect_err("the log opens");
-    let after = (disk.names(), disk.bytes(&segment_path(1)));
+    let after = (disk.paths(), disk.bytes(&segment_path(1)));
     let lock = dir().join("lock");
-    let names = |names: &[PathBuf]| names.iter().filter(|n| **n != lock).cloned().collect();
-    let (names, names_after): (Vec<_>, Vec<_>) = (names(&before.0), names(&after.0));
+    let without_lock = |names: &[PathBuf]| names.iter().filter(|n| **n != lock).cloned().collect();
+    let (names_before, names_after): (Vec<_>, Vec<_>) =
+        (without_lock(&before.0), without_lock(&after.0));
     assert!(
-        names == names_after && before.1 == after.1,
+        names_before == names_after && before.1 == after.1,
         "a rejected log was changed"
     );
     error
@@ -129,7 +130,7 @@ fn corruption_in_any_segment_names_the_first_lost_record() {
     let image = multi_segment_log(small_segments(), 7);
     let mut lsn = 0;
     for number in 1.. {
-        if !image.names().contains(&segment_path(number)) {
+        if !image.paths().contains(&segment_path(number)) {
             assert!(number > 3);
             break;
         }
@@ -146,9 +147,9 @@ fn corruption_in_any_segment_names_the_first_lost_record() {
                 assert_eq!(damage.offset, start as u64);
                 assert_eq!(damage.lost, Some((GROUP, Lsn(lsn))));
                 let readable_records = read_damaged_group(&disk, dir(), GROUP).unwrap();
-                let readable_records: Vec<_> =
+                let readable_lsns: Vec<_> =
                     readable_records.iter().map(|record| record.lsn.0).collect();
-                assert_eq!(readable_records, (1..lsn).collect::<Vec<_>>());
+                assert_eq!(readable_lsns, (1..lsn).collect::<Vec<_>>());
             }
         }
     }
@@ -168,7 +169,7 @@ fn st_10_an_older_copy_of_a_segment_is_rejected() {
     let older_copy = disk.bytes(&segment_path(1));
     append_range(&mut opened, &reports, 3..=6);
     drop(opened);
-    assert!(disk.names().contains(&segment_path(2)));
+    assert!(disk.paths().contains(&segment_path(2)));
     disk.put(&segment_path(1), older_copy);
     let damage = expect_damage(&disk);
     assert_eq!(damage.file, segment_path(1));
@@ -250,16 +251,16 @@ fn st_11_a_file_of_another_node_is_rejected() {
         ("disk", IDENTITY, DiskId(0xd2)),
     ];
     for (field, identity, id) in others {
-        let other = FaultyDisk::default();
-        format_on(&other, dir(), identity, id).unwrap();
+        let other_disk = FaultyDisk::default();
+        format_on(&other_disk, dir(), identity, id).unwrap();
         let reports = Reports::default();
-        let files = Arc::new(other.clone());
+        let files = Arc::new(other_disk.clone());
         let mut opened =
             Wal::open_on(files, dir(), identity, test_options(), reports.clone()).unwrap();
         append_range(&mut opened, &reports, 1..=3);
         drop(opened);
         let disk = stopped_log();
-        disk.put(&segment_path(1), other.bytes(&segment_path(1)));
+        disk.put(&segment_path(1), other_disk.bytes(&segment_path(1)));
         let OpenError::Foreign {
             what: actual, file, ..
         } = expect_open_error(&disk)
@@ -317,7 +318,7 @@ fn st_13_a_lost_write_is_found_when_anything_follows() {
 fn a_missing_file_is_named() {
     let image = multi_segment_log(small_segments(), 6);
     let newest = (1..)
-        .take_while(|n| image.names().contains(&segment_path(*n)))
+        .take_while(|n| image.paths().contains(&segment_path(*n)))
         .last()
         .unwrap();
     assert!(newest > 3);
@@ -361,9 +362,9 @@ fn every_record_is_found_at_its_offset() {
 #[test]
 fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     let disk = crashed_log();
-    let before: Vec<_> = disk.names();
+    let before: Vec<_> = disk.paths();
     let inspection = inspect_on(&disk, dir()).unwrap();
-    assert_eq!(disk.names(), before);
+    assert_eq!(disk.paths(), before);
     assert!(inspection.problem.is_none() && inspection.torn.is_none());
     let summary = &inspection.segments[0];
     assert_eq!(

@@ -21,7 +21,7 @@ fn a_segment_that_cannot_be_deleted_is_not_fatal() {
     let (mut opened, reports) = open(&disk);
     disk.state().faults.fails_deletions = true;
     let mut last_lsn = 0;
-    while !disk.names().contains(&segment_path(4)) {
+    while !disk.paths().contains(&segment_path(4)) {
         last_lsn += 1;
         append_range(&mut opened, &reports, last_lsn..=last_lsn);
     }
@@ -36,12 +36,12 @@ fn a_segment_that_cannot_be_deleted_is_not_fatal() {
     let killed_disk = disk.state().after_kill();
     killed_disk.state().faults.fails_deletions = true;
     drop(try_open(&killed_disk, &Reports::default()).expect("it starts"));
-    assert!(killed_disk.names().contains(&segment_path(1)));
+    assert!(killed_disk.paths().contains(&segment_path(1)));
 
     disk.state().faults.fails_deletions = false;
     drop(opened);
     assert!(
-        !disk.names().contains(&segment_path(1)),
+        !disk.paths().contains(&segment_path(1)),
         "it was tried again"
     );
 }

@@ -29,7 +29,7 @@ use tempfile::TempDir;
 #[test]
 fn an_acknowledged_record_survives_a_restart() {
     let directory = TempDir::new().unwrap();
-    let disk = format(directory.path(), IDENTITY).unwrap();
+    let disk_id = format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
     let mut opened = Wal::open(
         directory.path(),
@@ -38,7 +38,7 @@ fn an_acknowledged_record_survives_a_restart() {
         reports.clone(),
     )
     .unwrap();
-    assert_eq!((opened.boot, opened.disk), (Boot(1), disk));
+    assert_eq!((opened.boot, opened.disk), (Boot(1), disk_id));
     assert!(opened.records.is_empty());
     append_and_wait(&mut opened.wal, &reports, 1, b"one");
     opened.wal.append(batch(GROUP, 2, &[b"two", b"", b"four"]));
@@ -52,7 +52,7 @@ fn an_acknowledged_record_survives_a_restart() {
         Reports::default(),
     )
     .unwrap();
-    assert_eq!((opened.boot, opened.disk), (Boot(2), disk));
+    assert_eq!((opened.boot, opened.disk), (Boot(2), disk_id));
     let (own_records, others) = opened.records.split_at(4);
     let expected: [&[u8]; 4] = [b"one", b"two", b"", b"four"];
     assert_eq!(
@@ -114,7 +114,7 @@ fn directories_and_files_are_readable_only_by_their_owner() {
     stored.unwrap();
     drop(opened);
     assert_eq!(mode(directory.path()), 0o755);
-    let (mut dirs, mut files) = (vec![directory.path().join("node")], 0);
+    let (mut dirs, mut file_count) = (vec![directory.path().join("node")], 0);
     while let Some(dir) = dirs.pop() {
         assert_eq!(mode(&dir), 0o700, "{}", dir.display());
         for entry in std::fs::read_dir(dir).unwrap() {
@@ -123,11 +123,14 @@ fn directories_and_files_are_readable_only_by_their_owner() {
                 dirs.push(path);
             } else {
                 assert_eq!(mode(&path), 0o600, "{}", path.display());
-                files += 1;
+                file_count += 1;
             }
         }
     }
-    assert!(files >= 5, "lock, identity, reserve, a segment, a snapshot");
+    assert!(
+        file_count >= 5,
+        "lock, identity, reserve, a segment, a snapshot"
+    );
 }
 
 #[test]
@@ -204,7 +207,7 @@ fn a_sparse_reserve_is_reallocated() {
     start();
     let reserve = directory.path().join("reserve");
     let metadata = || std::fs::metadata(&reserve).unwrap();
-    let has_room = |metadata: &Metadata| metadata.blocks() * 512 >= metadata.len();
+    let is_allocated = |metadata: &Metadata| metadata.blocks() * 512 >= metadata.len();
     let before = metadata();
     std::fs::remove_file(&reserve).unwrap();
     let copy = File::create(&reserve).unwrap();
@@ -213,7 +216,7 @@ fn a_sparse_reserve_is_reallocated() {
     let after = metadata();
     assert_eq!(after.len(), before.len());
     // Some file systems do not preallocate.
-    assert_eq!(has_room(&after), has_room(&before));
+    assert_eq!(is_allocated(&after), is_allocated(&before));
 }
 
 /// Release 0.1.0 opens a log only if its identity file has version 1, at byte 12.
@@ -290,10 +293,10 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     let store_snapshot =
         |index, chunks: Vec<_>| store.keep(&manifest(index), chunks.into_iter()).unwrap();
     let file = |index| {
-        let names = std::fs::read_dir(directory.path()).unwrap();
-        let mut paths = names.map(|name| name.unwrap().path());
-        let start = format!("{index:016x}");
-        let matches_index = |path: &PathBuf| path.to_string_lossy().contains(&start);
+        let entries = std::fs::read_dir(directory.path()).unwrap();
+        let mut paths = entries.map(|entry| entry.unwrap().path());
+        let prefix = format!("{index:016x}");
+        let matches_index = |path: &PathBuf| path.to_string_lossy().contains(&prefix);
         paths.find(matches_index).unwrap()
     };
     store_snapshot(1, chunks(1));
@@ -303,8 +306,8 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     let first = Backup::verify(&file(1)).unwrap();
     let read = || first.chunks().unwrap().collect::<Result<Vec<_>, _>>();
     assert_eq!(read().unwrap(), chunks(1));
-    for later_number in [2, 3] {
-        std::fs::rename(file(later_number), first.file()).unwrap();
+    for later_index in [2, 3] {
+        std::fs::rename(file(later_index), first.file()).unwrap();
         let error = read().expect_err("it is another state");
         assert!(error.to_string().contains("changed"), "{error}");
     }

@@ -66,7 +66,7 @@ impl Registers {
             }
         }
         self.opened.wal.release(GROUP, before);
-        // The release is processed when the group after it is written.
+        // The release is processed when the next batch is written.
         self.put(b"traffic");
         self.put(b"traffic");
         true
@@ -182,14 +182,14 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
     write_until(&mut opened, &|opened| {
         opened.wal.reclaim(IDLE_GROUP).is_some()
     });
-    assert!(disk.names().contains(&segment_path(1)));
+    assert!(disk.paths().contains(&segment_path(1)));
 
     // The other group exceeds the limit, which does not affect this one.
     let last_lsns = BTreeMap::from([(IDLE_GROUP, Lsn(2)), (GROUP, Lsn(1))]);
     let read = |bytes_max| {
-        let mut read = read_short_groups(&disk, dir(), &last_lsns, bytes_max).unwrap();
-        assert_eq!((read.len(), read.remove(&GROUP)), (2, Some(None)));
-        read.remove(&IDLE_GROUP).flatten()
+        let mut groups = read_short_groups(&disk, dir(), &last_lsns, bytes_max).unwrap();
+        assert_eq!((groups.len(), groups.remove(&GROUP)), (2, Some(None)));
+        groups.remove(&IDLE_GROUP).flatten()
     };
     assert_eq!((read(0), read(2)), (None, None));
     let records = read(3).expect("three bytes");
@@ -201,7 +201,7 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
     write_until(&mut opened, &|opened| {
         opened.wal.reclaim(IDLE_GROUP).is_none()
     });
-    write_until(&mut opened, &|_| !disk.names().contains(&segment_path(1)));
+    write_until(&mut opened, &|_| !disk.paths().contains(&segment_path(1)));
     let recovered = read_group(&disk, dir(), IDLE_GROUP, Lsn(4)).unwrap();
     let recovered: Vec<_> = recovered.iter().map(|r| (r.lsn.0, &r.bytes[..])).collect();
     assert_eq!(recovered, [(3, &b"a"[..]), (4, b"bc")]);

@@ -74,13 +74,13 @@ pub(crate) fn payload(lsn: u64) -> Vec<u8> {
     vec![lsn as u8 | 0x80; 100 + 450 * (lsn as usize % 3)]
 }
 
-/// Appends the records up to `last`, each a group of its own.
+/// Appends the records with these LSNs, each in a write group of its own.
 pub(crate) fn append_range(
     opened: &mut Opened,
     reports: &Reports,
-    records: core::ops::RangeInclusive<u64>,
+    lsns: core::ops::RangeInclusive<u64>,
 ) {
-    for lsn in records {
+    for lsn in lsns {
         append_and_wait(&mut opened.wal, reports, lsn, &payload(lsn));
     }
 }
@@ -115,7 +115,7 @@ pub(crate) fn recovered_count(disk: &FaultyDisk) -> Result<u64, OpenError> {
     Ok(count)
 }
 
-/// Where each group of the crashed log's segment starts, and where the last ends.
+/// The offset of each write group, including seals, in segment `number`.
 pub(crate) fn group_offsets(disk: &FaultyDisk, number: u64) -> Vec<usize> {
     let bytes = disk.bytes(&segment_path(number));
     (0..bytes.len())

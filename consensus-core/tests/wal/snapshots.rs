@@ -52,7 +52,7 @@ pub(crate) fn read(store: &SnapshotStore, index: u64) -> Result<Vec<Bytes>, Snap
 }
 
 pub(crate) fn first_file(disk: &FaultyDisk) -> PathBuf {
-    disk.names().into_iter().next().expect("a file is there")
+    disk.paths().into_iter().next().expect("a file is there")
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
     disk.start_recording();
     store_snapshot(&disk, 9);
     disk.state().acknowledged_lsn = 1;
-    let mut states = 0;
+    let mut crash_count = 0;
     for state in disk.history() {
         let was_reported = state.acknowledged_lsn > 0;
         let pending = state.pending_changes();
@@ -84,7 +84,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
             "{pending} pending changes are too many to try"
         );
         for survivor_mask in 0..1u64 << pending {
-            states += 1;
+            crash_count += 1;
             let disk = state.crash(survivor_mask);
             let store = open_store(&disk);
             assert_eq!(read(&store, 5).unwrap(), chunks(5));
@@ -95,11 +95,11 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
                     assert!(!was_reported, "a reported snapshot is gone");
                 }
             }
-            let file_count = disk.names().len();
+            let file_count = disk.paths().len();
             assert_eq!(file_count, store.manifests().len(), "nothing half is left");
         }
     }
-    assert!(states > 20, "only {states} crashes");
+    assert!(crash_count > 20, "only {crash_count} crashes");
 }
 
 /// S15: damage to any byte is detected.
@@ -126,7 +126,7 @@ fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
         );
         assert_eq!(store.damage(), [error]);
         assert_eq!(
-            disk.names(),
+            disk.paths(),
             std::slice::from_ref(&file),
             "it is not deleted"
         );
@@ -152,7 +152,7 @@ fn a_full_disk_leaves_no_partial_file_and_keeps_stored_snapshots() {
         matches!(result, Err(SnapshotError::Io { .. })),
         "{result:?}"
     );
-    assert_eq!(disk.names().len(), 1);
+    assert_eq!(disk.paths().len(), 1);
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
     disk.state().faults.files_cannot_grow = false;
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
@@ -164,7 +164,7 @@ fn a_full_disk_leaves_no_partial_file_and_keeps_stored_snapshots() {
 fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    let (store, before) = (open_store(&disk), disk.names());
+    let (store, before) = (open_store(&disk), disk.paths());
     let large = Bytes::from(vec![1; 3 << 20]);
     let panicking_chunks = (0..2).map(|piece| match piece {
         0 => large.clone(),
@@ -172,7 +172,7 @@ fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     });
     let keep = AssertUnwindSafe(|| store.keep(&manifest(9), panicking_chunks));
     assert!(catch_unwind(keep).is_err());
-    assert_eq!(disk.names(), before);
+    assert_eq!(disk.paths(), before);
 }
 
 /// A replica restarted before its predecessor's writer had abandoned its snapshot.
@@ -186,10 +186,10 @@ fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
     );
     disk.state().faults.deletes_concurrently = true;
     assert_eq!(read(&open_store(&disk), 5).expect("it is whole"), chunks(5));
-    assert_eq!(disk.names().len(), 1);
+    assert_eq!(disk.paths().len(), 1);
 }
 
-/// Abandoning it therefore does not wait for the disk.
+/// Abandoning a snapshot must not wait for the disk.
 #[test]
 fn an_abandoned_snapshot_is_not_synced() {
     let disk = FaultyDisk::default();
@@ -201,7 +201,7 @@ fn an_abandoned_snapshot_is_not_synced() {
         "{stored:?}"
     );
     assert_eq!(disk.state().faults.sync_count, syncs);
-    assert_eq!(disk.names().len(), 0);
+    assert_eq!(disk.paths().len(), 0);
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn a_second_snapshot_at_the_current_index_is_deleted() {
         .map(|manifest| store.keep(&manifest, chunks(5).into_iter()).unwrap());
     store.retire_orphans(Some(current.id)).unwrap();
     assert_eq!(store.manifests(), [current, unrecorded]);
-    assert_eq!(disk.names().len(), 2);
+    assert_eq!(disk.paths().len(), 2);
 }
 
 /// A full ZFS cannot delete files, and a file on a network share may be in use.
@@ -256,10 +256,10 @@ fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {
         matches!(result, Err(SnapshotError::Io { .. })),
         "{result:?}"
     );
-    assert_eq!(disk.names().len(), 4);
+    assert_eq!(disk.paths().len(), 4);
     disk.state().faults.fails_deletions = false;
     store.keep(&manifest(11), chunks(11).into_iter()).unwrap();
-    assert_eq!(disk.names().len(), 2, "{:?}", disk.names());
+    assert_eq!(disk.paths().len(), 2, "{:?}", disk.paths());
 }
 
 /// The file was corrupted after it was written, and the log depends on it.
@@ -286,7 +286,7 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     assert_eq!(stored.size, disk.bytes(&file).len() as u64);
     assert_eq!(store.verify_again(stored.id), Ok(()));
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
-    assert_eq!(disk.names(), [file]);
+    assert_eq!(disk.paths(), [file]);
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn a_damaged_snapshot_is_deleted_when_the_log_depends_on_a_newer_one() {
     let store = open_store(&disk);
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
     assert_eq!(store.retire_before(manifest(9).id), Ok(1));
-    assert_eq!(disk.names().len(), 1);
+    assert_eq!(disk.paths().len(), 1);
 }
 
 fn copy_into(
@@ -346,9 +346,9 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     assert!(oversized.write(b"!").is_err(), "more than was announced");
     target.discard(oversized);
     assert!(
-        target_disk.names().is_empty(),
+        target_disk.paths().is_empty(),
         "nothing is left: {:?}",
-        target_disk.names()
+        target_disk.paths()
     );
 }
 

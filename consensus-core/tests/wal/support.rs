@@ -62,7 +62,9 @@ impl Reports {
     }
 
     pub(crate) fn wait_durable(&self, lsn: u64) {
-        self.wait_until(&format!("durable up to {lsn}"), |t| t.durable() >= Lsn(lsn));
+        self.wait_until(&format!("durable up to {lsn}"), |observed| {
+            observed.durable() >= Lsn(lsn)
+        });
     }
 
     pub(crate) fn current(&self) -> ObservedReports {

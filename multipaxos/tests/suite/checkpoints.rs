@@ -64,7 +64,7 @@ impl StateMachine for Ledger {
 fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
     let syncs = Rc::new(Cell::new(0));
     let counter = Rc::clone(&syncs);
-    let disks = move || {
+    let new_ledger_factory = move || {
         let disks = Rc::new(RefCell::new(BTreeMap::new()));
         let syncs = Rc::clone(&counter);
         move |node| Ledger {
@@ -74,7 +74,7 @@ fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
             syncs: Rc::clone(&syncs),
         }
     };
-    let test = MachineTest::on_disk(disks, |rng| vec![rng.below(256) as u8; 3]);
+    let test = MachineTest::on_disk(new_ledger_factory, |rng| vec![rng.below(256) as u8; 3]);
     let totals = test.hold::<MultiPaxos>(0..100);
     let (syncs, (_, snapshots_received)) = (syncs.get(), totals.snapshots);
     println!("{syncs} syncs, {:?}, {:?}", totals.snapshots, totals.checks);

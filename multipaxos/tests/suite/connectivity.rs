@@ -66,16 +66,16 @@ fn a_dead_leader_is_succeeded_within_half_a_second() {
 #[test]
 fn the_only_node_that_reaches_a_quorum_takes_over() {
     let (mut cluster, leader) = cluster_with_leader(5);
-    let middle = other_nodes(5, leader)[0];
-    let remaining_nodes = other_nodes(5, middle);
+    let hub = other_nodes(5, leader)[0];
+    let remaining_nodes = other_nodes(5, hub);
     for a in &remaining_nodes {
         for b in remaining_nodes.iter().filter(|b| *b != a) {
             cluster.cut(*a, *b);
         }
     }
     cluster.run(SECOND);
-    assert_eq!(cluster.leaders(), [middle]);
-    cluster.propose(middle, "x");
+    assert_eq!(cluster.leaders(), [hub]);
+    cluster.propose(hub, "x");
     cluster.run(SECOND / 10);
     for node in 1..=5 {
         let committed = cluster.committed(node);
@@ -87,7 +87,7 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
     }
     let round = highest_round(&cluster, 5);
     cluster.run(10 * SECOND);
-    assert_eq!(cluster.leaders(), [middle]);
+    assert_eq!(cluster.leaders(), [hub]);
     assert_eq!(
         highest_round(&cluster, 5),
         round,

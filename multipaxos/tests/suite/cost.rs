@@ -103,7 +103,7 @@ fn copies_sent_over_slow_links(millis: u64) -> f64 {
         cluster.ask(leader, Request::Propose { token, commands });
     }
     let last = cluster.status(leader).last;
-    // Ten times as long as it takes.
+    // Allow ten times the expected transfer time.
     for _ in 0..240 {
         if (1..=3).all(|node| cluster.status(node).told == last) {
             let sent = cluster.sent.iter();

@@ -43,11 +43,11 @@ fn heartbeats_wait_for_a_small_write() {
 /// give up on the election meanwhile.
 #[test]
 fn large_promises_on_slow_links_elect_a_leader() {
-    for nodes in [3, 5] {
-        let mut cluster = Cluster::new(nodes, Options::default());
+    for node_count in [3, 5] {
+        let mut cluster = Cluster::new(node_count, Options::default());
         cluster.run(Duration::from_secs(1));
         let leader = cluster.leaders()[0];
-        let followers = || (1..=nodes).filter(|node| *node != leader);
+        let followers = || (1..=node_count).filter(|node| *node != leader);
         for from in followers() {
             for to in followers().filter(|to| *to != from) {
                 let per_byte = Duration::from_nanos(2_000 + 300 * u64::from(from));
@@ -61,7 +61,7 @@ fn large_promises_on_slow_links_elect_a_leader() {
         cluster.network = accepts;
         cluster.sent.clear();
         cluster.run(Duration::from_secs(4));
-        assert_eq!(cluster.leaders().len(), 1, "{nodes} nodes");
+        assert_eq!(cluster.leaders().len(), 1, "{node_count} nodes");
         let messages = cluster.sent.iter().map(|(_, _, message)| message);
         let mut promises = messages.filter(|message| matches!(message, Message::Promise { .. }));
         let promise = promises.next().expect("an election");

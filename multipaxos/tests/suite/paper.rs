@@ -92,12 +92,12 @@ fn proposed_slots(
     slots
 }
 
-fn responses(cluster: &Cluster, from: u16) -> Vec<&Message> {
+fn messages_from(cluster: &Cluster, from: u16) -> Vec<&Message> {
     let own_messages = cluster.sent.iter().filter(|(source, ..)| *source == from);
     own_messages.map(|(_, _, message)| message).collect()
 }
 
-/// Candidate 2 of three, whose ballot is higher than the one it promised to node 1.
+/// Makes node 2 campaign, and returns its ballot.
 fn start_campaign(cluster: &mut Cluster) -> Ballot {
     cluster.ask(2, campaign_request(2));
     let promised = cluster.status(2).promised;
@@ -307,7 +307,7 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
         ballot: own_ballot,
         through: Index(2),
     };
-    assert!(responses(&cluster, 3).contains(&&trimmed));
+    assert!(messages_from(&cluster, 3).contains(&&trimmed));
     let is_send_snapshot =
         |event: &Event| matches!(event, Event::SendSnapshot { to: NodeId(2), .. });
     assert!(cluster.events(3).any(is_send_snapshot));
@@ -365,10 +365,18 @@ fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
 #[test]
 fn a_replica_fetches_exactly_its_missing_entries() {
     let mut cluster = Cluster::new(3, without_elections());
-    let leader = ballot(1, 1);
+    let leader_ballot = ballot(1, 1);
     cluster.stop(1);
-    cluster.receive(1, 2, accept(leader, command_run(1, leader, &["a"]), 0));
-    cluster.receive(1, 2, accept(leader, command_run(5, leader, &["e", "f"]), 6));
+    cluster.receive(
+        1,
+        2,
+        accept(leader_ballot, command_run(1, leader_ballot, &["a"]), 0),
+    );
+    cluster.receive(
+        1,
+        2,
+        accept(leader_ballot, command_run(5, leader_ballot, &["e", "f"]), 6),
+    );
     assert_eq!(cluster.committed(2).len(), 1);
     cluster.run(Duration::from_millis(70));
     let gap = Message::Fetch {
@@ -376,11 +384,11 @@ fn a_replica_fetches_exactly_its_missing_entries() {
         through: Index(4),
     };
     assert!(
-        responses(&cluster, 2).contains(&&gap),
+        messages_from(&cluster, 2).contains(&&gap),
         "{:?}",
-        responses(&cluster, 2)
+        messages_from(&cluster, 2)
     );
-    let runs = vec![command_run(2, leader, &["b", "c", "d"])];
+    let runs = vec![command_run(2, leader_ballot, &["b", "c", "d"])];
     cluster.receive(
         1,
         2,
@@ -448,7 +456,7 @@ fn an_acceptor_never_accepts_below_its_promise() {
         ballot: low,
         promised: high,
     };
-    assert!(responses(&cluster, 2).contains(&&rejected));
+    assert!(messages_from(&cluster, 2).contains(&&rejected));
     assert!(cluster.committed(2).is_empty());
     // The acceptor also rejects a proposal under a ballot that does not belong to the sender.
     cluster.receive(1, 2, accept(high, command_run(1, high, &["x"]), 1));

@@ -21,7 +21,7 @@ fn survivors_have_leader(state: &State<MultiPaxos>, lost: Option<NodeId>) -> boo
         is_leader
             && survivors
                 .iter()
-                .all(|(_, replica)| replica.leader == Some(*leader))
+                .all(|(_, peer_status)| peer_status.leader == Some(*leader))
     })
 }
 
@@ -48,7 +48,7 @@ fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Explora
         .prepare(|node| node.may_rest(0))
         .begin_when(precondition)
         .reports(reports)
-        .remember(|event| matches!(event, Event::Committed(run) if run.iter().any(|it| it == b"x")))
+        .remember(|event| matches!(event, Event::Committed(run) if run.iter().any(|command| command == b"x")))
         .after_loss("who lost its leader can elect", |state, lost| {
             survivors_have_leader(state, Some(lost))
         })

@@ -89,13 +89,13 @@ fn has_sent(cluster: &Cluster, predicate: fn(&Message) -> bool) -> bool {
 
 #[test]
 fn a_new_disk_does_not_lead_as_the_only_voter_of_an_old_membership() {
-    for (disk, leaders) in [
+    for (disk, leader_count) in [
         (OwnDisk::replacement(NEW_DISK), 0),
         (OwnDisk::initial(DiskId(1)), 1),
     ] {
         let mut cluster = isolated_node_3(disk, 3);
         cluster.run(SECOND);
-        assert_eq!(cluster.leaders().len(), leaders, "{disk:?}");
+        assert_eq!(cluster.leaders().len(), leader_count, "{disk:?}");
     }
 }
 

@@ -250,11 +250,11 @@ fn the_log_continues_and_members_carry_their_context() {
         );
         // The change, no-ops until it takes effect, and the command.
         assert_eq!(cluster.status(node).chosen, Index(chosen_before.0 + 8 + 1));
-        let last = cluster.events(node).filter_map(|event| match event {
+        let memberships = cluster.events(node).filter_map(|event| match event {
             Event::MembersChanged { index, members } => Some((*index, members.clone())),
             _ => None,
         });
-        let (index, members) = last.last().expect("it was told");
+        let (index, members) = memberships.last().expect("it was told");
         assert_eq!(index, chosen_before.next());
         assert!(members.outgoing.is_empty(), "{members:?}");
         assert_eq!(members.voters[1].context, "elsewhere");

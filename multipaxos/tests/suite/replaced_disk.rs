@@ -62,11 +62,11 @@ fn a_new_disk_is_asked_for_its_own_promise() {
     for node in [replaced, 4] {
         cluster.start(node, Vec::new());
     }
-    let learners = [replaced, 4].map(|node| MemberChange::AddLearner(member(node)));
-    change(&mut cluster, learners.to_vec());
+    let additions = [replaced, 4].map(|node| MemberChange::AddLearner(member(node)));
+    change(&mut cluster, additions.to_vec());
     let sent_before = cluster.sent.len();
-    let voters = [replaced, 4].map(|node| MemberChange::Promote(NodeId(node)));
-    change(&mut cluster, voters.to_vec());
+    let promotions = [replaced, 4].map(|node| MemberChange::Promote(NodeId(node)));
+    change(&mut cluster, promotions.to_vec());
     assert_eq!(cluster.leaders(), [leader]);
     assert_eq!(cluster.status(leader).voters.len(), 4);
     let recipients = cluster.sent[sent_before..]
@@ -239,7 +239,7 @@ fn add_learner(cluster: &mut Cluster, leader: u16, node: u16) {
     );
 }
 
-/// The node has a snapshot of everything that is chosen.
+/// Gives the node a snapshot of all chosen slots.
 fn take_snapshot(cluster: &mut Cluster, node: u16) {
     let status = cluster.status(node);
     let manifest = Manifest {
@@ -324,7 +324,7 @@ fn a_snapshot_does_not_admit_a_blank_disk() {
     );
 }
 
-/// The leader's snapshot does not record that there were five voters.
+/// Only the snapshot's membership history records that there were five voters.
 #[test]
 fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
     let mut cluster = with_two_disks_lost();

@@ -34,7 +34,7 @@ struct Application {
 struct ServiceCluster {
     cluster: Cluster,
     applications: BTreeMap<u16, Application>,
-    calls: u64,
+    call_count: u64,
 }
 
 impl ServiceCluster {
@@ -60,7 +60,7 @@ impl ServiceCluster {
         Self {
             cluster: Cluster::new(3, options),
             applications: (1..=3).map(application).collect(),
-            calls: 0,
+            call_count: 0,
         }
     }
 
@@ -102,13 +102,13 @@ impl ServiceCluster {
 
     /// The client's call at `node`; sequence zero opens its session.
     fn call(&mut self, node: u16, sequence: u64, value: &'static str) -> u64 {
-        self.calls += 1;
+        self.call_count += 1;
         let put = Operation::Put {
             key: "k".into(),
             value: value.into(),
         };
         let call = Call {
-            id: CallId(self.calls),
+            id: CallId(self.call_count),
             client: CLIENT,
             sequence: Sequence(sequence),
             body: if sequence == 0 {
@@ -121,7 +121,7 @@ impl ServiceCluster {
         let application = self.applications.get_mut(&node).expect("it runs");
         application.service.call(Time::ZERO, call, &mut out);
         self.drive_application(node, out);
-        self.calls
+        self.call_count
     }
 
     fn write_result(&self, node: u16, call: u64) -> Option<(u64, Version)> {

@@ -67,11 +67,11 @@ async fn assert_both_snapshots_are_restored(placement: Placement) {
         status_every: Duration::ZERO,
         ..Options::default()
     };
-    let protocol = multipaxos::Options {
+    let protocol_options = multipaxos::Options {
         elections: false,
         ..multipaxos::Options::default()
     };
-    let parts = runtime::parts::<MultiPaxos>(3, &protocol, &options);
+    let parts = runtime::parts::<MultiPaxos>(3, &protocol_options, &options);
     let parts = parts.into_iter().next().expect("three nodes");
     let (disk, reports) = (Disk::default(), SnapshotReports::default());
     let both_ids = [SnapshotId(1), SnapshotId(2)];

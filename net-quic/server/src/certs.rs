@@ -76,10 +76,10 @@ pub fn write(
     Ok(())
 }
 
-/// The roles that get a certificate in a cluster of `nodes` nodes.
-fn roles(nodes: u16) -> impl Iterator<Item = Role> {
-    let nodes = (1..=nodes).map(|node| Role::Node(NodeId(node)));
-    nodes.chain([Role::Client, Role::Operator])
+/// The roles that get a certificate in a cluster of `node_count` nodes.
+fn roles(node_count: u16) -> impl Iterator<Item = Role> {
+    let node_roles = (1..=node_count).map(|node| Role::Node(NodeId(node)));
+    node_roles.chain([Role::Client, Role::Operator])
 }
 
 /// Runs `certs`.

@@ -23,7 +23,7 @@
 //! To replicate a state machine of your own, use `net_quic` instead.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
-// They panic when no program reads: see `output`.
+// The print macros panic on a closed pipe: see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 // The hidden modules are public for `xtask` alone, and may change in any release.

@@ -104,28 +104,37 @@ impl Download<'_> {
         let (client, min_index) = (self.client, self.min_index);
         let mut abandoned = pin!(self.until_abandoned(node));
         (self.observer)(BackupProgress::Preparing(node));
-        let keep_request = |id| ClientRequest::KeepBackup {
+        let snapshot_request = |id| ClientRequest::KeepBackup {
             id,
             from: min_index,
         };
         let manifest = tokio::select! {
             biased;
-            manifest = client.request_backup(node, self.options.patience, keep_request) => manifest?,
+            manifest = client.request_backup(node, self.options.patience, snapshot_request) => manifest?,
             error = &mut abandoned => return Err(error),
         };
         let manifest = Manifest::take(&mut Decoder::new(manifest));
         let manifest = manifest.map_err(|_| BackupError::Nonsense(node))?;
-        let read = |offset, timeout| {
-            let read = move |id| ClientRequest::ReadBackup {
+        let read_chunk = |offset, timeout| {
+            let read_request = move |id| ClientRequest::ReadBackup {
                 id,
                 snapshot: manifest.id,
                 offset,
                 bytes: CHUNK_BYTES,
             };
-            client.request_backup(node, timeout, read)
+            client.request_backup(node, timeout, read_request)
         };
         let (source, options) = ((node, manifest.size), self.options);
-        let end = start + copy(target, source, options, self.observer, abandoned, read).await?;
+        let end = start
+            + copy(
+                target,
+                source,
+                options,
+                self.observer,
+                abandoned,
+                read_chunk,
+            )
+            .await?;
         (self.observer)(BackupProgress::Verifying);
         let backup = target.run_blocking(move |target| target.read_snapshot(start..end));
         Ok((backup.await?, end))
@@ -204,7 +213,7 @@ const fn is_fault_of_source(error: &BackupError) -> bool {
     )
 }
 
-/// Judges a source by its consecutive statuses.
+/// Detects a stalled source by comparing its consecutive statuses.
 struct SourceHealth {
     node: NodeId,
     min_index: Index,

@@ -1,7 +1,7 @@
 //! The file that a backup is written to.
 
 use super::{Backup, BackupError, SnapshotError};
-use crate::{naming, transport::snapshots::blocking};
+use crate::{atomic_rename, transport::snapshots::blocking};
 use bytes::Bytes;
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -52,7 +52,7 @@ impl Target {
             _ => {}
         }
         let destination = resolve_symlinks(file);
-        let temp_path = naming::sibling(&destination, ".part");
+        let temp_path = atomic_rename::sibling(&destination, ".part");
         let temp_file = open_exclusive(&temp_path).map_err(|source| BackupError::Io {
             file: temp_path.clone(),
             source,
@@ -80,8 +80,8 @@ impl Target {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
-        let written_bytes = self.temp_file.write_all_at(bytes, self.written_bytes);
-        written_bytes.map_err(|error| self.io_error(error))?;
+        let write_result = self.temp_file.write_all_at(bytes, self.written_bytes);
+        write_result.map_err(|error| self.io_error(error))?;
         self.written_bytes += bytes.len() as u64;
         if self.written_bytes - self.synced_bytes >= SYNC_INTERVAL_BYTES {
             self.temp_file
@@ -134,15 +134,15 @@ impl Target {
         let rename_result = fs::rename(&self.temp_path, &self.destination);
         rename_result.map_err(|error| self.io_error(error))?;
         self.is_finished = true;
-        self.check_directory_sync(naming::sync_parent_dir(&self.destination))?;
+        self.check_directory_sync(atomic_rename::sync_parent_dir(&self.destination))?;
         Ok(self.file.clone())
     }
 
     /// Handles the result of syncing the directory after the rename. A file system without
     /// directory sync causes only a warning.
-    fn check_directory_sync(&self, synced_bytes: io::Result<()>) -> Result<(), BackupError> {
-        match synced_bytes {
-            Err(error) if naming::is_dir_sync_unsupported(&error) => {
+    fn check_directory_sync(&self, sync_result: io::Result<()>) -> Result<(), BackupError> {
+        match sync_result {
+            Err(error) if atomic_rename::is_dir_sync_unsupported(&error) => {
                 let file = self.file.display();
                 tracing::warn!(
                     "{file} is complete, but its file system cannot sync directories ({error}): a \
@@ -150,7 +150,7 @@ impl Target {
                 );
                 Ok(())
             }
-            synced_bytes => synced_bytes.map_err(|source| BackupError::Io {
+            sync_result => sync_result.map_err(|source| BackupError::Io {
                 file: self.file.clone(),
                 source,
             }),
@@ -266,7 +266,7 @@ mod tests {
         let rejected = Target::create(directory.path()).map(|_| ());
         let error = rejected.expect_err("it is no file").to_string();
         assert!(error.contains("name a file in it"), "{error}");
-        assert!(!naming::sibling(directory.path(), ".part").exists());
+        assert!(!atomic_rename::sibling(directory.path(), ".part").exists());
     }
 
     /// The final rename would replace the pipe with a file. Scripts write to `/dev/stdout`, and
@@ -280,7 +280,7 @@ mod tests {
         let rejected = Target::create(&pipe).map(|_| ());
         let error = rejected.expect_err("it is no file").to_string();
         assert!(error.contains("name a file"), "{error}");
-        assert!(!naming::sibling(&pipe, ".part").exists());
+        assert!(!atomic_rename::sibling(&pipe, ".part").exists());
     }
 
     /// The link points to the backup disk, even before the first backup exists.
@@ -309,7 +309,7 @@ mod tests {
     fn the_partial_file_of_a_killed_backup_is_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.backup");
-        fs::write(naming::sibling(&file, ".part"), b"half a backup").expect("there is room");
+        fs::write(atomic_rename::sibling(&file, ".part"), b"half a backup").expect("there is room");
         let target = Target::create(&file).expect("it is not locked");
         assert_eq!(fs::read(&target.temp_path).expect("it is there"), b"");
     }
@@ -318,9 +318,9 @@ mod tests {
     fn a_file_system_without_directory_sync_does_not_fail_a_complete_backup() {
         let directory = tempfile::tempdir().unwrap();
         let target = Target::create(&directory.path().join("a.backup")).expect("nothing is there");
-        let synced = |kind: io::ErrorKind| target.check_directory_sync(Err(kind.into()));
+        let check_sync_error = |kind: io::ErrorKind| target.check_directory_sync(Err(kind.into()));
         // CIFS returns EINVAL.
-        assert!(synced(io::ErrorKind::InvalidInput).is_ok());
-        assert!(synced(io::ErrorKind::StorageFull).is_err());
+        assert!(check_sync_error(io::ErrorKind::InvalidInput).is_ok());
+        assert!(check_sync_error(io::ErrorKind::StorageFull).is_err());
     }
 }

@@ -35,7 +35,7 @@ use tokio::{
 
 /// With this many calls in flight, the connection's task batches the writes instead of each caller
 /// writing its own.
-const BATCH_WRITES_FROM: usize = 8;
+const BATCH_WRITES_MIN_CALLS: usize = 8;
 /// A connection that was opened only for group updates is closed if no call uses it within this
 /// time.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ pub(crate) struct ClientConnection {
     next_request_id: AtomicU64,
     /// After this time the connection takes no new calls.
     retire_at: Instant,
-    /// Signaled if another connection replaces this one before `retires`.
+    /// Signaled if another connection replaces this one before `retire_at`.
     replaced: Notify,
     /// Whether any call has used the connection.
     is_used: AtomicBool,
@@ -129,7 +129,7 @@ impl ClientConnection {
             version,
             ..
         } = established;
-        let started_at = Arc::new(Self {
+        let client_connection = Arc::new(Self {
             node,
             connection,
             // Unbounded, so that an accepted call is never dropped. Calls above `UNSENT_BYTES_MAX` are
@@ -147,28 +147,28 @@ impl ClientConnection {
             last_leader_queries: Mutex::default(),
             pending_calls: Mutex::new(Some(BTreeMap::new())),
         });
-        let epoch = started_at.queue.attach(send);
-        let task = CloseGuard(Arc::clone(&started_at));
+        let epoch = client_connection.queue.attach(send);
+        let close_guard = CloseGuard(Arc::clone(&client_connection));
         let receive_window = limits.receive_window;
         tokio::spawn(async move {
-            let CloseGuard(task) = &task;
+            let CloseGuard(this) = &close_guard;
             let has_calls = || {
-                task.pending_calls()
+                this.pending_calls()
                     .as_ref()
                     .is_some_and(|calls| !calls.is_empty())
             };
             tokio::select! {
-                () = task.queue.drain(epoch) => {}
-                refused = task.dispatch_responses(frames, &directory) => {
-                    tracing::debug!(node = %task.node, why = %refused.reason, "connection lost");
+                () = this.queue.drain(epoch) => {}
+                refused = this.dispatch_responses(frames, &directory) => {
+                    tracing::debug!(node = %this.node, why = %refused.reason, "connection lost");
                 }
-                _ = task.connection.closed() => {}
-                () = task.wait_unused() => {}
-                () = task.wait_retired() => {}
-                never = task.liveness.run(&task.connection, receive_window, has_calls) => match never {},
+                _ = this.connection.closed() => {}
+                () = this.wait_unused() => {}
+                () = this.wait_retired() => {}
+                never = this.liveness.run(&this.connection, receive_window, has_calls) => match never {},
             }
         });
-        started_at
+        client_connection
     }
 
     fn pending_calls(
@@ -326,7 +326,7 @@ impl ClientConnection {
                 });
             }
         }
-        if in_flight < BATCH_WRITES_FROM {
+        if in_flight < BATCH_WRITES_MIN_CALLS {
             self.queue.flush();
         } else {
             self.queue.flush_deferred();
@@ -447,27 +447,29 @@ pub(crate) mod tests {
     }
 
     /// A UDP proxy to a node whose process can be swapped, as after a kill.
-    pub(crate) async fn start_udp_proxy(mut node: watch::Receiver<SocketAddr>) -> SocketAddr {
+    pub(crate) async fn start_udp_proxy(
+        mut node_address_rx: watch::Receiver<SocketAddr>,
+    ) -> SocketAddr {
         let local = SocketAddr::from(([127, 0, 0, 1], 0));
-        let inner_socket = UdpSocket::bind(local).await.unwrap();
-        let outer_socket = UdpSocket::bind(local).await.unwrap();
-        let address = inner_socket.local_addr().unwrap();
+        let client_side_socket = UdpSocket::bind(local).await.unwrap();
+        let node_side_socket = UdpSocket::bind(local).await.unwrap();
+        let address = client_side_socket.local_addr().unwrap();
         tokio::spawn(async move {
-            let (mut out, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+            let (mut outbound, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
             let mut client = address;
-            while node.has_changed().is_ok() {
-                let node_address = *node.borrow_and_update();
+            while node_address_rx.has_changed().is_ok() {
+                let node_address = *node_address_rx.borrow_and_update();
                 tokio::select! {
-                    Ok((length, from)) = inner_socket.recv_from(&mut out) => {
+                    Ok((length, from)) = client_side_socket.recv_from(&mut outbound) => {
                         client = from;
-                        outer_socket.send_to(&out[..length], node_address).await.unwrap();
+                        node_side_socket.send_to(&outbound[..length], node_address).await.unwrap();
                     }
-                    Ok((length, from)) = outer_socket.recv_from(&mut inbound) => {
+                    Ok((length, from)) = node_side_socket.recv_from(&mut inbound) => {
                         if from == node_address {
-                            inner_socket.send_to(&inbound[..length], client).await.unwrap();
+                            client_side_socket.send_to(&inbound[..length], client).await.unwrap();
                         }
                     }
-                    _ = node.changed() => {}
+                    _ = node_address_rx.changed() => {}
                 }
             }
         });

@@ -214,16 +214,16 @@ impl Connector {
         if let Some(connection) = known_node.connection() {
             return Ok(connection);
         }
-        let mut attempt = known_node.join_or_start_attempt(|result| {
+        let mut attempt = known_node.join_or_start_attempt(|result_tx| {
             let (connector, known_node) = (Arc::clone(self), Arc::clone(&known_node));
             self.runtime.spawn(async move {
                 known_node.wait_for_backoff().await;
                 let connect_result = connector.try_connect(node, &known_node).await;
                 match &connect_result {
-                    Ok(connection) => known_node.on_connected(connection, &result),
+                    Ok(connection) => known_node.on_connected(connection, &result_tx),
                     Err(error) => known_node.on_connect_failed(error),
                 }
-                result.send_replace(Some(connect_result));
+                result_tx.send_replace(Some(connect_result));
             });
         });
         let unreachable = |reason: String| CallError::Unreachable { node, reason };
@@ -247,14 +247,14 @@ impl Connector {
             .await?;
         self.update_link_addresses();
         let name = dns_name(self.hello.cluster, node);
-        let connect_result = race::first_success(addresses, async |address| {
+        let first_connection = race::first_success(addresses, async |address| {
             let connect_result = self.connect_to_address(address, &name).await;
             // Check inside the race: another address may lead to the legitimate node.
             let connect_result =
                 connect_result.and_then(|connection| self.check_revoked(connection));
             connect_result.map_err(|error| format!("{address}: {error}"))
         });
-        let connection = connect_result.await.map_err(|error| error.join("; "))?;
+        let connection = first_connection.await.map_err(|error| error.join("; "))?;
         let established =
             handshake::run_as_dialer(&connection, &self.hello, &self.limits, node).await;
         let established = established.map_err(|close_reason| {
@@ -359,8 +359,8 @@ mod tests {
         let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
         let (killed, restarted) = (bind(1, identity.clone()), bind(1, identity));
         let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let (address_tx, node) = watch::channel(relay.local_addr().unwrap());
-        let addresses = [(NodeId(1), start_udp_proxy(node).await)];
+        let (address_tx, address_rx) = watch::channel(relay.local_addr().unwrap());
+        let addresses = [(NodeId(1), start_udp_proxy(address_rx).await)];
         let limits = Limits {
             handshake_deadline: TIMEOUT,
             ..Limits::default()
@@ -370,8 +370,11 @@ mod tests {
         let relay_then_fail = async {
             let mut packet = vec![0; 1 << 16];
             let (length, from) = relay.recv_from(&mut packet).await.unwrap();
-            let killed = killed.local_address().unwrap();
-            relay.send_to(&packet[..length], killed).await.unwrap();
+            let killed_address = killed.local_address().unwrap();
+            relay
+                .send_to(&packet[..length], killed_address)
+                .await
+                .unwrap();
             let length = relay.recv(&mut packet).await.unwrap();
             relay.send_to(&packet[..length], from).await.unwrap();
             restarted.serve_groups(Box::new(String::new));

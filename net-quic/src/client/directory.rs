@@ -120,7 +120,7 @@ pub(crate) struct KnownNode {
     connection: Mutex<Weak<ClientConnection>>,
     /// The current connection attempt, shared by all waiting callers.
     attempt: Mutex<Option<watch::Receiver<ConnectResult>>>,
-    failures: Mutex<ConnectBackoff>,
+    backoff: Mutex<ConnectBackoff>,
 }
 
 /// Backoff state for failed attempts since the last successful connection.
@@ -199,13 +199,13 @@ impl KnownNode {
 
     /// Records why a connection attempt failed.
     pub(crate) fn on_connect_failed(&self, reason: &str) {
-        let mut failures = lock(&self.failures);
-        (failures.last_error, failures.is_backoff_pending) = (Some(reason.to_owned()), true);
+        let mut backoff = lock(&self.backoff);
+        (backoff.last_error, backoff.is_backoff_pending) = (Some(reason.to_owned()), true);
     }
 
     /// Explains why there is no connection, based on the last failed attempt.
     pub(crate) fn unreachable_reason(&self) -> String {
-        let reason = lock(&self.failures).last_error.clone();
+        let reason = lock(&self.backoff).last_error.clone();
         reason.unwrap_or_else(|| "no connection in time".into())
     }
 
@@ -214,18 +214,18 @@ impl KnownNode {
     /// followers keep redirecting callers to it.
     pub(crate) fn back_off(&self, delay_range: RangeInclusive<Duration>) {
         let (min_delay, max_delay) = delay_range.into_inner();
-        let mut failures = lock(&self.failures);
+        let mut backoff = lock(&self.backoff);
         // An attempt still in flight shows only that the node is distant or down. Do not back off
         // for that: the node may lead as soon as it is up.
-        if std::mem::take(&mut failures.is_backoff_pending) {
-            failures.delay = (failures.delay * 2).clamp(min_delay, max_delay);
-            failures.next_attempt_at = Some(Instant::now() + failures.delay);
+        if std::mem::take(&mut backoff.is_backoff_pending) {
+            backoff.delay = (backoff.delay * 2).clamp(min_delay, max_delay);
+            backoff.next_attempt_at = Some(Instant::now() + backoff.delay);
         }
     }
 
     /// Waits until the backoff has elapsed.
     pub(crate) async fn wait_for_backoff(&self) {
-        let next_attempt_at = lock(&self.failures).next_attempt_at;
+        let next_attempt_at = lock(&self.backoff).next_attempt_at;
         if let Some(next_attempt_at) = next_attempt_at {
             sleep_until(next_attempt_at).await;
         }
@@ -240,7 +240,7 @@ impl KnownNode {
     /// Makes the next call reconnect. An existing connection or attempt serves only the callers
     /// that already hold it.
     pub(crate) fn reset_connection(&self) {
-        *lock(&self.failures) = ConnectBackoff::default();
+        *lock(&self.backoff) = ConnectBackoff::default();
         // Order matters: an attempt that completes concurrently stores its connection while holding
         // the `attempt` lock.
         lock(&self.attempt).take();
@@ -259,12 +259,12 @@ impl KnownNode {
     pub(crate) fn on_connected(
         &self,
         connection: &Arc<ClientConnection>,
-        sender: &watch::Sender<ConnectResult>,
+        result_tx: &watch::Sender<ConnectResult>,
     ) {
-        *lock(&self.failures) = ConnectBackoff::default();
+        *lock(&self.backoff) = ConnectBackoff::default();
         let mut attempt = lock(&self.attempt);
         let is_same_attempt =
-            |attempt: &watch::Receiver<_>| attempt.same_channel(&sender.subscribe());
+            |attempt: &watch::Receiver<_>| attempt.same_channel(&result_tx.subscribe());
         if attempt.as_ref().is_some_and(is_same_attempt) {
             // The attempt's result holds a strong reference, which would keep the connection open.
             *attempt = None;
@@ -420,15 +420,15 @@ mod tests {
     #[tokio::test]
     async fn node_is_deferred_after_a_rejection_and_not_while_it_is_silent() {
         let (known_node, minute) = (KnownNode::default(), Duration::from_secs(60));
-        let may_begin = || known_node.wait_for_backoff().now_or_never().is_some();
+        let may_connect = || known_node.wait_for_backoff().now_or_never().is_some();
         known_node.back_off(minute..=minute);
-        assert!(may_begin());
+        assert!(may_connect());
         known_node.on_connect_failed("too many clients");
         known_node.back_off(minute..=minute);
-        assert!(!may_begin());
+        assert!(!may_connect());
         // The node may be a different process now.
         known_node.reset_connection();
-        assert!(may_begin());
+        assert!(may_connect());
     }
 
     fn host(port: u16) -> HostAddress {

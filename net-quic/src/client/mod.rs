@@ -111,7 +111,7 @@ impl Client {
     }
 
     /// Returns a client that calls `node` first, and shares its connections with this one. This
-    /// saves the way to a distant node wherever several nodes can serve: with Paxos, follower reads
+    /// saves the trip to a distant node wherever several nodes can serve: with Paxos, follower reads
     /// and shards.
     ///
     /// The client leaves `node` when it fails or redirects, and returns when it serves again.

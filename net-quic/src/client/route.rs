@@ -362,11 +362,11 @@ impl Client {
                     connection.is_some_and(|open| self.should_avoid(*node, &open, policy));
                 (is_avoided, *node < preferred, *node)
             });
-            let connected = race::first_success(nodes, async |node| {
+            let first_connection = race::first_success(nodes, async |node| {
                 let connection = connector.connect(node, deadline).await?;
                 Ok((node, connection))
             });
-            connected
+            first_connection
                 .await
                 .map_err(|mut failures| match failures.len() {
                     0 => CallError::UnknownNode(preferred),
@@ -511,7 +511,7 @@ impl Client {
         let mut others: Vec<_> = self.nodes().filter(|other| *other != node).collect();
         others.sort_by_key(|other| (*other < node, *other));
         let has_stable_witness = AtomicBool::new(false);
-        let witness = async |other| {
+        let maintain_witness = async |other| {
             let mut backoff = RETRY_DELAY;
             loop {
                 let connected = self.inner.connector.connect(other, deadline).await;
@@ -538,9 +538,10 @@ impl Client {
         };
         let mut witnesses = FuturesUnordered::new();
         for batch in others.chunks(WITNESS_BATCH_SIZE) {
-            witnesses.extend(batch.iter().copied().map(&witness));
-            let sent_at = Instant::now();
-            if let Ok(Some(never)) = timeout_at(sent_at + SILENCE, witnesses.next()).await {
+            witnesses.extend(batch.iter().copied().map(&maintain_witness));
+            let batch_started_at = Instant::now();
+            if let Ok(Some(never)) = timeout_at(batch_started_at + SILENCE, witnesses.next()).await
+            {
                 return never;
             }
             // Any member of group 0 knows its leader. For other groups, these nodes may have no

@@ -305,7 +305,7 @@ impl Session {
         outcome_unknown: &mut bool,
     ) -> Result<Bytes, SessionError> {
         let mut last_error = SessionError::Refused(Refusal::NotLeader(None));
-        let (mut next_sequence, mut timeout_multiplier) = (RETRY_DELAY, 1);
+        let (mut backoff, mut timeout_multiplier) = (RETRY_DELAY, 1);
         // Set while nodes reject the command itself, so that retrying cannot reveal its outcome.
         let mut is_permanently_rejected = false;
         loop {
@@ -342,8 +342,8 @@ impl Session {
             let mut retry_delay = RETRY_DELAY;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut next_backoff = || {
-                let jittered = next_sequence.mul_f64(random::generator().random_range(0.5..1.0));
-                next_sequence = (next_sequence * 2).min(RETRY_DELAY_MAX);
+                let jittered = backoff.mul_f64(random::generator().random_range(0.5..1.0));
+                backoff = (backoff * 2).min(RETRY_DELAY_MAX);
                 jittered
             };
             let (id, body) = (self.id, body.clone());

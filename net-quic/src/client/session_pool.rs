@@ -110,8 +110,8 @@ impl SessionPool {
     }
 
     async fn session_until(&self, deadline: Instant) -> Result<PooledSession, SessionError> {
-        let idle_sessions = self.idle_sessions().pop();
-        let session = match idle_sessions {
+        let idle_session = self.idle_sessions().pop();
+        let session = match idle_session {
             Some(session) => session,
             None => self.open(deadline).await?,
         };

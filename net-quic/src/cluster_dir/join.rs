@@ -4,7 +4,7 @@ use super::ClusterDir;
 use crate::membership::{Change, ChangeOptions};
 use crate::node::{self, Joins, LogProtocol, ReplicaNode, StartError};
 use crate::{
-    AddressError, ClusterCa, HostAddress, NetError, Role, explain, host_of, member, naming,
+    AddressError, ClusterCa, HostAddress, NetError, Role, atomic_rename, explain, host_of, member,
 };
 use consensus_core::{
     DiskId, NodeId, StateMachine,
@@ -121,9 +121,9 @@ fn format_atomically(
     data_dir: &Path,
     init: impl FnOnce(&Path) -> Result<DiskId, FormatError>,
 ) -> Result<(), JoinError> {
-    let temp_path = naming::temporary_path(data_dir);
+    let temp_path = atomic_rename::temporary_path(data_dir);
     let create_result = init(&temp_path).map_err(JoinError::from).and_then(|_| {
-        naming::rename_durably(&temp_path, data_dir).map_err(|source| JoinError::Io {
+        atomic_rename::rename_durably(&temp_path, data_dir).map_err(|source| JoinError::Io {
             path: data_dir.to_owned(),
             source,
         })
@@ -140,7 +140,7 @@ const ADDRESS_UNRECORDED: &str = "the group does not know this address yet";
 /// Durably writes the `.joined` file: the member's listen address, and whether the group knows it.
 /// Later starts depend on this file.
 fn write_joined_file(joined_file: &Path, address: SocketAddr, is_recorded: bool) -> io::Result<()> {
-    let temp_path = naming::temporary_path(joined_file);
+    let temp_path = atomic_rename::temporary_path(joined_file);
     let text = match is_recorded {
         true => address.to_string(),
         false => format!("{address}\n{ADDRESS_UNRECORDED}"),
@@ -219,7 +219,7 @@ impl ClusterDir {
                     tracing::warn!("{}: {error}", joined_file.display());
                     Ok(())
                 }
-                record_result => record_result.map_err(|source| JoinError::Io {
+                write_result => write_result.map_err(|source| JoinError::Io {
                     path: joined_file.clone(),
                     source,
                 }),
@@ -287,8 +287,8 @@ impl ClusterDir {
         timeout: Duration,
     ) -> bool {
         let (node, address) = (replica.id(), replica.address());
-        let announce_result = tokio::time::timeout(timeout, self.announce_address(replica));
-        let announce_result = announce_result.await.unwrap_or(Err(JoinError::Manage {
+        let announcement = tokio::time::timeout(timeout, self.announce_address(replica));
+        let announce_result = announcement.await.unwrap_or(Err(JoinError::Manage {
             node,
             source: ManageError::Unknown,
         }));

@@ -65,33 +65,33 @@ pub(super) async fn watch<T>(
     // React only to changes of the files, because the program may have given `owner` another
     // certificate or other CAs itself.
     let files = [cluster.identity_paths(role).0, cluster.dir.join("ca.pem")];
-    let read = move || -> Result<_, NetError> {
+    let read_certificate_files = move || -> Result<_, NetError> {
         let [certificate_file, ca_file] = &files;
         Ok([
             identity::read_certificates(certificate_file)?,
             identity::read_certificates(ca_file)?,
         ])
     };
-    let mut previous_certificates = blocking(read).await.ok();
+    let mut previous_certificates = blocking(read_certificate_files).await.ok();
     let mut crls_first_seen = SortedMap::new();
     let (certificate, key) = cluster.identity_paths(role);
-    let [ca_file, lists] = ["ca.pem", "revoked.pem"].map(|name| cluster.dir.join(name));
-    let paths = vec![certificate, key, ca_file, lists];
+    let [ca_file, crl_file] = ["ca.pem", "revoked.pem"].map(|name| cluster.dir.join(name));
+    let paths = vec![certificate, key, ca_file, crl_file];
     let mut watcher = IdentityWatcher::new(move || paths.clone());
     loop {
         let not_after = *expiry.borrow_and_update();
         let remaining = not_after.duration_since(platform::wall_clock());
-        let wait = remaining.unwrap_or_default() / 3;
-        let wait = wait.min(watcher.retry_in().unwrap_or(wait));
+        let poll_interval = remaining.unwrap_or_default() / 3;
+        let poll_interval = poll_interval.min(watcher.retry_in().unwrap_or(poll_interval));
         select! {
-            () = sleep_on_both_clocks(wait.clamp(POLL_INTERVAL_BOUNDS.0, POLL_INTERVAL_BOUNDS.1)) => {}
+            () = sleep_on_both_clocks(poll_interval.clamp(POLL_INTERVAL_BOUNDS.0, POLL_INTERVAL_BOUNDS.1)) => {}
             changed = expiry.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         }
         let directory = cluster.clone();
-        let read = move || {
+        let read_identity = move || {
             let loaded = directory.load_identity_without_crls(role)?;
             // If the lists are unreadable, the owner keeps its current ones but still gets the
             // certificate.
@@ -101,7 +101,7 @@ pub(super) async fn watch<T>(
             };
             Ok::<_, NetError>((loaded.revoking(lists), crl_error))
         };
-        let loaded = watcher.read(read).await;
+        let loaded = watcher.read(read_identity).await;
         let Some(owner) = owner.upgrade() else {
             return;
         };
@@ -143,7 +143,7 @@ async fn sleep_on_both_clocks(duration: Duration) {
     }
 }
 
-/// Merges the owner's lists, which may come from elsewhere, into the identity `found`. Also returns
+/// Merges the owner's lists, which may come from elsewhere, into `identity`. Also returns
 /// whether the result has a list that the owner lacks. `first_seen` records when each list in the
 /// directory was first seen.
 fn merge_crls(
@@ -330,16 +330,16 @@ mod tests {
         };
         // The program has been given a list from elsewhere.
         let operator_list = revoke(Role::Operator);
-        let first = cluster
+        let initial_identity = cluster
             .identity(role)
             .unwrap()
             .revoking(vec![operator_list.clone()]);
-        let (_expiry_tx, receiver) = watch::channel(first.name().not_after);
-        let owner = Arc::new(Mutex::new(first));
+        let (_expiry_tx, expiry_rx) = watch::channel(initial_identity.name().not_after);
+        let owner = Arc::new(Mutex::new(initial_identity));
         tokio::spawn(watch(
             cluster,
             role,
-            receiver,
+            expiry_rx,
             Arc::downgrade(&owner),
             |owner| owner.lock().unwrap().revoked().to_vec(),
             |owner, identity| {
@@ -356,7 +356,7 @@ mod tests {
             }
             panic!("{:?}", owner.lock().unwrap());
         };
-        wait_until(&|used| used.trust().len() == 1).await;
+        wait_until(&|active_identity| active_identity.trust().len() == 1).await;
 
         // Like `cargo xtask certs DIR --replace client`, in the directory that all processes use.
         let (list, replaced_at) = (revoke(role), Instant::now());
@@ -367,9 +367,9 @@ mod tests {
         .unwrap();
         let new_identity = authority.issue(role).unwrap();
         new_identity.save(&certificate, &key).unwrap();
-        wait_until(&|used| used.chain() == new_identity.chain()).await;
+        wait_until(&|active_identity| active_identity.chain() == new_identity.chain()).await;
         assert_eq!(owner.lock().unwrap().revoked().len(), 1, "not yet");
-        wait_until(&|used| used.revoked().len() == 2).await;
+        wait_until(&|active_identity| active_identity.revoked().len() == 2).await;
         assert_eq!(owner.lock().unwrap().revoked(), [list, operator_list]);
         // Until then, another process may not have checked the directory.
         assert!(replaced_at.elapsed() >= 2 * POLL_INTERVAL_BOUNDS.1);
@@ -379,24 +379,24 @@ mod tests {
         symlink("unmounted/revoked.pem", dir.join("revoked.pem")).unwrap();
         let new_identity = authority.issue(role).unwrap();
         new_identity.save(&certificate, &key).unwrap();
-        wait_until(&|used| used.chain() == new_identity.chain()).await;
+        wait_until(&|active_identity| active_identity.chain() == new_identity.chain()).await;
         assert_eq!(owner.lock().unwrap().revoked().len(), 2);
 
-        let cluster = Name::of(authority.certificate()).unwrap().cluster;
-        let other = ClusterCa::generate(cluster).unwrap();
-        let ca_bundle = [authority.certificate(), other.certificate()];
+        let cluster_id = Name::of(authority.certificate()).unwrap().cluster;
+        let other_ca = ClusterCa::generate(cluster_id).unwrap();
+        let ca_bundle = [authority.certificate(), other_ca.certificate()];
         let ca_bundle: String = ca_bundle
             .map(|der| identity::encode_pem("CERTIFICATE", der))
             .concat();
         fs::write(dir.join("ca.pem"), ca_bundle).unwrap();
-        wait_until(&|used| used.trust().len() == 2).await;
+        wait_until(&|active_identity| active_identity.trust().len() == 2).await;
 
         // This certificate expires sooner than the one in use.
         let now = SystemTime::now();
         let new_identity =
-            other.issue_between(role, now - POLL_INTERVAL_BOUNDS.1, now + VALIDITY / 2);
+            other_ca.issue_between(role, now - POLL_INTERVAL_BOUNDS.1, now + VALIDITY / 2);
         let new_identity = new_identity.unwrap();
         new_identity.save(&certificate, &key).unwrap();
-        wait_until(&|used| used.chain() == new_identity.chain()).await;
+        wait_until(&|active_identity| active_identity.chain() == new_identity.chain()).await;
     }
 }

@@ -253,7 +253,7 @@ impl Change {
             && self.obstacle(membership).is_none()
     }
 
-    /// Polls `fetch_membership` until they no longer show an unfinished removal. Returns the index of that
+    /// Polls `fetch_membership` until it no longer shows an unfinished removal. Returns the index of that
     /// membership.
     async fn await_removal<F: Future<Output = Option<Membership>>>(
         &self,
@@ -403,7 +403,7 @@ mod tests {
         let (removal, second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
         assert!(removal.is_unfinished_removal(&membership_with(&[1]).expect("it has members")));
         let settles_at = Instant::now() + 3 * second / 2;
-        let members = || async {
+        let fetch_membership = || async {
             membership_with(if Instant::now() < settles_at {
                 &[1]
             } else {
@@ -411,8 +411,14 @@ mod tests {
             })
         };
         let unknown = Err(ManageError::Unknown);
-        assert_eq!(removal.await_removal(second, members).await, unknown);
-        assert_eq!(removal.await_removal(second, members).await, Ok(Index(9)));
+        assert_eq!(
+            removal.await_removal(second, fetch_membership).await,
+            unknown
+        );
+        assert_eq!(
+            removal.await_removal(second, fetch_membership).await,
+            Ok(Index(9))
+        );
     }
 
     /// All of these fail as `Impossible`.

@@ -160,14 +160,17 @@ impl<'a> DiskReplacement<'a> {
     /// a readmission was interrupted between the removal and the addition.
     #[must_use]
     pub fn address(&self) -> Option<HostAddress> {
-        let mut groups = self.memberships.values();
-        groups.find_map(|group| group.members.get(&self.node)?.address.clone())
+        let mut memberships = self.memberships.values();
+        memberships.find_map(|membership| membership.members.get(&self.node)?.address.clone())
     }
 
     /// The other voters whose addresses are in the groups' logs.
     #[must_use]
     pub fn other_voters(&self) -> BTreeMap<NodeId, HostAddress> {
-        let members = self.memberships.values().flat_map(|group| &group.members);
+        let members = self
+            .memberships
+            .values()
+            .flat_map(|membership| &membership.members);
         let voters = members.filter(|(node, info)| **node != self.node && info.votes);
         voters
             .filter_map(|(node, info)| Some((*node, info.address.clone()?)))
@@ -207,13 +210,13 @@ impl<'a> DiskReplacement<'a> {
                 .filter(|(other, info)| **other != node && info.votes);
             (*group, voters.map(|(other, _)| *other).collect())
         };
-        let groups = self.memberships.iter().map(other_voters_of).collect();
+        let voters_by_group = self.memberships.iter().map(other_voters_of).collect();
         let format_task = blocking(move || {
             directory.archive()?;
             let disk = node::init(directory.path(), cluster, node)?;
             // Before any group changes: if this call is interrupted and the node is started, it
             // must not act as an initial member in the remaining groups.
-            directory.mark_replacement(groups)?;
+            directory.mark_replacement(voters_by_group)?;
             Ok::<_, ReplaceError>(disk)
         });
         let disk = format_task.await?;

@@ -70,7 +70,7 @@ impl Membership {
             Some(((members.index, !status.is_left_out(), is_leader), members))
         });
         let (_, newest) = ranked_memberships.max_by_key(|(rank, _)| *rank)?;
-        let info = |member: &MemberStatus, votes| {
+        let member_entry = |member: &MemberStatus, votes| {
             let reports = statuses.iter().filter_map(NodeStatus::members);
             let reports =
                 reports.filter_map(|members| members.all().find(|other| other.node == member.node));
@@ -84,12 +84,15 @@ impl Membership {
             };
             (NodeId(member.node), info)
         };
-        let learners = newest.learners.iter().map(|member| info(member, false));
+        let learners = newest
+            .learners
+            .iter()
+            .map(|member| member_entry(member, false));
         let voters = newest.outgoing.iter().chain(&newest.voters);
         Some(Self {
             index: Index(newest.index),
             members: learners
-                .chain(voters.map(|member| info(member, true)))
+                .chain(voters.map(|member| member_entry(member, true)))
                 .collect(),
             left_out: statuses.iter().filter_map(node_if_left_out).collect(),
             is_settled: newest.settled,
@@ -147,21 +150,21 @@ impl Survey {
         client: &Client,
         group: GroupId,
     ) -> Option<Membership> {
-        let group = client.group(group);
-        let fetch_status = |node| group.status(node, STATUS_TIMEOUT);
+        let group_client = client.group(group);
+        let fetch_status = |node| group_client.status(node, STATUS_TIMEOUT);
         self.query_each(client.nodes().collect(), fetch_status)
             .await
     }
 
-    /// Like `members`, but waits for the group to start. A node responds before it has started all
+    /// Like `fetch_membership`, but waits for the group. A node responds before it has started all
     /// its groups.
     async fn fetch_membership_once_started(
         &mut self,
         client: &Client,
         group: GroupId,
     ) -> Option<Membership> {
-        let group = client.group(group);
-        let fetch_status = |node| group.status(node, STATUS_TIMEOUT);
+        let group_client = client.group(group);
+        let fetch_status = |node| group_client.status(node, STATUS_TIMEOUT);
         self.poll_until_reported(&client.nodes().collect::<Vec<_>>(), fetch_status)
             .await
     }

@@ -241,14 +241,14 @@ impl Assembly {
         }
         // A leader with a full disk cannot append, and would block a group whose followers can.
         if transfers_leadership && let Some(transfers) = &transfers {
-            let full_disk = FullDiskMonitor {
+            let full_disk_monitor = FullDiskMonitor {
                 group: self.group,
                 watch: running.watch(),
                 handle: running.handle().clone(),
                 members: running.group(),
                 transfers: Arc::clone(transfers),
             };
-            full_disk.start(&endpoint, Box::pin(running.ended()));
+            full_disk_monitor.start(&endpoint, Box::pin(running.ended()));
         }
         if let Some(checksums) = checksums.clone() {
             let (handle, watch) = (running.handle().clone(), running.watch());
@@ -291,7 +291,7 @@ impl Assembly {
             .clone()
             .filter(|_| A::CONTRACT == Contract::ReplicatedLog);
         let backups = backups.map(|transfers| Arc::new(Backups::new(transfers, running.watch())));
-        let calls = ReplicaGateway {
+        let gateway = ReplicaGateway {
             participation,
             node,
             report_unreachable: endpoint.weak_report_replica_lost(self.group),
@@ -302,7 +302,7 @@ impl Assembly {
             #[cfg(feature = "monitor")]
             durations: durations.clone(),
         };
-        let node = RunningNode {
+        let running_node = RunningNode {
             running,
             endpoint,
             tenancy,
@@ -318,6 +318,6 @@ impl Assembly {
             #[cfg(feature = "monitor")]
             durations,
         };
-        Ok((node, calls))
+        Ok((running_node, gateway))
     }
 }

@@ -81,7 +81,7 @@ impl Backups {
     ) -> Result<(Manifest, OpenFile), BackupError> {
         tokio::select! {
             biased;
-            kept = self.find_or_take_snapshot(min_index) => kept,
+            result = self.find_or_take_snapshot(min_index) => result,
             () = self.wait_for_node_exit() => Err(BackupError::NotKept("the node has stopped".into())),
         }
     }
@@ -159,8 +159,7 @@ impl Backups {
     /// Opens a snapshot. `is_new_backup` is true for a new backup, and false for a further read.
     fn open(&self, id: SnapshotId, is_new_backup: bool) -> Result<OpenFile, SnapshotError> {
         let mut open_snapshots = self.lock_open_snapshots();
-        open_snapshots
-            .retain(|_, open_snapshots| open_snapshots.last_read_at.elapsed() < IDLE_TIMEOUT);
+        open_snapshots.retain(|_, entry| entry.last_read_at.elapsed() < IDLE_TIMEOUT);
         let (file, is_shared) = match open_snapshots.get(&id) {
             Some(snapshot) => (
                 Arc::clone(&snapshot.file),
@@ -195,9 +194,8 @@ impl Backups {
                 let mut open_snapshots = open_snapshots
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner);
-                let is_recently_read = |open_snapshots: &OpenSnapshot| {
-                    open_snapshots.last_read_at.elapsed() < IDLE_TIMEOUT
-                };
+                let is_recently_read =
+                    |snapshot: &OpenSnapshot| snapshot.last_read_at.elapsed() < IDLE_TIMEOUT;
                 if !open_snapshots.get(&id).is_some_and(is_recently_read) {
                     open_snapshots.remove(&id);
                     return;
@@ -281,16 +279,16 @@ mod tests {
         let node = node.await.unwrap();
         node.wait_until_ready().await.unwrap();
         let file = dir.join("the.backup");
-        let first = node.backup(&file).await.unwrap();
+        let first_backup = node.backup(&file).await.unwrap();
         let directory = cluster.data(NodeId(1)).join(crate::node::SNAPSHOTS_DIR);
         for entry in std::fs::read_dir(directory).unwrap() {
-            let entry = entry.unwrap().path();
-            let mut bytes = std::fs::read(&entry).unwrap();
+            let path = entry.unwrap().path();
+            let mut bytes = std::fs::read(&path).unwrap();
             *bytes.last_mut().unwrap() ^= 1;
-            std::fs::write(&entry, bytes).unwrap();
+            std::fs::write(&path, bytes).unwrap();
         }
         let second_backup = node.backup(&file).await.unwrap();
-        assert!(second_backup.manifest().index >= first.manifest().index);
+        assert!(second_backup.manifest().index >= first_backup.manifest().index);
         node.shutdown().await.unwrap();
     }
 

@@ -73,7 +73,7 @@ struct BootstrapRecord {
 }
 
 impl BootstrapRecord {
-    /// Those of the `other_members` initial members whose confirmation a replica of `group` still needs.
+    /// The initial members in `other_members` whose confirmation a replica of `group` still needs.
     fn unconfirmed_members(
         &self,
         group: GroupId,
@@ -88,19 +88,21 @@ impl BootstrapRecord {
     }
 
     fn to_text(&self) -> String {
-        let nodes = |nodes: &BTreeSet<NodeId>| -> String {
+        let format_nodes = |nodes: &BTreeSet<NodeId>| -> String {
             nodes.iter().map(|node| format!(" {}", node.0)).collect()
         };
-        let groups = |groups: &BTreeSet<GroupId>| -> String {
+        let format_groups = |groups: &BTreeSet<GroupId>| -> String {
             groups.iter().map(|group| format!(" {}", group.0)).collect()
         };
-        let (named_nodes, confirmed_by) =
-            (nodes(&self.with_named_disks), nodes(&self.confirmed_by));
+        let (named_nodes, confirmed_by) = (
+            format_nodes(&self.with_named_disks),
+            format_nodes(&self.confirmed_by),
+        );
         let grown_groups = match self.grown_groups.is_empty() {
             true => String::new(),
-            false => format!("grown{}\n", groups(&self.grown_groups)),
+            false => format!("grown{}\n", format_groups(&self.grown_groups)),
         };
-        let groups = groups(&self.groups);
+        let groups = format_groups(&self.groups);
         format!("named{named_nodes}\nconfirmed{confirmed_by}\ngroups{groups}\n{grown_groups}")
     }
 
@@ -131,11 +133,11 @@ impl BootstrapRecord {
             read => read.map_err(map_io_error("read", directory))?,
         };
         let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
-        let damaged = "it is damaged. Replace its content with the three lines `named`, `confirmed` \
+        let message = "it is damaged. Replace its content with the three lines `named`, `confirmed` \
                        and `groups`; the node then waits once for all other initial members";
-        let damaged =
-            || map_io_error("read", directory)(io::Error::new(ErrorKind::InvalidData, damaged));
-        record.map(Some).ok_or_else(damaged)
+        let damage_error =
+            || map_io_error("read", directory)(io::Error::new(ErrorKind::InvalidData, message));
+        record.map(Some).ok_or_else(damage_error)
     }
 
     fn write(&self, directory: &DataDirectory) -> Result<(), StartError> {
@@ -280,7 +282,7 @@ impl Confirmations {
         });
     }
 
-    /// Holds back the messages of `group` until the `other_members` initial members have confirmed this
+    /// Holds back the messages of `group` until the initial members in `other_members` confirm this
     /// node's disk. Must be called before the endpoint has a handler for the group.
     pub(super) fn hold_until_confirmed(
         self: &Arc<Self>,

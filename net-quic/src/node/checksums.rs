@@ -142,7 +142,7 @@ impl Checksums {
             with: comparison.reference_node.0,
             equal: comparison.is_equal,
         });
-        let record = |record: &ChecksumRecord| {
+        let to_status = |record: &ChecksumRecord| {
             let local = record.local_checksum.as_ref();
             ChecksumStatus {
                 index: record.index.0,
@@ -154,7 +154,7 @@ impl Checksums {
                     .map(ToString::to_string),
             }
         };
-        let recent: Vec<_> = self.state().records.iter().map(record).collect();
+        let recent: Vec<_> = self.state().records.iter().map(to_status).collect();
         ChecksumsStatus { recent, comparison }
     }
 

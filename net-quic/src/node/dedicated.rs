@@ -35,7 +35,7 @@ impl DedicatedHost {
         let data_dir = DataDirectory::from_durability(&settings.durability, &settings.files);
         let request = request.load_join_record(data_dir).await?;
         let plan = ReplicaPlan::new::<A>(request, &settings.protocol)?;
-        let host = HostSettings {
+        let host_settings = HostSettings {
             cluster: settings.cluster,
             node: settings.node,
             identity: settings.identity,
@@ -46,8 +46,8 @@ impl DedicatedHost {
             limits: settings.limits,
             link: settings.link,
         };
-        let addresses = merge_addresses(settings.contacts, &host.nodes);
-        let host = Host::open(host, Some(&plan)).await?;
+        let addresses = merge_addresses(settings.contacts, &host_settings.nodes);
+        let host = Host::open(host_settings, Some(&plan)).await?;
         Ok((Self { host, addresses }, plan, settings.protocol))
     }
 

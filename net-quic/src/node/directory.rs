@@ -185,15 +185,15 @@ impl DataDirectory {
 
     /// Deletes files of removed groups that a crash or an I/O error has left behind.
     pub(super) fn finish_removals(&self, records_by_group: &SortedMap<GroupId, Founding>) {
-        let removed = records_by_group
+        let tombstones = records_by_group
             .iter()
             .filter(|(_, bootstrap_record)| is_tombstone(bootstrap_record));
-        for (group, _) in removed {
+        for (group, _) in tombstones {
             let directory = self.group_directory(*group);
-            let removed = directory
+            let remove_result = directory
                 .remove_session_limit()
                 .and_then(|()| directory.remove_snapshots());
-            if let Err(error) = removed {
+            if let Err(error) = remove_result {
                 tracing::warn!(
                     "files of group {group}, which was removed from this node, are still on its disk: {error}"
                 );
@@ -201,7 +201,7 @@ impl DataDirectory {
         }
     }
 
-    /// The groups other than group 0 that have data here, including those that are `logged_groups` in the
+    /// The groups other than group 0 that have data here, including `logged_groups` that are in the
     /// WAL but have no directory.
     pub(super) fn other_groups(
         &self,

@@ -139,7 +139,7 @@ impl BootstrapFile {
     }
 
     /// The mismatch with this start, which is fatal if the node has written records.
-    pub(super) fn contradiction(self) -> Option<StartError> {
+    pub(super) fn into_mismatch(self) -> Option<StartError> {
         self.mismatch
     }
 
@@ -162,7 +162,7 @@ impl BootstrapFile {
     pub(super) fn validate_start(
         &mut self,
         expected: &ExpectedBootstrap,
-        initial_members: InitialMembersOf<'_>,
+        determine_members: InitialMembersOf<'_>,
         disk_state: &DiskState<'_>,
     ) -> Result<Option<Founding>, StartError> {
         let mut bootstrap_record = self.record.clone();
@@ -195,11 +195,11 @@ impl BootstrapFile {
         }
         if bootstrap_record.founders == Founders::Unknown {
             // Recovery will report the problem with the records immediately after this.
-            let Some(initial_members) = initial_members(expected, disk_state) else {
+            let Some(initial_members) = determine_members(expected, disk_state) else {
                 return Ok(None);
             };
             if !disk_state.records.is_empty() {
-                let initial_members = match &initial_members {
+                let members_text = match &initial_members {
                     Founders::InLog => "with the membership in its log".to_owned(),
                     _ => format!(
                         "with initial members {}",
@@ -208,7 +208,7 @@ impl BootstrapFile {
                 };
                 tracing::warn!(
                     "{} was written by an earlier release, which did not record the initial \
-                     members: continuing {initial_members}",
+                     members: continuing {members_text}",
                     self.dir.display()
                 );
             }
@@ -313,7 +313,7 @@ pub(super) fn determine_initial_members<A: Runnable>(
 }
 
 /// Checks that a data directory belongs to a node of `protocol` in a group whose initial members
-/// are `determine_initial_members`, as far as the directory records that. Changes nothing.
+/// are `initial_members`, as far as the directory records that. Changes nothing.
 ///
 /// # Errors
 /// The error that a start would return for the mismatch.

@@ -124,7 +124,7 @@ async fn wait_until_persistently_full<F: Future<Output = ()>>(
 }
 
 /// Orders the candidates for leadership: first those with free space, then those whose space is
-/// unknown. Returns none if a majority of the `voter_count`, including this node, is full.
+/// unknown. Returns none if a majority of the voters, including this node, is full.
 ///
 /// Each group starts at another candidate. Otherwise one node would take over all groups and fill
 /// up next. Log lengths do not matter, because a transfer waits for its target to catch up.

@@ -78,8 +78,8 @@ impl StatusSource {
             return Err("the disk is full".to_owned());
         }
         super::readiness::check_disk(&self.watch.counts())?;
-        if let Some(obstacle) = self.participation.cut_off_reason() {
-            return Err(obstacle);
+        if let Some(reason) = self.participation.cut_off_reason() {
+            return Err(reason);
         }
         if self.needs_leader && status.leader.is_none() {
             return Err("no leader is known".to_owned());
@@ -87,10 +87,10 @@ impl StatusSource {
         let (mut connected, _) = (self.transport_status)();
         self.participation.retain_compatible(&mut connected);
         let membership = self.membership.borrow().clone();
-        let maintained_peers = membership.as_deref().filter(|_| status.log.is_some());
+        let log_membership = membership.as_deref().filter(|_| status.log.is_some());
         let leader_and_members = status
             .leader
-            .zip(maintained_peers.map(|membership| &membership.members));
+            .zip(log_membership.map(|membership| &membership.members));
         self.required_peers
             .check(self.node, &connected, leader_and_members)?;
         let transfers = self.transfers.as_ref().map(|transfers| transfers.status());
@@ -185,12 +185,12 @@ pub(super) fn collect_by_name<T>(
 }
 
 fn membership_status(group: &Group, participation: &Participation) -> MembershipStatus {
-    let address = |member: &Member| {
+    let address_text = |member: &Member| {
         // Show the address as the log has it, even if it is not connectable.
-        let socket = crate::address_of(member).map(|address| address.to_string());
+        let socket = crate::address_of(member).map(|address_text| address_text.to_string());
         socket.or_else(|| Some(crate::host_of(member)?.to_string()))
     };
-    let member = |member: &Member| {
+    let member_status = |member: &Member| {
         let has_disk_id = member.disk != DiskId::default();
         let recorded_disk = participation
             .bootstrap_disk(member.node)
@@ -199,10 +199,10 @@ fn membership_status(group: &Group, participation: &Participation) -> Membership
             node: member.node.0,
             disk: has_disk_id.then(|| member.disk.to_string()),
             bootstrap_disk: recorded_disk.map(|disk| disk.to_string()),
-            address: address(member),
+            address: address_text(member),
         }
     };
-    let list = |members: &[Member]| members.iter().map(member).collect::<Vec<_>>();
+    let list = |members: &[Member]| members.iter().map(member_status).collect::<Vec<_>>();
     MembershipStatus {
         index: group.index.0,
         settled: group.is_settled,
@@ -232,7 +232,7 @@ pub(super) fn last_and_committed(view: &LogView, applied: u64) -> (u64, u64) {
 
 fn log_status(view: &LogView, applied: u64) -> LogStatus {
     let (last, committed) = last_and_committed(view, applied);
-    let peer = |peer: &PeerView| PeerStatus {
+    let peer_status = |peer: &PeerView| PeerStatus {
         node: peer.node.0,
         matched: peer.matched.0,
         in_flight: peer.in_flight(),
@@ -247,7 +247,7 @@ fn log_status(view: &LogView, applied: u64) -> LogStatus {
         applied,
         base: view.base.0,
         bytes: view.bytes as u64,
-        peers: view.peers.iter().map(peer).collect::<Vec<_>>(),
+        peers: view.peers.iter().map(peer_status).collect::<Vec<_>>(),
     }
 }
 

@@ -73,7 +73,7 @@ impl From<Joins> for Arrival {
 }
 
 impl Arrival {
-    /// Which membership entries mean a replica with the identity `disk`.
+    /// Determines which membership entries refer to the replica with the identity `disk`.
     pub(super) fn own_disk(self, disk: DiskId) -> OwnDisk {
         match self {
             Self::InitialMember => OwnDisk::initial(disk),
@@ -144,10 +144,10 @@ impl JoinRecord {
             read => read.map_err(map_io_error("read", &file))?,
         };
         let record = str::from_utf8(&bytes).ok().and_then(Self::parse);
-        let damaged = "it is damaged: make its two lines equal, or have the group readmit the node";
-        let damaged =
-            || map_io_error("read", &file)(io::Error::new(ErrorKind::InvalidData, damaged));
-        record.map(Some).ok_or_else(damaged)
+        let message = "it is damaged: make its two lines equal, or have the group readmit the node";
+        let damage_error =
+            || map_io_error("read", &file)(io::Error::new(ErrorKind::InvalidData, message));
+        record.map(Some).ok_or_else(damage_error)
     }
 
     /// Blocks on the disk.

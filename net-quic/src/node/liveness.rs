@@ -119,49 +119,49 @@ impl Inbound<LivenessMessage> for InboundHandler {
 /// A handle to the task that sends and monitors liveness probes.
 #[derive(Clone)]
 pub(super) struct LivenessMonitor {
-    replica_exits: mpsc::UnboundedSender<GroupId>,
+    interruptions: mpsc::UnboundedSender<GroupId>,
 }
 
 impl LivenessMonitor {
     /// Exchanges probes with all connected nodes until the endpoint closes.
     pub(super) fn start(endpoint: &Endpoint) -> Self {
         let (event_sender, events) = mpsc::unbounded_channel();
-        let (exits_tx, exits) = mpsc::unbounded_channel();
+        let (interruptions_tx, interruptions) = mpsc::unbounded_channel();
         let last_seen = LastSeen::default();
         let inbound_handler = InboundHandler {
             last_seen: last_seen.clone(),
             events: event_sender,
         };
         let peers = endpoint.peers(LIVENESS_GROUP, inbound_handler);
-        let (connected, round_trips) = (endpoint.weak_status(), endpoint.weak_round_trips());
+        let (transport_status, round_trips) = (endpoint.weak_status(), endpoint.weak_round_trips());
         let report_unreachable = endpoint.weak_report_unreachable(LIVENESS_GROUP);
         endpoint.spawn(async move {
-            let connected = || connected().0;
+            let connected = || transport_status().0;
             let connection_queries = (connected, round_trips);
             run(
                 peers,
                 &last_seen,
-                (events, exits),
+                (events, interruptions),
                 connection_queries,
                 report_unreachable,
             )
             .await;
         });
         Self {
-            replica_exits: exits_tx,
+            interruptions: interruptions_tx,
         }
     }
 
     /// Tells the peers that this node's replica of `group` has stopped or started.
     pub(super) fn report_interruption(&self, group: GroupId) {
-        let _ = self.replica_exits.send(group);
+        let _ = self.interruptions.send(group);
     }
 }
 
 async fn run(
     mut peers: Peers<LivenessMessage>,
     last_seen: &LastSeen,
-    (mut events, mut exits): (
+    (mut events, mut interruptions): (
         mpsc::UnboundedReceiver<PeerEvent>,
         mpsc::UnboundedReceiver<GroupId>,
     ),
@@ -197,11 +197,11 @@ async fn run(
                     report_unreachable(node, group);
                 }
             }
-            Some(group) = exits.recv() => {
+            Some(group) = interruptions.recv() => {
                 // Thousands of replicas may start together, so batch their notifications.
-                let more = std::iter::from_fn(|| exits.try_recv().ok());
+                let more_groups = std::iter::from_fn(|| interruptions.try_recv().ok());
                 let nodes = connected();
-                for group in std::iter::once(group).chain(more) {
+                for group in std::iter::once(group).chain(more_groups) {
                     for node in &nodes {
                         peers.send(*node, LivenessMessage::Ended { group });
                     }

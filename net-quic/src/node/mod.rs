@@ -178,7 +178,7 @@ pub async fn start<A: Runnable>(settings: Settings<A>) -> Result<RunningNode<A>,
     .await
 }
 
-/// As [`start`], with another service than that of the test harnesses: `service` makes it from the
+/// Like [`start`], with a custom service instead of the built-in one. `service` builds it from the
 /// protocol's options, the members, the node and its incarnation. For a state machine, prefer
 /// [`ClusterDir::start`](crate::ClusterDir::start).
 ///

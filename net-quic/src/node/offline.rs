@@ -153,7 +153,7 @@ impl OfflineDirectory {
         chmod_result.map_err(io_error("restrict access to", &archive))
     }
 
-    /// Records that the replicas of these groups replace earlier ones, each among other members.
+    /// Records that the replicas of these groups replace earlier ones, and each group's other members.
     pub(crate) fn mark_replacement(
         &self,
         groups: BTreeMap<GroupId, Vec<NodeId>>,

@@ -108,7 +108,7 @@ impl Participation {
         }
     }
 
-    /// Gives a bootstrap or a start a moment. Returns whether the replica is still cut off.
+    /// Waits briefly for bootstrap and startup. Returns whether the replica is still cut off.
     pub(super) async fn is_cut_off_after_waiting(&self) -> bool {
         let _ = timeout(
             BOOTSTRAP_WAIT_TIMEOUT,
@@ -137,7 +137,7 @@ pub(super) struct ParticipationStatus {
     pub(super) awaited_members: Vec<u16>,
 }
 
-/// Fields of the status of a replica, or without a `group` of a whole host.
+/// Fields of a replica's status, or of a whole host's if `group` is `None`.
 pub(super) fn status(
     settings: &ClusterSettings,
     group: Option<GroupId>,

@@ -55,10 +55,10 @@ pub(super) fn check(
 ) -> Result<SettingValues, StartError> {
     let stored = read(&*directory.files, &directory.dir)?.unwrap_or_default();
     let stored_application = application::name_from_settings(&stored);
-    let mismatch = stored.iter().find_map(|(name, stored)| {
+    let mismatch = stored.iter().find_map(|(name, stored_value)| {
         let configured_value = settings
             .get(name)
-            .filter(|configured_value| *configured_value != stored)?;
+            .filter(|configured_value| *configured_value != stored_value)?;
         if [application::KIND_SETTING, application::NAME_SETTING].contains(&name.as_str()) {
             return Some(StartError::OtherApplication {
                 dir: directory.dir.clone(),
@@ -69,7 +69,7 @@ pub(super) fn check(
         Some(StartError::OtherSetting {
             dir: directory.dir.clone(),
             name: name.clone(),
-            stored: stored.clone(),
+            stored: stored_value.clone(),
             started: configured_value.clone(),
         })
     });

@@ -61,11 +61,11 @@ impl PreferenceState {
     fn on_leader_check<'a>(
         &mut self,
         local_node: NodeId,
-        previous_last_index: Index,
+        last_index: Index,
         voters: impl IntoIterator<Item = &'a PeerView>,
     ) -> Option<NodeId> {
         self.follower_checks = 0;
-        let before = self.previous_last_index.replace(previous_last_index);
+        let catch_up_target = self.previous_last_index.replace(last_index);
         let checks_needed = STABLE_CHECKS
             .saturating_mul(1 << self.transfer_count.min(10))
             .min(STABLE_CHECKS_MAX);
@@ -73,8 +73,8 @@ impl PreferenceState {
         for peer in voters {
             // Compare with the previous check's last index, which a healthy follower reaches under
             // any load.
-            let has_caught_up =
-                !peer.snapshot && before.is_some_and(|before| peer.matched >= before);
+            let has_caught_up = !peer.snapshot
+                && catch_up_target.is_some_and(|catch_up_target| peer.matched >= catch_up_target);
             if !has_caught_up {
                 continue;
             }
@@ -194,7 +194,7 @@ impl Preferences {
                     continue;
                 };
                 if status.disk_full {
-                    // `FullDisk` handles this case.
+                    // `FullDiskMonitor` handles this case.
                     continue;
                 }
                 let group = group.borrow().clone();
@@ -260,9 +260,9 @@ impl<A: Runnable> RunningNode<A> {
         if !is_task_running {
             let preferences = self.preferences.clone();
             let (handle, group) = (self.handle().clone(), self.running.group());
-            let node = (self.id(), self.running.watch());
+            let node_and_watch = (self.id(), self.running.watch());
             let transfers = self.transfers.clone();
-            preferences.spawn_check_task(&self.endpoint, node, handle, group, transfers);
+            preferences.spawn_check_task(&self.endpoint, node_and_watch, handle, group, transfers);
         }
     }
 }

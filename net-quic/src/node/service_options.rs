@@ -77,7 +77,7 @@ pub(crate) async fn start_participant<A: Runnable<Request = Request, Event = Eve
         {
             (calls_max, used_limits.calls_max) = (limits.calls_max, limits.calls_max);
         }
-        // The other limits are those of the bank.
+        // The other limits apply only to the built-in bank service.
         warn_if_unused(requested, Some(ServiceLimits::Commit(used_limits)));
         // The protocol knows which node coordinates.
         let service = ExternalService::new(None, resource, calls_max, OUTCOMES_MAX);

@@ -142,7 +142,7 @@ pub(super) async fn create_service<S: StateMachine + 'static>(
     Ok((replica, watch, pending))
 }
 
-/// Returns the group's original limit, and warns if the `configured_max` limit differs.
+/// Returns the group's original limit, and warns if `configured_max` differs.
 fn original_limit(sessions_max: usize, configured_max: usize) -> usize {
     if sessions_max != configured_max {
         tracing::warn!(
@@ -186,7 +186,7 @@ impl PendingLimit {
             };
             if let Some(limit_query) = limit_query {
                 let peer_limit = tokio::select! {
-                    told = transfers.query_limit(&limit, limit_query) => told,
+                    reported_limit = transfers.query_limit(&limit, limit_query) => reported_limit,
                     // The only member of a group makes progress without any peer.
                     _ = watch.wait_until_applied(Index(1)) => None,
                 };
@@ -268,8 +268,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn limit_is_written_again_after_a_disk_error() {
         let attempts = Arc::new(AtomicU32::new(0));
-        let attempt = Arc::clone(&attempts);
-        let write = move || match attempt.fetch_add(1, Relaxed) {
+        let attempt_counter = Arc::clone(&attempts);
+        let write = move || match attempt_counter.fetch_add(1, Relaxed) {
             0 | 1 => Some(Err(ErrorKind::StorageFull.into())),
             2 => Some(Ok(())),
             _ => None,

@@ -90,7 +90,7 @@ pub fn check_stored<A: Runnable>(
             (group, has_records),
             &expected,
         )?;
-        let contradiction = bootstrap_file.contradiction().filter(|_| has_records);
+        let contradiction = bootstrap_file.into_mismatch().filter(|_| has_records);
         contradiction.map_or(Ok(()), Err)?;
         super::permanent::check(
             &data_directory(log).group_directory(group),

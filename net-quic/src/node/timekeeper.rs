@@ -69,9 +69,9 @@ impl Timekeeper {
             tokio::select! {
                 biased;
                 changed = leaderships.next() => {
-                    let Some(now) = changed else { return };
-                    let is_mine = now.leader == Some(self.node);
-                    leader_since = is_mine.then(|| (now.epoch, Instant::now()));
+                    let Some(leadership) = changed else { return };
+                    let is_leader = leadership.leader == Some(self.node);
+                    leader_since = is_leader.then(|| (leadership.epoch, Instant::now()));
                 }
                 _ = ticks.tick() => if let Some((epoch, since)) = leader_since {
                     // Open the session before reading the clock, because a lease granted meanwhile

@@ -116,8 +116,8 @@ impl ClusterCa {
             .unwrap_or(Path::new("."));
         // Serialize concurrent renewals: the second must read the certificate that the first wrote.
         let _lock_guard = lock_directory(directory);
-        let old_certificate = identity::read_certificates(certificate)?;
-        let old_certificate = old_certificate.first().ok_or(NameError::Unparsable)?;
+        let old_chain = identity::read_certificates(certificate)?;
+        let old_certificate = old_chain.first().ok_or(NameError::Unparsable)?;
         let name = Name::of(old_certificate)?;
         // Reject CA certificates too: the renewed one could not sign, and would overwrite someone's
         // saved copy.
@@ -213,7 +213,7 @@ impl ClusterCa {
         self.revoke_more(to_revoke, &[])
     }
 
-    /// Like `revoke`, but also includes the entries of this CA's `earlier_crls` CRLs, except for the
+    /// Like `revoke`, but also includes the entries of this CA's `earlier_crls`, except for the
     /// CA's own certificate. CRLs of other CAs are ignored.
     ///
     /// # Errors
@@ -238,23 +238,23 @@ impl ClusterCa {
             })?;
             if self.has_signed(crl) {
                 let revoked_entries = parsed.iter_revoked_certificates();
-                for candidate in revoked_entries
-                    .filter(|candidate| candidate.raw_serial() != ca_certificate.raw_serial())
-                {
-                    let time = candidate.revocation_date.to_datetime();
-                    revoked_at_by_serial.insert(candidate.raw_serial().to_vec(), time);
+                for revoked_entry in revoked_entries.filter(|revoked_entry| {
+                    revoked_entry.raw_serial() != ca_certificate.raw_serial()
+                }) {
+                    let time = revoked_entry.revocation_date.to_datetime();
+                    revoked_at_by_serial.insert(revoked_entry.raw_serial().to_vec(), time);
                 }
             }
         }
         for certificate in to_revoke {
             let (_, parsed) =
                 X509Certificate::from_der(certificate).map_err(|_| NameError::Unparsable)?;
-            let time = revoked_at_by_serial.entry(parsed.raw_serial().to_vec());
-            time.or_insert(epoch + since_epoch(now));
+            let serial_entry = revoked_at_by_serial.entry(parsed.raw_serial().to_vec());
+            serial_entry.or_insert(epoch + since_epoch(now));
         }
         let revoked_certs = revoked_at_by_serial.into_iter();
-        let revoked_certs = revoked_certs.map(|(number, revocation_time)| RevokedCertParams {
-            serial_number: SerialNumber::from_slice(&number),
+        let revoked_certs = revoked_certs.map(|(serial, revocation_time)| RevokedCertParams {
+            serial_number: SerialNumber::from_slice(&serial),
             revocation_time,
             reason_code: None,
             invalidity_date: None,
@@ -356,7 +356,7 @@ impl ClusterCa {
         trusted.push(new_ca.certificate.clone());
         let blocks = trusted
             .iter()
-            .map(|candidate| identity::encode_pem("CERTIFICATE", candidate));
+            .map(|certificate| identity::encode_pem("CERTIFICATE", certificate));
         // Write the key last, so that the old CA stays usable if this is interrupted.
         identity::write_atomically(&file, &blocks.collect::<String>(), 0o644)?;
         new_ca.save_key(directory)?;
@@ -425,16 +425,16 @@ fn archive_replaced(
         true => identity::read_certificates(file)?,
         false => Vec::new(),
     };
-    certificates.retain(|candidate| candidate != old_certificate);
+    certificates.retain(|certificate| certificate != old_certificate);
     certificates.push(old_certificate.clone());
     // A node with a slow clock accepts an expired certificate for a little longer.
     let expiry_cutoff = platform::wall_clock() - CLOCK_SKEW_ALLOWANCE;
-    let is_valid = |candidate: &&CertificateDer<'_>| {
-        Name::of(candidate).is_ok_and(|name| name.not_after > expiry_cutoff)
+    let is_valid = |certificate: &&CertificateDer<'_>| {
+        Name::of(certificate).is_ok_and(|name| name.not_after > expiry_cutoff)
     };
     let valid = certificates.iter().filter(is_valid);
     let text: String = valid
-        .map(|candidate| identity::encode_pem("CERTIFICATE", candidate))
+        .map(|certificate| identity::encode_pem("CERTIFICATE", certificate))
         .collect();
     match text.is_empty() && !exists {
         true => Ok(()),

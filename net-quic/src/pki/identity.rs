@@ -2,7 +2,7 @@
 
 use crate::error::{NameError, NetError};
 use crate::{
-    naming,
+    atomic_rename,
     pki::{key_access, pem_file, revocation, verify},
 };
 use consensus_core::{ClusterId, NodeId, storage::install_file};
@@ -411,7 +411,7 @@ const fn is_exposed(mode: u32) -> bool {
     mode & 0o077 != 0
 }
 
-/// Fails if a key file that was created owner-only has the wider mode `found`. FAT, and Windows
+/// Fails if a key file that was created owner-only has a wider `actual_mode`. FAT, and Windows
 /// drives in WSL, silently give all files the same mode.
 fn check_mode_preserved(actual_mode: u32) -> io::Result<()> {
     if is_exposed(actual_mode) {
@@ -438,18 +438,18 @@ fn is_same_file(first: &Path, second: &Path) -> bool {
 pub(crate) fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(), NetError> {
     // Write through a symlink instead of replacing it.
     let target = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-    let temp_path = naming::temporary_path(&target);
+    let temp_path = atomic_rename::temporary_path(&target);
     let old_metadata = fs::metadata(&target).ok();
     let attempt = || {
         let mut options = fs::OpenOptions::new();
-        let out = options
+        let temp_file = options
             .write(true)
             .create_new(true)
             .mode(mode)
             .open(&temp_path)?;
         let is_group_preserved = old_metadata
             .as_ref()
-            .is_none_or(|old_metadata| fchown(&out, None, Some(old_metadata.gid())).is_ok());
+            .is_none_or(|old_metadata| fchown(&temp_file, None, Some(old_metadata.gid())).is_ok());
         // If the group could not be preserved, do not pass its permissions on to another group.
         let is_world_accessible = mode & 0o007 != 0;
         let mode = if is_group_preserved || is_world_accessible {
@@ -458,14 +458,14 @@ pub(crate) fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(),
             mode & 0o700
         };
         // Set the mode explicitly, because the umask applied at creation.
-        out.set_permissions(fs::Permissions::from_mode(mode))?;
+        temp_file.set_permissions(fs::Permissions::from_mode(mode))?;
         if !is_exposed(mode) {
-            check_mode_preserved(out.metadata()?.permissions().mode())?;
+            check_mode_preserved(temp_file.metadata()?.permissions().mode())?;
         }
         if let Some(old_metadata) = &old_metadata {
-            let _ = fchown(&out, Some(old_metadata.uid()), None);
+            let _ = fchown(&temp_file, Some(old_metadata.uid()), None);
         }
-        install_file(out, &temp_path, &target, text.as_bytes())
+        install_file(temp_file, &temp_path, &target, text.as_bytes())
     };
     attempt().map_err(|source| {
         let _ = fs::remove_file(&temp_path);
@@ -496,7 +496,7 @@ mod tests {
         }
     }
 
-    fn certificate(name: &str, issuer: &str, last_year: i32) -> CertificateDer<'static> {
+    fn certificate(name: &str, issuer: &str, expiry_year: i32) -> CertificateDer<'static> {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         let mut issuer_params = params.clone();
@@ -504,7 +504,7 @@ mod tests {
         issuer_params
             .distinguished_name
             .push(DnType::CommonName, issuer);
-        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
         let name = identity_uri(ClusterId(7), Role::Client).try_into().unwrap();
         params.subject_alt_names = vec![SanType::URI(name)];
         let signed = params.signed_by(&key, &Issuer::from_params(&issuer_params, &key));

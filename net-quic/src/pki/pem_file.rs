@@ -172,7 +172,7 @@ fn parse_blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
     let line_of = |rest: &str| text[..text.len() - rest.len()].matches('\n').count() + 1;
     while let Some(offset) = rest.find(BEGIN) {
         check_between_blocks(&rest[..offset])
-            .map_err(|(after, reason)| (line_of(rest) + after, reason))?;
+            .map_err(|(line_offset, reason)| (line_of(rest) + line_offset, reason))?;
         let block = &rest[offset..];
         let line = line_of(block);
         let unterminated_error = |label: &str| {
@@ -203,7 +203,8 @@ fn parse_blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
         });
         rest = after;
     }
-    check_between_blocks(rest).map_err(|(after, reason)| (line_of(rest) + after, reason))?;
+    check_between_blocks(rest)
+        .map_err(|(line_offset, reason)| (line_of(rest) + line_offset, reason))?;
     Ok(blocks)
 }
 

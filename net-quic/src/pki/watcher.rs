@@ -39,7 +39,7 @@ impl IdentityWatcher {
         }
     }
 
-    /// Takes the current links as read, for a caller that is about to read the files itself. Blocks.
+    /// Marks the current links as read, for a caller that is about to read the files itself. Blocks.
     pub fn mark_read(&mut self) {
         self.targets = resolve_symlinks(&*self.paths);
     }

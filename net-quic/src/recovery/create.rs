@@ -8,9 +8,8 @@ use super::{
     with_state,
 };
 use crate::{
-    ClusterDir,
+    ClusterDir, atomic_rename,
     backup::{Backup, GroupsBackup},
-    naming,
     node::{GROUP_ZERO, LogProtocol},
 };
 use consensus_core::{
@@ -79,7 +78,7 @@ impl<'a> RecoveryOptions<'a> {
     /// nodes of the new cluster start with empty states.
     ///
     /// If a state is ahead of the best log, its later commands are recovered too, but all client
-    /// sessions expire. So they do if the log is [damaged](Survivor::is_damaged), unless the state's
+    /// sessions expire. They also expire if the log is [damaged](Survivor::is_damaged), unless the state's
     /// last command is known to be committed.
     #[must_use]
     pub fn with_state<A: LogProtocol, S: StateMachine + 'static>(
@@ -150,7 +149,7 @@ pub fn create_cluster<A: Runnable>(
         return Err(RecoveryError::Exists(dir.to_owned()));
     }
     // Holds the snapshots that are taken of states on disk.
-    let temp_dir = TempDirectory(naming::temporary_path(dir));
+    let temp_dir = TempDirectory(atomic_rename::temporary_path(dir));
     let groups = match source {
         Source::Backup(backup) => vec![SeedData::of_backup::<A>(GROUP_ZERO, backup)],
         Source::GroupsBackup(backup) => {
@@ -192,8 +191,7 @@ fn write_cluster<A: Runnable>(
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     let mut snapshots = groups.iter().filter_map(|group| group.snapshot.as_ref());
-    if let Some(checkpoint) =
-        snapshots.find(|candidate| !candidate.manifest().id.is_self_contained())
+    if let Some(checkpoint) = snapshots.find(|snapshot| !snapshot.manifest().id.is_self_contained())
     {
         return Err(RecoveryError::NeedsState(checkpoint.file().to_owned()));
     }

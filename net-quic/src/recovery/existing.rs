@@ -1,7 +1,7 @@
 //! Bootstraps a cluster from existing data, such as a database or another consensus library.
 
 use super::{RecoveryError, RecoveryOptions, Source, create_cluster};
-use crate::{ClusterDir, backup::Backup, naming, node::LogProtocol};
+use crate::{ClusterDir, atomic_rename, backup::Backup, node::LogProtocol};
 use bytes::Bytes;
 use consensus_core::{
     ClusterId, Epoch, Index, NodeId, StateMachine, Time,
@@ -62,7 +62,7 @@ pub fn bootstrap_with<A: LogProtocol, S: StateMachine + 'static>(
     if applied > Index::ZERO {
         return Err(RecoveryError::HasLog(applied));
     }
-    let temp_dir = TempDirectory(naming::temporary_path(dir));
+    let temp_dir = TempDirectory(atomic_rename::temporary_path(dir));
     let backup = write_snapshot::<A, S>(state, &temp_dir.0)?;
     create_cluster::<A>(
         Source::Backup(&backup),

@@ -73,7 +73,7 @@ impl RegisterSurvivors {
                 intact_nodes.insert(log.node);
             }
         }
-        let members =
+        let member_count =
             nodes
                 .iter()
                 .find_map(|(_, bootstrap_record)| match &bootstrap_record.founders {
@@ -119,9 +119,9 @@ impl RegisterSurvivors {
             protocol: A::NAME,
             records: records.iter().map(encode).collect(),
             intact_nodes,
-            quorum: members
+            quorum: member_count
                 .zip(settings)
-                .and_then(|(members, settings)| A::recovery_quorum(members, &settings)),
+                .and_then(|(member_count, settings)| A::recovery_quorum(member_count, &settings)),
             warnings,
         })
     }

@@ -2,8 +2,8 @@
 
 use super::{GROUPS_DIR, RecoveryError, group_dir, map_io_error};
 use crate::{
+    atomic_rename,
     backup::Backup,
-    naming,
     node::{GROUP_ZERO, SNAPSHOTS_DIR, application, disk_state, session_limit},
 };
 use bytes::Bytes;
@@ -96,7 +96,7 @@ pub(super) fn seed_directory<A: Runnable>(
             for dir in [&data_dir.join(GROUPS_DIR), &dir] {
                 let create_result = files
                     .create_dir(dir)
-                    .and_then(|()| naming::sync_parent_dir(dir));
+                    .and_then(|()| atomic_rename::sync_parent_dir(dir));
                 create_result.map_err(map_io_error("creating", dir))?;
             }
         }

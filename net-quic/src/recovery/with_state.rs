@@ -44,7 +44,7 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     }
     let history = &mut seed_data.history;
     if survivor.is_damaged() && state.applied() > survivor.committed() {
-        // The records behind the damage may have overwritten any uncommitted entry.
+        // The records after the damage may have overwritten any uncommitted entry.
         let end = survivor.committed().next();
         let committed_runs = history
             .runs

@@ -65,7 +65,7 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Bootstraps a cluster on machines 1 to `nodes`. Each start of a node calls `make_state`. A state
+    /// Bootstraps a cluster on machines 1 to `node_count`. Each start of a node calls `make_state`. A state
     /// on disk belongs next to the node's data, for example at
     /// `dir.data(node).with_extension("sqlite")`.
     ///
@@ -73,10 +73,10 @@ impl TestCluster {
     /// If the temporary directory cannot be written.
     pub fn start<A: LogProtocol, S: StateMachine + Send + 'static>(
         world: &World,
-        nodes: u16,
+        node_count: u16,
         make_state: impl Fn(&ClusterDir, NodeId) -> S + 'static,
     ) -> Self {
-        let nodes = (1..=nodes).map(NodeId);
+        let nodes = (1..=node_count).map(NodeId);
         let addresses: Vec<_> = nodes.clone().map(|node| world.address(node)).collect();
         let dir = ClusterDir::open_or_create(&world.root().join("cluster"), &addresses);
         let dir = dir.expect("the temporary directory can be written");
@@ -162,7 +162,7 @@ impl TestCluster {
                 Ok(fingerprint) => (node, fingerprint),
                 Err(error) => fail(format!("node {node} cannot be compared: {error}")),
             });
-        if let Some((first, expected)) = fingerprints.next()
+        if let Some((first_node, expected)) = fingerprints.next()
             && let Some((node, _)) = fingerprints.find(|(_, found)| *found != expected)
         {
             let difference = match expected {
@@ -173,7 +173,7 @@ impl TestCluster {
                 }
             };
             fail(format!(
-                "at index {index}, nodes {first} and {node} have different {difference}"
+                "at index {index}, nodes {first_node} and {node} have different {difference}"
             ));
         }
         index
@@ -189,7 +189,7 @@ impl TestCluster {
         &self,
     ) {
         let (index, states) = self.converged_states().await;
-        let mut first = None;
+        let mut reference = None;
         for (node, state) in &states {
             let state = (&**state as &dyn Any).downcast_ref::<Mutex<S>>();
             let state = lock(state.expect("the cluster was started with states of this type"));
@@ -204,10 +204,10 @@ impl TestCluster {
                     "node {node} has {state:?}, but its snapshot restores {restored_state:?}"
                 ));
             }
-            let (first, expected) = first.get_or_insert((node, restored_state));
+            let (first_node, expected) = reference.get_or_insert((node, restored_state));
             if *expected != *state {
                 fail(format!(
-                    "at index {index}, node {first} has {expected:?} and node {node} {state:?}"
+                    "at index {index}, node {first_node} has {expected:?} and node {node} {state:?}"
                 ));
             }
         }

@@ -1,6 +1,6 @@
 //! The simulated disk: real files in a temporary directory, plus a record of what is not durable.
 //!
-//! The real files play the page cache. Nothing is ever synced for real. A power loss rewrites the
+//! The real files act as the page cache. Nothing is ever synced for real. A power loss rewrites the
 //! files to a state that [`FileSystem`] allows: each unsynced sector, length and name change is
 //! kept or lost on its own. Files that a program writes by other means count as durable at once,
 //! so a state machine can use any storage library.
@@ -151,7 +151,7 @@ pub(super) struct Disk {
     dirty_inodes: Vec<Arc<Inode>>,
     /// Name changes whose directory has not been synced. Those of one entry are atomic.
     relinks: Vec<Vec<Relink>>,
-    /// The locks that the process holds, by a number of their own.
+    /// The locks that the process holds, by sequence number.
     locks: BTreeMap<u64, Box<dyn Send>>,
     locks_taken: u64,
     /// The free bytes while the disk is nearly full.
@@ -193,7 +193,7 @@ impl Disk {
 
     /// Accounts for a file whose length changes.
     fn account_resize(&mut self, old_length: u64, new_length: u64) -> io::Result<()> {
-        // No fault has caused this, so it excuses no exit.
+        // A full volume is not an injected fault, so a node must not exit because of it.
         let exceeds = |volume: &Volume| {
             new_length > old_length
                 && volume.used_bytes + (new_length - old_length) > volume.capacity
@@ -237,7 +237,7 @@ impl Disk {
         if !self
             .dirty_inodes
             .iter()
-            .any(|dirty_inodes| Arc::ptr_eq(dirty_inodes, inode))
+            .any(|dirty_inode| Arc::ptr_eq(dirty_inode, inode))
         {
             self.dirty_inodes.push(Arc::clone(inode));
         }

@@ -222,7 +222,7 @@ impl World {
         id
     }
 
-    /// None if `fault` is not one of the network.
+    /// Returns `None` unless `fault` is a network fault.
     fn network_rules(&self, fault: &Fault, targets: &[NodeId]) -> Option<Vec<FaultRule>> {
         let block = |from, to| FaultRule::Block { from, to };
         let machines = self.machines();

@@ -85,9 +85,9 @@ pub(super) struct Network {
     ports_assigned: u16,
     /// Bytes per second between any two machines, in each direction.
     pub(super) bandwidth: Option<NonZeroU64>,
-    /// When each link has sent the packets in its queue.
+    /// When each link will have sent the packets in its queue.
     busy_until: BTreeMap<(IpAddr, IpAddr), Duration>,
-    /// Each with the ID of its fault.
+    /// The active rules, each with the ID of its fault.
     pub(super) rules: Vec<(u64, FaultRule)>,
 }
 
@@ -154,7 +154,7 @@ impl Network {
         while let Some(entry) = self
             .in_flight
             .first_entry()
-            .filter(|due_entry| due_entry.key().0 <= now)
+            .filter(|first_entry| first_entry.key().0 <= now)
         {
             let packet = entry.remove();
             if let Some(socket) = self.sockets.get_mut(&packet.to)

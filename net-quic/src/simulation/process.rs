@@ -71,7 +71,7 @@ pub(super) struct Context {
     this: Weak<Self>,
     /// False from the moment of a crash: packets and file operations have no effect any more.
     is_alive: AtomicBool,
-    /// Traces of the faults that have hit this process. The program may fail only with an error
+    /// Error texts of the faults that hit this process. The program may fail only with an error
     /// that contains one. They are text, because an I/O error crosses the node's threads as text.
     expected_errors: Mutex<BTreeSet<String>>,
     workers: Mutex<Vec<Arc<dyn Worker>>>,
@@ -112,7 +112,7 @@ impl Context {
     }
 
     /// Disconnects the process. The scheduler drops it at the end of the tick, and its destructors
-    /// cannot flush the log or say goodbye to a peer.
+    /// cannot flush the log or notify a peer.
     pub(super) fn kill(&self) {
         self.is_alive.store(false, Relaxed);
     }
@@ -129,7 +129,7 @@ impl Context {
         let mut expected_errors = lock(&self.expected_errors);
         expected_errors.insert(error.to_string());
         if error.kind() == io::ErrorKind::StorageFull {
-            // The node reports this one in its own words.
+            // The node reports a full disk with its own message.
             expected_errors.insert("is full".to_owned());
         }
         error
@@ -157,8 +157,8 @@ impl Context {
 
     /// Usually up to `typical`, and sometimes much longer, which reorders concurrent work.
     fn latency(&self, typical: Duration, extra: Duration) -> Duration {
-        let outlier = if self.state.one_in(32) { 10 } else { 1 };
-        self.state.random_delay(typical * outlier + extra)
+        let outlier_factor = if self.state.one_in(32) { 10 } else { 1 };
+        self.state.random_delay(typical * outlier_factor + extra)
     }
 }
 

@@ -60,11 +60,11 @@ fn run_processes(
     time_limit: Duration,
     test: Test,
 ) -> Result<(), Failure> {
-    let mut test = Process::start(world.new_context(TEST_MACHINE), test(world.clone()))?;
+    let mut test_process = Process::start(world.new_context(TEST_MACHINE), test(world.clone()))?;
     let mut processes = BTreeMap::new();
     while state.elapsed() < time_limit {
         lock(&state.network).deliver(state.elapsed());
-        if test.tick()?.is_some() {
+        if test_process.tick()?.is_some() {
             return Ok(());
         }
         for (context, main) in world.take_due_starts() {

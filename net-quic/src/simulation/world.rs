@@ -134,7 +134,7 @@ impl World {
         self.0.state.random(range)
     }
 
-    /// Limits the link between any two machines, in each direction. This is no fault, so it outlasts
+    /// Limits the link between any two machines, in each direction. This is not a fault, so it outlasts
     /// [`heal`](Self::heal).
     pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
         lock(&self.0.state.network).bandwidth = bytes_per_second;

@@ -60,7 +60,7 @@ struct KeyedSlot<K: Ord> {
 }
 
 impl<K: Ord + Clone> KeyedSlot<K> {
-    /// Takes a slot, unless `limit` are in use for the key `key`.
+    /// Takes a slot, unless `limit` are in use for `key`.
     fn try_acquire(
         shared: &Arc<Shared>,
         select: fn(&Shared) -> &Quota<K>,
@@ -146,7 +146,11 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, KeyedSlot<IpAddr>)) {
+async fn handle_incoming(
+    shared: Arc<Shared>,
+    incoming: Incoming,
+    slots: (Slot, KeyedSlot<IpAddr>),
+) {
     let address = incoming.remote_address();
     // Fails immediately if the remote end offers no supported ALPN protocol.
     let connecting = match incoming.accept() {
@@ -182,7 +186,7 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, K
         return probe::respond(&shared, &connection);
     }
     let established = establish(&shared, &connection).await;
-    drop(slot);
+    drop(slots);
     match established {
         Ok((established, None)) => connection::run(&shared, connection, established, false).await,
         Ok((established, Some(admitted))) => {
@@ -330,14 +334,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_an_ipv6_network_or_an_ipv4_address() {
-        let origin_of = |text: &str| address_limit_key(text.parse().expect("an address"));
-        assert_eq!(
-            origin_of("2001:db8:1:2::1"),
-            origin_of("2001:db8:1:2:ffff::9")
-        );
-        assert_ne!(origin_of("2001:db8:1:2::1"), origin_of("2001:db8:1:3::1"));
-        assert_ne!(origin_of("192.0.2.1"), origin_of("192.0.2.2"));
-        assert_eq!(origin_of("::ffff:192.0.2.1"), origin_of("192.0.2.1"));
+    fn the_limit_key_is_an_ipv6_network_or_an_ipv4_address() {
+        let key_of = |text: &str| address_limit_key(text.parse().expect("an address"));
+        assert_eq!(key_of("2001:db8:1:2::1"), key_of("2001:db8:1:2:ffff::9"));
+        assert_ne!(key_of("2001:db8:1:2::1"), key_of("2001:db8:1:3::1"));
+        assert_ne!(key_of("192.0.2.1"), key_of("192.0.2.2"));
+        assert_eq!(key_of("::ffff:192.0.2.1"), key_of("192.0.2.1"));
     }
 }

@@ -192,8 +192,10 @@ impl AddressBook {
         let locations = self.locations(local_node).into_iter();
         let group = self.group.as_ref();
         let is_member = |node| group.is_none_or(|group| group.member(node).is_some());
-        let other_groups: SortedSet<_> = self.other_groups.facts().map(|(node, _)| *node).collect();
-        let members = locations.filter(|(node, _)| is_member(*node) || other_groups.contains(node));
+        let other_group_members: SortedSet<_> =
+            self.other_groups.facts().map(|(node, _)| *node).collect();
+        let members =
+            locations.filter(|(node, _)| is_member(*node) || other_group_members.contains(node));
         members
             .map(|(node, location)| (node, location.addresses))
             .collect()
@@ -417,10 +419,10 @@ mod tests {
             advertised,
             [(NodeId(1), vec![host(1)]), (NodeId(4), vec![host(40)])].into()
         );
-        let mut empty_book = AddressBook::default();
-        empty_book.set_configured([(NodeId(2), vec![host(2)])].into());
+        let mut book_without_membership = AddressBook::default();
+        book_without_membership.set_configured([(NodeId(2), vec![host(2)])].into());
         assert_eq!(
-            empty_book.addresses_for_clients(NodeId(1)),
+            book_without_membership.addresses_for_clients(NodeId(1)),
             [(NodeId(2), vec![host(2)])].into()
         );
     }

@@ -12,7 +12,7 @@
 //!
 //! A receiver that detects corruption replies `No`, and the sender then verifies its own file.
 //!
-//! The same kind of stream carries three one-shot queries. An older release replies `No` to a query
+//! The same kind of stream carries one-shot queries. An older release replies `No` to a query
 //! that it does not know.
 //!
 //! | sender | query | reply | see |
@@ -255,8 +255,8 @@ pub(crate) async fn send(
         if transferred_bytes > previous_bytes {
             (previous_bytes, disconnected_at) = (transferred_bytes, None);
         }
-        let since = *disconnected_at.get_or_insert_with(Instant::now);
-        let disconnected_for = since.elapsed();
+        let disconnected_since = *disconnected_at.get_or_insert_with(Instant::now);
+        let disconnected_for = disconnected_since.elapsed();
         if transferred_bytes == 0 || disconnected_for > RESUME_TIMEOUT {
             return result;
         }

@@ -322,7 +322,7 @@ impl ClusterSettings {
         differences.cloned().collect()
     }
 
-    /// One of the differences, if this node's side is no majority of the nodes that it can see.
+    /// One of the differences, unless this node agrees with a majority of the nodes that it can see.
     pub(crate) fn minority_difference(&self, group: GroupId) -> Option<String> {
         let differences = self.differences(Some(group));
         let difference = differences.values().next()?;

@@ -144,8 +144,8 @@ async fn attach(
         streams,
         &shared.disk_policy(peer.node),
     );
-    let adopted = adopted.map_err(|close_reason| {
-        let counter = match close_reason {
+    let adopted = adopted.map_err(|rejection| {
+        let counter = match rejection {
             ConnectionRejected::StaleBoot
             | ConnectionRejected::Superseded
             | ConnectionRejected::OldCopy { .. } => Counter::StaleBoot,
@@ -154,7 +154,7 @@ async fn attach(
             }
             ConnectionRejected::Duplicate => Counter::Duplicate,
         };
-        CloseReason::new(counter, close_reason.to_string())
+        CloseReason::new(counter, rejection.to_string())
     })?;
     shared.close_if_claim_outdated(connection, established);
     // Before any stream of the connection is read.
@@ -247,14 +247,14 @@ async fn serve(
             },
             stream = connection.accept_bi() => match stream {
                 Ok((responses, stream)) => {
-                    let shared_too = Arc::clone(shared);
+                    let task_shared = Arc::clone(shared);
                     // This task outlives the connection, so that data already received is still
                     // written.
-                    shared.spawn(bulk::receive(shared_too, peer.node, responses, stream));
+                    shared.spawn(bulk::receive(task_shared, peer.node, responses, stream));
                 }
                 Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
             },
-            Some(ended) = tasks.join_next() => match ended {
+            Some(task_result) = tasks.join_next() => match task_result {
                 Ok(Ok(())) => {}
                 Ok(Err(close_reason)) => return close_reason,
                 Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),

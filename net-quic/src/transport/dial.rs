@@ -54,7 +54,7 @@ const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(1);
 pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
     let backoff_min = *shared.limits.backoff.start();
     let mut backoff = backoff_min;
-    let mut attempt = 0;
+    let mut failed_attempts = 0;
     // The address that last worked is tried first.
     let mut last_reached_address = None;
     // A connection that this node dialed and that is due for replacement. Keep trying while it is
@@ -71,10 +71,10 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
         let started_at = Instant::now();
         // Read the expiry before the handshake, during which the certificate may be reloaded.
         let own_expiry = *shared.not_after.borrow();
-        let is_long_attempt = attempt % LONG_ATTEMPT_EVERY == LONG_ATTEMPT_EVERY - 1;
+        let is_long_attempt = failed_attempts % LONG_ATTEMPT_EVERY == LONG_ATTEMPT_EVERY - 1;
         let changed = peer.changed.notified();
         let dial_result = tokio::select! {
-            dialled = dial(&shared, &peer, &hosts, last_reached_address, is_long_attempt) => dialled,
+            result = dial(&shared, &peer, &hosts, last_reached_address, is_long_attempt) => result,
             // The peer's addresses have changed, so abandon the attempt.
             () = wait_for_address_change(&peer, &hosts, changed) => {
                 backoff = backoff_min;
@@ -83,7 +83,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
         };
         match dial_result {
             Ok((connection, established)) => {
-                attempt = 0;
+                failed_attempts = 0;
                 last_reached_address = Some(canonical(connection.remote_address()));
                 aging_connection = None;
                 if run_until_replacement_due(&shared, connection.clone(), established, own_expiry)
@@ -97,7 +97,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
                 }
             }
             Err(close_reason) => {
-                attempt += 1;
+                failed_attempts += 1;
                 // Do not log a peer that is merely down. It is retried indefinitely.
                 if !is_unreachable(&close_reason) {
                     shared.stats.count_and_warn(

@@ -203,9 +203,9 @@ impl DelayLine {
             changed: Condvar::new(),
         });
         let thread_line = Arc::clone(&delay_line);
-        let started = thread::Builder::new().name("emulated-link".into());
-        let started = started.spawn(move || thread_line.run(&*socket));
-        if let Err(error) = started {
+        let builder = thread::Builder::new().name("emulated-link".into());
+        let spawn_result = builder.spawn(move || thread_line.run(&*socket));
+        if let Err(error) = spawn_result {
             tracing::error!(%error, "no thread for emulated links: delayed packets are lost");
         }
         delay_line

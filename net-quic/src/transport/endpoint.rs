@@ -413,10 +413,10 @@ impl Endpoint {
         self.cluster_settings()
             .declare(Some(group), SettingValues::new());
         let handler: Arc<dyn Deliver> = Arc::new(TypedHandler::<M, _>::new(inbound));
-        let groups = &self.shared.handlers_by_group;
-        let mut groups = groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.insert(group, handler);
-        drop(groups);
+        let handlers = &self.shared.handlers_by_group;
+        let mut handlers = handlers.write().unwrap_or_else(PoisonError::into_inner);
+        handlers.insert(group, handler);
+        drop(handlers);
         Peers::new(Arc::clone(&self.shared), group)
     }
 
@@ -441,12 +441,12 @@ impl Endpoint {
     /// [`serve_group`](Self::serve_group) for a group.
     pub(crate) fn unregister_group(&self, group: GroupId) {
         let shared = &self.shared;
-        let mut groups = shared
+        let mut handlers = shared
             .handlers_by_group
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        groups.remove(&group);
-        drop(groups);
+        handlers.remove(&group);
+        drop(handlers);
         shared.cluster_settings.withdraw(group);
         shared.bootstrap.forget(group);
         if group == GroupId::default() {

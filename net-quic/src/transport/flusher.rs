@@ -42,11 +42,11 @@ impl Flusher {
             }
             match scheduled
                 .iter_mut()
-                .find(|(existing, _)| existing.node == peer.node)
+                .find(|(scheduled_peer, _)| scheduled_peer.node == peer.node)
             {
-                Some((_, existing)) => {
-                    for (existing, queue) in existing.iter_mut().zip(queues) {
-                        *existing |= queue;
+                Some((_, scheduled_queues)) => {
+                    for (is_scheduled, needs_flush) in scheduled_queues.iter_mut().zip(queues) {
+                        *is_scheduled |= needs_flush;
                     }
                 }
                 None => scheduled.push((Arc::clone(peer), queues)),
@@ -64,13 +64,13 @@ impl Flusher {
         loop {
             self.wake.notified().await;
             yield_now().await;
-            let unflushed = std::mem::take(
+            let unflushed_peers = std::mem::take(
                 &mut *self
                     .unflushed_peers
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner),
             );
-            for mut unflushed in unflushed {
+            for mut unflushed in unflushed_peers {
                 flush(&mut unflushed);
             }
         }

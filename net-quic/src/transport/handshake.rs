@@ -127,8 +127,8 @@ async fn write_hello(send: &mut SendStream, own_hello: &Hello) -> Result<(), Clo
         bytes.extend_from_slice(payload);
     };
     push_frame(&own_hello.encode());
-    if let Some(entry) = own_hello.listed_at.filter(|_| own_hello.joined) {
-        push_frame(&entry.0.to_le_bytes());
+    if let Some(listed_at) = own_hello.listed_at.filter(|_| own_hello.joined) {
+        push_frame(&listed_at.0.to_le_bytes());
     }
     if let Some(details) = &own_hello.details {
         push_frame(&details.encode());
@@ -153,10 +153,10 @@ async fn read_hello(frames: &mut FrameReader, deadline: Duration) -> Result<Hell
     };
     let mut hello =
         Hello::decode(&frame).ok_or_else(|| bad_hello("the first frame is not a hello".into()))?;
-    if let Some(entry) = &mut hello.listed_at {
+    if let Some(listed_at) = &mut hello.listed_at {
         let frame = frames.read_one().await?.unwrap_or_default();
         let bytes = frame[..].try_into();
-        entry.0 =
+        listed_at.0 =
             u64::from_le_bytes(bytes.map_err(|_| bad_hello("no entry follows the hello".into()))?);
     }
     if let Some(details) = &mut hello.details {
@@ -291,8 +291,8 @@ mod tests {
         };
         let any_port = ([127, 0, 0, 1], 0).into();
         let identity = authority.issue(Role::Node(node)).unwrap();
-        let server = quic::server_config(&identity, &limits).unwrap();
-        let server = quinn::Endpoint::server(server, any_port).unwrap();
+        let server_config = quic::server_config(&identity, &limits).unwrap();
+        let server = quinn::Endpoint::server(server_config, any_port).unwrap();
         let identity = authority.issue(Role::Client).unwrap();
         let config = quic::client_config(&identity, tls::CLIENT_ALPN, &limits).unwrap();
         let client = quinn::Endpoint::client(any_port).unwrap();
@@ -302,15 +302,15 @@ mod tests {
         let accepting = async { server.accept().await.unwrap().await };
         let (dialler, connection) = tokio::try_join!(connecting, accepting).unwrap();
         let admit = || {
-            let sent = || connection.stats().frame_tx.stream;
+            let sent_frames = || connection.stats().frame_tx.stream;
             for _ in 0..50 {
-                if sent() > 0 {
+                if sent_frames() > 0 {
                     break;
                 }
                 // Give other threads time to send anything that has been written.
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Ok(sent())
+            Ok(sent_frames())
         };
         let (name, ours, theirs) = (
             peer_name(&connection, &hello(node)),

@@ -141,17 +141,17 @@ impl Hello {
         out.put_u128_le(self.disk.0);
         out.put_u32_le(self.boot.0);
         out.put_u8(*self.versions.start());
-        let joined = match self.claim_kind() {
+        let joined_flags = match self.claim_kind() {
             ClaimKind::None | ClaimKind::Joining => 0,
             ClaimKind::Joined => JOINED_FLAG,
             ClaimKind::JoinedAtIndex => READMITTED_FLAGS,
         };
-        let details = if self.details.is_some() {
+        let details_flag = if self.details.is_some() {
             DETAILS_FLAG
         } else {
             0
         };
-        out.put_u8(*self.versions.end() & !JOINED_FLAG | joined | details);
+        out.put_u8(*self.versions.end() & !JOINED_FLAG | joined_flags | details_flag);
         out.put_u32_le(self.frame_bytes_max);
         bytes
     }

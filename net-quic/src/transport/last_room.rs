@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-/// A node's last report on its free disk space, cached until `until`.
+/// A node's last report on its free disk space, cached until `expires_at`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CachedSpaceReport {
     pub(super) response: SpaceResponse,

@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_command_changes_nothing_and_lists_the_valid_ones() {
+    fn invalid_command_changes_nothing_and_is_named_in_the_error() {
         let (link, node, _) = links();
         for command in [
             "",

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 pub(crate) struct OpenCalls(BTreeMap<GroupId, usize>);
 
 impl OpenCalls {
-    /// Whether `group` may start another call, given `free_slots` free slots in total. A group may do so
+    /// Whether `group` may start another call, given `free_slots` in total. A group may do so
     /// only while it holds fewer slots than are free, so unresponsive groups leave slots to the
     /// others.
     pub(crate) fn may_begin(&self, group: Option<GroupId>, free_slots: usize) -> bool {

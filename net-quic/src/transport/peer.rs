@@ -263,10 +263,10 @@ impl Peer {
         let mut state = self.state();
         state.location = None;
         self.incarnation.store(0, Relaxed);
-        let closed_connection = state.forget_claim();
+        let connection_to_close = state.forget_claim();
         drop(state);
         self.changed.notify_waiters();
-        closed_connection
+        connection_to_close
     }
 
     /// Checks the last claim against changed rosters. If it is now rejected, returns the connection

@@ -171,13 +171,15 @@ mod tests {
         let server = Arc::new(server_config(&identity, &Limits::default()).unwrap());
         let mut node = quinn_proto::Endpoint::new(config, Some(server), true, None);
         // Generate connection IDs as the previous incarnation did.
-        let mut ids = [0; 8];
-        ids.copy_from_slice(&derive_secret(&identity, b"consensus connection id 1").as_ref()[..8]);
-        let mut ids = HashedConnectionIdGenerator::from_key(u64::from_le_bytes(ids));
+        let mut connection_id_key = [0; 8];
+        connection_id_key
+            .copy_from_slice(&derive_secret(&identity, b"consensus connection id 1").as_ref()[..8]);
+        let mut id_generator =
+            HashedConnectionIdGenerator::from_key(u64::from_le_bytes(connection_id_key));
         let (now, mut resets) = (Instant::now(), 0);
         for port in 1..=4000 {
             let mut packet = vec![0x40];
-            packet.extend_from_slice(&ids.generate_cid());
+            packet.extend_from_slice(&id_generator.generate_cid());
             packet.resize(100, 7);
             let from = SocketAddr::from(([127, 0, 0, 1], port));
             let mut response = Vec::new();

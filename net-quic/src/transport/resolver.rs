@@ -102,7 +102,7 @@ impl HostNameCache {
         let names = self.names();
         let mut addresses = Vec::new();
         for host in hosts {
-            let resolved = names.get(host).map(|name| &name.addresses[..]);
+            let resolved = names.get(host).map(|entry| &entry.addresses[..]);
             let resolved = resolved.unwrap_or_default();
             for address in host.socket().iter().chain(resolved) {
                 if !addresses.contains(address) {
@@ -161,9 +161,9 @@ impl HostNameCache {
     fn describe_unresolved(&self, hosts: &[HostAddress]) -> (bool, String) {
         let names = self.names();
         let mut are_lookups_done = true;
-        let reason = hosts.iter().filter_map(|host| {
-            let (text, name) = (host.name()?, names.get(host)?);
-            let reason = match (name.lookup_in_flight(), &name.last_error) {
+        let reasons = hosts.iter().filter_map(|host| {
+            let (host_name, entry) = (host.name()?, names.get(host)?);
+            let reason = match (entry.lookup_in_flight(), &entry.last_error) {
                 (Some(_), _) => {
                     are_lookups_done = false;
                     "the name server has not answered yet"
@@ -171,9 +171,11 @@ impl HostNameCache {
                 (None, Some(reason)) => reason,
                 (None, None) => "the resolver has panicked",
             };
-            Some(format!("the host name {text} cannot be resolved: {reason}"))
+            Some(format!(
+                "the host name {host_name} cannot be resolved: {reason}"
+            ))
         });
-        let reason = reason.collect::<Vec<_>>().join("; ");
+        let reason = reasons.collect::<Vec<_>>().join("; ");
         (are_lookups_done, reason)
     }
 
@@ -181,12 +183,12 @@ impl HostNameCache {
     /// resolver times out.
     fn start_lookup(self: &Arc<Self>, host: &HostAddress) -> watch::Receiver<()> {
         let mut names = self.names();
-        let name = names.entry(host.clone()).or_default();
-        if let Some(in_flight) = name.lookup_in_flight() {
+        let entry = names.entry(host.clone()).or_default();
+        if let Some(in_flight) = entry.lookup_in_flight() {
             return in_flight.clone();
         }
         let (done_tx, in_flight) = watch::channel(());
-        name.in_flight = Some(in_flight.clone());
+        entry.in_flight = Some(in_flight.clone());
         drop(names);
         let resolver = Arc::clone(&self.resolver.read().unwrap_or_else(PoisonError::into_inner));
         let (cache, host) = (Arc::clone(self), host.clone());
@@ -196,20 +198,20 @@ impl HostNameCache {
                 None => Ok(Vec::new()),
             };
             let mut names = cache.names();
-            let name = names.entry(host.clone()).or_default();
-            name.in_flight = None;
+            let entry = names.entry(host.clone()).or_default();
+            entry.in_flight = None;
             let last_error = match resolved {
                 Ok(resolved) if !resolved.is_empty() => {
-                    name.addresses = resolved;
+                    entry.addresses = resolved;
                     None
                 }
                 Ok(_) => Some("it has no address".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
-            if let Some(reason) = last_error.as_ref().filter(|_| name.last_error.is_none()) {
+            if let Some(reason) = last_error.as_ref().filter(|_| entry.last_error.is_none()) {
                 tracing::warn!(%host, "the host name cannot be resolved: {reason}");
             }
-            name.last_error = last_error;
+            entry.last_error = last_error;
             drop(names);
             drop(done_tx);
         });
@@ -295,6 +297,6 @@ mod tests {
     async fn the_systems_hosts_file_is_read() {
         let names = Arc::<HostNameCache>::default();
         let resolved = names.resolve(&["localhost:7".parse().unwrap()]).await;
-        assert!(!resolved.is_empty() && resolved.iter().all(|one| one.ip().is_loopback()));
+        assert!(!resolved.is_empty() && resolved.iter().all(|address| address.ip().is_loopback()));
     }
 }

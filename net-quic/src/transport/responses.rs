@@ -146,8 +146,8 @@ impl ResponseQueue {
             return;
         };
         let max_bytes = self.frame_bytes_max.saturating_sub(PART_OVERHEAD_BYTES);
-        let buffer = rest.split_to(rest.len().min(PART_BYTES.min(max_bytes).max(1)));
-        self.large_response_bytes -= buffer.len();
+        let part = rest.split_to(rest.len().min(PART_BYTES.min(max_bytes).max(1)));
+        self.large_response_bytes -= part.len();
         let remaining = rest.len() as u64;
         if remaining > 0 {
             self.large_responses.push_back((id, rest));
@@ -157,7 +157,7 @@ impl ResponseQueue {
         ClientResponse::Part {
             id,
             left: remaining,
-            bytes: buffer,
+            bytes: part,
         }
         .encode(&mut self.buffer);
         let length = (self.buffer.len() - frame_start - PREFIX_BYTES) as u32;
@@ -213,7 +213,7 @@ mod tests {
 
     /// Drains the queue and returns the responses that a client would receive, in order.
     fn drain_responses(queue: &mut ResponseQueue, frame_bytes_max: usize) -> Vec<ClientResponse> {
-        let (mut received, mut parts) = (Vec::new(), ResponseAssembler::default());
+        let (mut received, mut assembler) = (Vec::new(), ResponseAssembler::default());
         while !queue.is_empty() {
             queue.refill();
             let mut splitter = FrameSplitter::new(frame_bytes_max as u32);
@@ -222,7 +222,7 @@ mod tests {
             while let Some(frame) = splitter.next().unwrap() {
                 match ClientResponse::decode(frame).unwrap() {
                     ClientResponse::Part { id, left, bytes } => {
-                        received.extend(parts.add(id, left, &bytes).unwrap());
+                        received.extend(assembler.add(id, left, &bytes).unwrap());
                     }
                     complete => received.push(complete),
                 }

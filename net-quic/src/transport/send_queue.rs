@@ -245,10 +245,10 @@ impl SendQueue {
         if state.stream.is_none() {
             return PushResult::Closed;
         }
-        let bytes_max = state.bytes_max;
+        let queue_bytes_max = state.bytes_max;
         match state.pending_frames.push(max_bytes, encode) {
             Ok(bytes) => {
-                let dropped = state.pending_frames.trim(bytes_max);
+                let dropped = state.pending_frames.trim(queue_bytes_max);
                 PushResult::Queued { bytes, dropped }
             }
             Err(length) => PushResult::Oversize(length),

@@ -224,10 +224,10 @@ async fn serve<G: Gateway>(
     } = established;
     let supports_views = version >= VIEWS_SINCE;
     let mut responses = ResponseWriter::new(send, hello.frame_bytes_max, supports_views);
-    let mut view = shared.view.subscribe();
+    let mut view_rx = shared.view.subscribe();
     // Send the current view to the new client first.
-    view.mark_changed();
-    let view_update = next_view(view, supports_views);
+    view_rx.mark_changed();
+    let view_update = next_view(view_rx, supports_views);
     tokio::pin!(view_update);
     // The groups that this client has addressed, and a leader watch for each.
     let (mut watched_groups, mut leader_changes) = (BTreeSet::new(), FuturesUnordered::new());
@@ -316,19 +316,19 @@ async fn serve<G: Gateway>(
                     return None;
                 }
             }
-            asked = read_requests(&mut frames), if is_reading && has_room => match asked {
+            read_result = read_requests(&mut frames), if is_reading && has_room => match read_result {
                 Ok(Some(read)) => requests = read.into_iter(),
                 Ok(None) => is_reading = false,
                 Err(close_reason) => return Some(close_reason).filter(|r| r.counter != Counter::PeersLost),
             },
-            (view, later) = &mut view_update, if is_reading && has_room => {
-                responses.add(&ClientResponse::Group { view });
-                view_update.set(next_view(later, supports_views));
+            (view_rx, next_view_rx) = &mut view_update, if is_reading && has_room => {
+                responses.add(&ClientResponse::Group { view: view_rx });
+                view_update.set(next_view(next_view_rx, supports_views));
             }
-            Some((group, next, led)) = leader_changes.next(), if is_reading && has_room => match next {
+            Some((group, next, leader_rx)) = leader_changes.next(), if is_reading && has_room => match next {
                 Some((epoch, leader)) => {
                     responses.add(&ClientResponse::Leads { group, epoch, leader });
-                    leader_changes.push(next_leader(group, led, next));
+                    leader_changes.push(next_leader(group, leader_rx, next));
                 }
                 // The replica has stopped. If another starts, the client's next request renews the
                 // watch.
@@ -351,7 +351,7 @@ type LeaderWatch = watch::Receiver<(Epoch, Option<NodeId>)>;
 /// stopped.
 async fn next_leader(
     group: GroupId,
-    mut leadership: LeaderWatch,
+    mut leader_rx: LeaderWatch,
     previous_leader: Option<(Epoch, NodeId)>,
 ) -> (GroupId, Option<(Epoch, NodeId)>, LeaderWatch) {
     let known_leader =
@@ -359,26 +359,26 @@ async fn next_leader(
     let is_new_leader = |leadership: &_| {
         known_leader(*leadership).is_some_and(|leadership| Some(leadership) != previous_leader)
     };
-    let next = leadership
+    let next = leader_rx
         .wait_for(is_new_leader)
         .await
         .map(|leadership| *leadership);
-    (group, next.ok().and_then(known_leader), leadership)
+    (group, next.ok().and_then(known_leader), leader_rx)
 }
 
 /// Waits for this node's view of its group to change. Never returns if the client's wire version
 /// has no group views.
 async fn next_view(
-    mut view: watch::Receiver<Option<GroupView>>,
+    mut view_rx: watch::Receiver<Option<GroupView>>,
     supports_views: bool,
 ) -> (GroupView, watch::Receiver<Option<GroupView>>) {
     loop {
-        if !supports_views || view.changed().await.is_err() {
+        if !supports_views || view_rx.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
-        let current_view = view.borrow_and_update().clone();
+        let current_view = view_rx.borrow_and_update().clone();
         if let Some(current_view) = current_view {
-            return (current_view, view);
+            return (current_view, view_rx);
         }
     }
 }

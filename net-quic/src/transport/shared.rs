@@ -183,9 +183,9 @@ impl Shared {
         for peer in self.peer_table.all() {
             if peer.is_member()
                 && !locations.contains_key(&peer.node)
-                && let Some(closed_connection) = peer.remove()
+                && let Some(connection) = peer.remove()
             {
-                closed_connection.close(close::CLOSED, b"no longer a member");
+                connection.close(close::CLOSED, b"no longer a member");
             }
         }
     }
@@ -203,14 +203,14 @@ impl Shared {
     /// Passes the addresses of the nodes to the emulated links.
     fn update_link_members(&self, locations: &SortedMap<NodeId, PeerLocation>) {
         let Some(link) = &self.link else { return };
-        let address_book = locations.iter().flat_map(|(node, location)| {
+        let node_addresses = locations.iter().flat_map(|(node, location)| {
             let cached = self
                 .host_names
                 .cached_addresses(&location.addresses)
                 .into_iter();
             cached.map(|address| (*node, address))
         });
-        link.set_members(address_book);
+        link.set_members(node_addresses);
     }
 
     /// Resolves `hosts` to socket addresses with fresh lookups.

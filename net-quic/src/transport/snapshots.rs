@@ -122,7 +122,7 @@ struct State {
 /// The state of incoming snapshot offers.
 #[derive(Default)]
 struct Offers {
-    /// The highest epoch of any accepted offer.
+    /// The epoch of the most recently accepted offer.
     epoch: Epoch,
     /// Incremented for each accepted offer and when the replica stops, which ends the previous
     /// `ReceivePermit`.

@@ -160,12 +160,12 @@ impl Stats {
     }
 
     pub(crate) fn record_received(&self, class: Class, messages: usize, bytes: usize) {
-        let (counter, bytes_counter) = match class {
+        let (messages_counter, bytes_counter) = match class {
             Class::Control => (Counter::ReceivedControl, Counter::ReceivedControlBytes),
             Class::Log => (Counter::ReceivedLog, Counter::ReceivedLogBytes),
             Class::Bulk => (Counter::ReceivedBulk, Counter::ReceivedBulkBytes),
         };
-        self.add(counter, messages as u64);
+        self.add(messages_counter, messages as u64);
         self.add(bytes_counter, bytes as u64);
     }
 

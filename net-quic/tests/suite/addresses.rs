@@ -114,12 +114,12 @@ async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     let (_silent_socket, silent_address) = unresponsive_address();
-    let names = FakeResolver::default();
-    names.set("one", &[silent_address, node_1.address]);
+    let resolver = FakeResolver::default();
+    resolver.set("one", &[silent_address, node_1.address]);
     let identity = ca.issue(Role::Client).unwrap();
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
-    client.set_resolver(Arc::new(names.clone()));
+    client.set_resolver(Arc::new(resolver.clone()));
     assert!(call_succeeds(&client).await);
 
     // The node moves, and its name is updated.
@@ -127,13 +127,13 @@ async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
     node_1.endpoint.close().await;
     let node_1 = start(moved_config);
     node_1.endpoint.serve(Echo, String::new);
-    names.set("one", &[node_1.address]);
+    resolver.set("one", &[node_1.address]);
     assert!(call_succeeds(&client).await);
 }
 
 /// A NAT between a client and a node, which changes the client's address on request. Returns the
 /// address that the client should dial.
-async fn spawn_nat(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAddr {
+async fn spawn_nat(node: SocketAddr, mut renumber_rx: mpsc::Receiver<()>) -> SocketAddr {
     let local = SocketAddr::from(([127, 0, 0, 1], 0));
     let inner_socket = UdpSocket::bind(local).await.unwrap();
     let mut outer_socket = UdpSocket::bind(local).await.unwrap();
@@ -150,7 +150,7 @@ async fn spawn_nat(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> Socket
                 Ok((length, _)) = outer_socket.recv_from(&mut inbound) => {
                     inner_socket.send_to(&inbound[..length], client).await.unwrap();
                 }
-                told = renumber.recv() => match told {
+                request = renumber_rx.recv() => match request {
                     Some(()) => outer_socket = UdpSocket::bind(local).await.unwrap(),
                     None => return,
                 },
@@ -198,9 +198,9 @@ async fn a_client_resolves_names_from_the_system_hosts_file() {
 #[tokio::test]
 async fn peers_find_each_other_by_name_and_again_after_a_move() {
     let ca = generate_ca();
-    let names = FakeResolver::default();
+    let resolver = FakeResolver::default();
     let use_host_names = |node: &Node| {
-        node.endpoint.set_resolver(Arc::new(names.clone()));
+        node.endpoint.set_resolver(Arc::new(resolver.clone()));
         let hosts = [(NodeId(1), host("one:7")), (NodeId(2), host("two:7"))];
         node.endpoint.set_hosts(hosts.into());
     };
@@ -208,14 +208,14 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
     // The name does not resolve yet, which must not delay the start.
     use_host_names(&node_1);
     use_host_names(&node_2);
-    names.set("one", &[node_1.address]);
-    names.set("two", &[node_2.address]);
+    resolver.set("one", &[node_1.address]);
+    resolver.set("two", &[node_2.address]);
     node_1.wait_for_connection(2).await;
 
     node_2.endpoint.close().await;
     assert_eq!(node_1.wait_for_unreachable_peer().await, NodeId(2));
     let mut node_2 = start(config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 2));
-    names.set("two", &[node_2.address]);
+    resolver.set("two", &[node_2.address]);
     node_1.wait_for_connection(2).await;
     node_1.send(2, Message::Beat { number: 2 });
     assert_eq!(
@@ -229,7 +229,7 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
 fn a_connection_from_behind_a_nat_survives_a_failed_replacement() {
     in_virtual_time(async {
         let ca = generate_ca();
-        let names = FakeResolver::default();
+        let resolver = FakeResolver::default();
         let start_short_lived = |id| {
             let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
             // The replacement has a quarter of this time to be established.
@@ -237,19 +237,19 @@ fn a_connection_from_behind_a_nat_survives_a_failed_replacement() {
             start(settings)
         };
         let (mut node_1, node_2) = (start_short_lived(1), start_short_lived(2));
-        names.set("one", &[node_1.address]);
-        node_2.endpoint.set_resolver(Arc::new(names.clone()));
+        resolver.set("one", &[node_1.address]);
+        node_2.endpoint.set_resolver(Arc::new(resolver.clone()));
         node_2
             .endpoint
             .set_hosts([(NodeId(1), host("one:7"))].into());
         node_2.wait_for_connection(1).await;
         // Dialing port 0 fails immediately.
-        names.set("one", &[([127, 0, 0, 1], 0).into()]);
+        resolver.set("one", &[([127, 0, 0, 1], 0).into()]);
         until("an attempt to replace it has failed", || {
             node_2.count(Counter::HandshakeFailed) > 0
         })
         .await;
-        names.set("one", &[node_1.address]);
+        resolver.set("one", &[node_1.address]);
         until("it is replaced", || {
             node_1.count(Counter::PeersConnected) >= 2
         })
@@ -258,23 +258,23 @@ fn a_connection_from_behind_a_nat_survives_a_failed_replacement() {
     });
 }
 
-/// `localhost` often has both. A failed handshake would send the operator looking for a bad
+/// `localhost` is often dual-stack. A failed handshake would send the operator looking for a bad
 /// certificate.
 #[tokio::test]
 async fn an_offline_dual_stack_node_does_not_count_as_a_failed_handshake() {
     let ca = generate_ca();
-    let names = FakeResolver::default();
+    let resolver = FakeResolver::default();
     let (_silent_socket, silent_address) = unresponsive_address();
     let ipv6_address = (Ipv6Addr::LOCALHOST, silent_address.port()).into();
-    names.set("two", &[ipv6_address, silent_address]);
+    resolver.set("two", &[ipv6_address, silent_address]);
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.handshake_deadline = Duration::from_millis(50);
     let node_1 = start(settings);
-    node_1.endpoint.set_resolver(Arc::new(names.clone()));
+    node_1.endpoint.set_resolver(Arc::new(resolver.clone()));
     node_1
         .endpoint
         .set_hosts([(NodeId(2), host("two:7"))].into());
-    let lookups = || names.lookups.load(SeqCst);
+    let lookups = || resolver.lookups.load(SeqCst);
     until("it has tried twice and starts over", || lookups() > 2).await;
     assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
 }

@@ -143,8 +143,8 @@ async fn check_backup_and_blank_node<A: LogProtocol<Options: Send>>() {
     let backup_file = dir.data(NodeId(1)).with_extension("backup");
     let (operator, options) = (dir.operator().unwrap(), BackupOptions::default());
     let backup = operator.backup(&backup_file, &options).await.unwrap();
-    let restored = backup_file.with_extension("restored");
-    let restored = recovery::restore::<A>(&backup, &restored, &free_addresses(1)).unwrap();
+    let restored_dir = backup_file.with_extension("restored");
+    let restored = recovery::restore::<A>(&backup, &restored_dir, &free_addresses(1)).unwrap();
     assert_eq!(start_and_increment::<A>(&restored).await, 12);
 
     assert_eq!(write_commands(&dir, 9).await, 20);
@@ -236,13 +236,13 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
     }
     assert!(!survivors.iter().any(Survivor::needs_state));
     let new_dir = dir.path().join("one");
-    let new_dir = recovery::recover_with_state::<A, _>(
+    let recovered = recovery::recover_with_state::<A, _>(
         &survivors[0],
         state.deep_copy(),
         &new_dir,
         &addresses,
     );
-    assert_eq!(start_and_increment::<A>(&new_dir.unwrap()).await, 5);
+    assert_eq!(start_and_increment::<A>(&recovered.unwrap()).await, 5);
 
     // The shorter log comes with a state that is ahead of both.
     let mut newest_state = state.deep_copy();
@@ -254,8 +254,8 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
         ))
     });
     let (source, new_dir) = (Source::Survivors(&survivors), dir.path().join("two"));
-    let new_dir = recovery::create_cluster::<A>(source, &new_dir, &free_addresses(1), options);
-    assert_eq!(start_and_increment::<A>(&new_dir.unwrap()).await, 6);
+    let recovered = recovery::create_cluster::<A>(source, &new_dir, &free_addresses(1), options);
+    assert_eq!(start_and_increment::<A>(&recovered.unwrap()).await, 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,16 +291,16 @@ async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log(
 
     let (new_dir, addresses) = (data_dir.with_extension("recovered"), free_addresses(1));
     let is_known_committed = state.applied() <= survivor.committed();
-    let new_dir =
+    let new_cluster =
         recovery::recover_with_state::<Raft, _>(&survivor, state, &new_dir, &addresses).unwrap();
-    let node = new_dir
+    let node = new_cluster
         .start::<Raft, _>(NodeId(1), Counter::default())
         .await
         .unwrap();
-    let is_expired = call(&new_dir, 1).await == Answer::Refused(Refusal::SessionExpired);
+    let is_expired = call(&new_cluster, 1).await == Answer::Refused(Refusal::SessionExpired);
     // On a stalled machine the idle leader may have recorded its commit index in time.
     assert_eq!(is_expired, !is_known_committed);
-    assert_eq!(write_commands(&new_dir, 1).await, 12);
+    assert_eq!(write_commands(&new_cluster, 1).await, 12);
     node.shutdown().await.unwrap();
 }
 
@@ -363,20 +363,23 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     };
     let error = recover(|group| 2 - group).unwrap_err();
     assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
-    let new_dir = recover(|group| group - 1).unwrap();
+    let new_cluster = recover(|group| group - 1).unwrap();
 
     // An old state would skip the new log's commands, even if it does not store its owner.
     states.iter().for_each(|state| state.stored().owner = None);
-    let (host, replicas) = start_host(&new_dir, &states).await;
+    let (host, replicas) = start_host(&new_cluster, &states).await;
     assert!(
         replicas
             .iter()
             .all(|replica| matches!(replica, Err(StartError::ForeignState { .. })))
     );
     host.shutdown().await;
-    let (host, _replicas) = start_host(&new_dir, &Default::default()).await;
+    let (host, _replicas) = start_host(&new_cluster, &Default::default()).await;
     assert_eq!(
-        (increment(&new_dir, 1).await, increment(&new_dir, 2).await),
+        (
+            increment(&new_cluster, 1).await,
+            increment(&new_cluster, 2).await
+        ),
         ("4".into(), "5".into())
     );
     host.shutdown().await;

@@ -29,7 +29,7 @@ use std::{
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// The built-in store. A test can change it through a clone, past the log.
+/// The built-in store. A test can change it through a clone, bypassing the log.
 #[derive(Clone, Default)]
 struct Store(Arc<Mutex<KeyValue>>);
 
@@ -144,8 +144,8 @@ async fn each_group_of_a_host_is_compared_on_its_own() {
     states[1].apply(Index(1), &put("planted"));
     let operator = cluster.client(Role::Operator);
 
-    let report = operator.group(GroupId(7));
-    let report = report.compare_checksums(WAIT_LIMIT).await.unwrap();
+    let group_operator = operator.group(GroupId(7));
+    let report = group_operator.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert_eq!(report.diverged(), [NodeId(2)], "{report}");
     until("the host raises the metric of that group", || {
         let metrics = cluster.hosts[&2].metrics();
@@ -154,8 +154,8 @@ async fn each_group_of_a_host_is_compared_on_its_own() {
     .await;
 
     // The state machine of this group has no checksum.
-    let report = operator.group(GroupId(8));
-    let report = report.compare_checksums(WAIT_LIMIT).await.unwrap();
+    let group_operator = operator.group(GroupId(8));
+    let report = group_operator.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert_eq!(report.unknown(), NODES, "{report}");
     assert!(!report.all_agree());
     let metrics = cluster.hosts[&2].metrics();

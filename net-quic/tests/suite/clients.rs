@@ -119,12 +119,12 @@ async fn callers_that_are_woken_together_share_their_packets() {
         let client = client.clone();
         callers.spawn(async move {
             for call_number in 0..CALLS_PER_CALLER {
-                let (id, call_number, body) = (
+                let (id, sequence, body) = (
                     ClientId(caller.into()),
                     Sequence(call_number),
                     "a body".into(),
                 );
-                let call = client.call_at(NodeId(1), id, call_number, body, WAIT_LIMIT);
+                let call = client.call_at(NodeId(1), id, sequence, body, WAIT_LIMIT);
                 call.await.unwrap();
             }
         });
@@ -379,7 +379,7 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
     gate.add_permits(1);
     assert_eq!(call.await.unwrap(), Ok(echo_response(1, b"")));
     close_task.await.unwrap();
-    let timed_out = client
+    let late_result = client
         .call_at(
             NodeId(1),
             ClientId(1),
@@ -388,7 +388,10 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
             SHORT_TIMEOUT,
         )
         .await;
-    assert!(!timed_out.unwrap_err().is_unknown(), "no node is reachable");
+    assert!(
+        !late_result.unwrap_err().is_unknown(),
+        "no node is reachable"
+    );
 }
 
 /// At the limit the node stops reading, so further requests wait at the client.

@@ -307,10 +307,10 @@ async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     for (node, host) in &hosts {
         let settings = settings_at::<Raft>(&cluster, *node, host.to_string().parse().unwrap());
         let started = cluster.start_with(settings, limits, CommandCounter::default());
-        let started = started.await.unwrap();
-        started.set_hosts(hosts.iter().cloned().collect());
+        let replica = started.await.unwrap();
+        replica.set_hosts(hosts.iter().cloned().collect());
         client.set_host(*node, host.clone());
-        nodes.push(started);
+        nodes.push(replica);
     }
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);

@@ -31,11 +31,16 @@ fn start_rejecting_node(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
 async fn a_client_tries_the_nodes_listed_after_an_unreachable_node() {
     let ca = generate_ca();
     let [node_1, node_3] = [1, 3].map(|id| start_rejecting_node(&ca, id, Refusal::NotLeader(None)));
-    let node_2 = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let silent_socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let node_4 = node(&ca, 4, 1);
     node_4.endpoint.serve(Echo, String::new);
-    let node_2 = node_2.local_addr().unwrap();
-    let addresses = [node_1.address, node_2, node_3.address, node_4.address];
+    let silent_address = silent_socket.local_addr().unwrap();
+    let addresses = [
+        node_1.address,
+        silent_address,
+        node_3.address,
+        node_4.address,
+    ];
     let addresses = (1..).map(NodeId).zip(addresses).collect();
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();

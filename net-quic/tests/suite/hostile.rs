@@ -490,8 +490,8 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
         let raw_client =
             hostile::dial(endpoint.clone(), node_1.address, target, client_config).await;
         let raw_client = raw_client.unwrap();
-        let _streams = raw_client.begin(&raw::hello(0, 0).frame()).await.unwrap();
-        connections.push((raw_client, _streams));
+        let streams = raw_client.begin(&raw::hello(0, 0).frame()).await.unwrap();
+        connections.push((raw_client, streams));
     }
     until("those above the limit are turned away", || {
         node_1.count(Counter::TurnedAway) == 51
@@ -601,17 +601,17 @@ fn the_quic_library_is_not_older_than_its_advisories() {
         split_version(rest.split_once('"').unwrap().0)
     };
     let lock_lines: Vec<&str> = include_str!("../../../Cargo.lock").lines().collect();
-    let locked = lock_lines
+    let package_line = lock_lines
         .iter()
         .position(|line| *line == "name = \"quinn-proto\"");
-    let locked = parse_version(lock_lines[locked.unwrap() + 1]);
+    let locked_version = parse_version(lock_lines[package_line.unwrap() + 1]);
     let mut manifest = include_str!("../../../Cargo.toml").lines();
     let required_version = parse_version(
         manifest
             .find(|line| line.starts_with("quinn-proto"))
             .unwrap(),
     );
-    for version in [locked, required_version] {
+    for version in [locked_version, required_version] {
         assert!(version >= vec![0, 11, 19], "quinn-proto {version:?}");
     }
     let versions = lock_lines

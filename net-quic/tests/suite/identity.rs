@@ -69,14 +69,14 @@ async fn assert_rejected(
 }
 
 async fn check_dial_is_rejected(
-    identity: impl FnOnce(&ClusterCa) -> Identity,
+    issue_identity: impl FnOnce(&ClusterCa) -> Identity,
     alpn: &[u8],
     first_bytes: &[u8],
     counter: Counter,
 ) {
     let ca = generate_ca();
     let mut node_1 = node(&ca, 1, 1);
-    let identity = identity(&ca);
+    let identity = issue_identity(&ca);
     let raw_client = dial_and_send(&node_1, &identity, alpn, first_bytes).await;
     assert_rejected(&ca, &mut node_1, raw_client, counter).await;
 }
@@ -294,7 +294,7 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
         (&[0, 0, 0, 0], Counter::Undecodable),
         (&[3, 0, 0, 0, 1, 99, 1], Counter::Undecodable), // an unknown kind
         (&[4, 0, 0, 0, 1, 1, 5, 5], Counter::Undecodable), // a byte left over
-        (&[2, 0, 0, 0, 1, 1], Counter::Undecodable),     // cut short inside
+        (&[2, 0, 0, 0, 1, 1], Counter::Undecodable),     // a truncated message
         (&[2, 0, 0, 0, 0xff, 0xff], Counter::Undecodable), // no group
     ];
     for (bytes, counter) in cases {
@@ -354,7 +354,7 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
         payload: vec![1; 64 << 10].into(),
     };
     message.encode(&mut payload);
-    // Of group 1.
+    // Prefix the frame with group ID 1.
     payload.insert(0, 1);
     let mut stream = raw_client.control(&[]).await.unwrap();
     for chunk in raw::frame(&payload).chunks(4 << 10) {

@@ -262,11 +262,8 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
 async fn starting_a_node_before_joining_fails_with_the_remedy() {
     let cluster = TestDir::new(1);
     let started = cluster.start::<Raft, _>(NodeId(2), CommandHistory::default());
-    let start_result = started.await.unwrap_err();
-    assert!(
-        start_result.to_string().contains("`ClusterDir::join`"),
-        "{start_result}"
-    );
+    let error = started.await.unwrap_err();
+    assert!(error.to_string().contains("`ClusterDir::join`"), "{error}");
 }
 
 /// Otherwise the group would record an address that every node ignores.

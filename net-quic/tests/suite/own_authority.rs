@@ -24,7 +24,7 @@ struct ExternalCa {
 
 impl ExternalCa {
     fn new() -> Self {
-        let [(root_pem, root_key), (intermediate_pem, key)] =
+        let [(root_params, root_key), (intermediate_params, key)] =
             ["root", "intermediate"].map(|name| {
                 let mut params = CertificateParams::default();
                 params.distinguished_name.push(DnType::CommonName, name);
@@ -32,11 +32,11 @@ impl ExternalCa {
                 (params, KeyPair::generate().unwrap())
             });
         let intermediate_certificate =
-            intermediate_pem.signed_by(&key, &Issuer::from_params(&root_pem, &root_key));
+            intermediate_params.signed_by(&key, &Issuer::from_params(&root_params, &root_key));
         Self {
-            root_pem: root_pem.self_signed(&root_key).unwrap().pem(),
+            root_pem: root_params.self_signed(&root_key).unwrap().pem(),
             intermediate_pem: intermediate_certificate.unwrap().pem(),
-            issuer: Issuer::new(intermediate_pem, key),
+            issuer: Issuer::new(intermediate_params, key),
         }
     }
 

@@ -239,8 +239,8 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
         let identity = identity.unwrap_or_else(|error| panic!("{key_format}: {error}"));
         // The key is saved in its original format, and still works.
         directory.save(&identity);
-        let certificate = (directory.file("node.pem"), directory.file("node.key"));
-        let reloaded = Identity::load(&certificate.0, &certificate.1, &openssl_fixture("ca.pem"));
+        let saved_files = (directory.file("node.pem"), directory.file("node.key"));
+        let reloaded = Identity::load(&saved_files.0, &saved_files.1, &openssl_fixture("ca.pem"));
         assert_eq!(reloaded.unwrap().key(), identity.key(), "{key_format}");
         let bind_result = Endpoint::bind(EndpointConfig {
             node: NodeId(3),

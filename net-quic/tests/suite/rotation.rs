@@ -194,18 +194,21 @@ async fn a_client_rejects_a_node_that_any_of_its_lists_names() {
 async fn an_old_certificate_that_the_new_authority_revoked_is_rejected_before_it_is_served() {
     let (old_ca, new_ca) = (generate_ca(), generate_ca());
     let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
-    let node = node_identity(&old_ca, 2).trusting(both_roots.clone());
-    let client = old_ca
+    let peer_identity = node_identity(&old_ca, 2).trusting(both_roots.clone());
+    let client_identity = old_ca
         .issue(Role::Client)
         .unwrap()
         .trusting(both_roots.clone());
     let crl = new_ca
-        .revoke(&[&node.chain()[0], &client.chain()[0]])
+        .revoke(&[&peer_identity.chain()[0], &client_identity.chain()[0]])
         .unwrap();
     let own_identity = node_identity(&new_ca, 1)
         .trusting(both_roots)
         .revoking(vec![crl]);
-    let (node_1, node_2) = (start(config(own_identity, 1, 1)), start(config(node, 2, 1)));
+    let (node_1, node_2) = (
+        start(config(own_identity, 1, 1)),
+        start(config(peer_identity, 2, 1)),
+    );
     node_1.endpoint.serve(Echo, String::new);
     exchange_addresses(&[&node_1, &node_2]);
     until("the node is rejected", || {
@@ -213,7 +216,7 @@ async fn an_old_certificate_that_the_new_authority_revoked_is_rejected_before_it
     })
     .await;
     let addresses = [(NodeId(1), node_1.address)].into();
-    let client = Client::connect(addresses, &client, Limits::default(), None).unwrap();
+    let client = Client::connect(addresses, &client_identity, Limits::default(), None).unwrap();
     let rejection = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     assert!(rejection.to_string().contains("was revoked"), "{rejection}");
     assert_eq!(node_1.count(Counter::PeersConnected), 0);

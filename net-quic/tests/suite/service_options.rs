@@ -1,4 +1,4 @@
-//! Options of the protocol that configure the service, on every way to start a node.
+//! Options of the protocol that configure the service, however a node is started.
 #![allow(clippy::unwrap_used)]
 
 use crate::application_names::create_cluster;

@@ -71,8 +71,8 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
 
     // `repeat` resumes a call that was dropped before it was polled.
     drop(session.call(&Command::Append));
-    let (second_index, applied) = session.repeat().await.unwrap();
-    assert_eq!(applied, [first_reply.0, second_index]);
+    let (second_index, applied_indexes) = session.repeat().await.unwrap();
+    assert_eq!(applied_indexes, [first_reply.0, second_index]);
 
     let error = session.call(&Command::Unencodable).await.unwrap_err();
     assert!(!error.is_unknown(), "{error}");

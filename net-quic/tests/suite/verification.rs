@@ -144,10 +144,10 @@ async fn reload_rejects_a_new_revoked_certificate_but_always_applies_a_crl() {
         .revoke(&[&current_identity.chain()[0], &next_identity.chain()[0]])
         .unwrap();
     let node_1 = start(config(current_identity.clone(), 1, 1));
-    let error = node_1
+    let result = node_1
         .endpoint
         .reload(&next_identity.revoking(vec![crl.clone()]));
-    let error = error.unwrap_err().to_string();
+    let error = result.unwrap_err().to_string();
     assert!(error.contains("has been revoked"), "{error}");
     node_1
         .endpoint

@@ -149,7 +149,7 @@ fn px_02_an_acceptance_survives_a_crash() {
     assert_eq!(cluster.chosen_value(3, second), Some(&b"x"[..]));
 }
 
-/// PX-03: ballots carry the boot, so promises to an earlier run count for nothing.
+/// PX-03: ballots carry the boot number, so promises to an earlier incarnation are ignored.
 #[test]
 fn px_03_a_restarted_proposer_never_uses_a_ballot_twice() {
     let mut cluster = cluster(3);

@@ -96,7 +96,7 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
     let live_bytes = node.log.bytes;
     let (mut reclaim_request, mut passes, mut peak_log_bytes) = (None, 0, 0);
     for version in 1..=60_000 {
-        // Before and after all others.
+        // The two hot keys are the lowest and the highest.
         node.accept(version % 2 * (KEYS + 1), version, &hot_value);
         peak_log_bytes = peak_log_bytes.max(node.log.bytes);
         if version % 1_000 > 0 {

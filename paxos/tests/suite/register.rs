@@ -8,7 +8,7 @@ use consensus_core::{
 };
 use paxos::{Message, Timer};
 
-/// A quiet read takes one round trip and writes nothing.
+/// An uncontended read takes one round trip and writes nothing.
 #[test]
 fn an_uncontended_read_takes_one_round_trip() {
     let mut cluster = cluster(3);
@@ -90,7 +90,7 @@ fn a_read_waits_for_a_living_proposer() {
 }
 
 /// A newer version that is only promised replaces nothing: the value before it is found, in a
-/// second round in which all reports are younger than its choice.
+/// second round in which all reports were made after it was chosen.
 #[test]
 fn a_promise_for_the_next_version_hides_nothing() {
     let mut cluster = cluster(3);

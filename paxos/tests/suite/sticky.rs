@@ -34,10 +34,10 @@ fn the_option_requires_turns() {
     assert_eq!(parsed_options, sticky_options());
     parsed_options.set("sticky", "off").unwrap();
     assert_eq!(parsed_options, Options::default());
-    let error =
+    let result =
         options::apply::<Paxos>(&mut parsed_options, [("sticky", "on"), ("backoff", "none")]);
     assert!(
-        error
+        result
             .unwrap_err()
             .to_string()
             .contains("requires backoff=turns")

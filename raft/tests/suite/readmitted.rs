@@ -211,7 +211,7 @@ fn a_node_that_has_missed_a_change_stops_raising_its_term() {
 /// and is down. Node 1 needs three of four votes, and node 4 has the more recent log.
 #[test]
 fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
-    let run = |index, term, members: Option<Membership>| {
+    let append_record = |index, term, members: Option<Membership>| {
         let place = Place {
             first: Index(index),
             epoch: Epoch::of_term(term),
@@ -226,9 +226,14 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
         Record::Append { run }
     };
     let unnamed_disk = DiskId::default();
-    let add_learner_record = run(1, 1, Some(members(&[1, 2, 3], &[4], unnamed_disk)));
-    let promotion_record = run(2, 1, Some(members(&[1, 2, 3, 4], &[], unnamed_disk)));
-    let logs = [Some(promotion_record), None, None, Some(run(2, 2, None))];
+    let add_learner_record = append_record(1, 1, Some(members(&[1, 2, 3], &[4], unnamed_disk)));
+    let promotion_record = append_record(2, 1, Some(members(&[1, 2, 3, 4], &[], unnamed_disk)));
+    let logs = [
+        Some(promotion_record),
+        None,
+        None,
+        Some(append_record(2, 2, None)),
+    ];
     let nodes = logs.into_iter().zip(1..).map(|(second_entry, node)| {
         let (term, vote) = (2, None);
         let common_records = [Record::HardState { term, vote }, add_learner_record.clone()];

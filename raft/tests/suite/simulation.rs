@@ -19,7 +19,7 @@ fn replay_hint(outcome: &Outcome) -> String {
     )
 }
 
-/// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
+/// Safety under faults, then progress after healing, then a linearizable history: every seed.
 #[test]
 fn three_hundred_seeds_keep_every_guarantee() {
     let totals = seeds_keep_every_guarantee::<Raft>(0..300);
@@ -39,7 +39,7 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
         ..Settings::default()
     };
     let trace_patterns = [
-        "Append { run: [", // with `Membership` behind it
+        "Append { run: [", // followed by `Membership`
         "MembersChanged",
         "TimeoutNow",
         "Restore(",

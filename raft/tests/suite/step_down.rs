@@ -39,8 +39,8 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
         let (peer, id) = (old_leader, SnapshotId(1));
         let progress_report = Request::SnapshotProgress { peer, id, bytes };
         let node_index = usize::from(others[0].0) - 1;
-        let input = world.input(node_index, Input::Request(progress_report));
-        input.expect("no violation");
+        let input_result = world.input(node_index, Input::Request(progress_report));
+        input_result.expect("no violation");
         let new_leader = leader_known_to(&world, others[0]);
         if new_leader.is_some_and(|new_leader| new_leader != old_leader)
             && new_leader == leader_known_to(&world, others[1])

@@ -279,7 +279,7 @@ fn repair_and_count_rejections(leader: &[u64], follower: &[u64]) -> usize {
             let indexes = run.first().0..;
             indexes
                 .zip(run.iter())
-                .map(|(position, entry)| (Index(position), entry.to_vec()))
+                .map(|(index, entry)| (Index(index), entry.to_vec()))
         });
         entries.collect()
     };

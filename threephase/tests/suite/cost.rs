@@ -14,7 +14,7 @@ const MESSAGE_DELAY: Duration = Duration::from_millis(1);
 /// Short enough not to reorder events, so that the time of an event shows its delays and syncs.
 const SYNC_LATENCY: Duration = Duration::from_micros(1);
 
-/// One transaction over nodes `first_participant` to `first + n - 1`; all vote yes, except optionally the last.
+/// One transaction over `n` nodes from `first_participant` on; all vote yes, except optionally the last.
 /// Node 1 coordinates.
 fn measure_cost(mode: Mode, first_participant: u16, n: u16, all_vote_yes: bool) -> Bill {
     let options = Options {
@@ -49,7 +49,7 @@ fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
     (nanos / delay, nanos % delay / sync)
 }
 
-/// Records, of which forced, and messages of each node.
+/// Each node's counts of records, forced records and messages.
 fn counts_per_node(cost: &Bill) -> Vec<(u64, u64, u64)> {
     let counts = cost.counts.iter();
     counts
@@ -111,10 +111,10 @@ fn a_co_located_coordinator_saves_one_message_per_round() {
 #[test]
 fn quorum_mode_costs_no_extra_messages() {
     for n in [3, 5, 7] {
-        for first in [1, 2] {
+        for first_participant in [1, 2] {
             let (quorum, classic) = (
-                measure_cost(Mode::Quorum, first, n, true),
-                measure_cost(Mode::Classic, first, n, true),
+                measure_cost(Mode::Quorum, first_participant, n, true),
+                measure_cost(Mode::Classic, first_participant, n, true),
             );
             assert_eq!(quorum.outcome, Some(Outcome::Commit));
             assert_eq!(quorum.messages(), classic.messages());

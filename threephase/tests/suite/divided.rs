@@ -1,5 +1,5 @@
-//! Why E3PC needs its two rules \[KeidarDolev98\]: where one is broken, a quorum commits beside another
-//! that aborts. The bugs have to be planted for that: `cargo test -p threephase --features faults`.
+//! Why E3PC needs its two rules \[KeidarDolev98\]: without either, one quorum commits while another
+//! aborts. The tests need injected bugs: `cargo test -p threephase --features faults`.
 #![cfg(feature = "faults")]
 
 use consensus_core::{

@@ -33,7 +33,7 @@ fn a_full_participant_does_not_grow() {
     assert_eq!(cluster.node(1).protocol.status().live, 1);
 }
 
-/// The others would hold locks until the votes are late, and their coordinator would remember each transaction until the lost node
+/// The others would hold locks until the vote timeout, and their coordinator would remember each transaction until the lost node
 /// is back.
 #[test]
 fn no_participant_works_while_another_is_unreachable() {

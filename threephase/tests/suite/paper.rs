@@ -212,7 +212,7 @@ fn a_recovered_participant_inquires_whether_or_not_pre_committed() {
     }
 }
 
-/// After a total failure \[Skeen81\] the first ones back wait for the last to fail: TH-11.
+/// After a total failure \[Skeen81\] recovered sites wait for the last site to fail: TH-11.
 #[test]
 fn after_a_total_failure_no_site_decides_before_all_are_back() {
     let mut cluster = cluster(4, Mode::Classic);
@@ -240,7 +240,7 @@ fn after_a_total_failure_no_site_decides_before_all_are_back() {
     );
 }
 
-/// A partition in the second phase: node 2 is ready and alone with the coordinator, 3 and 4 are not.
+/// A partition in the second phase: only node 2 is pre-committed, and it is cut off from 3 and 4.
 fn partitioned_cluster(mode: Mode) -> Cluster {
     let mut cluster = cluster(4, mode);
     cluster.begin(1, &[2, 3, 4]);
@@ -359,9 +359,9 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
             cluster.network.clear();
         }
         // Nodes 2, 3 and 5 reconnect.
-        let partition = [1, 4];
+        let isolated_nodes = [1, 4];
         for candidate in [5, 3, 2] {
-            campaign(&mut cluster, candidate, &partition);
+            campaign(&mut cluster, candidate, &isolated_nodes);
         }
         let final_outcomes = outcomes(&mut cluster, &[2, 3, 5]);
         assert_eq!(
@@ -387,7 +387,7 @@ fn the_newest_attempt_in_a_quorum_counts() {
     let mut cluster = cluster(4, Mode::Quorum);
     cluster.begin(1, &[2, 3, 4]);
     run_until_pre_commit(&mut cluster);
-    // Node 2 is ready to commit; 3 is elected by 4 and itself, and is ready to abort alone.
+    // Node 2 pre-commits. Node 3 is elected by 4 and itself, and is the only one to pre-abort.
     cluster.deliver_to(2);
     cluster.network.clear();
     cluster.expire(3, Timer::Participant(T));
@@ -422,7 +422,7 @@ fn an_orphan_of_the_resource_is_aborted_and_a_commit_is_not() {
         cluster.ask(2, Request::FoundPrepared { transactions });
         assert_eq!(cluster.outcome(2, T), Some(Outcome::Commit));
         assert_eq!(cluster.outcome(2, first(9)), Some(Outcome::Abort));
-        // Aborted here, and prepared by a database that was slower than that.
+        // A slow database prepares a transaction that this node has already aborted.
         cluster.refusing = vec![1];
         cluster.begin(2, &[1, 2]);
         cluster.settle();
@@ -469,7 +469,7 @@ fn done_may_be_sent_twice() {
     assert_eq!(cluster.node(1).protocol.status().live, 0);
 }
 
-/// Every kind of message and record round-trips through its encoding.
+/// Sample messages and a record round-trip through their encoding.
 #[test]
 fn messages_and_records_round_trip() {
     let (transaction, epoch) = (

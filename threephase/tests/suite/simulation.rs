@@ -16,7 +16,7 @@ fn run_seed(seed: u64, mode: Mode, settings: &Settings) -> Outcome {
     )
 }
 
-/// Sets the bound that matches a drawn `mode`.
+/// Overrides the randomly drawn mode, and sets a bound that suits `mode`.
 fn force_mode(options: &mut Options, mode: Mode) {
     if options.mode != mode {
         options.mode = mode;
@@ -27,11 +27,11 @@ fn force_mode(options: &mut Options, mode: Mode) {
     }
 }
 
-fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, kinds: usize) {
+fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, fault_kinds: usize) {
     let totals = hold::<ThreePhase>(seeds, &Settings::default(), &|options| {
         force_mode(options, mode)
     });
-    totals.assert_busy(kinds, 5_000);
+    totals.assert_busy(fault_kinds, 5_000);
 }
 
 /// AC1 to AC5 in a synchronous network whose nodes crash and restart.

@@ -144,8 +144,8 @@ impl TwoPhase {
             return false;
         };
         let work = live.phase.large_work(self.config.node());
-        let work = work.map(|(node, _)| node);
-        let disconnected_nodes: Vec<_> = work
+        let recipients = work.map(|(node, _)| node);
+        let disconnected_nodes: Vec<_> = recipients
             .filter(|node| !self.known_boots.contains_key(node))
             .collect();
         let Some(node) = disconnected_nodes.first().copied() else {
@@ -174,16 +174,16 @@ impl TwoPhase {
         let Phase::Greeting { work } = &mut live.phase else {
             return;
         };
-        let boot = |node: &NodeId| self.known_boots.get(node).copied();
-        if work.keys().any(|node| boot(node).is_none()) {
-            for node in work.keys().filter(|node| boot(node).is_none()) {
+        let boot_of = |node: &NodeId| self.known_boots.get(node).copied();
+        if work.keys().any(|node| boot_of(node).is_none()) {
+            for node in work.keys().filter(|node| boot_of(node).is_none()) {
                 effects.send_early(*node, Message::Greet {}, Early::Authority(Lsn::ZERO));
             }
             return;
         }
         let participants: Vec<_> = work
             .keys()
-            .map(|node| (*node, boot(node).unwrap_or_default()))
+            .map(|node| (*node, boot_of(node).unwrap_or_default()))
             .collect();
         let work = core::mem::take(work);
         let me = self.config.node();
@@ -385,8 +385,9 @@ impl TwoPhase {
             } => {
                 // Ignore the vote of an older incarnation once a newer one has been asked. If that
                 // vote is durable, the newer incarnation repeats it.
-                let is_older =
-                    |(node, prepared_boot): &(NodeId, Boot)| *node == from && boot < *prepared_boot;
+                let is_older = |(node, addressed_boot): &(NodeId, Boot)| {
+                    *node == from && boot < *addressed_boot
+                };
                 if participants.iter().any(is_older) || !missing.contains_key(&from) {
                     return;
                 }
@@ -461,8 +462,8 @@ impl TwoPhase {
     }
 
     /// Resends `Prepare` to a participant that restarted before its vote arrived, because the new
-    /// incarnation knows the request only if it is in its log. Also resends the `lost_transactions`
-    /// transactions, whose work was lost with the connection.
+    /// incarnation knows the request only if it is in its log. Also resends it for
+    /// `lost_transactions`, whose work was lost with the connection.
     fn reprepare(
         &mut self,
         node: NodeId,
@@ -480,13 +481,13 @@ impl TwoPhase {
                 ..
             } = &mut live.phase
                 && missing.contains_key(&node)
-                && let Some((_, prepared_boot)) = participants
+                && let Some((_, addressed_boot)) = participants
                     .iter_mut()
                     .find(|(participant, _)| *participant == node)
-                && (*prepared_boot < boot || lost_transactions.contains(transaction))
+                && (*addressed_boot < boot || lost_transactions.contains(transaction))
             {
-                let to = (*prepared_boot >= boot).then_some(node);
-                *prepared_boot = boot.max(*prepared_boot);
+                let to = (*addressed_boot >= boot).then_some(node);
+                *addressed_boot = boot.max(*addressed_boot);
                 pending_prepares.push((*transaction, to));
             }
         }

@@ -68,7 +68,7 @@ impl Commits {
         let on_other_servers = self
             .on_other_servers
             .iter()
-            .filter(|(t, _)| self.is_newest(**t));
+            .filter(|(t, _)| self.is_recent(**t));
         CommitsSnapshot {
             history: self.history().into(),
             commits: commits.collect(),
@@ -104,10 +104,10 @@ impl Commits {
             self.needs_checkpoint |= !snapshot.history.is_empty();
         }
         self.set_history(history);
-        let lost_before = self.lost.len();
+        let previous_lost_count = self.lost.len();
         self.lost
             .retain(|transaction, _| !present.contains(transaction));
-        self.needs_checkpoint |= self.lost.len() < lost_before || !missing.is_empty();
+        self.needs_checkpoint |= self.lost.len() < previous_lost_count || !missing.is_empty();
         let oldest = snapshot.commits.first();
         for transaction in missing {
             let is_oldest = snapshot.has_forgotten && Some(transaction) == oldest;

@@ -58,7 +58,7 @@ struct ClaimState<D: Dialect> {
     taken_since: Option<Instant>,
     /// The other participant is alive. This one never claims the name again, because it would
     /// mistake the other's prepared transactions for its own.
-    is_taken: bool,
+    is_permanently_taken: bool,
 }
 
 /// The connection that holds the name, borrowed for one job. Dropping it closes the connection.
@@ -86,7 +86,7 @@ impl<D: Dialect> Default for Claim<D> {
                 session: None,
                 backend: None,
                 taken_since: None,
-                is_taken: false,
+                is_permanently_taken: false,
             }),
             is_released: AtomicBool::new(false),
             failed_claims: AtomicU64::new(0),
@@ -131,7 +131,7 @@ impl<D: Dialect> Database<D> {
     }
 
     async fn claim_name(&self, state: &mut ClaimState<D>) -> Result<D::Session, D::Error> {
-        if state.is_taken {
+        if state.is_permanently_taken {
             return Err(self.dialect.name_taken_error());
         }
         let mut session = self.dialect.connect().await?;
@@ -144,7 +144,7 @@ impl<D: Dialect> Database<D> {
         if !self.dialect.claim(&mut session, &name).await? {
             self.claim.failed_claims.fetch_add(1, SeqCst);
             let since = *state.taken_since.get_or_insert_with(Instant::now);
-            state.is_taken = since.elapsed() > presumed_alive_after(&self.limits);
+            state.is_permanently_taken = since.elapsed() > presumed_alive_after(&self.limits);
             return Err(self.dialect.name_taken_error());
         }
         state.taken_since = None;
@@ -161,11 +161,11 @@ mod tests {
     /// its name.
     #[test]
     fn a_failed_participant_loses_its_name_before_being_presumed_alive() {
-        for (work, sweep) in [(20, 5), (2, 1), (60, 5), (20, 60), (1200, 600)] {
+        for (work_secs, sweep_secs) in [(20, 5), (2, 1), (60, 5), (20, 60), (1200, 600)] {
             let limits = Limits {
                 connections: 8,
-                work_timeout: Duration::from_secs(work),
-                sweep_interval: Duration::from_secs(sweep),
+                work_timeout: Duration::from_secs(work_secs),
+                sweep_interval: Duration::from_secs(sweep_secs),
             };
             let released_within = claim_idle_timeout(&limits) + Duration::from_secs(1 + 3);
             assert!(

@@ -129,7 +129,7 @@ impl Commits {
     }
 
     /// Whether `transaction` is among the remembered newest commits.
-    pub(super) fn is_newest(&self, transaction: Transaction) -> bool {
+    pub(super) fn is_recent(&self, transaction: Transaction) -> bool {
         self.remembered_set.contains(&transaction)
     }
 
@@ -182,11 +182,11 @@ impl Commits {
         };
         self.order.remove(position);
         // Both counters refer to a prefix of `order`.
-        let pending_checkpoint = self
+        let pending_covered_count = self
             .pending_checkpoint
             .as_mut()
             .map(|pending_checkpoint| &mut pending_checkpoint.covered_count);
-        for covered_count in pending_checkpoint
+        for covered_count in pending_covered_count
             .into_iter()
             .chain([&mut self.checkpointed_count])
         {
@@ -323,12 +323,16 @@ impl Commits {
                 history,
                 order,
                 forgotten: newest_forgotten,
-                lost: self.lost.iter().map(|(t, oldest)| (*t, *oldest)).collect(),
+                lost: self
+                    .lost
+                    .iter()
+                    .map(|(t, is_oldest)| (*t, *is_oldest))
+                    .collect(),
                 elsewhere: self.on_other_servers.clone().into_iter().collect(),
                 reversed: self
                     .reversed
                     .iter()
-                    .map(|(t, value)| (*t, *value))
+                    .map(|(t, is_unknown)| (*t, *is_unknown))
                     .collect(),
             },
         };
@@ -513,14 +517,14 @@ mod tests {
     fn a_lost_commit_is_not_forgotten() {
         let mut commits = commits_up_to(2);
         commits.set_history("old".into());
-        let remembered = commits.snapshot();
-        assert_eq!(remembered.compare("new").to_verify, [t(1), t(2)]);
-        commits.record_audit(&remembered, "new".into(), &[t(1)], &BTreeSet::new());
+        let snapshot = commits.snapshot();
+        assert_eq!(snapshot.compare("new").to_verify, [t(1), t(2)]);
+        commits.record_audit(&snapshot, "new".into(), &[t(1)], &BTreeSet::new());
         let count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         (3..=count).for_each(|sequence| commits.add(t(sequence)));
         save(&mut commits, count + 1);
         assert!(commits.forget_oldest_batch());
-        assert!(!commits.is_newest(t(1)) && commits.contains(t(1)));
+        assert!(!commits.is_recent(t(1)) && commits.contains(t(1)));
         let mut restored = Commits::default();
         restored.restore(commits.save().into());
         for mut commits in [commits, restored] {
@@ -559,12 +563,12 @@ mod tests {
         assert!(commits.forget_oldest_batch());
         save(&mut commits, count + 3);
         let names = |participant: &str| Names::new(ClusterId(7), participant.into());
-        let (own_names, other) = (names("node2"), names("node3"));
+        let (own_names, other_names) = (names("node2"), names("node3"));
         let may_delete_marker = |commits: &Commits, sequence| {
             commits.may_delete_marker(&own_names, &own_names.name(t(sequence)))
         };
         assert!(may_delete_marker(&commits, 2) && !may_delete_marker(&commits, 1));
-        assert!(!commits.may_delete_marker(&own_names, &other.name(t(2))));
+        assert!(!commits.may_delete_marker(&own_names, &other_names.name(t(2))));
         assert!(!commits.may_delete_marker(&own_names, &own_names.prefix()));
         commits.mark_confirmed(t(1));
         assert!(may_delete_marker(&commits, 1));
@@ -578,11 +582,11 @@ mod tests {
         let mut second = Commits::default();
         second.add(t(3));
         second.add(t(4));
-        let remembered = second.snapshot();
+        let snapshot = second.snapshot();
         second.restore(state.into());
         assert_eq!(second.iter().collect::<Vec<_>>(), [t(1), t(2), t(3), t(4)]);
         // A survey that was running in the meantime did not check the restored commits.
-        second.record_audit(&remembered, "there".into(), &[], &BTreeSet::new());
+        second.record_audit(&snapshot, "there".into(), &[], &BTreeSet::new());
         assert_eq!(second.history(), "here");
         // The first release saved nothing.
         second.restore(Bytes::new());

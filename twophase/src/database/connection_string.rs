@@ -46,7 +46,7 @@ pub(crate) fn extract_url_parameters(
     mut consume_parameter: impl FnMut(&str, String) -> bool,
 ) -> Result<String, ConnectionStringError> {
     // A `?` in a password does not start the query, and an `@` in the query ends no password.
-    let authority_start = url.find("://").map_or(0, |scheme| scheme + 3);
+    let authority_start = url.find("://").map_or(0, |scheme_end| scheme_end + 3);
     let path_start = url[authority_start..]
         .find('/')
         .map_or(url.len(), |offset| authority_start + offset);

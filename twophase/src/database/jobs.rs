@@ -197,7 +197,7 @@ impl<D: Dialect> Database<D> {
         &self,
         transaction: Transaction,
         bytes: Bytes,
-        work_pool: &dyn Work<D>,
+        work: &dyn Work<D>,
         cancel_signal: &Notify,
         stale_name: Option<String>,
     ) -> (Vote, Leftovers<D::Backend>) {
@@ -207,7 +207,7 @@ impl<D: Dialect> Database<D> {
         };
         let work_timeout = self.limits.work_timeout;
         let vote = tokio::select! {
-            vote = self.try_prepare(transaction, bytes, work_pool, &mut leftovers) => vote,
+            vote = self.try_prepare(transaction, bytes, work, &mut leftovers) => vote,
             () = tokio::time::sleep(work_timeout) => {
                 no_vote(format!("the work did not end within {work_timeout:?}, {}", Limits::WORK_TIMEOUT_HINT).as_str())
             }
@@ -221,7 +221,7 @@ impl<D: Dialect> Database<D> {
         &self,
         transaction: Transaction,
         bytes: Bytes,
-        work_pool: &dyn Work<D>,
+        work: &dyn Work<D>,
         leftovers: &mut Leftovers<D::Backend>,
     ) -> Vote {
         if let Some(name) = leftovers.name.clone() {
@@ -247,7 +247,7 @@ impl<D: Dialect> Database<D> {
             }
         };
         leftovers.backend = Some(self.dialect.backend(&pooled.session));
-        if let Err(Refusal(reason)) = work_pool.perform(&mut pooled.session, bytes).await {
+        if let Err(Refusal(reason)) = work.perform(&mut pooled.session, bytes).await {
             // If the rollback fails, the connection is closed, which also rolls back.
             let rollback = self.dialect.roll_back(&mut pooled.session, &name);
             if rollback.await.is_ok() {

@@ -170,18 +170,18 @@ impl<D: Dialect> Database<D> {
             let markers = self.dialect.list_markers(session).await?;
             has_marker_table = markers.is_some();
             let markers = markers.unwrap_or_default();
-            let mut marked = markers
+            let mut marked_transactions = markers
                 .iter()
                 .map(|name| self.names.transaction_proven_by(name));
-            let is_marked = marked.any(|marked| marked == Some(*transaction));
+            let is_marked = marked_transactions.any(|marked| marked == Some(*transaction));
             proven_outcome = is_marked.then_some(Outcome::Commit);
         }
-        let has_proof = !redo.is_empty() || self.commits().had_marker_table();
+        let expects_proof = !redo.is_empty() || self.commits().had_marker_table();
         Ok(match (outcome, proven_outcome) {
             (Outcome::Commit, Some(Outcome::Commit)) => self.confirm_durable(session).await?,
             (Outcome::Commit, None)
                 if *is_legacy_vote
-                    || (!was_prepared && !has_proof && self.is_first_run(session).await?) =>
+                    || (!was_prepared && !expects_proof && self.is_first_run(session).await?) =>
             {
                 self.dialect.insert_markers(session, &[legacy_name]).await?;
                 self.record_assumed_commit(*transaction);

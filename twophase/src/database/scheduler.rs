@@ -143,26 +143,26 @@ impl<D: Dialect> Scheduler<D> {
         sweep_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                step = input_rx.recv() => match step {
-                    Some(step) => self.on_input(step),
+                input = input_rx.recv() => match input {
+                    Some(input) => self.on_input(input),
                     None => return,
                 },
-                Some(ended) = self.jobs.join_next() => match ended {
-                    Ok(JobResult::Voted(transaction, vote, remains)) => {
-                        self.on_voted(transaction, vote, remains);
+                Some(job_result) = self.jobs.join_next() => match job_result {
+                    Ok(JobResult::Voted(transaction, vote, leftovers)) => {
+                        self.on_voted(transaction, vote, leftovers);
                     }
-                    Ok(JobResult::AttemptCleanedUp(transaction, why)) => self.on_attempt_cleaned_up(transaction, why),
+                    Ok(JobResult::AttemptCleanedUp(transaction, discrepancy)) => self.on_attempt_cleaned_up(transaction, discrepancy),
                     Ok(JobResult::Decided(transaction, outcome, None)) => {
                         self.on_outcome_applied(transaction, outcome);
                     }
                     Ok(JobResult::Settled(transaction, outcome, None)) => {
                         self.on_settled(transaction, outcome);
                     }
-                    Ok(JobResult::Settled(transaction, _, Some(why))) => {
-                        self.on_settle_failed(transaction, why);
+                    Ok(JobResult::Settled(transaction, _, Some(discrepancy))) => {
+                        self.on_settle_failed(transaction, discrepancy);
                     }
-                    Ok(JobResult::Decided(transaction, _, Some(why))) => {
-                        self.on_discrepancy(transaction, why);
+                    Ok(JobResult::Decided(transaction, _, Some(discrepancy))) => {
+                        self.on_discrepancy(transaction, discrepancy);
                     }
                     Ok(JobResult::Surveyed(survey)) => self.on_survey_complete(survey, false),
                     Ok(JobResult::MarkersDeleted) => {}
@@ -227,9 +227,9 @@ impl<D: Dialect> Scheduler<D> {
             // closes the connection, which rolls back.
             let mut task = JoinSet::new();
             task.spawn(async move {
-                let prepared =
+                let attempt =
                     database.prepare(transaction, bytes, &*work, &cancel_signal, stale_name);
-                prepared.await
+                attempt.await
             });
             let reason = Bytes::from_static(b"the work panicked");
             let result = task.join_next().await.and_then(Result::ok);

@@ -140,7 +140,7 @@ async fn create_marker_table(session: &mut Session) -> Result<(), MysqlError> {
 
 /// Whether the server responded with this error code.
 pub(super) fn has_code(error: &MysqlError, code: u16) -> bool {
-    matches!(error, MysqlError::Database(mysql_async::Error::Server(said)) if said.code == code)
+    matches!(error, MysqlError::Database(mysql_async::Error::Server(server_error)) if server_error.code == code)
 }
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
     use std::string::ToString as _;
 
-    /// Checks typical server settings, with `overrides` overriding some.
+    /// Checks typical server settings, with `overrides` applied.
     fn check_with_overrides(overrides: &[(&str, &str)]) -> String {
         let safe_settings = [
             ("version", "10.11.19-MariaDB-0+deb12u1"),

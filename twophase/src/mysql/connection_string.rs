@@ -142,11 +142,11 @@ fn tls_options(
 pub(super) fn tls_remedy(error: &(dyn Error + 'static)) -> Option<String> {
     iter::successors(Some(error), |cause| (*cause).source()).find_map(|cause| {
         // `source` skips the error that an I/O error wraps.
-        let tls = match cause.downcast_ref::<io::Error>() {
+        let tls_error = match cause.downcast_ref::<io::Error>() {
             Some(wrapper) => wrapper.get_ref()?.downcast_ref()?,
             None => cause.downcast_ref()?,
         };
-        certificate_remedy(tls, "ssl-ca")
+        certificate_remedy(tls_error, "ssl-ca")
     })
 }
 

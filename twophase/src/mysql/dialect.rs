@@ -285,8 +285,8 @@ impl Dialect for MySql {
     async fn connect(&self) -> Result<Session, MysqlError> {
         loop {
             // Take one connection at a time, leaving the rest for concurrent callers.
-            let idle_sessions = lock(&self.idle_sessions).pop();
-            let Some(mut session) = idle_sessions else {
+            let idle_session = lock(&self.idle_sessions).pop();
+            let Some(mut session) = idle_session else {
                 let mut session = self.open_session().await?;
                 if !self.is_initialized.load(SeqCst) {
                     initialize_database(&mut session).await?;
@@ -473,9 +473,9 @@ impl Dialect for MySql {
         let names = list_prepared(session).await?;
         // Only participants' names have a marker row, and they need no escaping.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == ':';
-        let own_names = names.iter().filter(|name| name.chars().all(is_plain));
-        let own_names: Vec<_> = own_names.map(|name| format!("'{name}'")).collect();
-        if own_names.is_empty() {
+        let plain_names = names.iter().filter(|name| name.chars().all(is_plain));
+        let quoted_names: Vec<_> = plain_names.map(|name| format!("'{name}'")).collect();
+        if quoted_names.is_empty() {
             return Ok(names
                 .into_iter()
                 .map(|name| (name, Duration::ZERO))
@@ -488,7 +488,7 @@ impl Dialect for MySql {
         let sql = format!(
             "SELECT name, TIMESTAMPDIFF(SECOND, decided, NOW()) FROM atomic_commit_outcome \
              WHERE name IN ({}) {NO_ROW_LIMIT}",
-            own_names.join(", ")
+            quoted_names.join(", ")
         );
         let ages: Vec<(String, Option<i64>)> = session.query(&sql).await?;
         let prepared = names.into_iter().map(|name| {
@@ -524,7 +524,7 @@ impl Dialect for MySql {
                     lock(&self.idle_sessions).push(holder);
                 }
                 if self.is_closed(session) {
-                    // As in `verify`: the reset may have waited a long time for a failed server.
+                    // As in `verify_commit`: the reset may have waited a long time for a failed server.
                     return Err(MysqlError::ReadOnly);
                 }
                 return Ok(verified_response);

@@ -83,7 +83,7 @@ impl PostgreSql {
     ) -> Result<(Self, Names), PostgresError> {
         settings.validate()?;
         let session = connector.connect(Instance::default()).await?;
-        let result = session
+        let rows = session
             .query(
                 "SELECT current_setting('server_version_num'), current_setting('server_version'), \
                  current_setting('max_prepared_transactions'), \
@@ -91,7 +91,7 @@ impl PostgreSql {
                  current_setting('fsync')",
             )
             .await?;
-        let column = |index| result.first().and_then(|row| row.get(index));
+        let column = |index| rows.first().and_then(|row| row.get(index));
         let version = column(0).and_then(|number| number.parse::<u32>().ok());
         if version.is_none_or(|version| version < SERVER_VERSION_MIN) {
             let version = column(1).unwrap_or("unknown").into();
@@ -106,7 +106,7 @@ impl PostgreSql {
         let names = match node {
             Some(node) => Names::new(settings.cluster, format!("node{}", node.0)),
             None => {
-                let database_oid: String = required_column(result.first(), 3, "pg_database.oid")?;
+                let database_oid: String = required_column(rows.first(), 3, "pg_database.oid")?;
                 Names::for_sole_participant(settings.cluster, &database_oid)
             }
         };
@@ -159,8 +159,8 @@ impl PostgreSql {
     /// longer recognizes. In that case, not finding a transaction proves nothing.
     pub(super) fn ensure_names_known(&self, session: &Session) -> Result<(), PostgresError> {
         session.ensure_no_orphans()?;
-        let former = self.former_node.get();
-        former.map_or(Ok(()), |node| Err(PostgresError::StartedAs(*node)))
+        let former_node = self.former_node.get();
+        former_node.map_or(Ok(()), |node| Err(PostgresError::StartedAs(*node)))
     }
 }
 
@@ -374,8 +374,8 @@ impl Dialect for PostgreSql {
             return Ok(Preparation::Refused(PostgresError::FsyncOff.to_string()));
         }
         let proof = match self.marker_table(session) {
-            Ok(Some(marker_table_oid)) => {
-                let insert_sql = format!("INSERT INTO {marker_table_oid} VALUES ($1)");
+            Ok(Some(table_name)) => {
+                let insert_sql = format!("INSERT INTO {table_name} VALUES ($1)");
                 session.execute(&insert_sql, &[text_parameter(&name)]).await
             }
             Ok(None) => session.execute(XID_PROOF_SQL, &[]).await,
@@ -516,10 +516,10 @@ impl Dialect for PostgreSql {
                 proven => return proven,
             }
         }
-        let Some(marker_table_oid) = self.marker_table(session)? else {
+        let Some(table_name) = self.marker_table(session)? else {
             return Ok(None);
         };
-        let find_sql = format!("SELECT name::text FROM {marker_table_oid} WHERE name = $1");
+        let find_sql = format!("SELECT name::text FROM {table_name} WHERE name = $1");
         let rows = session
             .execute_in_transaction(&[READ_COMMITTED], &find_sql, &[text_parameter(&name)])
             .await?;
@@ -560,10 +560,10 @@ impl Dialect for PostgreSql {
         &self,
         session: &mut Session,
     ) -> Result<Option<Vec<String>>, PostgresError> {
-        let Some(marker_table_oid) = self.marker_table(session)? else {
+        let Some(table_name) = self.marker_table(session)? else {
             return Ok(None);
         };
-        let list_sql = format!("{READ_COMMITTED}; SELECT name FROM {marker_table_oid}");
+        let list_sql = format!("{READ_COMMITTED}; SELECT name FROM {table_name}");
         let rows = session.query(&list_sql).await?;
         let names = rows.iter().filter_map(|row| row.get(0).map(String::from));
         Ok(Some(names.collect()))
@@ -574,9 +574,9 @@ impl Dialect for PostgreSql {
         session: &mut Session,
         names: &[String],
     ) -> Result<(), PostgresError> {
-        if let Some(marker_table_oid) = self.marker_table(session)? {
+        if let Some(table_name) = self.marker_table(session)? {
             let insert_sql =
-                format!("INSERT INTO {marker_table_oid} SELECT unnest($1) ON CONFLICT DO NOTHING");
+                format!("INSERT INTO {table_name} SELECT unnest($1) ON CONFLICT DO NOTHING");
             session
                 .execute_in_transaction(
                     &[READ_COMMITTED, COMMIT_LOCALLY],
@@ -593,9 +593,8 @@ impl Dialect for PostgreSql {
         session: &mut Session,
         names: &[String],
     ) -> Result<(), PostgresError> {
-        if let Some(marker_table_oid) = self.marker_table(session)? {
-            let delete_sql =
-                format!("DELETE FROM {marker_table_oid} WHERE name IN (SELECT unnest($1))");
+        if let Some(table_name) = self.marker_table(session)? {
+            let delete_sql = format!("DELETE FROM {table_name} WHERE name IN (SELECT unnest($1))");
             session
                 .execute_in_transaction(
                     &[READ_COMMITTED, COMMIT_LOCALLY],
@@ -624,9 +623,9 @@ impl Dialect for PostgreSql {
             "SELECT ({SERVER_IDENTITY_SQL}) || ' ' || CASE WHEN $1 IS NULL THEN '' \
              ELSE {SERVER_START_TIME_SQL} || ' ' || coalesce(to_regclass($1)::oid::text, '') END"
         );
-        let marker_table_oid = self.marker_table(session)?;
+        let table_name = self.marker_table(session)?;
         let history = session
-            .execute(&sql, &[text_parameter(&marker_table_oid)])
+            .execute(&sql, &[text_parameter(&table_name)])
             .await?
             .pop();
         self.record_primary_response(session)?;

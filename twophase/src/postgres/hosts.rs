@@ -34,9 +34,9 @@ where
     T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + 'static,
     <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
 {
-    let (database, limit) = (&settings.database, settings.limits().work_timeout);
+    let (database, total_timeout) = (&settings.database, settings.limits().work_timeout);
     let mut hosts = split_by_host(database);
-    let mut host_timeout = limit;
+    let mut host_timeout = total_timeout;
     if hosts.len() < 2 {
         hosts = [database.clone()].into();
     } else {
@@ -45,12 +45,14 @@ where
         host_timeout = primary_timeout(settings) / count.saturating_mul(2);
         for host in &mut hosts {
             // A host may have two addresses.
-            let limit = database.get_connect_timeout().copied();
-            host.connect_timeout(limit.map_or(host_timeout, |limit| limit.min(host_timeout)));
+            let configured_timeout = database.get_connect_timeout().copied();
+            host.connect_timeout(
+                configured_timeout.map_or(host_timeout, |limit| limit.min(host_timeout)),
+            );
         }
     }
     let connecting = timeout(
-        limit,
+        total_timeout,
         connect_to_best_host(hosts, host_timeout, settings, tls, primary),
     );
     connecting.await.map_err(|_| PostgresError::Silent)?

@@ -66,14 +66,14 @@ fn set_parameter(config: &mut Config, name: &str, value: &str) -> Result<(), &'s
     match (name, value) {
         ("host", _) => value.split(',').fold(config, Config::host),
         ("port", _) => {
-            let port = |port: &str| {
+            let parse_port = |port: &str| {
                 if port.is_empty() {
                     Ok(5432)
                 } else {
                     parse_number(port)
                 }
             };
-            let ports: Result<Vec<_>, _> = value.split(',').map(port).collect();
+            let ports: Result<Vec<_>, _> = value.split(',').map(parse_port).collect();
             ports?.into_iter().fold(config, Config::port)
         }
         // The client library reads seconds. Zero selects the system's default, here and below.

@@ -91,7 +91,10 @@ impl MarkerTable {
 }
 
 /// The name of the marker table with this OID, if it still exists.
-pub(super) async fn table(session: &Session, oid: &str) -> Result<Option<String>, PostgresError> {
+pub(super) async fn table_name_by_oid(
+    session: &Session,
+    oid: &str,
+) -> Result<Option<String>, PostgresError> {
     if oid.parse::<u32>().is_err() {
         return Ok(None);
     }
@@ -156,7 +159,7 @@ impl PostgreSql {
         if known_oid == session.markers.oid() {
             return Ok(());
         }
-        match table(session, &known_oid).await? {
+        match table_name_by_oid(session, &known_oid).await? {
             // Prepared transactions can still be finished without the table.
             Some(table) => session.markers = MarkerTable::Unusable(table),
             None => self.set_marker_table_oid(session.markers.oid()),
@@ -192,7 +195,7 @@ impl PostgreSql {
         if oid == session.markers.oid() {
             return Ok(());
         }
-        match table(session, oid).await? {
+        match table_name_by_oid(session, oid).await? {
             Some(table) => {
                 self.set_marker_table_oid(oid);
                 Err(PostgresError::ProofsOutOfReach(table))

@@ -25,9 +25,9 @@ pub(super) struct Orphans {
 }
 
 impl Orphans {
-    pub(super) const fn new(node_prefix: String) -> Self {
+    pub(super) const fn new(prefix: String) -> Self {
         Self {
-            prefix: node_prefix,
+            prefix,
             remaining: Mutex::new(None),
         }
     }

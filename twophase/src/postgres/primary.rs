@@ -23,13 +23,13 @@ pub(crate) struct Instance {
 impl Instance {
     /// Whether this server supersedes `other`: same system identifier, and a later timeline.
     pub(super) fn supersedes(&self, other: &Self) -> bool {
-        let [own_timeline, other_timeline] =
+        let [own_identity, other_identity] =
             [self, other].map(|instance| instance.server.split_once(' '));
         // Timelines are eight hexadecimal digits, so string order is numeric order.
-        own_timeline
-            .zip(other_timeline)
-            .is_some_and(|(own_timeline, other_timeline)| {
-                own_timeline.0 == other_timeline.0 && own_timeline.1 > other_timeline.1
+        own_identity
+            .zip(other_identity)
+            .is_some_and(|(own_identity, other_identity)| {
+                own_identity.0 == other_identity.0 && own_identity.1 > other_identity.1
             })
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct Session {
     /// The server is a standby, or has not finished starting.
     pub(super) is_in_recovery: bool,
     pub(super) instance: Instance,
-    /// `Markers::None` until the table has been looked up.
+    /// `MarkerTable::None` until the table has been looked up.
     pub(super) markers: MarkerTable,
     /// Number of prepared transactions that this participant began when it ran with `start`, and no
     /// longer recognizes.

@@ -71,7 +71,7 @@ impl<R: Resource> Participant<R> {
         self.requests.remove(0)
     }
 
-    /// The state in the resource's checkpoint request, if any.
+    /// Waits for the resource's next checkpoint request, and returns its state.
     pub(crate) async fn checkpoint_state(&mut self) -> Bytes {
         let received = tokio::time::timeout(TIMEOUT, async {
             loop {
@@ -97,15 +97,15 @@ impl<R: Resource> Participant<R> {
                 // The resource has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
                 Request::Done {
-                    transaction: done,
+                    transaction: applied_transaction,
                     kept,
-                } if done == transaction => return kept,
+                } if applied_transaction == transaction => return kept,
                 other => panic!("{other:?}"),
             }
         }
     }
 
-    /// Everything that was found at the start.
+    /// The prepared transactions that the resource reports at startup.
     pub(crate) async fn found_prepared(&mut self) -> Vec<Transaction> {
         match self.next_request().await {
             Request::FoundPrepared { transactions } => transactions,

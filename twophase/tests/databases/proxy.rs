@@ -34,7 +34,7 @@ pub(crate) enum Fault {
     /// The proxy sends these bytes to the server right after the prepare statement, and drops the
     /// response to them.
     InjectBytes(&'static [u8]),
-    /// None: the server's warnings arrive as a German PostgreSQL server words them.
+    /// Not a failure: the server's warnings arrive as a German PostgreSQL server words them.
     TranslateWarnings,
     /// Not a failure: the PostgreSQL server assumes that each client uses KOI8-R until the client
     /// sets another encoding. Likewise, a server behind a pooler does not see the encoding that the
@@ -115,7 +115,7 @@ pub(crate) fn start_stallable(listen_path: &Path, server_path: PathBuf) -> watch
 }
 
 /// Like [`start`], without a fault. Each connection starts forwarding only after the given delay.
-pub(crate) fn slowly(listen_path: &Path, server_path: PathBuf, delay: Duration) {
+pub(crate) fn start_delayed(listen_path: &Path, server_path: PathBuf, delay: Duration) {
     let listener = UnixListener::bind(listen_path).unwrap();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
@@ -164,26 +164,26 @@ async fn serve(
                 }
                 let request = &request_buffer[..count];
                 let mut words = request.windows(prepare_prefix.len());
-                let prepares = words.any(|words| words == prepare_prefix.as_bytes());
-                let fault = fault.lock().unwrap().take_if(|_| prepares && !translates && !recodes);
+                let is_prepare = words.any(|words| words == prepare_prefix.as_bytes());
+                let fault = fault.lock().unwrap().take_if(|_| is_prepare && !translates && !recodes);
                 if fault == Some(Fault::DropRequest) || server.write_all(request).await.is_err() {
                     return;
                 }
                 let Some(fault) = fault else { continue };
-                let answered = server.read(&mut response_buffer).await.unwrap();
-                if let Fault::KillServer(process) = fault {
+                let response_len = server.read(&mut response_buffer).await.unwrap();
+                if let Fault::KillServer(pid) = fault {
                     let mut kill = Command::new("kill");
-                    let killed = kill.args(["-9", &process.to_string()]).status();
-                    assert!(killed.unwrap().success(), "the server is not killed");
+                    let kill_status = kill.args(["-9", &pid.to_string()]).status();
+                    assert!(kill_status.unwrap().success(), "the server is not killed");
                 }
                 if fault == Fault::StallAfterResponse {
-                    client.write_all(&response_buffer[..answered]).await.unwrap();
+                    client.write_all(&response_buffer[..response_len]).await.unwrap();
                     core::future::pending::<()>().await;
                 }
-                let Fault::InjectBytes(more) = fault else { return };
-                server.write_all(more).await.unwrap();
+                let Fault::InjectBytes(injected_bytes) = fault else { return };
+                server.write_all(injected_bytes).await.unwrap();
                 let _ = server.read(&mut request_buffer).await.unwrap();
-                client.write_all(&response_buffer[..answered]).await.unwrap();
+                client.write_all(&response_buffer[..response_len]).await.unwrap();
             }
             read = server.read(&mut response_buffer) => {
                 let Ok(count @ 1..) = read else { return };

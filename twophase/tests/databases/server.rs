@@ -80,7 +80,7 @@ impl ServerDir {
     }
 }
 
-/// A server's first files, made once and copied by every server of the same time.
+/// An initial data directory, created once and copied by all concurrent servers.
 pub(crate) struct Template(Mutex<Weak<ServerDir>>);
 
 impl Template {

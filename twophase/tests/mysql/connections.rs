@@ -51,8 +51,9 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
         // A connection that was just used is not tested.
         assert!(participant.is_silent().await);
     }
-    let open_connections = "SELECT count(*) FROM information_schema.processlist WHERE db = 'bank'";
-    let open_connections = server.query_number(open_connections).await;
+    let connection_count_sql =
+        "SELECT count(*) FROM information_schema.processlist WHERE db = 'bank'";
+    let open_connections = server.query_number(connection_count_sql).await;
     // Eight connections for work, eight for outcomes, one that holds the participant's name, and
     // this test's.
     assert!(

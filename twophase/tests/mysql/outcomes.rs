@@ -42,7 +42,7 @@ async fn wait_for_unsettled(participant: &Participant) -> Unsettled {
     .await
 }
 
-/// After such a reset MariaDB reports success for `XA COMMIT`, and commits nothing before its next
+/// After a connection reset, MariaDB reports success for `XA COMMIT`, and commits nothing before its next
 /// start.
 pub(crate) async fn a_commit_without_its_row_is_not_done() {
     let mut server = start_server().await;
@@ -154,7 +154,7 @@ pub(crate) async fn an_old_primary_is_noticed_and_not_used() {
     // There is no outcome to apply.
     let failure = wait_for_failure(&participant).await;
     assert!(failure.contains("read-only"), "{failure}");
-    // Earlier surveys have reported the second. From now on its connections are idle.
+    // Drain the surveys' reports of transaction 2. The connections are then idle.
     while !participant.is_silent().await {}
     participant.resource.tell(commit(2));
     assert!(participant.is_silent().await);
@@ -232,7 +232,7 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
 /// After a switchover, the connection that has prepared a transaction still leads to the old primary.
 pub(crate) async fn an_outcome_goes_to_the_new_primary() {
     let (old_primary, new_primary, link, opts) = start_switchover_pair().await;
-    // Some have the number that the other connection has at the old primary.
+    // One of these has the same connection ID as the holder on the old primary.
     let mut other_connections = Vec::new();
     for _ in 0..20 {
         other_connections.push(new_primary.connection().await);
@@ -286,11 +286,11 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     participant.apply_outcome(commit(1)).await;
     let mut operator = server.connection().await;
-    for dump in [
+    for dump_sql in [
         "CREATE TABLE dump LIKE atomic_commit_outcome",
         "INSERT INTO dump SELECT * FROM atomic_commit_outcome",
     ] {
-        operator.query_drop(dump).await.unwrap();
+        operator.query_drop(dump_sql).await.unwrap();
     }
     assert_eq!(participant.prepare(2, &insert_sql(2)).await, YES);
     participant.apply_outcome(commit(2)).await;
@@ -301,12 +301,12 @@ pub(crate) async fn a_restored_dump_is_noticed() {
         (server.query_number(old_table_count_sql).await > 0).then_some(())
     })
     .await;
-    for restore in [
+    for restore_sql in [
         "DROP TABLE atomic_commit_outcome",
         "CREATE TABLE atomic_commit_outcome LIKE dump",
         "INSERT INTO atomic_commit_outcome SELECT * FROM dump",
     ] {
-        operator.query_drop(restore).await.unwrap();
+        operator.query_drop(restore_sql).await.unwrap();
     }
     wait_until("the second is listed", async || {
         let reported = participant.resource.watch().unsettled();
@@ -324,8 +324,8 @@ pub(crate) async fn a_restored_dump_is_noticed() {
 pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     const LIMIT: u64 = 1;
     let mut server = start_server().await;
-    let limit = format!("SET sql_select_limit = {LIMIT}");
-    let opts = OptsBuilder::from_opts(server.opts()).setup(vec![limit]);
+    let set_limit_sql = format!("SET sql_select_limit = {LIMIT}");
+    let opts = OptsBuilder::from_opts(server.opts()).setup(vec![set_limit_sql]);
     let mut settings = settings(opts.into());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
@@ -465,7 +465,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
         .restart_with(&["--log-bin=log", "--sync-binlog=1"])
         .await;
     let mut settings = settings(server.opts());
-    // The open transactions are known here, so no search is needed.
+    // The open transactions are known here, so no survey is needed.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);

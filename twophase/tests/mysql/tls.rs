@@ -44,7 +44,7 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     ] {
         connect(host, query).await.expect(query);
     }
-    for (host, query, error) in [
+    for (host, query, expected_error) in [
         (
             uncertified_host,
             verify_identity_query,
@@ -60,7 +60,7 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
         (certified_host, "ssl-mode=DISABLED", "Access denied"),
     ] {
         let message = connect(host, query).await.expect_err(query).to_string();
-        assert!(message.contains(error), "{query}: {message}");
+        assert!(message.contains(expected_error), "{query}: {message}");
     }
     server
         .execute_as_root("ALTER USER bank@'127.0.0.1' REQUIRE X509")
@@ -75,13 +75,13 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     connect(certified_host, &mutual_tls_query).await.unwrap();
 
     // The native client accepts these certificates. The client library cannot be made to.
-    let error = async |query: &str| {
+    let connect_error = async |query: &str| {
         let error = connect(certified_host, query).await.expect_err(query);
         mysql::MysqlError::from(error).to_string()
     };
     certificates::self_sign(dir.as_ref(), |_| {});
     server.restart_with(&[]).await;
-    let self_signed_error = error("ssl-ca=DIR/server.pem").await;
+    let self_signed_error = connect_error("ssl-ca=DIR/server.pem").await;
     assert!(
         self_signed_error.contains("CA:FALSE"),
         "{self_signed_error}"
@@ -89,7 +89,7 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     certificates::use_version_1(dir.as_ref());
     server.restart_with(&[]).await;
     for query in ["ssl-mode=REQUIRED", &mutual_tls_query] {
-        let version_1_error = error(query).await;
+        let version_1_error = connect_error(query).await;
         assert!(
             version_1_error.contains("X.509 version 3"),
             "{version_1_error}"

@@ -163,8 +163,8 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         }
         drop(participant);
         // Outcomes are still applied.
-        let read_only = "ALTER DATABASE postgres SET default_transaction_read_only = on";
-        pair.query(read_only).await;
+        let read_only_sql = "ALTER DATABASE postgres SET default_transaction_read_only = on";
+        pair.query(read_only_sql).await;
         let mut participant = Participant::start(config.clone()).await;
         assert_eq!(participant.found_prepared().await, [t(1), t(2)]);
         participant.apply_outcome(commit(1)).await;
@@ -185,13 +185,13 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
 pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
     let pair = ServerPair::start(false).await;
     pair.query("CREATE TABLE t (id int)").await;
-    let (slow_proxy_dir, name) = (pair.primary.socket_dir().join("slow"), ".s.PGSQL.5432");
+    let (slow_proxy_dir, socket_name) = (pair.primary.socket_dir().join("slow"), ".s.PGSQL.5432");
     std::fs::create_dir(&slow_proxy_dir).unwrap();
     // With two servers, the second is tried after a quarter of this timeout.
     let statement_timeout = Duration::from_secs(12);
-    let server_path = pair.primary.socket_dir().join(name);
-    proxy::slowly(
-        &slow_proxy_dir.join(name),
+    let server_path = pair.primary.socket_dir().join(socket_name);
+    proxy::start_delayed(
+        &slow_proxy_dir.join(socket_name),
         server_path,
         statement_timeout / 3,
     );
@@ -287,7 +287,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     );
 }
 
-/// A server that runs out of transaction numbers warns each transaction that gets one. Here a function of that name does.
+/// Near XID wraparound, a server warns on every write. A shadowing function simulates that here.
 pub(crate) async fn a_warning_of_something_else_delays_no_commit() {
     let pair = ServerPair::start(true).await;
     pair.query("CREATE TABLE t (id int)").await;
@@ -361,12 +361,15 @@ async fn assert_starts_with_one_unresponsive_host(backlog: u32) {
     assert_eq!(participant.prepare(1, work).await, YES);
 }
 
-/// Settings for a server, and the event that cuts its machine's power. Another server replaces it
+/// A sender that simulates a server's power loss, and the settings. Another server replaces it
 /// immediately.
 fn start_stallable_proxy(server: &Server) -> (watch::Sender<()>, Settings) {
-    let (dir, name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
+    let (dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
-    let stall_tx = proxy::start_stallable(&dir.join(name), server.socket_dir().join(name));
+    let stall_tx = proxy::start_stallable(
+        &dir.join(socket_name),
+        server.socket_dir().join(socket_name),
+    );
     let settings = Settings::new(server.config_at(&dir), ClusterId(7));
     (stall_tx, settings)
 }
@@ -375,11 +378,11 @@ fn start_stallable_proxy(server: &Server) -> (watch::Sender<()>, Settings) {
 /// server.
 pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     let server = Server::with_table().await;
-    let (dir, name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
+    let (dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
-    let server_path = server.socket_dir().join(name);
+    let server_path = server.socket_dir().join(socket_name);
     proxy::start(
-        &dir.join(name),
+        &dir.join(socket_name),
         server_path,
         "COMMIT PREPARED",
         Fault::StallAfterResponse,
@@ -450,9 +453,9 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
         ServerPair::start(false).await,
     );
     let mut payments = Payments::default();
-    let (mut names, mut fault_counts) = (BTreeMap::new(), BTreeMap::new());
+    let (mut payment_names, mut fault_counts) = (BTreeMap::new(), BTreeMap::new());
     while let Some((name, receipt)) = payments.next(&bank).await {
-        names.extend(receipt.transaction.map(|transaction| (transaction, name)));
+        payment_names.extend(receipt.transaction.map(|transaction| (transaction, name)));
         if payments.finished_count.is_multiple_of(10) {
             let round = payments.finished_count / 10 - 1;
             // A short run begins with the failovers.
@@ -478,7 +481,7 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     .await;
     for name in in_doubt
         .iter()
-        .filter_map(|transaction| names.get(transaction))
+        .filter_map(|transaction| payment_names.get(transaction))
     {
         assert!(
             lost_payments.contains_key(name),

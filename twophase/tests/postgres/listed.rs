@@ -71,7 +71,7 @@ codec! {
 /// After one more commit, a participant that remembers this many forgets the oldest.
 const REMEMBERED_MAX: u64 = 5_119;
 
-/// The name under which the only participant in its database may have prepared it.
+/// Inserts marker rows with the first release's names. The caller appends the range.
 const INSERT_MARKERS_SQL: &str = "INSERT INTO atomic_commit_outcome \
                     SELECT '00000000000000000000000000000007:1:1:' || n FROM generate_series";
 
@@ -144,10 +144,10 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found_prepared().await;
-    let (first, last_sequence) = (2, REMEMBERED_MAX + 1);
+    let (first_sequence, last_sequence) = (2, REMEMBERED_MAX + 1);
     let state = encode(&Saved::Commits {
         history: checkpointed_history(&mut participant),
-        order: (first..=last_sequence).map(t).collect(),
+        order: (first_sequence..=last_sequence).map(t).collect(),
         forgotten: vec![t(1)],
     });
     server
@@ -228,7 +228,7 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     let redo = String::from_utf8(participant.redo.to_vec()).unwrap();
     participant.apply_outcome(commit(1)).await;
-    // A new server has no status of the numbers that it has used for itself.
+    // A new server has no status for the transaction IDs that `initdb` used.
     let (_, server_identity) = redo.split_once(' ').unwrap();
     let (transaction, redo) = (t(2), Bytes::from(format!("100 {server_identity}")));
     let old_commit = Event::Commit { transaction, redo };

@@ -184,9 +184,12 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
         return skip(test, "this server has no idle_session_timeout");
     }
     server.query("CREATE TABLE t (id int)").await;
-    let (dir, name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
+    let (dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
-    let cut_tx = proxy::start_cuttable(&dir.join(name), server.socket_dir().join(name));
+    let cut_tx = proxy::start_cuttable(
+        &dir.join(socket_name),
+        server.socket_dir().join(socket_name),
+    );
     let mut settings = Settings::new(server.config_at(&dir), ClusterId(7));
     settings.statement_timeout = Duration::from_secs(1);
     settings.sweep = Duration::from_secs(1);
@@ -350,14 +353,14 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
     server.query(GRANT_MARKER_TABLE_SQL).await;
     let mut config = server.config();
     config.user("app");
-    let revoke = "REVOKE ALL ON atomic_commit_outcome FROM app";
+    let revoke_sql = "REVOKE ALL ON atomic_commit_outcome FROM app";
     let change_search_path_sql = "ALTER ROLE app SET search_path = other";
     let reset_search_path_sql = "ALTER ROLE app RESET search_path";
     // Before its first checkpoint a participant remembers nothing, and its log repeats all commits.
     for (sequence, has_checkpoint, lose_access_sql, regain_access_sql) in [
-        (1, false, revoke, GRANT_MARKER_TABLE_SQL),
+        (1, false, revoke_sql, GRANT_MARKER_TABLE_SQL),
         (4, false, change_search_path_sql, reset_search_path_sql),
-        (7, true, revoke, GRANT_MARKER_TABLE_SQL),
+        (7, true, revoke_sql, GRANT_MARKER_TABLE_SQL),
         (10, true, change_search_path_sql, reset_search_path_sql),
     ] {
         let mut participant = Participant::start(config.clone()).await;

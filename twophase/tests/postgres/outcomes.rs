@@ -71,7 +71,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
 
-/// A standby that will be promoted lists nothing as prepared, and has everything.
+/// A standby that will be promoted lists no prepared transactions, although it has them.
 pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
@@ -170,7 +170,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
             server.restart().await;
             server.query("SELECT pg_promote()").await;
         }
-        // A commit is tried again when this is too short, and a vote is not.
+        // Shorten the timeout only now: a commit that times out is retried, but a vote is not.
         settings.statement_timeout = Duration::from_secs(1);
         let mut participant = Participant::start_with(settings).await;
         assert_eq!(participant.found_prepared().await, [t(1)]);
@@ -256,8 +256,8 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     let (client, connection) = server.config().connect(NoTls).await.unwrap();
     tokio::spawn(connection);
-    let reindex = "REINDEX TABLE atomic_commit_outcome";
-    let reindex = tokio::spawn(async move { client.batch_execute(reindex).await });
+    let reindex_sql = "REINDEX TABLE atomic_commit_outcome";
+    let reindex_task = tokio::spawn(async move { client.batch_execute(reindex_sql).await });
     let waiting_count_sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
     wait_until("it waits", async || {
         (server.query_number(waiting_count_sql).await > 0).then_some(())
@@ -268,7 +268,7 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
     assert!(reason.contains("atomic_commit_outcome"), "{reason}");
     assert!(!reason.contains("start_as"), "{reason}");
     participant.apply_outcome(commit(1)).await;
-    reindex.await.unwrap().unwrap();
+    reindex_task.await.unwrap().unwrap();
     assert_eq!(
         participant.prepare(3, "INSERT INTO t VALUES (3)").await,
         YES
@@ -457,7 +457,7 @@ pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_as
     assert_eq!(participant.resource.watch().unsettled(), []);
     assert_eq!(participant.resource.watch().taken_over(), [t(1)]);
     drop(participant);
-    // The coordinator may take longer than to the first start.
+    // The coordinator's decision may arrive only after another restart.
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     participant.resource.tell(recovered_event(2));

@@ -44,9 +44,14 @@ pub(crate) fn via_counting_proxy(server: &Server) -> (Config, Arc<AtomicU32>) {
 fn start_proxy(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
     let dir = server.socket_dir().join(format!("{fault:?}"));
     std::fs::create_dir(&dir).unwrap();
-    let name = ".s.PGSQL.5432";
-    let server_path = server.socket_dir().join(name);
-    let connections = proxy::start(&dir.join(name), server_path, "PREPARE TRANSACTION", fault);
+    let socket_name = ".s.PGSQL.5432";
+    let server_path = server.socket_dir().join(socket_name);
+    let connections = proxy::start(
+        &dir.join(socket_name),
+        server_path,
+        "PREPARE TRANSACTION",
+        fault,
+    );
     (server.config_at(&dir), connections)
 }
 

@@ -85,8 +85,8 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     );
 }
 
-/// The backup has the tables of the work and not that of the proofs. The commits that the log
-/// repeats are missing then, and none of the first release's, which had no proofs. Nor are those
+/// The backup has the application's tables but no marker table. The commits that the log
+/// replays are reported missing, not taken for unproven commits of the first release. So are those
 /// that a later release has logged without recording their proof.
 pub(crate) async fn a_backup_without_proofs_is_noticed() {
     let server = Server::with_table().await;
@@ -135,7 +135,7 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     server.query(copy_database_sql).await;
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
-    // The copy was made too early for these.
+    // The copy lacks these commits.
     for sequence in [2, 3] {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
         participant.apply_outcome(commit(sequence)).await;

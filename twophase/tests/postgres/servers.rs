@@ -77,7 +77,7 @@ impl Server {
         server
     }
 
-    /// The same with an empty table `t` of numbers.
+    /// Starts a server with an empty table `t` of integers.
     pub(crate) async fn with_table() -> Self {
         let server = Self::start(8).await;
         server.query("CREATE TABLE t (id int)").await;

@@ -67,9 +67,9 @@ pub(crate) async fn work_leaves_nothing_else_behind() {
         participant.apply_outcome(commit(sequence)).await;
     }
     // Rejected, and rolled back together with all its effects.
-    let rejected = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
-    let rejected = rejection_reason(participant.prepare(4, rejected).await);
-    assert!(rejected.starts_with("0A000: "), "{rejected}");
+    let temporary_table_sql = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
+    let reason = rejection_reason(participant.prepare(4, temporary_table_sql).await);
+    assert!(reason.starts_with("0A000: "), "{reason}");
     assert_eq!(
         participant.prepare(5, "INSERT INTO t VALUES (5)").await,
         YES
@@ -144,7 +144,7 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
     assert_eq!(users, ["clerk", "clerk", "app"]);
 }
 
-/// Whatever the server takes for the character set of this connection.
+/// Text is stored correctly even if the server assumes another client encoding.
 pub(crate) async fn text_arrives_unchanged_behind_a_pooler() {
     let server = Server::start(8).await;
     server.query("CREATE TABLE name (name text)").await;

@@ -1,4 +1,4 @@
-//! A participant that ran by `start` is started by `start_as`.
+//! Switching a participant between `start` and `start_as`.
 
 use crate::{
     databases::{bank::Database as _, wait_until},
@@ -56,7 +56,7 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
 }
 
 /// `start` and `start_as` give transactions different names. A participant that changes from one to
-/// the other first has to end its prepared transactions, and knows its commits again.
+/// the other first has to end its prepared transactions, and still recognizes its commits.
 pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
@@ -86,8 +86,8 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     participant
         .resource
         .tell(Event::Commit { transaction, redo });
-    let server_start_time = "SELECT extract(epoch FROM pg_postmaster_start_time())";
-    let server_start_time = server.query(server_start_time).await;
+    let start_time_sql = "SELECT extract(epoch FROM pg_postmaster_start_time())";
+    let server_start_time = server.query(start_time_sql).await;
     wait_until("they are looked for", async || {
         let is_listed = !participant.resource.unsettled().is_empty();
         let state = participant.resource.checkpoint();

@@ -47,7 +47,7 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         connect(&url(certified_host, &mutual_tls_query)).await,
         Ok((true, true))
     );
-    for (host, query, error) in [
+    for (host, query, expected_error) in [
         (uncertified_host, verify_full, "not valid for name"),
         (
             certified_host,
@@ -70,7 +70,7 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         // If `localhost` also resolves to ::1, the error may be that of the address tried last.
         let is_other_address = host == uncertified_host && message.contains("error connecting");
         assert!(
-            message.contains(error) || is_other_address,
+            message.contains(expected_error) || is_other_address,
             "{query}: {message}"
         );
     }

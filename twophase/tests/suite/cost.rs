@@ -38,7 +38,7 @@ impl PlannedVote {
 struct NodeCost {
     records: u64,
     forced: u64,
-    sent: u64,
+    messages_sent: u64,
 }
 
 /// Runs one transaction over the nodes that are given a vote, among nodes 1 to `nodes`, after they
@@ -62,11 +62,11 @@ fn measure_cost(nodes: usize, options: Options, votes: &[(u16, PlannedVote)]) ->
 }
 
 fn costs_per_node(cost: &Bill) -> Vec<NodeCost> {
-    let count = cost
+    let costs = cost
         .counts
         .iter()
         .map(|counts| node_cost(counts.records, counts.forced, counts.messages));
-    count.collect()
+    costs.collect()
 }
 
 /// The number of message delays and of sequential syncs up to a point in time.
@@ -93,11 +93,11 @@ fn node_cost(records: u64, forced: u64, sent: u64) -> NodeCost {
     NodeCost {
         records,
         forced,
-        sent,
+        messages_sent: sent,
     }
 }
 
-/// Coordinator, then each participant: records, of which forced, messages. [Mohan86], and
+/// Checks each node's records, forced records and messages against [Mohan86] and
 /// [LampsonLomet93] §2.
 fn assert_costs(
     presumption: Presumption,
@@ -115,7 +115,7 @@ fn assert_costs(
     assert_eq!(counts[1..], *participants, "{presumption:?} {votes:?}");
 }
 
-/// Updates everywhere, committed: 2 messages to each; 2, 2 and 1 from each.
+/// All participants commit updates. Each receives 2 messages and sends 2, or 1 if commit is presumed.
 #[test]
 fn a_commit_has_the_cost_of_its_presumption() {
     for n in [2, 3, 5, 7] {
@@ -147,7 +147,7 @@ fn a_commit_has_the_cost_of_its_presumption() {
 fn an_abort_has_the_cost_of_its_presumption() {
     let votes = [PlannedVote::Yes, PlannedVote::Yes, PlannedVote::No];
     let no_voter_cost = node_cost(0, 0, 1);
-    let counts_with = |records, forced, sent| {
+    let participant_costs = |records, forced, sent| {
         vec![
             node_cost(records, forced, sent),
             node_cost(records, forced, sent),
@@ -159,20 +159,20 @@ fn an_abort_has_the_cost_of_its_presumption() {
         Presumption::Abort,
         &votes,
         node_cost(0, 0, 5),
-        &counts_with(2, 1, 1),
+        &participant_costs(2, 1, 1),
     );
-    // Collecting forced, abort and end lazy; acknowledged.
+    // `Collecting` is forced, the abort and `End` are lazy, and participants acknowledge.
     assert_costs(
         Presumption::Commit,
         &votes,
         node_cost(3, 1, 5),
-        &counts_with(2, 2, 2),
+        &participant_costs(2, 2, 2),
     );
     assert_costs(
         Presumption::Nothing,
         &votes,
         node_cost(2, 1, 5),
-        &counts_with(2, 2, 2),
+        &participant_costs(2, 2, 2),
     );
 }
 
@@ -220,7 +220,7 @@ fn a_read_only_participant_costs_one_message() {
 /// coordinator decides after 2 delays, participants know after 3.
 ///
 /// [GrayLamport06 §3] counts 3N−1 and 4 delays: there the request comes from a participant, which is
-/// a delay more, and brings its own readiness, which is a prepare less.
+/// one more delay, and includes its own vote, which saves one `Prepare`.
 #[test]
 fn a_separate_coordinator_takes_three_delays_and_four_messages_per_participant() {
     for n in [3, 5, 7] {

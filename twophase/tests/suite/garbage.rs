@@ -18,7 +18,7 @@ fn rewrite_log(cluster: &mut Cluster, node: u16) {
     }
 }
 
-/// A rewritten log gives the same node: its outcomes, doubts and uncovered commits.
+/// A rewritten log recovers the same outcomes, in-doubt transactions and uncovered commits.
 #[test]
 fn a_rewritten_log_recovers_the_same_state() {
     for presumption in ALL_PRESUMPTIONS {
@@ -197,11 +197,11 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaimi
         cluster.begin(1, &[1, 2, 3]);
         let transaction = decide_heuristically_at_node_2(&mut cluster, first(1), Outcome::Commit);
         let undelivered: Vec<_> = cluster.network.drain(..).collect();
-        let before = cluster.node(2).last().next();
+        let checkpoint_lsn = cluster.node(2).last().next();
         let state = Bytes::from_static(b"with it");
         cluster.input(2, Input::Request(Request::Checkpoint { state }));
         // All records except the checkpoint are rewritten, so they now follow it.
-        cluster.input(2, Input::Reclaim(before));
+        cluster.input(2, Input::Reclaim(checkpoint_lsn));
         cluster.crash(2);
         assert_eq!(cluster.outcome(2, transaction), None, "{actual_outcome:?}");
         cluster.network.extend(undelivered);

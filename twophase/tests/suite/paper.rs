@@ -147,7 +147,7 @@ fn a_missing_vote_aborts_in_time() {
     assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
-/// Every message and record round-trips through its encoding.
+/// Sample messages and a record round-trip through their encoding.
 #[test]
 fn messages_and_records_round_trip() {
     let transaction = first(3);

@@ -155,9 +155,9 @@ impl Resource for UniqueNameResource {
 
     fn settle(&mut self, transaction: Transaction, _: Outcome) -> bool {
         let unsettled = &mut self.state().unsettled;
-        let before = unsettled.len();
+        let previous_len = unsettled.len();
         unsettled.retain(|other| *other != transaction);
-        unsettled.len() < before
+        unsettled.len() < previous_len
     }
 }
 
@@ -348,8 +348,8 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
     let gated_resource = &nodes.gated_resource;
     gated_resource.state().committed.insert("rent".into());
     gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
-    let committing = transactions.clone();
-    let committing = tokio::spawn(async move { committing.commit(work("rent")).await });
+    let commit_client = transactions.clone();
+    let commit_task = tokio::spawn(async move { commit_client.commit(work("rent")).await });
     let prepared = async {
         loop {
             let in_doubt = transactions.in_doubt(FIRST_PARTICIPANT).await;
@@ -363,7 +363,7 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
     let settled = transactions.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(settled.await, Ok(()));
     gated_resource.release();
-    let aborted = committing.await.expect("it does not panic");
+    let aborted = commit_task.await.expect("it does not panic");
     assert!(matches!(aborted, Err(TransactionError::Aborted { .. })));
 
     let has_damage = |counts: &Counts| counts.damage == 1 && counts.unsettled == 1;

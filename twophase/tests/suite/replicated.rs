@@ -37,7 +37,7 @@ const SECOND_PARTICIPANT: NodeId = NodeId(2);
 /// How long a client waits for a coordinator that may have failed.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// This holds as long as each part is short.
+/// The text equals the full status as long as no list in it is truncated.
 #[test]
 fn the_text_of_a_status_shows_all_parts_of_a_machine() {
     fn assert_describes_full_status<A: Algorithm>() {
@@ -143,7 +143,7 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
     }
 }
 
-/// Each restart cost an election. And without an epoch, clients ignored later reports of a leader:
+/// Regression: each restart cost an election. And without an epoch, clients ignored later reports of a leader:
 /// they sent new transactions to a silent machine until its connection timed out.
 #[tokio::test(start_paused = true)]
 async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() {

@@ -11,7 +11,7 @@ use consensus_core::{
 use std::{ops::RangeInclusive, panic::catch_unwind, time::Duration};
 use twophase::{Config, Message, Options, Record, Status, Timer, TwoPhase};
 
-/// `BROKEN`: its safety property fails after a few events.
+/// `BROKEN`: whether the safety property fails after a few events.
 #[derive(Clone, Debug)]
 struct MinimalAlgorithm<const BROKEN: bool> {
     protocol: TwoPhase,

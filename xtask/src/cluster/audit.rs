@@ -165,10 +165,10 @@ async fn fetch_holdings(nodes: &Nodes, node: NodeId) -> Option<Holdings> {
 }
 
 impl Holdings {
-    fn new<T>(node: NodeId, changed: &[Update], prepared_count: &[(T, Vec<Update>)]) -> Self {
+    fn new<T>(node: NodeId, changed: &[Update], prepared: &[(T, Vec<Update>)]) -> Self {
         let mut holdings = Self {
             node: node.0,
-            prepared_count: prepared_count.len(),
+            prepared_count: prepared.len(),
             ..Self::default()
         };
         for update in changed
@@ -177,7 +177,7 @@ impl Holdings {
         {
             holdings.transfers.entry(update.account).or_default().0 += update.delta;
         }
-        let in_doubt_updates = prepared_count.iter().flat_map(|(_, updates)| updates);
+        let in_doubt_updates = prepared.iter().flat_map(|(_, updates)| updates);
         for update in in_doubt_updates.filter(|update| update.account != PROBE_ACCOUNT) {
             holdings.transfers.entry(update.account).or_default().1 += update.delta;
         }
@@ -465,7 +465,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_compared_with_no_other_is_named() {
-        let uncompared = |holdings: &[Holdings], unresponsive_nodes: &[NodeId], nodes| {
+        let warning_for = |holdings: &[Holdings], unresponsive_nodes: &[NodeId], nodes| {
             let audit = Audit {
                 holdings: holdings.to_vec(),
                 unresponsive_nodes: unresponsive_nodes.to_vec(),
@@ -474,19 +474,19 @@ mod tests {
             audit.single_node_warning(nodes)
         };
         let (node_1, node_2) = (node_holdings(1, 3, 0), node_holdings(2, 3, 0));
-        let warning = uncompared(std::slice::from_ref(&node_2), &[], 2).expect("node 1 is gone");
+        let warning = warning_for(std::slice::from_ref(&node_2), &[], 2).expect("node 1 is gone");
         assert!(
             warning.starts_with("unread: at the end only node 2 "),
             "{warning}"
         );
         assert_eq!(
-            uncompared(std::slice::from_ref(&node_1), &[], 1),
+            warning_for(std::slice::from_ref(&node_1), &[], 1),
             None,
             "there is no other"
         );
-        assert_eq!(uncompared(&[node_1.clone(), node_2], &[], 2), None);
+        assert_eq!(warning_for(&[node_1.clone(), node_2], &[], 2), None);
         assert_eq!(
-            uncompared(&[node_1], &[NodeId(2)], 2),
+            warning_for(&[node_1], &[NodeId(2)], 2),
             None,
             "it is unchecked"
         );

@@ -31,7 +31,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that keeps working while it starts gets at most this many timeouts.
 const START_TIMEOUTS_MAX: u32 = 90;
 
-/// The messages of a node to this process.
+/// Reads the messages that a node sends to this process.
 type MessageReader = Box<dyn AsyncBufRead + Send + Sync + Unpin>;
 
 /// A node process. Dropping it kills the process.

@@ -27,7 +27,7 @@ impl Contention {
     ///
     /// Retries alone are not a livelock: with one hot key most transactions abort while another
     /// commits. Nor is a stall alone: nodes may be waiting for a slow disk. A livelock needs both,
-    /// with a stall of at least half the clients' `timeout` or half the `measured_time` time.
+    /// with a stall of at least half the clients' `timeout` or half of `measured_time`.
     pub(super) fn describe_livelock(
         &self,
         measured_time: Duration,

@@ -341,11 +341,11 @@ mod tests {
     #[test]
     fn closed_loop_reports_the_effect_of_abandoned_operations_on_its_rate() {
         let plan = plan("--warmup 0 --duration 2");
-        let note = |run: model::Run| {
+        let timeout_note = |run: model::Run| {
             let mut reasons = run.verdict.reasons.into_iter();
             reasons.find(|reason| reason.starts_with("timed out: 750 operations beside 250 "))
         };
-        assert!(note(overloaded_run(&plan, 0)).is_some());
+        assert!(timeout_note(overloaded_run(&plan, 0)).is_some());
         let successes = (0..1_000).map(|ms| (ms, Outcome::Done, 1));
         let reasons = run_of(&plan, successes, 0).verdict.reasons;
         assert!(!reasons.concat().contains("timed out"), "{reasons:?}");

@@ -138,10 +138,10 @@ pub(super) fn export(plan: &Plan, records: &ClientRecords) -> anyhow::Result<()>
         None if is_directory(file) => write_per_key(history, file),
         None => write_file(&register_calls(history), file),
     };
-    let operations = write_result
+    let operation_count = write_result
         .with_context(|| format!("cannot write the history to {}", file.display()))
         .map_err(refused)?;
-    crate::output::eshowln!("history: {} ({operations} operations)", file.display());
+    crate::output::eshowln!("history: {} ({operation_count} operations)", file.display());
     Ok(())
 }
 
@@ -164,7 +164,7 @@ fn write_per_key(history: &[Entry], directory: &Path) -> io::Result<usize> {
     };
     // At equal times, an operation would be concurrent with the initial write.
     let just_after = |time: Time| Time::from_nanos(time.as_nanos() + 1);
-    let mut keys = BTreeMap::new();
+    let mut calls_of_key = BTreeMap::new();
     for (key, mut call) in calls_by_key(history, format_plain_value) {
         if call.function == "read" {
             "nil".clone_into(&mut call.argument);
@@ -173,11 +173,13 @@ fn write_per_key(history: &[Entry], directory: &Path) -> io::Result<usize> {
         call.completion = call
             .completion
             .map(|(time, value)| (just_after(time), value));
-        let calls = keys.entry(key).or_insert_with(|| vec![initial_write()]);
+        let calls = calls_of_key
+            .entry(key)
+            .or_insert_with(|| vec![initial_write()]);
         calls.push(call);
     }
     fs::create_dir_all(directory)?;
-    for (key, calls) in keys {
+    for (key, calls) in calls_of_key {
         write_file(&calls, &directory.join(format!("key-{key}.edn")))?;
     }
     Ok(history.len())
@@ -243,8 +245,8 @@ fn calls_by_key(history: &[Entry], edn: fn(usize, Option<usize>) -> String) -> V
 }
 
 fn transaction_calls(history: &[serializable::Entry]) -> Vec<Call> {
-    let call = |entry: &serializable::Entry| {
-        let steps = |has_results: bool| {
+    let to_call = |entry: &serializable::Entry| {
+        let format_steps = |has_results: bool| {
             let reads = entry.read.iter().map(|(key, list)| match has_results {
                 true => format!("[:r {key} {}]", edn_vector(list.iter().map(u64::to_string))),
                 false => format!("[:r {key} nil]"),
@@ -257,11 +259,13 @@ fn transaction_calls(history: &[serializable::Entry]) -> Vec<Call> {
             client: (entry.element >> 32) as u32,
             function: "txn",
             invoked_at: entry.invoked,
-            argument: steps(false),
-            completion: entry.returned.map(|returned| (returned, steps(true))),
+            argument: format_steps(false),
+            completion: entry
+                .returned
+                .map(|returned| (returned, format_steps(true))),
         }
     };
-    history.iter().map(call).collect()
+    history.iter().map(to_call).collect()
 }
 
 fn edn_vector(elements: impl Iterator<Item = String>) -> String {
@@ -291,12 +295,12 @@ fn write_edn(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
     events.sort_unstable();
     // A Jepsen process has one operation in flight, and none after an `:info`. A client whose
     // process is still busy continues as a new process.
-    let mut idle_processes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    let mut idle_processes_by_client: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     let mut process_of = vec![0; calls.len()];
     let mut process_count = 0;
     for (index, (time, event, call_index)) in events.into_iter().enumerate() {
         let call = &calls[call_index];
-        let idle_processes = idle_processes.entry(call.client).or_default();
+        let idle_processes = idle_processes_by_client.entry(call.client).or_default();
         let (kind, value) = match (event, &call.completion) {
             (Event::Invoke, _) => {
                 process_of[call_index] = idle_processes.pop().unwrap_or_else(|| {

@@ -17,10 +17,7 @@ impl Nodes {
         for leader in leaders.into_values() {
             *groups_led.entry(leader).or_default() += 1;
         }
-        let busiest = groups_led
-            .into_iter()
-            .rev()
-            .max_by_key(|(_, groups_led)| *groups_led);
+        let busiest = groups_led.into_iter().rev().max_by_key(|(_, count)| *count);
         busiest.map(|(leader, _)| leader)
     }
 
@@ -28,8 +25,8 @@ impl Nodes {
     pub(crate) async fn leaders(&self) -> BTreeMap<u32, NodeId> {
         let mut leaders = BTreeMap::new();
         // Skip paused nodes: they do not respond, which would delay the next fault.
-        let (mut responsive, stopped) = (self.running_nodes(), self.paused_nodes());
-        responsive.retain(|node| !stopped.contains(node));
+        let (mut responsive, paused) = (self.running_nodes(), self.paused_nodes());
+        responsive.retain(|node| !paused.contains(node));
         for node in responsive {
             let Some(inspection) = self.inspect(node).await else {
                 continue;
@@ -81,8 +78,8 @@ impl Nodes {
     /// 1, because with uneven links the leader's location determines the latency. Several groups
     /// would move to their preferred nodes by themselves, but only after ten seconds, which is
     /// longer than most runs; their final placement is printed.
-    pub(crate) async fn spread_leaders(&self, groups: u32, nodes: u16) {
-        let nodes: Vec<_> = (1..=nodes).map(NodeId).collect();
+    pub(crate) async fn spread_leaders(&self, groups: u32, node_count: u16) {
+        let nodes: Vec<_> = (1..=node_count).map(NodeId).collect();
         let mut transfers = JoinSet::new();
         for group in group_ids(groups) {
             let operator = self.operator().group(group);
@@ -108,12 +105,12 @@ impl Nodes {
             return;
         }
         let leaders = self.leaders().await;
-        let leads = |node: &NodeId| {
+        let describe_node = |node: &NodeId| {
             let count = leaders.values().filter(|leader| *leader == node).count();
             format!("node {node} leads {count}")
         };
-        let leads: Vec<_> = nodes.iter().map(leads).collect();
-        crate::output::eshowln!("{groups} groups: {}", leads.join(", "));
+        let descriptions: Vec<_> = nodes.iter().map(describe_node).collect();
+        crate::output::eshowln!("{groups} groups: {}", descriptions.join(", "));
     }
 }
 

@@ -191,16 +191,16 @@ fn split_jitter(value: &str) -> (&str, &str) {
 
 /// Delays each direction between two nodes by half the round trip between their regions.
 fn add_delays(links: &mut [Vec<String>], regions: &Regions) -> Result<(), String> {
-    let (nodes, names) = (links.len(), regions.names());
-    if nodes > names.len() {
+    let (node_count, names) = (links.len(), regions.names());
+    if node_count > names.len() {
         return Err(format!(
-            "has {} sites ({}) and no place for {nodes} nodes",
+            "has {} sites ({}) and no place for {node_count} nodes",
             names.len(),
             names.join(", ")
         ));
     }
     for (node, commands) in links.iter_mut().enumerate() {
-        for other in (0..nodes).filter(|other| *other != node) {
+        for other in (0..node_count).filter(|other| *other != node) {
             let one_way = regions.round_trip(node, other).as_micros() / 2;
             commands.push(format!("delay {} {one_way}us", other + 1));
         }

@@ -27,7 +27,7 @@ const BLOCK_BYTES: usize = 4096;
 const BLOCK_COUNT: usize = 256;
 /// Bytes of one write for the bandwidth: the largest write of a log.
 const LARGE_WRITE_BYTES: usize = 4 << 20;
-/// The number of those after which a file is written from its start again.
+/// The number of large writes after which a file is overwritten from its start.
 const LARGE_WRITES_PER_FILE: usize = 64;
 const PANIC_MESSAGE: &str = "the probe of the disk panicked";
 /// Larger values do not fit in one packet. The echo baseline returns them in full and a node does
@@ -121,7 +121,7 @@ impl SyncProbe {
     }
 }
 
-/// A file that is written as a log is, and that has no name.
+/// An unlinked file that is written like a log.
 struct ProbeFile {
     file: Box<dyn LogFile>,
     direct_file: Option<Box<dyn LogFile>>,
@@ -145,7 +145,7 @@ impl ProbeFile {
         })
     }
 
-    /// Writes at the position with this number. Returns the number of bytes written.
+    /// Writes the block with this index. Returns the number of bytes written.
     fn write(&self, block_index: usize) -> io::Result<usize> {
         let bytes = self.buffer.len() - BLOCK_BYTES;
         // Direct writes need that alignment.
@@ -229,33 +229,33 @@ mod tests {
         let writes = run.writes_us.as_mut().expect("it has writes");
         // Most of its operations are reads, which are faster.
         (writes.p50, run.latency_us.p50) = (900, 100);
-        let floor = |run: &Run| {
+        let floor_of = |run: &Run| {
             let sync_time = Duration::from_micros(90);
             for_run(Catalogue::of::<Shipped>(), run, 60.0, sync_time).expect("it can be counted")
         };
         for (algorithm, min) in [("raft", 210.0), ("paxos", 360.0), ("twophase", 300.0)] {
             run.algorithm = algorithm.to_owned();
-            let floor = floor(&run).expect("it is an algorithm");
+            let floor = floor_of(&run).expect("it is an algorithm");
             assert_eq!(floor.least_us, min, "{algorithm}");
             assert_eq!(floor.ratio, 900.0 / min);
         }
         run.coordinator = Some("replicated".to_owned());
         assert_eq!(
-            floor(&run),
+            floor_of(&run),
             None,
             "its coordinator commits to a log of its own"
         );
         run.coordinator = None;
         let mut reads = run.clone();
         reads.writes_us = None;
-        assert_eq!(floor(&reads), None);
+        assert_eq!(floor_of(&reads), None);
         let mut large = run.clone();
         large.payload = 65_536;
-        assert_eq!(floor(&large), None, "the echo returns the whole value");
+        assert_eq!(floor_of(&large), None, "the echo returns the whole value");
         run.durability = Durability::Memory;
-        assert_eq!(floor(&run).expect("it is an algorithm").least_us, 120.0);
+        assert_eq!(floor_of(&run).expect("it is an algorithm").least_us, 120.0);
         run.algorithm = "echo".to_owned();
-        assert_eq!(floor(&run), None);
+        assert_eq!(floor_of(&run), None);
     }
 
     #[test]

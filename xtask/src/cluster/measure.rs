@@ -250,7 +250,7 @@ async fn check_records(
             uncompared_warning,
         });
     }
-    let verdict = interrupt::computed(move || {
+    let check_task = interrupt::computed(move || {
         let check = match is_sharded {
             true => verify::check_serializable(&records, unchecked_reason),
             false => verify::check_linearizable(&records, unchecked_reason),
@@ -261,7 +261,7 @@ async fn check_records(
             uncompared_warning: None,
         }
     });
-    verdict.await
+    check_task.await
 }
 
 /// Preloads the keys, and shows progress.
@@ -284,12 +284,12 @@ async fn read_written(
     timeout: Duration,
 ) -> anyhow::Result<Option<String>> {
     let (mut progress, started_at) = (None::<Progress>, Instant::now());
-    let mut on_progress = |key: usize, keys: usize| {
+    let mut on_progress = |keys_read: usize, key_count: usize| {
         if started_at.elapsed() > PROGRESS_DELAY {
             let label = || format!("{title}, reading the keys back");
             let progress =
-                progress.get_or_insert_with(|| Progress::new(label(), keys as u64, "keys"));
-            progress.at(key as u64, "");
+                progress.get_or_insert_with(|| Progress::new(label(), key_count as u64, "keys"));
+            progress.at(keys_read as u64, "");
         }
     };
     let unread = match load.groups.shards() {
@@ -370,17 +370,17 @@ async fn run_window(
     let mut probes = JoinSet::new();
     let (operator, outages) = (Arc::clone(nodes.operator()), Arc::clone(&load.outages));
     let mut watcher = RecoveryWatcher::new(operator, plan.process_count(), outages, load.began);
-    let is_in_window = |moment: &FaultEvent| moment.at <= plan.window.measured;
-    for moment in injector.events().into_iter().filter(is_in_window) {
+    let is_in_window = |event: &FaultEvent| event.at <= plan.window.measured;
+    for event in injector.events().into_iter().filter(is_in_window) {
         monitor_until(
             load,
             nodes,
             &injector,
             &mut progress,
-            window_start + moment.at,
+            window_start + event.at,
         )
         .await?;
-        let is_injection = moment.is_injection();
+        let is_injection = event.is_injection();
         let leaders = match is_injection && load.contract != Contract::Register {
             true => nodes.leaders().await,
             false => BTreeMap::new(),
@@ -389,12 +389,12 @@ async fn run_window(
         let preferred_node = load
             .current_node()
             .filter(|_| load.contract == Contract::Register);
-        let since_warmup = |moment: Duration| moment.saturating_sub(plan.window.warmup);
+        let since_warmup = |time: Duration| time.saturating_sub(plan.window.warmup);
         let mut targets =
             match is_injection && !injector.is_after_measurement(since_warmup(load.now())) {
                 true => {
                     injector
-                        .select_targets(moment.fault_index, nodes, preferred_node)
+                        .select_targets(event.fault_index, nodes, preferred_node)
                         .await?
                 }
                 false => Vec::new(),
@@ -405,32 +405,32 @@ async fn run_window(
             targets.clear();
         }
         // A fault without targets has no outage, and does not end the previous fault's.
-        let is_injection = !targets.is_empty();
-        let has_delayed_effect = is_injection && injector.has_delayed_effect(moment.fault_index);
+        let has_targets = !targets.is_empty();
+        let has_delayed_effect = has_targets && injector.has_delayed_effect(event.fault_index);
         if has_delayed_effect {
-            load.outages.begins(moment.fault_index, started_at);
-            watcher.on_fault(moment.fault_index, started_at, targets.clone(), &leaders);
+            load.outages.begins(event.fault_index, started_at);
+            watcher.on_fault(event.fault_index, started_at, targets.clone(), &leaders);
         }
         injector
-            .apply_event(moment, since_warmup(started_at), targets.clone(), nodes)
+            .apply_event(event, since_warmup(started_at), targets.clone(), nodes)
             .await?;
         load.reach(nodes.addresses());
-        if is_injection {
+        if has_targets {
             // Operations that began during the injection may not be affected.
             let injected_at = load.now();
-            load.outages.struck(moment.fault_index, injected_at);
+            load.outages.struck(event.fault_index, injected_at);
             if !has_delayed_effect {
                 if load.contract == Contract::AtomicCommit && plan.shards.is_none() {
                     let mut survivors = nodes.running_nodes();
                     survivors.retain(|node| node.0 <= plan.nodes && !targets.contains(node));
-                    watcher.watch_in_doubt(moment.fault_index, injected_at, survivors);
+                    watcher.watch_in_doubt(event.fault_index, injected_at, survivors);
                 }
-                watcher.on_fault(moment.fault_index, injected_at, targets, &leaders);
+                watcher.on_fault(event.fault_index, injected_at, targets, &leaders);
             }
-            probes.spawn(load::probe(Arc::clone(load), moment.fault_index));
+            probes.spawn(load::probe(Arc::clone(load), event.fault_index));
         }
-        if injector.returns_targets_to_service(moment) {
-            watcher.on_targets_returned(moment.fault_index);
+        if injector.returns_targets_to_service(event) {
+            watcher.on_targets_returned(event.fault_index);
         }
     }
     monitor_until(load, nodes, &injector, &mut progress, window_end).await?;

@@ -240,7 +240,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
     let parent = clusters_dir();
     // Capture this first: the source tree may change during the runs.
     let environment = environment_of(plans, hosts);
-    let report = |runs, searches| {
+    let build_report = |runs, searches| {
         let mut report = Report::new(out::command_line_with_seed(seed), environment.clone(), runs);
         report.searches = searches;
         report
@@ -253,13 +253,13 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         && flags.payload.len() == 1
         && plans.iter().all(|plan| plan.link_spec.is_none())
         && hosts.is_local();
-    let mut unfinished = PartialReport::new(directory);
+    let mut partial_report = PartialReport::new(directory);
     for plan in plans {
         if !runs.is_empty() {
-            unfinished.save(&report(runs.clone(), searches.clone()));
+            partial_report.save(&build_report(runs.clone(), searches.clone()));
         }
         if needs_first_look && plan.repetition > 0 {
-            first_look::show(&report(runs.clone(), Vec::new()));
+            first_look::show(&build_report(runs.clone(), Vec::new()));
             needs_first_look = false;
         }
         let probe = has_lower_bounds.then(|| SyncProbe::start(&parent));
@@ -280,7 +280,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
                 (vec![run], error)
             }
         };
-        let sync = probe.and_then(sync_time);
+        let median_sync = probe.and_then(sync_time);
         if plan_runs.iter().any(has_failed) {
             status = FAILED;
         }
@@ -298,11 +298,11 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         if let Some(error) = error {
             crate::output::eshowln!("error: {}: {}", plan.title(), one_line(&error));
         }
-        sync_times.extend(plan_runs.iter().map(|_| sync));
+        sync_times.extend(plan_runs.iter().map(|_| median_sync));
         runs.extend(plan_runs);
     }
     add_lower_bounds(catalogue, &mut runs, &sync_times);
-    let report = report(runs, searches);
+    let report = build_report(runs, searches);
     // Print the results even if the disk is full, because they are then the only record.
     let write_result = report.write(directory);
     if flags.json {
@@ -311,7 +311,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         crate::output::show!("{}", report.to_text());
     }
     write_result?;
-    unfinished.remove();
+    partial_report.remove();
     crate::output::eshowln!("report: {}", directory.join("report.html").display());
     Ok(status)
 }

@@ -73,12 +73,12 @@ pub(super) fn write_config(config: &Config, directory: &Path) -> anyhow::Result<
 /// Adapts a configuration to another machine, where this node listens at `address` and all files are in
 /// one directory. Returns the names of the files that are needed there, including the configuration.
 pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<String> {
-    let name = |path: &mut PathBuf| {
+    let strip_directory = |path: &mut PathBuf| {
         let name = path.file_name().unwrap_or_default().to_owned();
         *path = PathBuf::from(&name);
         name.to_string_lossy().into_owned()
     };
-    name(&mut config.data);
+    strip_directory(&mut config.data);
     let identity = &mut config.identity;
     let mut files = vec![format!("node-{}.toml", config.node)];
     files.extend(
@@ -87,7 +87,7 @@ pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<Stri
             &mut identity.key,
             &mut identity.authority,
         ]
-        .map(name),
+        .map(strip_directory),
     );
     config.listen.set_ip(address);
     if let Some(supervisor) = &mut config.supervisor {

@@ -113,8 +113,8 @@ impl Nodes {
             max_client_rtt: Duration::ZERO,
         };
         for node in (1..=plan.process_count()).map(NodeId) {
-            let links = emulates_links.then(|| links.commands_for(node));
-            let config = initial_member_config(plan, nodes.directory.path(), node, links);
+            let link_commands = emulates_links.then(|| links.commands_for(node));
+            let config = initial_member_config(plan, nodes.directory.path(), node, link_commands);
             let child = nodes.spawn_node(config, Some(cluster)).await?;
             nodes.children.insert(node, child);
         }

@@ -48,8 +48,8 @@ fn current_dir_and_source_tree() -> (PathBuf, PathBuf) {
     (current_dir, tree.canonicalize().unwrap_or(tree))
 }
 
-/// The `configured_dir` directory, if any. Otherwise `target` in the source tree if the tool is
-/// [used there](tree_in_use), or else in the current directory.
+/// `configured_dir`, if it is set. Otherwise `target` in the source tree if the tool is
+/// [used there](source_tree_in_use), or else in the current directory.
 fn resolve_target_dir(
     current_dir: &Path,
     tree: &Path,
@@ -198,19 +198,20 @@ fn format_utc(seconds: u64) -> String {
     // Years of 365.2425 days in eras of 400, counted from the first of March, so that the leap day is the
     // last day of a year.
     let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, carry) = if month < 10 {
-        (month + 3, 0)
+    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let year_of_era =
+        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months_since_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+    let (month, carry) = if months_since_march < 10 {
+        (months_since_march + 3, 0)
     } else {
-        (month - 9, 1)
+        (months_since_march - 9, 1)
     };
     format!(
         "{:04}-{month:02}-{day:02}T{:02}-{:02}-{:02}Z",
-        era * 400 + year + carry,
+        era * 400 + year_of_era + carry,
         second_of_day / 3600,
         second_of_day / 60 % 60,
         second_of_day % 60

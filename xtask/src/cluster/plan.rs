@@ -39,7 +39,7 @@ const DEFAULT_NODES: u16 = 3;
 const LEASE_ROUND_TRIPS: u32 = 4;
 /// A baseline measures for no longer than this, because its figures are steady.
 const BASELINE_DURATION_MAX: Duration = Duration::from_secs(2);
-/// Its warm-up is no longer than this.
+/// The longest warm-up of a baseline.
 const BASELINE_WARMUP_MAX: Duration = Duration::from_millis(500);
 
 /// One run of one algorithm or baseline.
@@ -307,14 +307,14 @@ pub(crate) fn build_plans(
     let variants: Vec<Variant> = variants.iter().cloned().map(Into::into).collect();
     check_flags(flags, &variants)?;
     let regions = Table::read(flags)?;
-    let nodes = match (&flags.nodes, &regions) {
+    let node_counts = match (&flags.nodes, &regions) {
         (Some(nodes), _) => nodes.to_vec(),
         (None, None) => vec![DEFAULT_NODES],
         (None, Some(regions)) => vec![node_count_for_regions(regions, flags.coordinator)?],
     };
     let mut round_plans = Vec::new();
     let mut templates = Vec::new();
-    for point in sweep::points(flags, &nodes) {
+    for point in sweep::points(flags, &node_counts) {
         let template = build_template(flags, point, regions.as_ref(), hosts, seed)?;
         // Algorithms are compared under the same load, so these runs are close to each other.
         round_plans.extend(variants.iter().map(|variant| template.for_variant(variant)));
@@ -501,9 +501,9 @@ fn build_template(
     workload
         .validate()
         .map_err(|error| refusal(error.to_string()))?;
-    let file = flags.regions.iter();
-    let link = file.map(|file| format!("regions={}", file.display()));
-    let link: Vec<_> = link.chain(flags.link.clone()).collect();
+    let regions_file = flags.regions.iter();
+    let regions_spec = regions_file.map(|file| format!("regions={}", file.display()));
+    let link_parts: Vec<_> = regions_spec.chain(flags.link.clone()).collect();
     let plan = Plan {
         name: String::new(),
         options: Options::new(),
@@ -528,7 +528,7 @@ fn build_template(
         },
         scales_timeout_with_links: flags.timeout.is_none(),
         durability: flags.durability,
-        link_spec: (!link.is_empty()).then(|| link.join(",")),
+        link_spec: (!link_parts.is_empty()).then(|| link_parts.join(",")),
         links,
         snapshot_bytes: flags.snapshot,
         election_timeout: flags.election_timeout,

@@ -60,16 +60,16 @@ fn is_newer_than_sources(program: &Path) -> bool {
     let mut dep_file = program.as_os_str().to_owned();
     dep_file.push(".d");
     // `PROGRAM: SOURCE SOURCE…`, with `\ ` for a space in a name.
-    let dep_file = fs::read_to_string(dep_file).unwrap_or_default();
-    let Some((_, sources)) = dep_file.trim_end().split_once(": ") else {
+    let dep_text = fs::read_to_string(dep_file).unwrap_or_default();
+    let Some((_, sources)) = dep_text.trim_end().split_once(": ") else {
         return false;
     };
     let sources = sources.replace("\\ ", "\0");
     let modified_at = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
     let built_at = modified_at(program);
     sources.split(' ').all(|source| {
-        let source = modified_at(Path::new(&source.replace('\0', " ")));
-        source.is_some() && source <= built_at
+        let source_modified_at = modified_at(Path::new(&source.replace('\0', " ")));
+        source_modified_at.is_some() && source_modified_at <= built_at
     })
 }
 
@@ -109,9 +109,9 @@ mod tests {
 
     #[test]
     fn only_a_cargo_git_checkout_is_pinned_to_one_commit() {
-        let is_fetched = |source: &str| is_cargo_checkout(Path::new(source));
-        assert!(is_fetched("/home/me/.cargo/git/checkouts/repo-1f/2e3d4c5"));
-        assert!(!is_fetched("/home/me/git/repo"));
+        let is_checkout = |source: &str| is_cargo_checkout(Path::new(source));
+        assert!(is_checkout("/home/me/.cargo/git/checkouts/repo-1f/2e3d4c5"));
+        assert!(!is_checkout("/home/me/git/repo"));
     }
 
     #[test]

@@ -106,11 +106,11 @@ impl Timeline {
     fn merge<'a>(timelines: impl Iterator<Item = &'a Self>) -> Option<Self> {
         let timelines: Vec<_> = timelines.collect();
         // Groups whose leader was not hit are unaffected.
-        let affected = |timeline: &&&Self| {
+        let is_affected = |timeline: &&&Self| {
             let is_target = |leader| timeline.targets.contains(&NodeId(leader));
             timeline.previous_leader.is_some_and(is_target) || timeline.detected_at.is_some()
         };
-        let affected: Vec<_> = timelines.iter().filter(affected).copied().collect();
+        let affected: Vec<_> = timelines.iter().filter(is_affected).copied().collect();
         Some(Self {
             detected_at: latest_time(&affected, |timeline| timeline.detected_at),
             elected_at: latest_time(&affected, |timeline| timeline.elected_at),
@@ -192,13 +192,13 @@ impl RecoveryWatcher {
     /// A watcher that does not poll yet. `started_at` is the start of the run.
     pub(crate) fn new(
         operator: Arc<Client>,
-        nodes: u16,
+        node_count: u16,
         outages: Arc<Outages>,
         started_at: Instant,
     ) -> Self {
         Self {
             operator,
-            nodes: (1..=nodes).map(NodeId).collect(),
+            nodes: (1..=node_count).map(NodeId).collect(),
             outages,
             started_at,
             state: Arc::default(),
@@ -207,7 +207,7 @@ impl RecoveryWatcher {
         }
     }
 
-    /// Records that a fault hit `targets` at time `injected_at`. `before` holds the groups' leaders
+    /// Records that a fault hit `targets` at time `injected_at`. `previous_leaders` led the groups
     /// until then.
     pub(crate) fn on_fault(
         &mut self,
@@ -252,8 +252,8 @@ impl RecoveryWatcher {
                 node,
                 move |transactions, locks| {
                     let mut state = lock(&state);
-                    let undecided = state.in_doubt.entry(fault).or_default();
-                    undecided.observe(node, injected_at.elapsed(), transactions, locks)
+                    let tracker = state.in_doubt.entry(fault).or_default();
+                    tracker.observe(node, injected_at.elapsed(), transactions, locks)
                 },
             ));
         }
@@ -479,16 +479,12 @@ mod tests {
             unaffected_timeline,
         ];
         timelines[0].record_sample(sample(150, 3, Some(3), 7));
-        let timeline =
+        let merge =
             |timelines: &[Timeline]| Timeline::merge(timelines.iter()).expect("there are some");
-        assert_eq!(
-            timeline(&timelines).elected_at,
-            None,
-            "one has no leader yet"
-        );
+        assert_eq!(merge(&timelines).elected_at, None, "one has no leader yet");
         timelines[1].record_sample(sample(170, 2, Some(2), 7));
         timelines[2].record_sample(sample(180, 2, Some(2), 7));
-        let merged = timeline(&timelines);
+        let merged = merge(&timelines);
         assert_eq!(
             (merged.detected_at, merged.elected_at),
             (Some(ms(170)), Some(ms(170)))

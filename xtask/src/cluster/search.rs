@@ -175,7 +175,7 @@ async fn search(
             ..plan.clone()
         };
         let run = aborted_run(&plan, contract, &one_line(&error));
-        // A share is measured after the search has its result.
+        // A run at a percentage of the found rate is not a step of the search.
         if let (Some(rate), None) = (rate, rate_percent) {
             search
                 .steps
@@ -325,7 +325,7 @@ const REASON_PRIORITY: [&str; 6] = [
 /// The main reason why a run is invalid.
 fn main_invalid_reason(run: &Run) -> String {
     let reasons = || run.verdict.reasons.iter();
-    let find = |cause: &&str| reasons().find(|reason| reason.starts_with(*cause));
+    let find = |prefix: &&str| reasons().find(|reason| reason.starts_with(*prefix));
     let cause = REASON_PRIORITY
         .iter()
         .find_map(find)
@@ -396,7 +396,7 @@ mod tests {
         search(&plans[0], contract, p99_bound, measure).await
     }
 
-    /// The runs of a search, with their rates, in which the run number `unsafe_at` breaks a safety property.
+    /// The reported runs and the run count of a search in which run number `unsafe_at` violates safety.
     async fn search_with_violation(unsafe_at: usize) -> (Vec<Run>, usize) {
         let run_count = Cell::new(0);
         let measure = async |plan: Plan| {

@@ -27,10 +27,10 @@ impl Site {
             None => format!("node {}", index + 1),
         };
         let round_trips: Vec<_> = nodes.clone().map(|n| links.round_trip(index, n)).collect();
-        let nearest_node = nodes.min_by_key(|node| (*node != index, round_trips[*node]));
+        let nearest_index = nodes.min_by_key(|node| (*node != index, round_trips[*node]));
         Self {
             name,
-            nearest: nearest_node.unwrap_or_default() as u16 + 1,
+            nearest: nearest_index.unwrap_or_default() as u16 + 1,
             round_trips,
         }
     }
@@ -75,10 +75,10 @@ impl Site {
 /// # Errors
 /// A refusal if there are fewer nodes.
 pub(super) fn at_first_nodes(count: u16, links: &Links) -> anyhow::Result<Vec<Site>> {
-    let nodes = links.node_count();
-    if usize::from(count) > nodes {
+    let node_count = links.node_count();
+    if usize::from(count) > node_count {
         return Err(refusal(format!(
-            "--proposers {count} needs as many nodes, but there are {nodes}; raise --nodes"
+            "--proposers {count} needs as many nodes, but there are {node_count}; raise --nodes"
         )));
     }
     Ok((0..count.into())

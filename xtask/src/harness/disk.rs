@@ -46,13 +46,13 @@ impl ArmedFaults {
     fn apply_command(&mut self, text: &str) -> Result<bool, String> {
         let was_pending = self.syncs_until_failure.is_some() || self.writes_until_full.is_some();
         let words: Vec<_> = text.split_whitespace().collect();
-        let count = |word: &str| match word.parse() {
+        let parse_count = |word: &str| match word.parse() {
             Ok(count) if count > 0 => Ok(Some(count)),
             _ => Err(format!("`{word}` is not a count")),
         };
         match words[..] {
-            ["eio", nth] => self.syncs_until_failure = count(nth)?,
-            ["enospc", nth] => self.writes_until_full = count(nth)?,
+            ["eio", nth] => self.syncs_until_failure = parse_count(nth)?,
+            ["enospc", nth] => self.writes_until_full = parse_count(nth)?,
             ["slow", delay] => {
                 self.sync_delay = duration(delay).map_err(|error| error.to_string())?
             }

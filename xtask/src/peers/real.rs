@@ -97,7 +97,7 @@ impl Load {
 }
 
 /// Runs the comparison, prints the table, writes a report to `directory`, and returns the exit status.
-/// `load_generator` is their load generator. After an interruption or error, the table has the
+/// `load_generator` drives the other systems. After an interruption or error, the table has the
 /// completed workloads and the report all completed runs.
 ///
 /// # Errors
@@ -150,7 +150,7 @@ async fn measure(
         if peers.is_empty() {
             continue;
         }
-        let (mut rounds, mut bandwidths) = (
+        let (mut figures_by_system, mut bandwidths) = (
             vec![Vec::new(); peers.len() + OUR_RUN_TITLES.len()],
             Vec::new(),
         );
@@ -165,8 +165,8 @@ async fn measure(
                 round_runs.push(peer.run(load_generator, load).await?);
             }
             round_runs.extend(run_our_nodes(catalogue, load).await?);
-            for (rounds, mut run) in rounds.iter_mut().zip(round_runs) {
-                rounds.push(figures_of(&run));
+            for (system_figures, mut run) in figures_by_system.iter_mut().zip(round_runs) {
+                system_figures.push(figures_of(&run));
                 run.repetition = repetition;
                 runs.push(run);
             }
@@ -176,13 +176,13 @@ async fn measure(
         }
         let titles = peers.iter().map(|peer| peer.title.clone());
         let titles = titles.chain(OUR_RUN_TITLES.map(str::to_owned));
-        let mut lines: Vec<SystemResult> = titles
-            .zip(rounds.into_iter().map(median_of_repetitions))
+        let mut results: Vec<SystemResult> = titles
+            .zip(figures_by_system.into_iter().map(median_of_repetitions))
             .collect();
         rows.push(Row {
             load,
-            our_results: lines.split_off(peers.len()),
-            peer_results: lines,
+            our_results: results.split_off(peers.len()),
+            peer_results: results,
             disk_ops: median(&bandwidths).map(|bytes| bytes / f64::from(load.value_bytes)),
         });
     }
@@ -248,7 +248,7 @@ async fn generate_load(
     let output = Command::new(load_generator)
         .args([name, &leader.to_string(), &seconds.to_string()])
         .args([load.value_bytes, load.clients, load.rate].map(|number| number.to_string()))
-        .args(servers.pids().map(|process| process.to_string()))
+        .args(servers.pids().map(|pid| pid.to_string()))
         .kill_on_drop(true)
         .output()
         .await

@@ -96,8 +96,8 @@ impl Servers {
     pub(super) async fn wait_for_leader(&mut self) -> anyhow::Result<SocketAddr> {
         let (name, deadline) = (self.system.name, Instant::now() + STARTUP_TIMEOUT);
         loop {
-            let clients = self.addresses.iter().map(|addresses| addresses.client);
-            let roles: Option<Vec<_>> = clients.map(self.system.role).collect();
+            let client_addresses = self.addresses.iter().map(|addresses| addresses.client);
+            let roles: Option<Vec<_>> = client_addresses.map(self.system.role).collect();
             if let Some(leader) = roles
                 .iter()
                 .flatten()
@@ -107,8 +107,8 @@ impl Servers {
             }
             for (index, member) in self.members.iter_mut().enumerate() {
                 if let Some(status) = member.try_wait()? {
-                    let log = self.directory.join(format!("m{index}.log"));
-                    let log = fs::read_to_string(log).unwrap_or_default();
+                    let log_path = self.directory.join(format!("m{index}.log"));
+                    let log = fs::read_to_string(log_path).unwrap_or_default();
                     let last_line = log.lines().last().unwrap_or_default();
                     bail!("member {index} of {name} ended with {status}: {last_line}");
                 }

@@ -26,10 +26,10 @@ pub(super) struct Figures {
 
 impl Figures {
     fn median(rounds: &[Self]) -> Self {
-        let median_of = |part: fn(&Self) -> f64| {
-            let values: Vec<f64> = rounds.iter().map(part).collect();
+        let median_of = |select: fn(&Self) -> f64| {
+            let values: Vec<f64> = rounds.iter().map(select).collect();
             // Skipping unknown values would bias the result.
-            let are_known = values.iter().all(|part| !part.is_nan());
+            let are_known = values.iter().all(|value| !value.is_nan());
             median(&values).filter(|_| are_known).unwrap_or(f64::NAN)
         };
         Self {
@@ -110,11 +110,11 @@ pub(super) fn render_table(rows: &[Row], profile: &str) -> String {
             .iter()
             .map(|(_, cell)| cell.clone())
             .collect();
-        for (lines, peers) in [
+        for (results, peers) in [
             (&row.peer_results, Vec::new()),
             (&row.our_results, peers.unwrap_or_default()),
         ] {
-            for (name, cell) in lines {
+            for (name, cell) in results {
                 let mut cells = vec![format!("  {name}")];
                 match cell {
                     Ok(figures) => cells.extend(figures.cells(&peers)),
@@ -183,7 +183,7 @@ mod tests {
     use serde_json::Value;
     use std::path::Path;
 
-    fn row(load: usize, cells: Vec<Cell>) -> Row {
+    fn row(load_index: usize, cells: Vec<Cell>) -> Row {
         let names = [
             "etcd 3.4.23, no TLS",
             "multipaxos",
@@ -192,7 +192,7 @@ mod tests {
         ];
         let mut lines: Vec<_> = names.map(str::to_owned).into_iter().zip(cells).collect();
         Row {
-            load: LOADS[load],
+            load: LOADS[load_index],
             our_results: lines.split_off(1),
             peer_results: lines,
             disk_ops: None,

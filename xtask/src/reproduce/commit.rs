@@ -84,8 +84,8 @@ pub(super) fn measure_transaction(protocol: &str, args: &[&str]) -> RowMeasureme
 
 /// The coordinator's records, forced writes and messages per participant (of three), then the same
 /// counts for one participant.
-pub(super) fn measure_presumption(presumed: &str, args: &[&str]) -> RowMeasurement {
-    let presumption = match presumed {
+pub(super) fn measure_presumption(presumption_name: &str, args: &[&str]) -> RowMeasurement {
+    let presumption = match presumption_name {
         "nothing" => Presumption::Nothing,
         "abort" => Presumption::Abort,
         _ => Presumption::Commit,

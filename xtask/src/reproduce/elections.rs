@@ -32,7 +32,7 @@ fn quantile(sorted: &[f64], fraction: f64) -> f64 {
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
-/// `LEAST MOST`, in milliseconds: quantiles of outages.
+/// `MIN MAX`, the election timeout in milliseconds: quantiles of outages.
 pub(super) fn measure_outages(args: &[&str]) -> RowMeasurement {
     let [min, max] = args else { return None };
     let (min, max) = (parse(min)?, parse(max)?);

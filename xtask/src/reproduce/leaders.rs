@@ -30,7 +30,7 @@ pub(super) fn measure_leader_change(args: &[&str]) -> RowMeasurement {
         "bytes" => |cost| cost.bytes,
         _ => return None,
     };
-    let rows = SUFFIX_LENGTHS.map(|suffix| {
+    let row_figures = SUFFIX_LENGTHS.map(|suffix| {
         let succession = change_leader(suffix, *target == "has")?;
         let phase_cost = if metric.starts_with("all-") {
             succession.repaired
@@ -39,7 +39,7 @@ pub(super) fn measure_leader_change(args: &[&str]) -> RowMeasurement {
         };
         Ok(phase_cost.map_or(f64::INFINITY, |cost| figure(cost) as f64))
     });
-    Some(rows.into_iter().collect())
+    Some(row_figures.into_iter().collect())
 }
 
 /// `quorum-loss|constrained|chain multipaxos`, or the same with `raft` and optionally `pre-vote`

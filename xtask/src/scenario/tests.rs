@@ -24,15 +24,15 @@ fn unambiguous_prefix_selects_a_scenario() {
             script: String::new(),
         })
         .into();
-    let chosen = |name| {
+    let select = |name| {
         let chosen = select_scenarios(&all_scenarios, name)?;
         Ok::<_, anyhow::Error>(chosen.iter().map(|s| s.name.clone()).collect::<Vec<_>>())
     };
-    assert_eq!(chosen("px01").expect("clear"), ["px01_one"]);
-    assert_eq!(chosen("px02_two").expect("whole"), ["px02_two"]);
-    assert_eq!(chosen("all").expect("all").len(), 3);
-    for ambiguous_name in ["px02", "px", "py"] {
-        assert!(chosen(ambiguous_name).is_err(), "{ambiguous_name}");
+    assert_eq!(select("px01").expect("clear"), ["px01_one"]);
+    assert_eq!(select("px02_two").expect("whole"), ["px02_two"]);
+    assert_eq!(select("all").expect("all").len(), 3);
+    for rejected_name in ["px02", "px", "py"] {
+        assert!(select(rejected_name).is_err(), "{rejected_name}");
     }
 }
 

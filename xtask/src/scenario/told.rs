@@ -41,11 +41,9 @@ pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> Strin
 fn split_step_and_comment<'a>(line: &'a str, algorithm: &str) -> (&'a str, &'a str) {
     let (step, comment) = line.split_once('#').unwrap_or((line, ""));
     let (step, comment) = (step.trim(), comment.trim());
-    let condition = step
-        .strip_prefix("on ")
-        .map(|remaining_steps| remaining_steps.split_once(' '));
+    let condition = step.strip_prefix("on ").map(|rest| rest.split_once(' '));
     match condition {
-        Some(Some((condition, step))) if condition == algorithm => (step, comment),
+        Some(Some((name, step))) if name == algorithm => (step, comment),
         Some(_) => ("", ""),
         None => (step, comment),
     }

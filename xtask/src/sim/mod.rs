@@ -333,9 +333,9 @@ impl AlgorithmRun<'_> {
         let name = shards.map_or(A::NAME, |_| TwoPhase::NAME);
         let title = variant::canonical_name(name, self.options);
         let mut progress = Progress::new(&title, count, "seeds");
-        let mut tally = SeedTotals::default();
+        let mut totals = SeedTotals::default();
         if faults.is_some() {
-            tally.expect_kinds(&settings.faults);
+            totals.expect_kinds(&settings.faults);
         }
         let elapsed = seeds::run_in_parallel(
             seeds,
@@ -355,18 +355,18 @@ impl AlgorithmRun<'_> {
                 })
             },
             |(outcome, operator_stats)| {
-                tally.add_operator_stats(operator_stats);
+                totals.add_operator_stats(operator_stats);
                 if self.flags.trace {
                     seeds::show_trace(&outcome, &outcome.trace, self.flags.json);
                 }
-                tally.add(outcome);
+                totals.add(outcome);
                 progress.at(
-                    tally.seeds,
-                    &format!("{} violations", tally.violations.len()),
+                    totals.seeds,
+                    &format!("{} violations", totals.violations.len()),
                 );
             },
         );
-        let run = tally.finish(name, assumptions, elapsed, |seed| {
+        let run = totals.finish(name, assumptions, elapsed, |seed| {
             self.replay_command(&title, faults, seed)
         });
         self.report(run, progress);
@@ -424,8 +424,8 @@ impl AlgorithmRun<'_> {
         let flags = self.flags;
         let faults = flags.faults.as_ref().map(|_| self.settings.faults.clone());
         let kind_names = faults.as_deref().map(format_fault_kinds);
-        let mut tally = SeedTotals::default();
-        tally.expect_kinds(faults.as_deref().unwrap_or_default());
+        let mut totals = SeedTotals::default();
+        totals.expect_kinds(faults.as_deref().unwrap_or_default());
         let settings = whole_node::Settings {
             nodes: flags.nodes,
             groups: flags.groups,
@@ -461,20 +461,20 @@ impl AlgorithmRun<'_> {
                 for (situation, is_reached) in result.situations {
                     *situations.entry(situation.to_owned()).or_default() += u64::from(is_reached);
                 }
-                tally.add_procedures(result.procedures);
-                tally.add(result.outcome);
+                totals.add_procedures(result.procedures);
+                totals.add(result.outcome);
                 progress.at(
-                    tally.seeds,
-                    &format!("{} violations", tally.violations.len()),
+                    totals.seeds,
+                    &format!("{} violations", totals.violations.len()),
                 );
             },
         );
-        let assumptions = match tally.expected_violations.is_empty() {
+        let assumptions = match totals.expected_violations.is_empty() {
             true => Assumptions::Inside,
             false => Assumptions::Outside,
         };
         let replay = |seed| self.replay_command(&title, kind_names.as_deref(), seed);
-        let mut run = tally.finish(name, assumptions, elapsed, replay);
+        let mut run = totals.finish(name, assumptions, elapsed, replay);
         run.whole_node = Some(WholeNode {
             simulated_seconds: simulated_time.as_secs_f64(),
             real_seconds: elapsed.as_secs_f64(),

@@ -52,7 +52,7 @@ pub(crate) fn run_in_parallel<T: Send>(
     started_at.elapsed()
 }
 
-/// Adds a seed's run with an operator, if it has one, to its `plain_outcome` run. The result has the trace
+/// Adds a seed's run with an operator, if it has one, to `plain_outcome`. The result has the trace
 /// of the run that violated a property, or else those of both.
 pub(crate) fn merge_operator_run(
     mut plain_outcome: Outcome,
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn every_seed_runs_once_and_violations_are_in_the_order_of_seeds() {
-        let mut tally = SeedTotals::default();
+        let mut totals = SeedTotals::default();
         let run = |seed| Outcome {
             seed,
             events: 1,
@@ -218,8 +218,8 @@ mod tests {
             }),
             ..Outcome::default()
         };
-        let elapsed = run_in_parallel(1..101, usize::MAX, run, |outcome| tally.add(outcome));
-        let run = tally.finish("x", Assumptions::Inside, elapsed, |seed| {
+        let elapsed = run_in_parallel(1..101, usize::MAX, run, |outcome| totals.add(outcome));
+        let run = totals.finish("x", Assumptions::Inside, elapsed, |seed| {
             format!("again {seed}")
         });
         assert_eq!((run.seeds, run.events), (100, 100));
@@ -231,13 +231,13 @@ mod tests {
     #[test]
     fn faults_that_were_requested_and_never_injected_are_named() {
         let run = |injected: &[FaultKind]| {
-            let mut tally = SeedTotals::default();
-            tally.expect_kinds(&[FaultKind::Kill, FaultKind::Wipe]);
-            tally.add(Outcome {
+            let mut totals = SeedTotals::default();
+            totals.expect_kinds(&[FaultKind::Kill, FaultKind::Wipe]);
+            totals.add(Outcome {
                 faults: injected.iter().map(|kind| (*kind, 3)).collect(),
                 ..Outcome::default()
             });
-            tally.finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new())
+            totals.finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new())
         };
         let with_kills = run(&[FaultKind::Kill]);
         assert_eq!(with_kills.never_injected(), ["wipe"]);

@@ -153,7 +153,7 @@ impl Question {
         }
     }
 
-    /// The arguments of the `cluster` commands that answer the question on this many `host_count`. Empty
+    /// The arguments of the `cluster` commands that answer the question on `host_count` hosts. Empty
     /// if it applies to none of the `selected` algorithms.
     ///
     /// # Errors
@@ -241,26 +241,26 @@ fn kill_args(duration_ms: u64) -> impl Iterator<Item = String> {
 /// The arguments that place nodes and clients. Real hosts have their own distances, so regions are
 /// emulated on them only on request.
 fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result<Vec<String>> {
-    let clients = |sites| format!("--clients={}", sites * CLIENTS_PER_SITE);
-    let file = match &study_flags.regions {
+    let clients_arg = |sites| format!("--clients={}", sites * CLIENTS_PER_SITE);
+    let regions_arg = match &study_flags.regions {
         Some(file) => format!("--regions={}", file.display()),
         None if host_count == 0 || study_flags.nodes_at.is_some() => "--regions=aws5".to_owned(),
         None => {
             let nodes = host_count.max(3);
             return Ok(split_args(&format!(
                 "--nodes {nodes} --clients-at all {}",
-                clients(nodes)
+                clients_arg(nodes)
             )));
         }
     };
     let nodes_at = |list: &str| format!("--nodes-at={list}");
-    let mut region_args = vec![file.clone()];
+    let mut region_args = vec![regions_arg.clone()];
     region_args.extend(study_flags.nodes_at.as_deref().map(nodes_at));
     let regions = Batch::best_region_first(&region_args)?;
     Ok(vec![
-        file,
+        regions_arg,
         nodes_at(&regions.join(",")),
-        clients(regions.len()),
+        clients_arg(regions.len()),
     ])
 }
 

@@ -135,7 +135,7 @@ fn an_unexpected_node_exit_aborts_the_run() {
     assert!(stderr.contains("node 3 was ended by signal 9"), "{stderr}");
 }
 
-/// The run is over after two seconds, and the pause long after this test has failed.
+/// The run takes two seconds, whereas the pause would outlast this test's timeout.
 #[test]
 fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
     let directory = TestDir::new();

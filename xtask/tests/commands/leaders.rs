@@ -1,4 +1,4 @@
-//! Leaders are in the same places in every run, and their elections are counted.
+//! Leaders are on the same nodes in every run, and their elections are counted.
 
 use super::{TestDir, text, xtask};
 use serde_json::Value;

@@ -132,20 +132,20 @@ fn a_page_stays_intact_when_its_disk_is_full() {
     let original_page = page();
     // No file may have more than a block, and a write that goes beyond fails as on a full disk.
     let size_limited_script = "trap '' XFSZ; ulimit -f 1; exec \"$0\" report \"$1\"";
-    let mut report = std::process::Command::new("sh");
-    report.args([
+    let mut shell = std::process::Command::new("sh");
+    shell.args([
         "-c",
         size_limited_script,
         env!("CARGO_BIN_EXE_xtask"),
         directory.path_str(),
     ]);
-    let output = report.output().expect("there is a shell");
+    let output = shell.output().expect("there is a shell");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     assert!(stderr.contains("cannot write"), "{stderr}");
     assert!(page() == original_page, "the page has changed");
-    let leftovers = fs::read_dir(directory.path()).expect("it is ours").count();
-    assert_eq!(leftovers, 2, "half a file is left");
+    let file_count = fs::read_dir(directory.path()).expect("it is ours").count();
+    assert_eq!(file_count, 2, "half a file is left");
 }
 
 /// For example, `compare <(ssh ci cat report.json) after`.
@@ -379,8 +379,10 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         .env("CARGO_MANIFEST_DIR", env!("CARGO_MANIFEST_DIR"))
         .spawn()
         .expect("it can be run");
-    let nodes = format!("target/cluster/raft-{}-0", child.id());
-    super::block_until("nodes start", || directory.path().join(&nodes).exists());
+    let cluster_dir = format!("target/cluster/raft-{}-0", child.id());
+    super::block_until("nodes start", || {
+        directory.path().join(&cluster_dir).exists()
+    });
     fs::write(&commit, "later").expect("the test directory is writable");
     assert!(child.wait().expect("it exits").success());
     let recorded_environment = environment("new");
@@ -403,7 +405,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     assert_eq!(environment("old")["git"], "unknown");
 }
 
-/// The flags of the measurement before, given once more by mistake.
+/// The user repeats the `--out` of an earlier measurement by mistake.
 #[test]
 fn overwriting_a_report_is_announced_before_the_run() {
     let directory = TestDir::new();

@@ -168,7 +168,7 @@ fn assert_readmitted(flags: &str) {
     let readmit = run["faults"].as_array().and_then(|faults| faults.last());
     let detail = readmit.and_then(|fault| fault["detail"].as_str());
     assert!(
-        detail.is_some_and(|it| it.contains("node 1 votes again")),
+        detail.is_some_and(|detail_text| detail_text.contains("node 1 votes again")),
         "{run}"
     );
 }

@@ -269,7 +269,7 @@ fn a_rejected_add_leaves_no_files() {
     assert!(output.contains("node 3 has the address"), "{output}");
     assert!(!cluster.config_path(4).exists());
 
-    // Nothing can be written in place of a directory, nor on a full disk.
+    // A directory at the file's path makes the write fail, as a full disk would.
     let address = free_addresses(1)[0].to_string();
     let obstacle = cluster.dir.join("node-4.toml.new");
     fs::create_dir(&obstacle).unwrap();

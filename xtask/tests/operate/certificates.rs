@@ -34,8 +34,8 @@ fn replaced_key_is_rejected_and_new_key_is_accepted() {
     }
     let cluster = Cluster::start(directory.0.join("old"), addresses);
     let kv_args = ["kv", "key", "value", "--config", "old/node-1.toml"];
-    let stolen = [&kv_args[..], &["--operator", "stolen"]].concat();
-    directory.expect_exit(0, &stolen);
+    let stolen_identity_args = [&kv_args[..], &["--operator", "stolen"]].concat();
+    directory.expect_exit(0, &stolen_identity_args);
 
     // The certificate that was stolen with the key is no longer the newest one.
     directory.expect_exit(0, &["certs", "old", "--renew"]);
@@ -45,16 +45,16 @@ fn replaced_key_is_rejected_and_new_key_is_accepted() {
     cluster.send_sighup();
     cluster.wait_for_log(1, "and revoked certificates are rejected");
     let deadline = Instant::now() + TIMEOUT;
-    while directory.run(&stolen).status.success() {
+    while directory.run(&stolen_identity_args).status.success() {
         assert!(Instant::now() < deadline, "the old key is still taken");
     }
     directory.expect_exit(0, &kv_args);
 
-    // The second time as after a full disk: the new certificate is there, and the new key is not.
+    // Repeat the command as after a full disk: the new certificate exists, but the new key does not.
     let key = directory.0.join("old/node-1.key");
-    let stolen = fs::read(&key).unwrap();
+    let old_key = fs::read(&key).unwrap();
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);
-    fs::write(&key, stolen).unwrap();
+    fs::write(&key, old_key).unwrap();
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);
     // The process at the address still has the old key.
     directory.expect_exit(2, &kv_args);

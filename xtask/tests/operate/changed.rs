@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 const NODE_ARGS: [&str; 3] = ["node", "--config", "old/node-1.toml"];
 
-/// The line is replaced in the files of all nodes.
+/// Replaces the first `from` with `to` in each node's file.
 fn replace_in_configs(dir: &Path, nodes: u16, from: &str, to: &str) {
     for node in 1..=nodes {
         let file = dir.join(format!("node-{node}.toml"));
@@ -40,7 +40,7 @@ fn raised_group_count_is_rejected_and_reverting_keeps_the_keys() {
     }
 }
 
-/// Runs a node of its own, and then tries each change with `--check` and with a start.
+/// Runs a single-node cluster, and then tries each change with `--check` and with a start.
 async fn assert_check_and_start_reject(
     algorithm: &str,
     config_line: &str,

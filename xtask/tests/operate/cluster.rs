@@ -235,12 +235,12 @@ impl Cluster {
             let text = fs::read_to_string(&file).unwrap();
             let is_retained = |line: &&str| {
                 let key = line.split(" = ").next().unwrap();
-                values.iter().all(|(set, _)| *set != key)
+                values.iter().all(|(changed_key, _)| *changed_key != key)
             };
-            let set = values.iter().filter(|(_, value)| !value.is_empty());
-            let set = set.map(|(key, value)| format!("{key} = {value}"));
+            let new_values = values.iter().filter(|(_, value)| !value.is_empty());
+            let new_lines = new_values.map(|(key, value)| format!("{key} = {value}"));
             let kept_lines = text.lines().filter(is_retained).map(str::to_owned);
-            let lines: Vec<_> = set.chain(kept_lines).collect();
+            let lines: Vec<_> = new_lines.chain(kept_lines).collect();
             fs::write(&file, lines.join("\n")).unwrap();
         }
     }
@@ -392,7 +392,7 @@ pub(crate) async fn get(client: &Client, key: &str) -> (u64, Bytes) {
     }
 }
 
-/// Clients that write one key after another, `key-0`, `key-1`, …, until they are stopped. No request may fail.
+/// A client that writes one key after another, `key-0`, `key-1`, …, until it is stopped. No request may fail.
 pub(crate) struct Load {
     /// Number of keys that have been acknowledged, in their order.
     pub(crate) write_count: Arc<AtomicU64>,
@@ -415,7 +415,7 @@ impl Load {
         })
     }
 
-    /// Starts a load that sends `put(n)` as its n-th request.
+    /// Starts a load that sends `make_request(n)` as its n-th request.
     pub(crate) fn with_requests(
         client: Client,
         make_request: impl Fn(u64) -> Bytes + Send + 'static,
@@ -466,7 +466,7 @@ pub(crate) async fn verify_keys(client: &Client, min_count: u64) -> u64 {
     verify_keys_with_prefix(client, "key", min_count).await
 }
 
-/// Like `keys`, for a load whose keys have the prefix `prefix`.
+/// Like `verify_keys`, for a load whose keys have the prefix `prefix`.
 pub(crate) async fn verify_keys_with_prefix(client: &Client, prefix: &str, min_count: u64) -> u64 {
     let mut number = 0;
     loop {

@@ -38,7 +38,7 @@ async fn write_large_values(client: &Client, count: u64) {
     }
 }
 
-/// How long each small write of some clients takes, until `stop`.
+/// The sorted latencies of small writes from several clients, until `stop` is set.
 async fn measure_latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Duration> {
     let writers = (0..CLIENT_COUNT).map(|writer| {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
@@ -86,7 +86,7 @@ async fn a_large_state_is_backed_up_and_no_request_fails() {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
         tokio::spawn(async move { measure_latencies(&client, stop).await })
     };
-    // The progress output is meant for large states.
+    // Measure longer for a larger state, whose backup also takes longer.
     let baseline_duration = Duration::from_secs((mebibytes / 16).clamp(1, 20));
     tokio::time::sleep(baseline_duration).await;
     stop.store(true, SeqCst);

@@ -166,7 +166,7 @@ fn wal_shows_the_entry_of_the_named_group() {
         let entry = output.trim().strip_prefix("written as entry ").unwrap();
         (group.to_string(), entry.to_owned(), value)
     });
-    // A call that was sent again has two entries. Each group has the lower number.
+    // A retried call has two entries, so the indexes may differ. Both groups have the lower one.
     let indexes = writes.iter().map(|(_, entry, _)| entry);
     let common_index = indexes
         .min_by_key(|entry| entry.parse::<u64>().unwrap())

@@ -69,17 +69,17 @@ async fn assert_mismatched_node_does_not_serve(
                 _ => assert_eq!(kv(0, "old/node-1.toml", &[key]), "value\n"),
             }
         }
-        let table = directory.run(&["inspect", "--config", "old/node-2.toml"]);
-        let table = String::from_utf8(table.stdout).unwrap();
+        let inspect_output = directory.run(&["inspect", "--config", "old/node-2.toml"]);
+        let table = String::from_utf8(inspect_output.stdout).unwrap();
         assert!(table.contains(&format!("`{setting}`")), "{table}");
     });
-    let mismatched = inspect(&cluster.client("operator"), 1).await.unwrap();
-    let groups = mismatched["groups"].as_array().into_iter().flatten();
+    let node_1_status = inspect(&cluster.client("operator"), 1).await.unwrap();
+    let groups = node_1_status["groups"].as_array().into_iter().flatten();
     assert!(
         groups
-            .chain([&mismatched])
+            .chain([&node_1_status])
             .all(|status| status["leader"].is_null()),
-        "{mismatched}"
+        "{node_1_status}"
     );
 }
 

@@ -32,7 +32,7 @@ fn wait_for_status(address: SocketAddr, request: &str, status: u16) -> String {
     })
 }
 
-/// Gives each node of a cluster that does not run an address for its monitoring, and further lines.
+/// Adds a `monitor` address and `lines` to the files of nodes 1 to 3 of a stopped cluster.
 fn enable_monitoring(dir: &Path, lines: &str) -> [SocketAddr; 3] {
     let monitor_addresses: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
     for (node, address) in (1..).zip(monitor_addresses) {
@@ -43,7 +43,7 @@ fn enable_monitoring(dir: &Path, lines: &str) -> [SocketAddr; 3] {
     monitor_addresses
 }
 
-/// The values of one metric on all pages.
+/// The sum of one metric over all pages.
 fn sum_metric(pages: &[String], name: &str) -> f64 {
     let lines = pages.iter().flat_map(|page| page.lines());
     let values = lines.filter_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());

@@ -143,15 +143,15 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
     let text = fs::read_to_string(&file).unwrap();
     let address = |node: usize| text.rsplit('"').nth(2 * (3 - node) + 1).unwrap();
     let text = text.replace(address(3), address(2));
-    let node = ["node", "--config", "1.toml"];
-    let check = [&node[..], &["--check"]].concat();
+    let node_args = ["node", "--config", "1.toml"];
+    let check = [&node_args[..], &["--check"]].concat();
     let duplicate_address_error = format!(
         "nodes 2 and 3 have the same address in their [[peer]], {}",
         address(2)
     );
 
     fs::write(&file, text.replace("\"raft\"", "\"paxos\"")).unwrap();
-    for command in [&node[..], &check] {
+    for command in [&node_args[..], &check] {
         let output = cluster.expect_rejection(command);
         assert!(
             output.contains(&duplicate_address_error) && !output.contains("removed"),
@@ -159,7 +159,7 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
         );
     }
     fs::write(&file, &text).unwrap();
-    cluster.expect_success(&[&node[..], &["--format"]].concat());
+    cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let output = cluster.expect_rejection(&check);
     assert!(
         output.contains(&duplicate_address_error) && output.contains("removed"),
@@ -260,7 +260,7 @@ fn all_certificates_are_renewed_even_if_stdout_is_closed() {
     }
 }
 
-/// A directory named with a slash, and `| head -1`: neither keeps the command from its work.
+/// The command succeeds despite a trailing slash in the directory name, and `| head -1`.
 #[test]
 fn cluster_is_created_even_if_the_output_is_not_read() {
     let cluster = ClusterFiles::new();
@@ -437,8 +437,8 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
     let address_list = address_list.join(",");
     cluster.expect_success(&["found", "a", "--disks-later", "--at", &address_list]);
     cluster.expect_success(&["found", "b", "--at", &address_list]);
-    let config = ["node", "--config", "a/node-1.toml"];
-    cluster.expect_success(&[&config[..], &["--format"]].concat());
+    let node_args = ["node", "--config", "a/node-1.toml"];
+    cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let file = cluster.file("a/data-1/founding");
     let read = || fs::read_to_string(&file).unwrap_or_default();
     let is_bootstrapped = || read().contains("protocol raft");

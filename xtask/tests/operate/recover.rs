@@ -35,8 +35,8 @@ async fn recovers_without_a_majority(algorithm: &str) {
     assert!(output.contains("LOST: every entry after"), "{output}");
     // These two still form a majority.
     assert!(output.contains("start them instead"), "{output}");
-    let (new, address_list) = (free_addresses(3), String::new());
-    let address_list = address_list + &join_addresses(&new);
+    let (new_addresses, address_list) = (free_addresses(3), String::new());
+    let address_list = address_list + &join_addresses(&new_addresses);
     let recover_args = ["--into", "new", "--at", &address_list];
     let args = [&survivors[..], &recover_args].concat();
     let output = directory.expect_exit(2, &args);
@@ -56,9 +56,12 @@ async fn recovers_without_a_majority(algorithm: &str) {
         before
     );
 
-    let new = Cluster::start(directory.0.join("new"), new);
-    assert_eq!(verify_keys(&new.client("client"), written).await, written);
-    let load = Load::start(new.client("client"));
+    let new_cluster = Cluster::start(directory.0.join("new"), new_addresses);
+    assert_eq!(
+        verify_keys(&new_cluster.client("client"), written).await,
+        written
+    );
+    let load = Load::start(new_cluster.client("client"));
     load.wait_for_writes(20).await;
     load.finish().await;
 }
@@ -79,7 +82,8 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
     const KEY_PREFIXES: [&str; 4] = ["a", "b", "c", "d"];
     let directory = TestDir::new(&format!("destroyed-{algorithm}"));
     let mut old_cluster = Cluster::bootstrap(&directory, algorithm);
-    let loads = KEY_PREFIXES.map(|name| Load::with_key_prefix(old_cluster.client("client"), name));
+    let loads =
+        KEY_PREFIXES.map(|prefix| Load::with_key_prefix(old_cluster.client("client"), prefix));
     for load in &loads {
         load.wait_for_writes(50).await;
     }
@@ -95,18 +99,21 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
     old_cluster.kill_node(3);
     let acknowledged = loads.map(Load::abandon);
 
-    let files = || {
+    let read_survivor_files = || {
         let entries = fs::read_dir(directory.0.join("old/data-3")).unwrap();
         let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
         files.sort();
         let bytes = files.iter().map(|file| fs::read(file).unwrap_or_default());
         bytes.collect::<Vec<_>>()
     };
-    let before = files();
+    let before = read_survivor_files();
     let output = directory.expect_exit(0, &["recover", "old/data-3"]);
-    assert!(files() == before, "reading has changed the survivor");
-    let new = free_addresses(3);
-    let address_list = join_addresses(&new);
+    assert!(
+        read_survivor_files() == before,
+        "reading has changed the survivor"
+    );
+    let new_addresses = free_addresses(3);
+    let address_list = join_addresses(&new_addresses);
     let recover_args = [
         "recover",
         "old/data-3",
@@ -116,8 +123,8 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
         &address_list,
     ];
     directory.expect_exit(0, &[&recover_args[..], &["--accept-loss"]].concat());
-    let new = Cluster::start(directory.0.join("new"), new);
-    let client = new.client("client");
+    let new_cluster = Cluster::start(directory.0.join("new"), new_addresses);
+    let client = new_cluster.client("client");
     call(&client, ClientId(5), 0, None).await;
     let time_to_serve = lost_at.elapsed();
 
@@ -128,17 +135,17 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
         rest.split('.').next()?.parse::<u64>().ok()
     });
     let last_recovered_index = last_recovered_index.unwrap_or_else(|| panic!("{output}"));
-    let mut recovered_keys = Vec::new();
-    for name in KEY_PREFIXES {
-        recovered_keys.push(verify_keys_with_prefix(&client, name, 1).await);
+    let mut recovered_counts = Vec::new();
+    for prefix in KEY_PREFIXES {
+        recovered_counts.push(verify_keys_with_prefix(&client, prefix, 1).await);
     }
     let total = |counts: &[u64]| counts.iter().sum::<u64>();
-    let (recovered_keys, acknowledged) = (total(&recovered_keys), total(&acknowledged));
+    let (recovered_keys, acknowledged) = (total(&recovered_counts), total(&acknowledged));
     assert!(
         recovered_keys <= last_recovered_index && recovered_keys < acknowledged,
         "{recovered_keys} of {acknowledged}: {output}"
     );
-    let load = Load::start(new.client("client"));
+    let load = Load::start(new_cluster.client("client"));
     load.wait_for_writes(20).await;
     load.finish().await;
     println!(
@@ -248,8 +255,8 @@ async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
         0,
         &["restore", file, "new", "--at", &join_addresses(&addresses)],
     );
-    let new = Cluster::start(directory.0.join("new"), addresses);
-    verify_keys(&new.client("client"), written).await;
+    let new_cluster = Cluster::start(directory.0.join("new"), addresses);
+    verify_keys(&new_cluster.client("client"), written).await;
 }
 
 /// Every prefix of the log is a state that the node once had, and is therefore valid.
@@ -262,7 +269,7 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     let written = load.finish().await;
     old_cluster.kill_all();
     let data_dir = directory.0.join("old/data-1");
-    damage_log(&data_dir, |records| records / 2);
+    damage_log(&data_dir, |record_count| record_count / 2);
     // With the `founding` file damaged too, the protocol must be inferred from the intact records.
     flip_bit(&data_dir.join("founding"), 20);
     let addresses = free_addresses(1);
@@ -277,8 +284,8 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     ];
     let output = directory.expect_exit(0, &[&recover_args[..], &["--accept-loss"]].concat());
     assert!(output.contains("up to the damage in its log"), "{output}");
-    let new = Cluster::start(directory.0.join("new"), addresses);
-    let recovered_keys = verify_keys(&new.client("client"), 1).await;
+    let new_cluster = Cluster::start(directory.0.join("new"), addresses);
+    let recovered_keys = verify_keys(&new_cluster.client("client"), 1).await;
     assert!(
         recovered_keys < written,
         "{recovered_keys} of {written}: {output}"
@@ -369,7 +376,7 @@ fn paxos_keeps_every_write_that_a_phase_1_quorum_holds() {
     let output = directory.expect_exit(0, &[&survivors[..], &recover_args].concat());
     assert!(output.contains("no acknowledged write is lost"), "{output}");
 
-    let _new = Cluster::start(directory.0.join("new"), addresses);
+    let _new_cluster = Cluster::start(directory.0.join("new"), addresses);
     let get = |key| directory.expect_exit(0, &["kv", key, "--config", "new/node-1.toml"]);
     assert!(get("a").contains("second") && get("b").contains("third"));
     directory.expect_exit(0, &["kv", "a", "fourth", "--config", "new/node-1.toml"]);

@@ -67,18 +67,18 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
             .unwrap();
         let _pipe = File::options().write(true).open(&file).unwrap();
         let parent_pid_line = format!("PPid:\t{}\n", unshare.id());
-        let child = fs::read_dir("/proc").unwrap().flatten().find(|process| {
+        let proc_entry = fs::read_dir("/proc").unwrap().flatten().find(|process| {
             let status = fs::read_to_string(process.path().join("status"));
             status.is_ok_and(|status| status.contains(&parent_pid_line))
         });
-        let child = child
+        let child_pid = proc_entry
             .unwrap()
             .file_name()
             .to_str()
             .unwrap()
             .parse()
             .unwrap();
-        kill_process(Pid::from_raw(child).unwrap(), Signal::TERM).unwrap();
+        kill_process(Pid::from_raw(child_pid).unwrap(), Signal::TERM).unwrap();
         let deadline = std::time::Instant::now() + super::cluster::TIMEOUT;
         while unshare.try_wait().unwrap().is_none() && std::time::Instant::now() < deadline {
             std::thread::sleep(std::time::Duration::from_millis(10));

@@ -80,10 +80,10 @@ impl Resource for YesVoter {
                 }
             }
             Event::Commit { transaction, .. } | Event::Abort { transaction } => {
-                let prepared_storage = Kept::Resource;
+                let kept_by_resource = Kept::Resource;
                 state.send(vec![Request::Done {
                     transaction,
-                    kept: prepared_storage,
+                    kept: kept_by_resource,
                 }]);
             }
             _ => {}

@@ -137,7 +137,7 @@ fn prepare_old_cluster(
     (dir, addresses)
 }
 
-/// Starts such nodes with the release's program.
+/// Bootstraps and starts three nodes with the old release.
 fn bootstrap(directory: &TestDir, old_binary: &Path, algorithm: &str) -> Cluster {
     bootstrap_with(directory, old_binary, algorithm, "")
 }
@@ -314,10 +314,10 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
     };
     let directory = TestDir::new("upgrade-sticky");
     let mut cluster = bootstrap(&directory, old_binary, "paxos");
-    let (recording, start) = (Arc::new(HistoryRecorder::default()), Instant::now());
+    let (recorder, start) = (Arc::new(HistoryRecorder::default()), Instant::now());
     let clients = [1, 2, 3].map(|node| {
         let client = cluster.client("client").near(NodeId(node));
-        tokio::spawn(Arc::clone(&recording).run_client(client, node, start))
+        tokio::spawn(Arc::clone(&recorder).run_client(client, node, start))
     });
     let has_round_0 = |node: u16| {
         let data_dir = directory.0.join(format!("old/data-{node}"));
@@ -334,7 +334,7 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
             .as_array()
             .is_some_and(|peers| peers.len() == 2)
     };
-    recording.wait_for_progress().await;
+    recorder.wait_for_progress().await;
     // Node 1 restarts a second time, to show its log while node 3 still runs the old release.
     for node in [1, 2, 1, 3] {
         cluster.stop_node(node);
@@ -346,14 +346,14 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
             [option, config.trim_start_matches(option)].concat(),
         )
         .unwrap();
-        recording.wait_for_progress().await;
+        recorder.wait_for_progress().await;
         cluster.start_node(node, crate::program().as_ref());
         wait_for_all_nodes(&cluster, "connects to both others", is_connected).await;
-        recording.wait_for_progress().await;
+        recorder.wait_for_progress().await;
     }
     // A probe that was lost with a connection is repeated within 256 proposals.
     for _ in 0..4 {
-        recording.wait_for_progress().await;
+        recorder.wait_for_progress().await;
     }
     for client in clients {
         client.abort();
@@ -361,7 +361,7 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
     }
     cluster.stop_node(1);
     assert!(has_round_0(1));
-    let history = recording.history.lock().unwrap().clone().finish();
+    let history = recorder.history.lock().unwrap().clone().finish();
     linearizable::check(&history).unwrap();
     linearizable::check_versions(&history).unwrap();
 }

@@ -27,7 +27,10 @@ fn is_per_group(expression: &str) -> bool {
     let mut metrics = expression.split("consensus_").skip(1);
     let is_per_node = |metric: &str| PER_NODE_METRICS.iter().any(|name| metric.starts_with(name));
     let aggregations = ["without (group)", "sum by ("];
-    !metrics.all(is_per_node) && !aggregations.iter().any(|sum| expression.contains(sum))
+    !metrics.all(is_per_node)
+        && !aggregations
+            .iter()
+            .any(|aggregation| expression.contains(aggregation))
 }
 
 #[test]

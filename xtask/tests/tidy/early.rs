@@ -23,7 +23,7 @@ fn reason_variables(text: &str) -> Vec<String> {
 }
 
 /// Line numbers of the calls in `text` without a spelt reason, from 1.
-fn lines_without_reason(text: &str, names: &[String]) -> Vec<usize> {
+fn lines_without_reason(text: &str, reason_names: &[String]) -> Vec<usize> {
     let text: String = text
         .lines()
         .map(|line| format!("{}\n", strip_comment(line)))
@@ -35,8 +35,10 @@ fn lines_without_reason(text: &str, names: &[String]) -> Vec<usize> {
                 continue;
             }
             let arguments = call_arguments(&text[start + call.len()..]);
-            let uses_constant = names.iter().any(|name| arguments.contains(name.as_str()));
-            if !uses_constant && !arguments.contains("Early::") {
+            let uses_reason_variable = reason_names
+                .iter()
+                .any(|name| arguments.contains(name.as_str()));
+            if !uses_reason_variable && !arguments.contains("Early::") {
                 violations.push(text[..start].matches('\n').count() + 1);
             }
         }

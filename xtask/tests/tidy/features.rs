@@ -50,7 +50,7 @@ fn feature_gated_items_document_their_feature() {
     assert!(checked_count > 10, "only {checked_count} are found");
 }
 
-/// How many public methods there are, all of which have these words in their documentation.
+/// Asserts that every public method's documentation contains `phrase`. Returns their number.
 fn assert_methods_mention(phrase: &str, source: &str) -> usize {
     let mut method_count = 0;
     let mut is_mentioned = false;

@@ -232,7 +232,7 @@ impl<'a, S: Subject> Trial<'a, S> {
         let running = self.running_nodes().into_iter();
         let unresolved = running.filter_map(|node| self.world.protocol(node)?.unresolved());
         unresolved
-            .filter(|shard_status| shard_status.in_doubt > 0)
+            .filter(|transactions| transactions.in_doubt > 0)
             .count()
     }
 }

@@ -18,9 +18,9 @@ use net_quic::CallError;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The number of attempts that fit into the timeout of a client with a session.
-const ATTEMPTS: u32 = 4;
+const ATTEMPTS_PER_TIMEOUT: u32 = 4;
 
 /// A router for each group, and for the reads and the writes of each site.
 pub(super) struct Routers {
@@ -29,9 +29,11 @@ pub(super) struct Routers {
 }
 
 impl Routers {
-    pub(super) fn new(first: impl Iterator<Item = NodeId>, nodes: u16) -> Self {
+    pub(super) fn new(initial_nodes: impl Iterator<Item = NodeId>, nodes: u16) -> Self {
         Self {
-            unlocated: first.map(|node| Router::from(node, nodes)).collect(),
+            unlocated: initial_nodes
+                .map(|node| Router::from(node, nodes))
+                .collect(),
             sites: Vec::new(),
         }
     }
@@ -40,7 +42,7 @@ impl Routers {
         let routers = |node| {
             self.unlocated
                 .iter()
-                .map(|group| Router::from(node, group.nodes()))
+                .map(|group_router| Router::from(node, group_router.nodes()))
                 .collect()
         };
         self.sites = nearest
@@ -122,12 +124,13 @@ pub(super) async fn execute<C: Caller>(
     }
     let deadline = load.now() + request.timeout;
     let timeout = client.timeout.unwrap_or(load.window.timeout);
-    let attempt_max = timeout.max(load.slack) / if has_session { ATTEMPTS } else { 1 };
+    let max_attempt_timeout =
+        timeout.max(load.slack) / if has_session { ATTEMPTS_PER_TIMEOUT } else { 1 };
     let mut outcome = Outcome::Failed;
     while load.now() < deadline {
         let (replica, router) = load.groups.route(client.number, request.group, client.kind);
-        let (node, sent, body) = (replica.node, load.now(), request.body.clone());
-        let timeout = attempt_max.min(deadline.saturating_sub(sent));
+        let (node, sent_at, body) = (replica.node, load.now(), request.body.clone());
+        let timeout = max_attempt_timeout.min(deadline.saturating_sub(sent_at));
         match load
             .caller
             .call(replica, client.id, request.sequence, body, timeout)
@@ -150,7 +153,7 @@ pub(super) async fn execute<C: Caller>(
                 return (outcome, Some(response));
             }
             Err(CallError::Timeout) => {
-                router.timed_out(node, sent, load.now());
+                router.timed_out(node, sent_at, load.now());
                 outcome = Outcome::Timeout;
             }
             Err(error) if error.is_unknown() => {
@@ -169,7 +172,7 @@ pub(super) async fn execute<C: Caller>(
         if outcome != Outcome::Failed && !has_session {
             break;
         }
-        sleep(PAUSE.min(deadline.saturating_sub(load.now()))).await;
+        sleep(RETRY_DELAY.min(deadline.saturating_sub(load.now()))).await;
     }
     (outcome, None)
 }

@@ -61,11 +61,11 @@ impl Router {
         }
     }
 
-    /// Records that an operation sent to `node` at `sent` timed out. Clients move on, unless the
+    /// Records that an operation sent to `node` at `sent_at` timed out. Clients move on, unless the
     /// node has recently responded to others. In that case it is only slow, and redirects from
     /// other nodes would slow it further.
-    pub fn timed_out(&self, node: NodeId, sent: Duration, now: Duration) {
-        let midpoint = (sent + now) / 2;
+    pub fn timed_out(&self, node: NodeId, sent_at: Duration, now: Duration) {
+        let midpoint = (sent_at + now) / 2;
         if Duration::from_micros(self.responded_at_us.load(Relaxed)) < midpoint {
             self.away_from(node);
         }

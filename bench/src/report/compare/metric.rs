@@ -71,7 +71,7 @@ impl Metric {
     }
 
     /// This metric's part of [`ALPHA`] in one of `rows` rows: a weighted Bonferroni correction.
-    /// Throughput, the only gain, gets half, so that the many other figures do not blunt its test.
+    /// Throughput gets half, so that the many other metrics do not weaken its test.
     pub(super) fn alpha(&self, rows: usize) -> f64 {
         let metrics = if self.is_higher_better {
             1
@@ -113,10 +113,10 @@ impl Metric {
         let pairs = before
             .iter()
             .flat_map(|old| after.iter().map(move |new| (*old, *new)));
-        let noise_factor = pairs.filter(|(old, new)| {
+        let large_differences = pairs.filter(|(old, new)| {
             self.is_large(*old, *new, 1) && Direction::of(*old, *new) == direction
         });
-        noise_factor.count() as f64 >= MAJORITY_SHARE * (before.len() * after.len()) as f64
+        large_differences.count() as f64 >= MAJORITY_SHARE * (before.len() * after.len()) as f64
     }
 
     /// The ratio of two groups, from the seconds of their runs. None when there are too few seconds.

@@ -115,12 +115,12 @@ fn rate_change(
     let direction = direction_beyond_noise(&ratio);
     // A search that could not measure a rate may have stopped too low. Its true limit is still
     // below the next rate that failed.
-    let conservative_estimate = match direction {
-        Some(Direction::Lower) => (after.max_possible_rate(), old.clone()),
-        Some(Direction::Higher) => (new.clone(), before.max_possible_rate()),
+    let conservative_rates = match direction {
+        Some(Direction::Lower) => (after.max_possible_rates(), old.clone()),
+        Some(Direction::Higher) => (new.clone(), before.max_possible_rates()),
         None => (new.clone(), old.clone()),
     };
-    let value = median(&conservative_estimate.0)? / median(&conservative_estimate.1)?;
+    let value = median(&conservative_rates.0)? / median(&conservative_rates.1)?;
     let conservative_estimate = Estimate {
         value,
         interval: ratio.interval.map(|_| (value, value)),

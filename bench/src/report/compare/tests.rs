@@ -121,10 +121,10 @@ fn ten_percent_faster_is_better_and_passes() {
 /// Simulates other programs being busy while the second report was measured.
 #[test]
 fn a_slower_baseline_fails_nothing_and_shows_that_the_machine_differs() {
-    for (repetitions, slower) in [(7, 1.1), (1, 1.5)] {
+    for (repetitions, slowdown) in [(7, 1.1), (1, 1.5)] {
         let mut reports = [
             report(repetitions, 1.0, 0.02, 1),
-            report(repetitions, slower, 0.02, 2),
+            report(repetitions, slowdown, 0.02, 2),
         ];
         for report in &mut reports {
             for run in &mut report.runs {
@@ -144,8 +144,8 @@ fn a_slower_baseline_fails_nothing_and_shows_that_the_machine_differs() {
 /// Reports of `cargo xtask peers` include other systems.
 #[test]
 fn another_system_that_is_slower_or_invalid_fails_nothing() {
-    let [first, mut second] = [1.0, 1.5].map(|slower| {
-        let mut report = report(7, slower, 0.02, 1);
+    let [first, mut second] = [1.0, 1.5].map(|slowdown| {
+        let mut report = report(7, slowdown, 0.02, 1);
         for run in &mut report.runs {
             run.algorithm = "zookeeper".into();
             run.system = Some("ZooKeeper 3.9".into());
@@ -313,7 +313,7 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
     assert!(!verdicts.is_empty() && verdicts.iter().all(|call| *call == Call::Open));
 }
 
-/// The verdict on outages; each report has one run for each.
+/// The verdict on outages; each report has one run per outage.
 fn outage_verdict(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call> {
     let report_with = |outages: &[Option<f64>]| {
         let repetitions = u32::try_from(outages.len()).unwrap();
@@ -353,7 +353,7 @@ fn difference_within_the_variation_between_runs_is_inconclusive() {
     assert_eq!(outage_verdict(&before, &after), Some(Call::Open));
 }
 
-/// A report of searches that found these rates, each ended by a step for this reason, and of runs at all of the rate.
+/// A report of searches that found these rates, each ended by a step for this reason, and of runs at the full rate.
 fn search_report(rates: &[Option<f64>], reason: &str) -> Report {
     let repetitions = u32::try_from(rates.len()).unwrap();
     let mut report = report(repetitions, 1.0, 0.02, 1);
@@ -435,7 +435,7 @@ fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     assert!(invalidated.is_empty(), "more nodes hold less");
 }
 
-/// The verdicts on the searched rate, and on the other metrics.
+/// The verdicts on the searched rate, and the number of other metrics compared.
 fn search_verdicts(first: &Report, second: &Report) -> (Vec<Call>, usize) {
     let comparison = Diff::between(first, second);
     let (rates, other_metrics): (Vec<_>, Vec<_>) = comparison

@@ -223,7 +223,7 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
         &["extra round trip for a cold key", "estimated 56 %"],
     );
     let preloaded = modified_run(paxos(10_000, 0.0), |run| run.preloaded = true);
-    for warm in [
+    for warm_run in [
         preloaded,
         paxos(100, 0.0),
         // First writes need no read.
@@ -231,7 +231,7 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
         paxos(10_000, 0.5),
         run("raft", 1.0),
     ] {
-        assert!(!report([warm]).conclusions().concat().contains("cold"));
+        assert!(!report([warm_run]).conclusions().concat().contains("cold"));
     }
     assert!(
         paxos(1_000_000, 0.5).cold_key_share() > 0.9,

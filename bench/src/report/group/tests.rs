@@ -18,7 +18,7 @@ fn report_of(runs: impl Iterator<Item = Run>) -> Report {
 /// Both algorithms reach the requested rate.
 #[test]
 fn an_open_loop_is_ranked_by_latency() {
-    let report_with = |algorithm: &str, throughput_ops, p99| {
+    let run_with = |algorithm: &str, throughput_ops, p99| {
         let mut run = Run {
             algorithm: algorithm.into(),
             mode: Loop::Open,
@@ -30,8 +30,8 @@ fn an_open_loop_is_ranked_by_latency() {
         run
     };
     let runs = [
-        report_with("paxos", 2_000.1, 20_000),
-        report_with("raft", 2_000.0, 2_000),
+        run_with("paxos", 2_000.1, 20_000),
+        run_with("raft", 2_000.0, 2_000),
     ];
     let report = report_of(runs.into_iter());
     let ranks: Vec<_> = groups(&report).iter().map(RunGroup::rank_label).collect();

@@ -7,7 +7,7 @@ use crate::report::{
     model::Run,
     number::{decimals, micros},
     sites, summary,
-    table::{describe_load, placement_of, rank_cell, setting},
+    table::{describe_load, describe_setting, placement_of, rank_cell},
 };
 use maud::{Markup, html};
 
@@ -73,7 +73,7 @@ fn shared_load(groups: &[RunGroup<'_>]) -> Option<String> {
 pub(in crate::report) fn row_setting(groups: &[RunGroup<'_>], run: &Run) -> String {
     match shared_load(groups) {
         Some(_) => placement_of(run),
-        None => setting(run),
+        None => describe_setting(run),
     }
 }
 

@@ -174,22 +174,26 @@ impl<'g, 'a> Results<'g, 'a> {
             .filter(|group| is_usable(group))
             .map(kills)
             .min();
-        let outage = format!(
+        let outage_subject = format!(
             "Write outage, median of {}",
             count_with_noun(min_kills.unwrap_or(0) as f64, "kill")
         );
-        let in_doubt = format!(
+        let in_doubt_subject = format!(
             "Locks in doubt, with a restart after {}",
             short_time(downtime_ms as f64 * 1e3)
         );
         // The outage of transactions is the downtime of their participant, which the study chose.
-        let replicas = self
+        let replication_groups = self
             .groups_at_highest()
             .filter(|group| group.family == Family::Replication);
         (
             vec![
-                self.ranking_sentence(&outage, Measure::WriteOutage, replicas),
-                self.ranking_sentence(&in_doubt, Measure::InDoubt, self.groups_at_highest()),
+                self.ranking_sentence(&outage_subject, Measure::WriteOutage, replication_groups),
+                self.ranking_sentence(
+                    &in_doubt_subject,
+                    Measure::InDoubt,
+                    self.groups_at_highest(),
+                ),
             ],
             self.columns_at_highest(&[
                 ("write outage", Measure::WriteOutage),
@@ -207,10 +211,10 @@ impl<'g, 'a> Results<'g, 'a> {
         let leader = region.map_or("on node 1".to_owned(), |region| {
             format!("in {}", printable(region))
         });
-        let writes = format!("Writes, mean of the sites, any leader {leader}");
+        let writes_subject = format!("Writes, mean of the sites, any leader {leader}");
         (
             vec![
-                self.ranking_sentence(&writes, Measure::SiteWrite, self.representatives()),
+                self.ranking_sentence(&writes_subject, Measure::SiteWrite, self.representatives()),
                 self.ranking_sentence("Reads", Measure::SiteRead, self.groups_at_highest()),
             ],
             self.columns_at_highest(&[

@@ -126,15 +126,15 @@ fn failover_counts_endless_outages_and_ignores_kills_that_left_nothing_in_doubt(
 
 #[test]
 fn a_livelock_is_blamed_on_missing_backoff_only_if_backoff_prevented_it() {
-    let report_with = |other_livelocks| {
+    let answer_with = |other_livelocks| {
         let runs = [
             run("paxos", |run| run.livelocked = other_livelocks),
             run("paxos:backoff=none", |run| run.livelocked = true),
         ];
         answer(Topic::Contention { timeout_ms: 2_000 }, runs)
     };
-    assert!(report_with(false).ends_with("timeout of 2 s: only without back-off."));
-    assert!(report_with(true).ends_with("timeout of 2 s: paxos and paxos:backoff=none."));
+    assert!(answer_with(false).ends_with("timeout of 2 s: only without back-off."));
+    assert!(answer_with(true).ends_with("timeout of 2 s: paxos and paxos:backoff=none."));
 }
 
 #[test]

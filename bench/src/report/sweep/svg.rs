@@ -117,7 +117,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     let y_scale = Scale::covering(&values);
     let (columns, rows) = (panel.values.len(), y_scale.ticks.len());
     // Series are shifted by a few pixels, so that equal values do not hide each other.
-    let at = |number: usize, point: &Point, value: f64| {
+    let coordinates = |number: usize, point: &Point, value: f64| {
         let shift = (number as f64 - (series.len() - 1) as f64 / 2.0) * 4.0 / WIDTH;
         let x = point.position as f64 + shift * columns as f64;
         (x, y_scale.y(value))
@@ -129,7 +129,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     let y_text = |y: f64| figure.format_value(y_scale.ticks[y.round() as usize]);
     let x = Axis(-0.45..columns as f64 - 0.55, columns, &x_text);
     let y = Axis(0.0..(rows - 1) as f64, rows, &y_text);
-    let scale = if y_scale.is_logarithmic {
+    let scale_suffix = if y_scale.is_logarithmic {
         ", log scale"
     } else {
         ""
@@ -141,18 +141,20 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
         .min(14.0);
     render_svg(&name, (42, 6), x, y, |chart| {
         for (number, (Series { style, .. }, points)) in series.iter().enumerate() {
-            let medians = points.iter().map(|point| at(number, point, point.median));
+            let medians = points
+                .iter()
+                .map(|point| coordinates(number, point, point.median));
             chart.draw_series(style.line(medians.collect(), style.rgb().stroke_width(2)))?;
         }
         Ok(html! { g font-family="sans-serif" font-size="14" {
-            text x="8" y="18" font-weight="bold" { (figure.title()) (scale) }
+            text x="8" y="18" font-weight="bold" { (figure.title()) (scale_suffix) }
             text x="8" y="36" font-size=(caption_size) { (panel.caption) }
             text x=(WIDTH / 2.0 + 25.0) y=(CHART_SIZE.1 - 6) text-anchor="middle" {
                 (axis.label()) @if axis == Setting::Payload { " (bytes)" }
             }
             @for (number, (series, points)) in series.iter().enumerate() {
                 @for point in points {
-                    @let pixel = |value| chart.backend_coord(&at(number, point, value));
+                    @let pixel = |value| chart.backend_coord(&coordinates(number, point, value));
                     @let (x, y) = pixel(point.median);
                     g stroke=(series.style.colour()) fill=(series.style.colour()) {
                         title {

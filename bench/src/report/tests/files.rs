@@ -39,9 +39,9 @@ fn all_runs_are_exported_as_csv() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("table");
     let mut report = report();
-    let starved = &mut report.runs[2];
-    (starved.throughput_ops, starved.operations) = (f64::NAN, 0);
-    starved.verdict.reasons = vec!["broke off: \"node 2\", killed".into()];
+    let aborted_run = &mut report.runs[2];
+    (aborted_run.throughput_ops, aborted_run.operations) = (f64::NAN, 0);
+    aborted_run.verdict.reasons = vec!["broke off: \"node 2\", killed".into()];
     report.write(&dir).unwrap();
     let text = fs::read_to_string(dir.join("runs.csv")).unwrap();
     let lines = text.lines().map(|line| line.split(',').collect());

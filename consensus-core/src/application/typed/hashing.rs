@@ -80,13 +80,9 @@ impl Compound<'_> {
         Ok(self.hasher.0.check_cancelled()?)
     }
 
-    fn insert<T: Serialize + ?Sized>(
-        &mut self,
-        pending_key_hash: u64,
-        value: &T,
-    ) -> Result<(), Error> {
-        let entry = hash_pair(pending_key_hash, value.serialize(self.hasher)?);
-        self.unordered_sum = self.unordered_sum.wrapping_add(entry);
+    fn insert<T: Serialize + ?Sized>(&mut self, key_hash: u64, value: &T) -> Result<(), Error> {
+        let entry_hash = hash_pair(key_hash, value.serialize(self.hasher)?);
+        self.unordered_sum = self.unordered_sum.wrapping_add(entry_hash);
         Ok(self.hasher.0.check_cancelled()?)
     }
 
@@ -283,8 +279,8 @@ impl ser::SerializeMap for Compound<'_> {
     type Ok = u64;
     type Error = Error;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, pending_key_hash: &T) -> Result<(), Error> {
-        self.pending_key_hash = pending_key_hash.serialize(self.hasher)?;
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.pending_key_hash = key.serialize(self.hasher)?;
         Ok(())
     }
 

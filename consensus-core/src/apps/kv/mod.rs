@@ -110,8 +110,8 @@ pub fn as_put(body: &[u8]) -> Option<(&[u8], &[u8])> {
 #[must_use]
 pub fn put(key: &[u8], value: &[u8]) -> Bytes {
     // Use the exact capacity: with spare capacity, the conversion to `Bytes` allocates again.
-    let bytes = 1 + wire::payload_bytes(key) + wire::payload_bytes(value);
-    let mut bytes = alloc::vec::Vec::with_capacity(bytes);
+    let encoded_len = 1 + wire::payload_bytes(key) + wire::payload_bytes(value);
+    let mut bytes = alloc::vec::Vec::with_capacity(encoded_len);
     bytes.push(2);
     wire::put_payload(key, &mut bytes);
     wire::put_payload(value, &mut bytes);

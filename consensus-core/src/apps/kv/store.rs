@@ -316,14 +316,14 @@ impl StateMachine for KeyValue {
         for chunk in chunks {
             let mut input = Decoder::new(chunk);
             while input.remaining() > 0 {
-                let mut entry = || {
+                let mut decode_entry = || {
                     let key = <Bytes as Field>::take(&mut input)?;
                     let version = Version::take(&mut input)?;
                     let value = <Bytes as Field>::take(&mut input)?;
                     Ok::<_, crate::DecodeError>((key, version, value))
                 };
                 let (key, version, value) =
-                    entry().map_err(|_| "the snapshot's entries are damaged")?;
+                    decode_entry().map_err(|_| "the snapshot's entries are damaged")?;
                 let entry = self.entry(&key);
                 entry.set(&value);
                 entry.version = version;

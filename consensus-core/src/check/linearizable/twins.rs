@@ -61,7 +61,7 @@ fn build_history(steps: &[Step], conditional: bool, uses_log_positions: bool) ->
         );
         let new_value = format!("v{i}");
         let takes_effect = step.outcome_draw != 1;
-        let mut operation = match step.kind {
+        let mut entry = match step.kind {
             0 | 4 | 5 => get(span, version, &value),
             1 if conditional && step.corruption_amount != 0 => {
                 cas(span, version, &new_value, written(version + 1))
@@ -76,16 +76,16 @@ fn build_history(steps: &[Step], conditional: bool, uses_log_positions: bool) ->
             }
             _ => put(span, version + 1, &new_value),
         };
-        if takes_effect && matches!(operation.outcome, Some(kv::Outcome::Written { .. })) {
+        if takes_effect && matches!(entry.outcome, Some(kv::Outcome::Written { .. })) {
             (version, value) = (version + 1, new_value);
         }
         if uses_log_positions {
-            set_position(&mut operation, 3 * i as u64 + 3);
+            set_position(&mut entry, 3 * i as u64 + 3);
         }
         if step.outcome_draw < 2 {
-            (operation.outcome, operation.returned) = (None, None);
+            (entry.outcome, entry.returned) = (None, None);
         }
-        history.push(operation);
+        history.push(entry);
     }
     history
 }
@@ -188,11 +188,11 @@ fn mutated_histories_include_valid_and_invalid_ones() {
             .new_tree(&mut runner)
             .expect("nothing is filtered")
             .current();
-        for (i, fast) in [Method::Zones, Method::Witness].into_iter().enumerate() {
+        for (i, fast_method) in [Method::Zones, Method::Witness].into_iter().enumerate() {
             let mut history = build_history(&random_steps, i == 1, false);
             corrupt(&mut history, &random_steps);
-            if let Some((fast, _)) = verdicts(&history, fast) {
-                counts[i][usize::from(fast.is_ok())] += 1;
+            if let Some((verdict, _)) = verdicts(&history, fast_method) {
+                counts[i][usize::from(verdict.is_ok())] += 1;
             }
         }
     }
@@ -207,11 +207,11 @@ fn large_history(count: usize, clients: usize, keys: u64, conditional: bool) -> 
     use rand::{RngExt, SeedableRng};
     let mut rng = rand_pcg::Pcg64Mcg::seed_from_u64(1);
     let mut versions = vec![(0u64, Bytes::new()); keys as usize];
-    let step = 1_000;
+    let step_nanos = 1_000;
     (0..count)
         .map(|i| {
-            let effective_at = (i + clients) as u64 * step;
-            let max_offset = clients as u64 * step / 2;
+            let effective_at = (i + clients) as u64 * step_nanos;
+            let max_offset = clients as u64 * step_nanos / 2;
             let key = rng.random_range(0..keys);
             let (version, value) = &mut versions[key as usize];
             let (position, name) = (i as u64 + 1, Bytes::from(key.to_string()));

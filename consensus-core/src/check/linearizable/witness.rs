@@ -242,18 +242,18 @@ impl<'a, 'b> ReplayOrder<'a, 'b> {
         let next = self.min_position + 1;
         self.min_position = match position(op) {
             None => next,
-            Some(min_position) if min_position >= next => min_position,
-            Some(min_position) => return Err(describe_misplaced(op, min_position, next)),
+            Some(reported_position) if reported_position >= next => reported_position,
+            Some(reported_position) => return Err(describe_misplaced(op, reported_position, next)),
         };
         self.append_in_real_time_order(op)
     }
 
     fn read(&mut self, op: &'a Op<'b>) -> Result<(), String> {
         match position(op) {
-            Some(min_position) if min_position < self.min_position => {
-                return Err(describe_misplaced(op, min_position, self.min_position));
+            Some(reported_position) if reported_position < self.min_position => {
+                return Err(describe_misplaced(op, reported_position, self.min_position));
             }
-            Some(min_position) => self.min_position = min_position,
+            Some(reported_position) => self.min_position = reported_position,
             None => {}
         }
         self.append_in_real_time_order(op)

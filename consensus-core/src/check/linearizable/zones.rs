@@ -108,10 +108,10 @@ fn clusters<'a, 'b>(ops: &'a [Op<'b>]) -> Result<Vec<Cluster<'a, 'b>>, String> {
             }
             continue;
         }
-        let Some(cluster) = value.and_then(|value| by_value.get(value)) else {
+        let Some(cluster_index) = value.and_then(|value| by_value.get(value)) else {
             return Err(format!("{op}, which nobody ever wrote"));
         };
-        add_read(&mut clusters[*cluster], op)?;
+        add_read(&mut clusters[*cluster_index], op)?;
     }
     clusters.extend(initial_cluster);
     Ok(clusters)

@@ -374,7 +374,7 @@ impl LogState {
         }
     }
 
-    /// After a `Restore`, `applied` is behind the protocol's snapshot, so another snapshot of the
+    /// After a `Restore`, `last_applied` trails the protocol's snapshot, so another snapshot of the
     /// same state is ignored.
     #[inline]
     pub(super) fn on_event_taken(&mut self, event: &LogEvent) {
@@ -404,7 +404,7 @@ impl LogState {
     }
 
     /// Returns false if the snapshot may still be in flight to `peer`, at 1 MB per second. The
-    /// protocols repeat their order until it has arrived, and copies would clog a slow link.
+    /// protocols repeat `SendSnapshot` until it arrives, and copies would clog a slow link.
     pub(super) fn begin_transfer(&mut self, peer: NodeId, manifest: &Manifest, now: Time) -> bool {
         let previous = self.transfers.get(&peer);
         if previous

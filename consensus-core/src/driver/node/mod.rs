@@ -35,7 +35,7 @@ use journal::{Contents, Journal, Metadata};
 use log::LogState;
 use peers::Peers;
 
-/// The pace of a compaction on a node that has no other reason to step.
+/// The interval between compaction steps on a node that has no other reason to step.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The options of a [`Node`]. Where the other defaults will do, pass the protocol's options instead.

@@ -191,7 +191,7 @@ impl Peers {
         peer.admitted_disk = Some(disk);
         peer.outgoing_header.clear();
         peer.incoming_header.clear();
-        // Checked last, or two nodes that each know the other's old disk would never learn better.
+        // Checked last, or two nodes that each know the other's old disk would never recover.
         if receiver_disk.is_some_and(|disk| disk != self.disk.id()) {
             return Err(DropReason::ReceiverReplaced);
         }

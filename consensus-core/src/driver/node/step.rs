@@ -231,7 +231,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             }
             let id = manifest.id;
             let Some(state) = self.log.snapshot(id) else {
-                // The protocol then orders its newest snapshot instead.
+                // The protocol then asks to send its newest snapshot instead.
                 let failure_request = P::Event::log_request(Request::SnapshotFailed { peer, id });
                 self.inputs
                     .extend(failure_request.map(QueuedInput::Request));
@@ -252,7 +252,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             return;
         };
         self.handle(Input::Reclaim(before));
-        // A log frees at once all that its snapshot covers. The others rewrite a little per call.
+        // A replicated log releases in one call. Other protocols rewrite a few records per call.
         if P::CONTRACT != Contract::ReplicatedLog && self.stepper.effects.release_before.is_none() {
             self.reclaim_target = Some(before);
         }

@@ -40,7 +40,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(in crate::runtime) struct Pool {
     queue: Arc<Queue>,
     dispatcher: AbortHandle,
-    /// The number of live [`InFlightGuard`] guards.
+    /// The number of live [`InFlightGuard`]s.
     jobs_in_flight: AtomicUsize,
 }
 
@@ -85,11 +85,11 @@ impl Pool {
     /// Runs `job` on a blocking thread.
     pub(super) fn submit(&self, job: impl FnOnce() + Send + 'static) -> InFlightGuard<'_> {
         let is_only_job = self.jobs_in_flight.fetch_add(1, Relaxed) == 0;
-        let jobs_in_flight = InFlightGuard(self);
+        let guard = InFlightGuard(self);
         if is_only_job {
             // Bypass the queue, which would add a fifth to a single client's latency.
             spawn_blocking(job);
-            return jobs_in_flight;
+            return guard;
         }
         let mut jobs = lock(&self.queue.jobs);
         jobs.push_back(Box::new(job));
@@ -98,7 +98,7 @@ impl Pool {
         if is_first {
             self.queue.became_nonempty.notify_one();
         }
-        jobs_in_flight
+        guard
     }
 }
 
@@ -138,7 +138,7 @@ async fn dispatch(queue: Arc<Queue>) {
             let Some(last_worker) = last_worker else {
                 break;
             };
-            // The worker found the queue empty, so any later job notifies `filled` again.
+            // The worker found the queue empty, so any later job notifies `became_nonempty`.
             if last_worker.finishes_without_stall().await {
                 break;
             }

@@ -39,8 +39,8 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 /// A batch of up to this duration may run in the pool, where it delays other services. For a longer
 /// one, waking a thread adds at most 10%.
 const POOLED_BATCH_DURATION_MAX: Duration = Duration::from_micros(200);
-/// A service moves to the pool after this many consecutive short turns. One is not enough, because
-/// a slow service also has short turns in which it only accepts calls.
+/// A service moves to the pool after this many consecutive short batches. One is not enough:
+/// a slow service also has short batches in which it only accepts calls.
 const SHORT_BATCHES_BEFORE_POOLING: u8 = 8;
 
 /// The channel between the pump and a service on its own task.
@@ -128,14 +128,14 @@ impl<A: Algorithm> ServiceChannel<A> {
         let is_urgent = !new_events.iter().all(A::can_wait);
         self.pending_events.fetch_add(new_events.len(), SeqCst);
         {
-            let mut events = lock(&self.events);
-            let bytes = log_bytes - mem::replace(&mut events.log_bytes, log_bytes);
+            let mut queue = lock(&self.events);
+            let bytes = log_bytes - mem::replace(&mut queue.log_bytes, log_bytes);
             self.pending_bytes.fetch_add(bytes, SeqCst);
-            events.bytes += bytes;
+            queue.bytes += bytes;
             if is_urgent {
-                events.first_urgent_at.get_or_insert(now);
+                queue.first_urgent_at.get_or_insert(now);
             }
-            events.events.append(new_events);
+            queue.events.append(new_events);
             // Wake the service for non-urgent events too if it is behind: the node may stop reading
             // until they are handled, and then no urgent event would follow.
             if !is_urgent && !self.is_behind(events_limit) {
@@ -290,7 +290,7 @@ async fn yield_to_woken_tasks() {
 
 /// Like [`run`], for one of many services in a process. Each batch runs on a blocking thread, so a
 /// hung service does not block any task. Waking a thread costs a few microseconds per batch, unless
-/// the service has a `pool` and its batches are [short](SHORT).
+/// the service has a `pool` and its batches are [short](POOLED_BATCH_DURATION_MAX).
 pub(in crate::runtime) async fn run_on_blocking_threads<A: Algorithm>(
     mut runner: ServiceRunner<A>,
     channel: Arc<ServiceChannel<A>>,

@@ -48,7 +48,7 @@ pub(super) struct Balance {
     /// The free bytes beyond all claims and the margin.
     pub(super) headroom: i64,
     pub(super) is_paused: bool,
-    /// The space was gone before any of it could be kept.
+    /// Another program filled the disk before any space could be reserved.
     pub(super) is_filled_externally: bool,
     /// Increases whenever the groups should try again to free space.
     pub(super) retries: u64,
@@ -192,7 +192,7 @@ impl SpaceBudget {
     }
 
     /// Replaces the claim of `group`, if it has one, and decides whether writes may continue.
-    /// Returns `None` if no group has a claim, or the `free_bytes` space is unknown.
+    /// Returns `None` if no group has a claim, or the free space is unknown.
     pub(super) fn update(
         &self,
         group: GroupId,

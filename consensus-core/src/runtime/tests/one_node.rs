@@ -595,9 +595,9 @@ async fn a_log_with_a_gap_or_of_another_protocol_is_rejected() {
         .map(drop)
         .expect_err("a record is missing");
     assert!(error.to_string().starts_with("record 6 "), "{error}");
-    let mut foreign = recovered_record(4, 1);
-    foreign.bytes = body("not a record");
-    let (foreign, ..) = node_parts(vec![foreign], Options::default());
-    let error = start(foreign).map(drop).expect_err("not a record");
+    let mut foreign_record = recovered_record(4, 1);
+    foreign_record.bytes = body("not a record");
+    let (foreign_parts, ..) = node_parts(vec![foreign_record], Options::default());
+    let error = start(foreign_parts).map(drop).expect_err("not a record");
     assert!(error.to_string().starts_with("record 4 "), "{error}");
 }

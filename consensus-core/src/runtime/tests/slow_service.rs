@@ -32,16 +32,16 @@ async fn services_that_block_leave_a_thread_to_other_tasks() {
         nodes.extend(cluster::<Toy>(1, &blocker, &separate_task_options()).expect("starts"));
     }
     let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
-    let blocked: Vec<_> = nodes.iter().map(|node| call(node, "block")).collect();
+    let blocked_calls: Vec<_> = nodes.iter().map(|node| call(node, "block")).collect();
     let are_called = || nodes.iter().all(|node| node.counts().calls > 0);
     wait_until("both are called", are_called).await;
-    let (run_tx, has_run) = mpsc::channel();
+    let (run_tx, run_rx) = mpsc::channel();
     tokio::spawn(async move { run_tx.send(()) });
-    let has_run = has_run.recv_timeout(TEST_TIMEOUT);
+    let run_result = run_rx.recv_timeout(TEST_TIMEOUT);
     drop(blocker_guard);
-    assert_eq!(has_run, Ok(()));
-    for blocked in blocked {
-        assert_eq!(blocked.await, Answer::Done(body("block")));
+    assert_eq!(run_result, Ok(()));
+    for blocked_call in blocked_calls {
+        assert_eq!(blocked_call.await, Answer::Done(body("block")));
     }
 }
 
@@ -61,10 +61,8 @@ impl Service<Toy> for BlockingService {
     }
 
     fn event(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {
-        let response_seen_rx = self.response_seen_rx.recv_timeout(TEST_TIMEOUT);
-        self.outcome_tx
-            .send(response_seen_rx)
-            .expect("the test waits");
+        let wait_result = self.response_seen_rx.recv_timeout(TEST_TIMEOUT);
+        self.outcome_tx.send(wait_result).expect("the test waits");
     }
 
     fn abandon(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {}

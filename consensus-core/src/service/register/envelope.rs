@@ -111,9 +111,10 @@ impl Envelope {
     /// Encodes the envelope into a buffer that need not grow.
     pub(super) fn to_bytes(&self) -> Bytes {
         /// An upper bound for a node, an identity, a version and two lengths.
-        const WRITE_BYTES_MAX: usize = 64;
+        const WRITE_METADATA_BYTES_MAX: usize = 64;
         let Self::Write { value, earlier, .. } = self;
-        let mut bytes = Vec::with_capacity(value.len() + WRITE_BYTES_MAX * (1 + earlier.len()));
+        let mut bytes =
+            Vec::with_capacity(value.len() + WRITE_METADATA_BYTES_MAX * (1 + earlier.len()));
         self.encode(&mut bytes);
         bytes.into()
     }

@@ -333,7 +333,7 @@ fn a_superseded_write_older_than_the_history_has_an_unknown_outcome() {
     s.deliver_superseded(token, 1, true);
     let mut newest_value = own_value;
     for version in 2..=12 {
-        newest_value = rival_proposal(version as u16, version, Some(&newest_value)); // Each by another node.
+        newest_value = rival_proposal(version as u16, version, Some(&newest_value)); // Each from a different node.
     }
     let read_token = s.expect_read();
     s.complete_read(read_token, 12, &newest_value);

@@ -100,7 +100,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         }
     }
 
-    /// Applies one command. Leaves any result in `self.result` instead of allocating it, because
+    /// Applies one command. Leaves any result in `last_result` instead of allocating it, because
     /// most replicas have no client to send it to.
     #[inline]
     pub(super) fn execute(&mut self, index: Index, epoch: Epoch, command: &[u8]) -> EntryOutcome {

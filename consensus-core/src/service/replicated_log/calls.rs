@@ -112,7 +112,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.respond(id, response, out);
     }
 
-    /// Responds to the calls of a proposal that has no result, and to their repetitions.
+    /// Responds to the calls of a proposal that has no result, and to their retries.
     fn fail_proposal<P: Protocol>(
         &mut self,
         calls: Vec<CallId>,
@@ -192,13 +192,13 @@ impl<S: StateMachine + 'static> LogService<S> {
         let Some(calls) = self.pending_proposals.remove(&token) else {
             return;
         };
-        while let Some(last_batch) = self.appended_proposals.back_mut()
-            && last_batch.first_index.0 + last_batch.calls.len() as u64 > first_index.0
+        while let Some(last_proposal) = self.appended_proposals.back_mut()
+            && last_proposal.first_index.0 + last_proposal.calls.len() as u64 > first_index.0
         {
-            let kept_count = first_index.0.saturating_sub(last_batch.first_index.0) as usize;
-            let superseded_calls = last_batch
+            let kept_count = first_index.0.saturating_sub(last_proposal.first_index.0) as usize;
+            let superseded_calls = last_proposal
                 .calls
-                .split_off(kept_count.min(last_batch.calls.len()));
+                .split_off(kept_count.min(last_proposal.calls.len()));
             if kept_count == 0 {
                 self.appended_proposals.pop_back();
             }

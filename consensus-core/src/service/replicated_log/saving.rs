@@ -180,7 +180,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             return Err("the state on disk is older than the checkpoint");
         }
         if !has_state_on_disk {
-            // Reading past the head verifies a large file, before the state is changed.
+            // Reading past the header verifies a large file, before the state is changed.
             let mut chunks = chunks.peekable();
             chunks.peek();
             self.machine.restore(chunks)?;

@@ -68,7 +68,7 @@ impl Session {
     /// Evicts the oldest results if they total more than [`Sessions::RESULT_BYTES`]. Evicts down to
     /// half of that limit, so that the following commands need not evict again.
     ///
-    /// This changes the response to a late retry, but never whether a command is applied: `floor`
+    /// This changes a late retry's response, never whether a command is applied: `expired_through`
     /// rises only across sequences that have all been applied, and an empty placeholder keeps each
     /// evicted result's position in the window. Nodes that evict and nodes of a release that does
     /// not therefore apply the same commands, whichever of them sent the snapshot.
@@ -86,7 +86,7 @@ impl Session {
             .map(|(sequence, _)| *sequence)
             .collect();
         applied_sequences.sort_unstable();
-        // Find the highest sequence up to which there is no gap. Raising `floor` past a gap would
+        // Find the highest sequence before any gap. Raising `expired_through` past a gap would
         // reject a command that has not been applied yet.
         let mut contiguous_through = self.expired_through;
         for sequence in applied_sequences {
@@ -209,7 +209,7 @@ impl Sessions {
         self.table.insert(session);
     }
 
-    /// Expires the least recently used session. No key in `by_use` is later than its session's last
+    /// Expires the least recently used session. No key in `by_last_use` is after its session's last
     /// use, so the first key that is up to date belongs to that session.
     fn expire_oldest(&mut self) -> bool {
         while let Some((indexed_use, client)) = self.by_last_use.pop_first() {

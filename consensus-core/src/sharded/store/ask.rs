@@ -61,7 +61,7 @@ codec! {
     }
 }
 
-/// A shard's reply to an [`ShardRequest`].
+/// A shard's reply to a [`ShardRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Reply {
     /// The values that were read. `locked`: a transaction in flight has locked one of the keys.

@@ -157,8 +157,8 @@ impl Read {
             .map(|(shard, (items, _))| (shard, items.into_iter()))
             .collect();
         let items = self.keys.iter().map(|key| {
-            let shard = items_by_shard.get_mut(&shard_of(key, shard_count));
-            shard.and_then(Iterator::next).unwrap_or_default()
+            let shard_items = items_by_shard.get_mut(&shard_of(key, shard_count));
+            shard_items.and_then(Iterator::next).unwrap_or_default()
         });
         (items.collect(), locked)
     }
@@ -245,8 +245,8 @@ impl Gateway {
             // Sequence zero opens a session, which this service does not need.
             return out.responses.push((call.id, Answer::Done(Bytes::new())));
         }
-        let pending_bytes = call.body.len();
-        if exceeds_pending_bytes(pending_bytes, self.pending_bytes)
+        let body_bytes = call.body.len();
+        if exceeds_pending_bytes(body_bytes, self.pending_bytes)
             || self.pending_calls.len() >= self.limits.calls_max
         {
             let busy = Answer::Refused(Refusal::Busy);
@@ -260,9 +260,9 @@ impl Gateway {
         };
         let call_number = self.next_id();
         self.call_numbers.insert(id, call_number);
-        let pending_calls = PendingCall {
+        let pending_call = PendingCall {
             id,
-            bytes: pending_bytes,
+            bytes: body_bytes,
             started_at: now,
             task,
             outstanding_requests: SortedMap::new(),
@@ -272,8 +272,8 @@ impl Gateway {
             timeout_count: 0,
             deadline: now,
         };
-        self.pending_calls.insert(call_number, pending_calls);
-        self.pending_bytes += pending_bytes;
+        self.pending_calls.insert(call_number, pending_call);
+        self.pending_bytes += body_bytes;
         self.start_attempt(now, call_number, out);
     }
 
@@ -284,12 +284,11 @@ impl Gateway {
     }
 
     fn remove_call(&mut self, call_number: u64) {
-        if let Some(pending_calls) = self.pending_calls.remove(&call_number) {
-            self.pending_bytes -= pending_calls.bytes;
-            self.call_numbers.remove(&pending_calls.id);
-            self.deadlines
-                .remove(&(pending_calls.deadline, call_number));
-            for id in pending_calls.outstanding_requests.keys() {
+        if let Some(call) = self.pending_calls.remove(&call_number) {
+            self.pending_bytes -= call.bytes;
+            self.call_numbers.remove(&call.id);
+            self.deadlines.remove(&(call.deadline, call_number));
+            for id in call.outstanding_requests.keys() {
                 self.call_of_request.remove(id);
             }
         }
@@ -305,42 +304,41 @@ impl Gateway {
     }
 
     fn respond(&mut self, call_number: u64, response: Answer, out: &mut GatewayOutput<'_>) {
-        if let Some(pending_calls) = self.pending_calls.get(&call_number) {
+        if let Some(call) = self.pending_calls.get(&call_number) {
             // Reuse a slot only after a definite result. Otherwise the transaction may still be in
             // flight and would delay the slot's next one.
             if let Task::Transact {
                 client: ClientId(0),
                 sequence,
                 ..
-            } = pending_calls.task
+            } = call.task
                 && matches!(response, Answer::Done(_))
             {
                 self.free_slots.push(sequence);
             }
-            out.responses.push((pending_calls.id, response));
+            out.responses.push((call.id, response));
         }
         self.remove_call(call_number);
     }
 
     /// Schedules the next retry or timeout check of a call for `deadline`.
     fn schedule(&mut self, call_number: u64, deadline: Time) {
-        if let Some(pending_calls) = self.pending_calls.get_mut(&call_number) {
-            self.deadlines
-                .remove(&(pending_calls.deadline, call_number));
-            pending_calls.deadline = deadline;
+        if let Some(call) = self.pending_calls.get_mut(&call_number) {
+            self.deadlines.remove(&(call.deadline, call_number));
+            call.deadline = deadline;
             self.deadlines.insert((deadline, call_number));
         }
     }
 
     /// Ends the current attempt. Replies to its requests are ignored from now on.
     fn end_attempt(&mut self, call_number: u64) {
-        let Some(pending_calls) = self.pending_calls.get_mut(&call_number) else {
+        let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
         };
-        for id in core::mem::take(&mut pending_calls.outstanding_requests).keys() {
+        for id in core::mem::take(&mut call.outstanding_requests).keys() {
             self.call_of_request.remove(id);
         }
-        if let Task::Read(read) = &mut pending_calls.task {
+        if let Task::Read(read) = &mut call.task {
             read.replies.clear();
         }
     }
@@ -355,15 +353,13 @@ impl Gateway {
     /// attempt's earlier requests still count, because on a slow link they arrive long before the
     /// reply to the newest one.
     fn send_requests(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
-        let Some(pending_calls) = self.pending_calls.get_mut(&call_number) else {
+        let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
         };
         // An earlier request that is still unanswered may commit, whatever the answer to this one.
-        pending_calls.may_have_committed |= matches!(pending_calls.task, Task::Transact { .. })
-            && !pending_calls.outstanding_requests.is_empty();
-        let waited_nanos = now
-            .as_nanos()
-            .saturating_sub(pending_calls.started_at.as_nanos());
+        call.may_have_committed |=
+            matches!(call.task, Task::Transact { .. }) && !call.outstanding_requests.is_empty();
+        let waited_nanos = now.as_nanos().saturating_sub(call.started_at.as_nanos());
         let age = YOUNGEST_TIMESTAMP.saturating_sub(waited_nanos / 1_000);
         let transact = |client, sequence, steps: Vec<Step>| {
             // The shard of the first step coordinates, so every retry reaches the log that holds
@@ -382,7 +378,7 @@ impl Gateway {
             };
             (shard, request)
         };
-        let requests = match &mut pending_calls.task {
+        let requests = match &mut call.task {
             Task::Transact {
                 client,
                 sequence,
@@ -420,18 +416,18 @@ impl Gateway {
                 out,
             );
         }
-        pending_calls.latest_send_first_id = self.last_id + 1;
+        call.latest_send_first_id = self.last_id + 1;
         let mut longest_body_bytes = 0;
         for (shard, request) in requests {
             self.last_id += 1;
             let id = self.last_id;
-            pending_calls.outstanding_requests.insert(id, shard);
+            call.outstanding_requests.insert(id, shard);
             self.call_of_request.insert(id, call_number);
             let body = encode(&request);
             longest_body_bytes = longest_body_bytes.max(body.len());
             out.requests.push(Request::Ask { shard, id, body });
         }
-        let backoff_exponent = pending_calls
+        let backoff_exponent = call
             .timeout_count
             .saturating_sub(TIMEOUTS_BEFORE_BACKOFF)
             .min(5);
@@ -441,14 +437,14 @@ impl Gateway {
         let remaining_time = self
             .limits
             .timeout
-            .saturating_sub(now.since(pending_calls.started_at));
-        let transfer_allowance = match (&pending_calls.task, pending_calls.timeout_count) {
+            .saturating_sub(now.since(call.started_at));
+        let transfer_allowance = match (&call.task, call.timeout_count) {
             // For a scan it is the reply that is large, and every resend triggers one.
-            (Task::Scan(_, ShardRequest::Scan { bytes, .. }), copies) => {
-                transfer_time(*bytes as usize) * (1 << copies.min(3))
+            (Task::Scan(_, ShardRequest::Scan { bytes, .. }), timeout_count) => {
+                transfer_time(*bytes as usize) * (1 << timeout_count.min(3))
             }
             (_, 0) => Duration::ZERO,
-            (_, copies) => transfer_time(longest_body_bytes) * (1 << copies.min(3)),
+            (_, timeout_count) => transfer_time(longest_body_bytes) * (1 << timeout_count.min(3)),
         };
         self.schedule(
             call_number,
@@ -465,14 +461,14 @@ impl Gateway {
             .filter(|(deadline, _)| *deadline <= now)
         {
             self.deadlines.pop_first();
-            let Some(pending_calls) = self.pending_calls.get_mut(&call_number) else {
+            let Some(call) = self.pending_calls.get_mut(&call_number) else {
                 continue;
             };
-            let is_transaction = matches!(pending_calls.task, Task::Transact { .. });
-            let is_unanswered = !pending_calls.outstanding_requests.is_empty();
-            pending_calls.may_have_committed |= is_transaction && is_unanswered;
-            pending_calls.timeout_count += u32::from(is_unanswered);
-            if now.since(pending_calls.started_at) < self.limits.timeout {
+            let is_transaction = matches!(call.task, Task::Transact { .. });
+            let is_unanswered = !call.outstanding_requests.is_empty();
+            call.may_have_committed |= is_transaction && is_unanswered;
+            call.timeout_count += u32::from(is_unanswered);
+            if now.since(call.started_at) < self.limits.timeout {
                 match is_unanswered {
                     true => self.send_requests(now, call_number, out),
                     false => self.start_attempt(now, call_number, out),
@@ -481,7 +477,7 @@ impl Gateway {
             }
             // The call has timed out. `Busy` promises that nothing was executed, which is not known
             // if a request for a transaction went unanswered.
-            let response = match pending_calls.may_have_committed {
+            let response = match call.may_have_committed {
                 true => Answer::Unknown,
                 false => Answer::Refused(Refusal::Busy),
             };
@@ -497,16 +493,15 @@ impl Gateway {
         shard: NodeId,
         out: &mut GatewayOutput<'_>,
     ) {
-        let awaits_shard = |pending_calls: &PendingCall| {
-            pending_calls
-                .outstanding_requests
+        let awaits_shard = |call: &PendingCall| {
+            call.outstanding_requests
                 .values()
                 .any(|asked_shard| *asked_shard == shard)
         };
         let waiting_calls = self
             .pending_calls
             .iter()
-            .filter(|(_, pending_calls)| awaits_shard(pending_calls));
+            .filter(|(_, call)| awaits_shard(call));
         let waiting_calls: Vec<u64> = waiting_calls.map(|(call_number, _)| *call_number).collect();
         for call_number in waiting_calls {
             self.send_requests(now, call_number, out);
@@ -523,14 +518,11 @@ impl Gateway {
         let Some(call_number) = self.call_of_request.remove(&id) else {
             return;
         };
-        let Some(pending_calls) = self.pending_calls.get_mut(&call_number) else {
+        let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
         };
-        let shard = pending_calls
-            .outstanding_requests
-            .remove(&id)
-            .unwrap_or_default();
-        let is_newest = id >= pending_calls.latest_send_first_id;
+        let shard = call.outstanding_requests.remove(&id).unwrap_or_default();
+        let is_newest = id >= call.latest_send_first_id;
         let reply = match body.map(Reply::decode) {
             Some(Ok(reply)) => reply,
             // The shard has moved to another host, which this machine now knows.
@@ -540,14 +532,14 @@ impl Gateway {
         let is_final = match &reply {
             Reply::Found { .. } | Reply::Committed { .. } | Reply::Page { .. } => true,
             // A transaction's rejection is recorded in the log, and a lost cut stays lost.
-            Reply::Refused { .. } => !matches!(pending_calls.task, Task::Read(_)),
+            Reply::Refused { .. } => !matches!(call.task, Task::Read(_)),
             Reply::Conflict {} | Reply::Members { .. } => false,
         };
         // A later request is in flight and may still succeed.
         if !is_final && !is_newest {
             return;
         }
-        match (reply, &mut pending_calls.task) {
+        match (reply, &mut call.task) {
             (Reply::Found { items, locked }, Task::Read(read)) => {
                 read.replies.insert(shard, (items, locked));
                 if read.replies.len() >= read.shard_count {
@@ -586,8 +578,7 @@ impl Gateway {
             // earlier copy of the request.
             (Reply::Refused { reason }, Task::Transact { .. })
                 if *reason == *refusal::WRONG_SHARD
-                    && (pending_calls.may_have_committed
-                        || !pending_calls.outstanding_requests.is_empty()) =>
+                    && (call.may_have_committed || !call.outstanding_requests.is_empty()) =>
             {
                 self.respond(call_number, Answer::Unknown, out);
             }
@@ -654,9 +645,9 @@ impl Gateway {
     /// calls from retrying at the same time.
     fn retry_after_conflict(&mut self, now: Time, call_number: u64) {
         self.end_attempt(call_number);
-        if let Some(pending_calls) = self.pending_calls.get_mut(&call_number) {
-            let delay = CONFLICT_DELAY * (1 << pending_calls.conflicts.min(6));
-            pending_calls.conflicts += 1;
+        if let Some(call) = self.pending_calls.get_mut(&call_number) {
+            let delay = CONFLICT_DELAY * (1 << call.conflicts.min(6));
+            call.conflicts += 1;
             let jitter = (call_number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u32;
             self.schedule(call_number, now + delay + delay * jitter / 256);
         }

@@ -84,7 +84,7 @@ pub(super) struct HostedShard {
     /// Indexes into `active_transactions`, by transaction and by waiting client.
     tokens_by_transaction: BTreeMap<Transaction, Token>,
     tokens_by_client: BTreeMap<ClientId, Token>,
-    calls: SortedMap<(NodeId, u64), RequestDeduplicator>,
+    deduplicators: SortedMap<(NodeId, u64), RequestDeduplicator>,
     last_token: u64,
     retakes_locks: bool,
     now: Time,
@@ -93,7 +93,7 @@ pub(super) struct HostedShard {
 }
 
 impl HostedShard {
-    /// Starts with an empty store, which the new run's events restore.
+    /// Starts with an empty store, which the new incarnation's events restore.
     pub(super) fn new(
         shard: NodeId,
         shard_count: u16,
@@ -115,7 +115,7 @@ impl HostedShard {
             active_transactions: BTreeMap::new(),
             tokens_by_transaction: BTreeMap::new(),
             tokens_by_client: BTreeMap::new(),
-            calls: SortedMap::new(),
+            deduplicators: SortedMap::new(),
             last_token: 0,
             retakes_locks: true,
             now: Time::ZERO,
@@ -131,7 +131,7 @@ impl HostedShard {
         use crate::sharded::PlantedBug;
         self.retakes_locks = fault != Some(PlantedBug::LocksNotRetaken);
         if fault == Some(PlantedBug::ReadersUnlockEarly) {
-            self.store.free_readers();
+            self.store.unlock_readers_early();
         }
         if fault == Some(PlantedBug::CutDoesNotWait) {
             self.store.cut_immediately();
@@ -292,27 +292,29 @@ impl HostedShard {
         else {
             return;
         };
-        let calls = self.calls.entry((requester.machine, origin)).or_default();
-        if !calls.admit(call, requester.id) {
+        let deduplicator = self
+            .deduplicators
+            .entry((requester.machine, origin))
+            .or_default();
+        if !deduplicator.admit(call, requester.id) {
             return;
         }
         let (client, sequence) =
             deduplication_key((requester.machine, origin), call, (client, sequence));
         let has_session = client != ClientId(0);
         let active_token = self.tokens_by_client.get(&client);
-        if let Some(active_transactions) =
-            active_token.and_then(|token| self.active_transactions.get_mut(token))
+        if let Some(active) = active_token.and_then(|token| self.active_transactions.get_mut(token))
         {
             // A retry of the pending call: send the outcome to the newest request.
-            if active_transactions.sequence == sequence {
-                active_transactions.requester = requester;
+            if active.sequence == sequence {
+                active.requester = requester;
                 return;
             }
             return self.reply(requester, &Reply::Conflict {}, requests);
         }
         if has_session {
             let reply = match self.store.last_call(client) {
-                // An earlier run started a call of this client, which is still in doubt.
+                // An earlier incarnation started a call of this client, which is still in doubt.
                 _ if self.store.has_call_in_flight(client) => Some(Reply::Conflict {}),
                 Some((last_sequence, (transaction, rejection_reason)))
                     if *last_sequence == sequence =>
@@ -347,7 +349,7 @@ impl HostedShard {
             (shard, work.encode())
         });
         let work = work.collect();
-        let active_transactions = ActiveTransaction {
+        let active = ActiveTransaction {
             requester,
             client,
             sequence,
@@ -356,56 +358,55 @@ impl HostedShard {
             rejection_reason: None,
             has_replied: false,
         };
-        self.begin(active_transactions, work, requests);
+        self.begin(active, work, requests);
     }
 
     fn begin(
         &mut self,
-        active_transactions: ActiveTransaction,
+        active: ActiveTransaction,
         work: Vec<(NodeId, Bytes)>,
         requests: &mut Vec<Request>,
     ) {
         let token = self.next_token();
-        if active_transactions.client != ClientId(0) {
-            self.tokens_by_client
-                .insert(active_transactions.client, token);
+        if active.client != ClientId(0) {
+            self.tokens_by_client.insert(active.client, token);
         }
-        self.active_transactions.insert(token, active_transactions);
+        self.active_transactions.insert(token, active);
         self.request(atomic_commit::Request::Begin { token, work }, requests);
     }
 
     /// Records a transaction's rejection in the log before the client learns of it.
     fn log_rejection(&mut self, token: Token, reason: Bytes, requests: &mut Vec<Request>) {
-        let Some(active_transactions) = self.remove_transaction(token) else {
+        let Some(active) = self.remove_transaction(token) else {
             return;
         };
         let work = Work {
-            age: active_transactions.age,
-            call: Some((active_transactions.client, active_transactions.sequence)),
+            age: active.age,
+            call: Some((active.client, active.sequence)),
             steps: Vec::new(),
             rejection: Some(reason.clone()),
         };
-        let active_transactions = ActiveTransaction {
+        let active = ActiveTransaction {
             transaction: None,
             rejection_reason: Some(reason),
-            ..active_transactions
+            ..active
         };
         let work = alloc::vec![(self.shard, work.encode())];
-        self.begin(active_transactions, work, requests);
+        self.begin(active, work, requests);
     }
 
     /// Replies to the machine that requested a transaction, at most once.
     fn reply_once(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
-        let Some(active_transactions) = self
+        let Some(active) = self
             .active_transactions
             .get_mut(&token)
-            .filter(|active_transactions| !active_transactions.has_replied)
+            .filter(|active| !active.has_replied)
         else {
             return;
         };
-        active_transactions.has_replied = true;
-        let requester = active_transactions.requester;
-        self.tokens_by_client.remove(&active_transactions.client);
+        active.has_replied = true;
+        let requester = active.requester;
+        self.tokens_by_client.remove(&active.client);
         self.reply(requester, reply, requests);
     }
 
@@ -416,11 +417,11 @@ impl HostedShard {
     }
 
     fn remove_transaction(&mut self, token: Token) -> Option<ActiveTransaction> {
-        let active_transactions = self.active_transactions.remove(&token)?;
-        if let Some(transaction) = &active_transactions.transaction {
+        let active = self.active_transactions.remove(&token)?;
+        if let Some(transaction) = &active.transaction {
             self.tokens_by_transaction.remove(transaction);
         }
-        Some(active_transactions)
+        Some(active)
     }
 
     fn submit_votes(&self, votes: Votes, requests: &mut Vec<Request>) {
@@ -471,8 +472,8 @@ impl HostedShard {
         let mut votes = Votes::new();
         match event {
             Event::Started { token, transaction } => {
-                if let Some(active_transactions) = self.active_transactions.get_mut(&token) {
-                    active_transactions.transaction = Some(transaction);
+                if let Some(active) = self.active_transactions.get_mut(&token) {
+                    active.transaction = Some(transaction);
                     self.tokens_by_transaction.insert(transaction, token);
                 }
             }
@@ -506,19 +507,16 @@ impl HostedShard {
                 outcome,
                 reason,
             } => {
-                let Some(active_transactions) = self.active_transactions.get(&token) else {
+                let Some(active) = self.active_transactions.get(&token) else {
                     return;
                 };
                 let reply = match outcome {
-                    Outcome::Commit => {
-                        logged_reply(transaction, active_transactions.rejection_reason.as_ref())
-                    }
+                    Outcome::Commit => logged_reply(transaction, active.rejection_reason.as_ref()),
                     Outcome::Abort => abort_reply(reason),
                 };
                 match reply {
                     Reply::Refused { reason }
-                        if outcome == Outcome::Abort
-                            && active_transactions.client != ClientId(0) =>
+                        if outcome == Outcome::Abort && active.client != ClientId(0) =>
                     {
                         self.log_rejection(token, reason, requests);
                     }
@@ -543,12 +541,12 @@ impl HostedShard {
     /// its log, so no leadership confirmation is needed. A single-shard transaction completes here,
     /// after one replication round.
     fn on_committed(&mut self, transaction: Transaction, requests: &mut Vec<Request>) {
-        // `names` contains only the transactions that this shard coordinates.
+        // The map contains only the transactions that this shard coordinates.
         let token = self.tokens_by_transaction.get(&transaction).copied();
-        if let Some((token, active_transactions)) =
+        if let Some((token, active)) =
             token.and_then(|token| Some((token, self.active_transactions.get(&token)?)))
         {
-            let reply = logged_reply(transaction, active_transactions.rejection_reason.as_ref());
+            let reply = logged_reply(transaction, active.rejection_reason.as_ref());
             self.reply_once(token, &reply, requests);
         }
     }
@@ -563,8 +561,8 @@ impl HostedShard {
                 Some(transaction) => locked_values(transaction),
                 None => Some(self.store.read(&read.keys)),
             };
-            let encode_found = |(items, locked)| read_reply(items, locked, self.read_bytes_max);
-            let reply = items.map_or(Reply::Conflict {}, encode_found);
+            let build_reply = |(items, locked)| read_reply(items, locked, self.read_bytes_max);
+            let reply = items.map_or(Reply::Conflict {}, build_reply);
             return self.reply(read.requester, &reply, requests);
         }
         if let Some(scan) = self.scans.remove(&token) {

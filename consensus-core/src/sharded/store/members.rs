@@ -40,7 +40,7 @@ struct PendingChange {
     change: MemberChange,
     shards: SortedMap<NodeId, ChangeStage>,
     /// Replies to requests up to this ID predate the change, and may be stale.
-    first_request: u64,
+    last_stale_request_id: u64,
     /// When the requests are resent.
     resend_at: Time,
 }
@@ -126,7 +126,7 @@ impl MembershipManager {
             id,
             shards: shards.map(|shard| (shard, ChangeStage::Unread)).collect(),
             change,
-            first_request: gateway.next_id(),
+            last_stale_request_id: gateway.next_id(),
             resend_at: now,
         });
         self.wake(now, gateway, out);
@@ -180,7 +180,7 @@ impl MembershipManager {
         let Some(pending_change) = self
             .pending_change
             .as_mut()
-            .filter(|change| id > change.first_request)
+            .filter(|change| id > change.last_stale_request_id)
         else {
             return;
         };

@@ -157,7 +157,7 @@ pub struct Store {
     /// The values seen by the newest lock-only transactions, which implement contended reads.
     locked_reads: VecDeque<LockedRead>,
     cuts: Cuts,
-    frees_readers: bool,
+    unlocks_readers_early: bool,
     cuts_immediately: bool,
 }
 
@@ -220,17 +220,17 @@ impl Store {
             item_bytes: 0,
             eviction_order: BTreeMap::new(),
             locked_reads: VecDeque::new(),
-            // Transactions that wait for a cut are repeated for twice as long.
+            // Transactions that wait for a cut are retried for twice as long.
             cuts: Cuts::new(limits.timeout / 2),
-            frees_readers: false,
+            unlocks_readers_early: false,
             cuts_immediately: false,
         }
     }
 
     /// Plants a bug: a transaction that only reads here frees its locks when it votes.
     #[cfg(feature = "faults")]
-    pub(super) const fn free_readers(&mut self) {
-        self.frees_readers = true;
+    pub(super) const fn unlock_readers_early(&mut self) {
+        self.unlocks_readers_early = true;
     }
 
     /// Plants a bug: a cut does not wait for the transactions in flight.
@@ -252,7 +252,7 @@ impl Store {
         let Some(transaction) = self.cuts.holder_awaiting_cut() else {
             return;
         };
-        // The lock table also covers in-doubt transactions that an earlier run prepared.
+        // The lock table also covers in-doubt transactions of an earlier incarnation.
         if self.locks.held() + self.locks.waiting() == 0 || self.cuts_immediately {
             self.cuts.take_cut(&self.items);
             self.acquire_locks(transaction, votes);
@@ -297,12 +297,12 @@ impl Store {
         transaction: Transaction,
         keys: &[Bytes],
     ) -> Option<Vec<Item>> {
-        let locked_reads = self
+        let read = self
             .locked_reads
             .iter()
-            .find(|locked_reads| locked_reads.owner == transaction)?;
+            .find(|read| read.owner == transaction)?;
         keys.iter()
-            .map(|key| locked_reads.items.get(key).cloned())
+            .map(|key| read.items.get(key).cloned())
             .collect()
     }
 
@@ -331,11 +331,7 @@ impl Store {
         });
         let exceeds_limits = |locked_reads: &VecDeque<LockedRead>| {
             locked_reads.len() > LOCKED_READS_MAX
-                || locked_reads
-                    .iter()
-                    .map(|locked_reads| locked_reads.bytes)
-                    .sum::<usize>()
-                    > LOCKED_READ_BYTES_MAX
+                || locked_reads.iter().map(|read| read.bytes).sum::<usize>() > LOCKED_READ_BYTES_MAX
         };
         while exceeds_limits(&self.locked_reads) {
             self.locked_reads.pop_front();
@@ -374,7 +370,7 @@ impl Store {
         }
     }
 
-    /// Locks that are held.
+    /// The number of locks that are held.
     #[must_use]
     pub fn locks_held(&self) -> usize {
         self.locks.held()
@@ -435,7 +431,9 @@ impl Store {
         };
         match self.compute_writes(work) {
             Err(reason) => refuse(reason),
-            Ok(writes) if writes.is_empty() && work.call.is_none() && self.frees_readers => {
+            Ok(writes)
+                if writes.is_empty() && work.call.is_none() && self.unlocks_readers_early =>
+            {
                 Vote::ReadOnly
             }
             // Vote yes even for reads, because the locks must last until all other shards have
@@ -456,7 +454,7 @@ impl Store {
     /// Turns what the lock table decided into votes. A vote that releases locks may decide more transactions.
     fn vote_on_verdicts(&mut self, mut verdicts: Vec<Verdict>, votes: &mut Votes) {
         while !verdicts.is_empty() {
-            let mut granted = Vec::new();
+            let mut next_verdicts = Vec::new();
             for verdict in verdicts.drain(..) {
                 let (transaction, vote) = match verdict {
                     Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
@@ -468,11 +466,11 @@ impl Store {
                     self.record_locked_read(transaction);
                 } else {
                     self.in_flight.remove(&transaction);
-                    self.locks.release(transaction, &mut granted);
+                    self.locks.release(transaction, &mut next_verdicts);
                 }
                 votes.push((transaction, vote));
             }
-            verdicts = granted;
+            verdicts = next_verdicts;
         }
     }
 

@@ -149,15 +149,15 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 self.hosted_shards.remove(&shard);
                 if let Some(run) = run {
                     let requests = &mut out.requests;
-                    let mut hosted_shards =
+                    let mut hosted_shard =
                         HostedShard::new(shard, self.shards, run, &self.limits, requests);
-                    hosted_shards.members = self
+                    hosted_shard.members = self
                         .manager
                         .as_ref()
                         .and_then(|manager| manager.group_of(shard).cloned());
                     #[cfg(feature = "faults")]
-                    let hosted_shards = hosted_shards.with_fault(self.fault);
-                    self.hosted_shards.insert(shard, hosted_shards);
+                    let hosted_shard = hosted_shard.with_fault(self.fault);
+                    self.hosted_shards.insert(shard, hosted_shard);
                 }
             }
             Event::Begun { shard } => {
@@ -165,20 +165,20 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                     .on_shard_restarted(now, shard, &mut borrow_outbox(out))
             }
             Event::Members { shard, group } => {
-                if let Some(hosted_shards) = self.hosted_shards.get_mut(&shard) {
-                    hosted_shards.members = Some((*group).clone());
+                if let Some(hosted_shard) = self.hosted_shards.get_mut(&shard) {
+                    hosted_shard.members = Some((*group).clone());
                 }
                 if let Some(manager) = &mut self.manager {
                     out.group = manager.update_membership(shard, *group).map(Box::new);
                 }
             }
             Event::Node { shard, run, event } => {
-                let hosted_shards = self.hosted_shards.get_mut(&shard);
-                if let Some(hosted_shards) =
-                    hosted_shards.filter(|hosted_shards| hosted_shards.incarnation == run)
+                let hosted_shard = self.hosted_shards.get_mut(&shard);
+                if let Some(hosted_shard) =
+                    hosted_shard.filter(|hosted_shard| hosted_shard.incarnation == run)
                 {
-                    hosted_shards.advance_clock(now, &mut out.requests);
-                    hosted_shards.on_event(event, &mut out.requests);
+                    hosted_shard.advance_clock(now, &mut out.requests);
+                    hosted_shard.on_event(event, &mut out.requests);
                 }
             }
             Event::Asked {
@@ -187,10 +187,10 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 id,
                 body,
             } => {
-                if let Some(hosted_shards) = self.hosted_shards.get_mut(&shard) {
+                if let Some(hosted_shard) = self.hosted_shards.get_mut(&shard) {
                     let machine = from;
-                    hosted_shards.advance_clock(now, &mut out.requests);
-                    hosted_shards.on_request(Requester { machine, id }, body, &mut out.requests);
+                    hosted_shard.advance_clock(now, &mut out.requests);
+                    hosted_shard.on_request(Requester { machine, id }, body, &mut out.requests);
                 }
             }
             Event::Answered { id, body } => {
@@ -239,8 +239,8 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     /// The shards share one log, which is deleted only from its start, so all of them checkpoint.
     fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
-        for hosted_shards in self.hosted_shards.values_mut() {
-            hosted_shards.checkpoint(now, &mut out.requests);
+        for hosted_shard in self.hosted_shards.values_mut() {
+            hosted_shard.checkpoint(now, &mut out.requests);
         }
     }
 
@@ -265,7 +265,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         let checkpoint_times = self
             .hosted_shards
             .values()
-            .filter_map(|hosted_shards| hosted_shards.next_checkpoint_step_at);
+            .filter_map(|hosted_shard| hosted_shard.next_checkpoint_step_at);
         checkpoint_times
             .chain(self.gateway.next_deadline())
             .chain(change_resend_at)
@@ -273,12 +273,12 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
-        for hosted_shards in self.hosted_shards.values_mut() {
-            if hosted_shards
+        for hosted_shard in self.hosted_shards.values_mut() {
+            if hosted_shard
                 .next_checkpoint_step_at
                 .is_some_and(|due| due <= now)
             {
-                hosted_shards.checkpoint(now, &mut out.requests);
+                hosted_shard.checkpoint(now, &mut out.requests);
             }
         }
         self.gateway.wake(now, &mut borrow_outbox(out));

@@ -310,10 +310,10 @@ fn links_to_close(
     }
     // `isolate` separates one node, or a part of the cluster, from the rest.
     let isolated_count = 1 + rng.below(node_count as u64 / 2) as usize;
-    let is_inside = |node: usize| (node + node_count - node_index) % node_count < isolated_count;
+    let is_isolated = |node: usize| (node + node_count - node_index) % node_count < isolated_count;
     all_links(node_count)
         .filter(|(from, to)| match kind {
-            FaultKind::Isolate => is_inside(*from) != is_inside(*to),
+            FaultKind::Isolate => is_isolated(*from) != is_isolated(*to),
             FaultKind::Deaf => *to == node_index,
             FaultKind::Mute => *from == node_index,
             FaultKind::Star => *from != node_index && *to != node_index,

@@ -218,7 +218,7 @@ impl Faults {
         let (kind, mut rng) = (source.kind, source.rng.clone());
         let next_at =
             Time::from_nanos(world.now + NANOS_PER_MS + rng.exponential(source.mean_interval));
-        // A minimum, so that a state lasts long enough to matter.
+        // A minimum, so that a fault lasts long enough to matter.
         let duration = source.mean_duration / 4 + rng.exponential(source.mean_duration);
         world.call_at(next_at, Callback::Inject(index).encode());
         let result = self.inject_fault(world, kind, duration, &mut rng);
@@ -323,12 +323,8 @@ impl Faults {
         }
     }
 
-    /// A fault heals.
-    pub(crate) fn on_healed(
-        &mut self,
-        world: &mut dyn AnyWorld,
-        index: u32,
-    ) -> Result<(), Violation> {
+    /// Applies the scheduled repair `index`.
+    pub(crate) fn heal(&mut self, world: &mut dyn AnyWorld, index: u32) -> Result<(), Violation> {
         if self.is_frozen {
             return Ok(());
         }

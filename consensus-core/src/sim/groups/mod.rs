@@ -39,13 +39,13 @@ pub(super) fn run_hosts(
 ) -> (Outcome, Operated) {
     let (mut shape_rng, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
     let default_count = draw_node_count(&mut shape_rng, settings);
-    let (initial_count, nodes) = operator_config
+    let (initial_count, node_count) = operator_config
         .map_or((default_count, default_count), |operator_config| {
             operator_config.draw_nodes(seed, settings, contract, default_count)
         });
     let mut outcome = Outcome {
         seed,
-        nodes,
+        nodes: node_count,
         ..Outcome::default()
     };
     if group_count == 0 || contract != Contract::ReplicatedLog {
@@ -55,7 +55,7 @@ pub(super) fn run_hosts(
         );
     }
     let (initial_members, members) = match first_nodes(initial_count)
-        .and_then(|all_members| Ok((all_members, first_nodes(nodes)?)))
+        .and_then(|initial| Ok((initial, first_nodes(node_count)?)))
     {
         Ok(member_sets) => member_sets,
         Err(e) => return configuration_failure(outcome, &e),
@@ -63,7 +63,8 @@ pub(super) fn run_hosts(
     let world_config = draw_world(&mut shape_rng);
     let drawn_config = subject.draw(seed, &initial_members);
     // Only the operators know which disks their groups can afford to lose.
-    let nodes_needed = operator_config.map_or_else(|| subject.nodes_needed(&members), |_| nodes);
+    let nodes_needed =
+        operator_config.map_or_else(|| subject.nodes_needed(&members), |_| node_count);
     let damage_budget = members.count().saturating_sub(nodes_needed);
     let faults = draw_faults(seed, settings, drawn_config.excluded_faults, damage_budget);
     outcome.drawn = describe_config(&drawn_config.options, &world_config, &faults);
@@ -81,7 +82,7 @@ pub(super) fn run_hosts(
             group: Some(GroupId(group.into())),
         };
         let (mut world, operator) = match set_up(subject, plan, operator_config) {
-            Ok(member_sets) => member_sets,
+            Ok(world_and_operator) => world_and_operator,
             Err(e) => return configuration_failure(outcome, &e),
         };
         world.crash_damage = (
@@ -104,9 +105,9 @@ pub(super) fn run_hosts(
         // Let some groups quiesce between operations while others keep the disk busy.
         clients.think_time <<= rng.below(4);
         let no_faults = Faults::draw(seed, &[], 0);
-        let mut phases = PhaseRunner::new(world, no_faults, workload, clients, nodes_needed);
-        phases.operator = operator;
-        group_runs.push(phases);
+        let mut runner = PhaseRunner::new(world, no_faults, workload, clients, nodes_needed);
+        runner.operator = operator;
+        group_runs.push(runner);
     }
     let mut hosts = Hosts::new(group_runs, faults, rng);
     let run_all = || hosts.run_all(seed, settings, &mut outcome);
@@ -185,13 +186,13 @@ impl<'a> Hosts<'a> {
             Some(_) => choose_core(seed, first_group.intact_nodes(), &has_quorums),
             None => first_group.draw_core(seed),
         };
-        self.heal(&core, &mut |phases| {
-            phases.begin_liveness(core.clone(), settings)
+        self.heal(&core, &mut |runner| {
+            runner.begin_liveness(core.clone(), settings)
         })?;
         self.run_until(Phase::Finished)?;
-        for (group, phases) in self.groups.iter_mut().enumerate() {
+        for (group, runner) in self.groups.iter_mut().enumerate() {
             self.current_group = Some(group);
-            for (property, checks) in phases.check_run(settings)? {
+            for (property, checks) in runner.check_run(settings)? {
                 *outcome.checks.entry(property).or_default() += checks;
             }
         }
@@ -216,8 +217,8 @@ impl<'a> Hosts<'a> {
 
     /// Takes a machine down and keeps it down, in `group` and then in all others.
     fn hold_down(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
-        self.run_turn(group, &mut |phases| {
-            phases.world.hold_down(node_index);
+        self.run_turn(group, &mut |runner| {
+            runner.world.hold_down(node_index);
             Ok(())
         })?;
         self.propagate_machine_state(group)
@@ -237,15 +238,15 @@ impl<'a> Hosts<'a> {
                 }
                 self.hold_down(group, node_index)?;
                 for other in 0..group_count {
-                    self.run_turn(other, &mut |phases| phases.lose_disk(node_index))?;
+                    self.run_turn(other, &mut |runner| runner.lose_disk(node_index))?;
                 }
                 self.apply_change(group, &mut |world| world.release(node_index))
             }
             Some(MachineRequest::HealAll) => {
                 let intact_nodes = self.groups[group].intact_nodes();
                 self.changed_groups.extend(0..group_count);
-                self.heal(&intact_nodes, &mut |phases| {
-                    phases.heal_only(intact_nodes.clone())
+                self.heal(&intact_nodes, &mut |runner| {
+                    runner.heal_only(intact_nodes.clone())
                 })
             }
             None => Ok(()),
@@ -259,7 +260,7 @@ impl<'a> Hosts<'a> {
         while self.groups.iter().any(|group| group.phase < phase) {
             let next_events = self.groups.iter().zip(0..);
             let next_events = next_events
-                .filter_map(|(phases, group)| Some((phases.world.next_event_at()?, group)));
+                .filter_map(|(runner, group)| Some((runner.world.next_event_at()?, group)));
             let Some((due_at, group)) = next_events.min() else {
                 return Ok(());
             };
@@ -271,8 +272,8 @@ impl<'a> Hosts<'a> {
 
     fn step(&mut self, mut group: usize) -> Result<(), Violation> {
         let mut step = Step::Idle;
-        self.run_turn(group, &mut |phases| {
-            step = phases.world.step()?;
+        self.run_turn(group, &mut |runner| {
+            step = runner.world.step()?;
             Ok(())
         })?;
         let callback = match step {
@@ -284,7 +285,7 @@ impl<'a> Hosts<'a> {
             // writes.
             group = self.rng.below(self.groups.len() as u64) as usize;
         }
-        self.run_turn(group, &mut |phases| phases.handle_step(step))?;
+        self.run_turn(group, &mut |runner| runner.handle_step(step))?;
         if let Some(Callback::Inject(_) | Callback::Heal(_)) = callback {
             let network = self.groups[group].world.network.clone();
             for other in &mut self.groups {
@@ -359,7 +360,7 @@ impl<'a> Hosts<'a> {
         change: &mut dyn FnMut(&mut dyn AnyWorld) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.changed_groups.push_back(group);
-        self.run_turn(group, &mut |phases| change(&mut *phases.world))
+        self.run_turn(group, &mut |runner| change(&mut *runner.world))
     }
 
     /// Runs `work` as a turn of `group` at the current time.
@@ -369,11 +370,11 @@ impl<'a> Hosts<'a> {
         work: &mut dyn FnMut(&mut PhaseRunner<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.current_group = Some(group);
-        let phases = &mut self.groups[group];
-        phases.world.now = self.now.as_nanos();
-        mem::swap(&mut phases.faults, &mut self.faults);
-        let result = work(phases);
-        mem::swap(&mut phases.faults, &mut self.faults);
+        let runner = &mut self.groups[group];
+        runner.world.now = self.now.as_nanos();
+        mem::swap(&mut runner.faults, &mut self.faults);
+        let result = work(runner);
+        mem::swap(&mut runner.faults, &mut self.faults);
         self.end_turn(group);
         result
     }
@@ -407,14 +408,14 @@ impl<'a> Hosts<'a> {
             ..violation
         });
         let mut hash = TraceHash::default();
-        for mut phases in self.groups {
+        for mut runner in self.groups {
             let mut group_outcome = Outcome::default();
-            group_outcome.collect_counts(&phases);
+            group_outcome.collect_counts(&runner);
             // After a panic the faults are still lent.
-            group_outcome.faults = mem::take(&mut phases.faults.injected_counts);
+            group_outcome.faults = mem::take(&mut runner.faults.injected_counts);
             outcome.add(&group_outcome);
-            self.faults.collect_counts(&*phases.world);
-            hash.write_u64(phases.world.trace_hash());
+            self.faults.collect_counts(&*runner.world);
+            hash.write_u64(runner.world.trace_hash());
         }
         outcome.add(&Outcome {
             faults: self.faults.injected_counts,

@@ -27,9 +27,9 @@ impl SharedLog {
         self.synced_lsns[group]
     }
 
-    /// `group` has written its records up to `last_lsns`.
-    pub(super) fn write(&mut self, group: usize, last_lsns: Lsn) {
-        while self.last_lsns[group] < last_lsns {
+    /// `group` has written its records up to `last_lsn`.
+    pub(super) fn write(&mut self, group: usize, last_lsn: Lsn) {
+        while self.last_lsns[group] < last_lsn {
             self.last_lsns[group] = self.last_lsns[group].next();
             self.unsynced_records
                 .push_back((group, self.last_lsns[group]));
@@ -46,22 +46,22 @@ impl SharedLog {
     }
 
     /// Applies a crash in which `group` kept its records up to `last_kept`. The log ends somewhere
-    /// before that group's next record: `surviving` receives the number of other groups' records in
-    /// between, and returns how many survive. These count as [synced](Self::synced_lsns). Returns
+    /// before that group's next record: `draw_survivors` receives the number of other groups' records in
+    /// between, and returns how many survive. These count as [synced](Self::synced). Returns
     /// whether any record was lost.
     pub(super) fn crash(
         &mut self,
         group: usize,
         last_kept: Lsn,
-        surviving: impl FnOnce(u64) -> u64,
+        draw_survivors: impl FnOnce(u64) -> u64,
     ) -> bool {
         self.write(group, last_kept);
         self.sync(group, last_kept);
         let records = self.unsynced_records.iter();
         let in_doubt_count = records.take_while(|(writer, _)| *writer != group).count();
-        let surviving = surviving(in_doubt_count as u64) as usize;
-        let has_lost = surviving < self.unsynced_records.len();
-        for (writer, lsn) in self.unsynced_records.drain(..).take(surviving) {
+        let survivor_count = draw_survivors(in_doubt_count as u64) as usize;
+        let has_lost = survivor_count < self.unsynced_records.len();
+        for (writer, lsn) in self.unsynced_records.drain(..).take(survivor_count) {
             self.synced_lsns[writer] = lsn;
         }
         self.last_lsns.clone_from(&self.synced_lsns);

@@ -80,13 +80,13 @@ impl History {
         value: &Bytes,
         verdict: &mut CheckResults,
     ) {
-        let (register, value) = (self.register(key), digest(value));
-        let was_proposed = register.proposed.contains(&(version, value));
+        let (register, value_digest) = (self.register(key), digest(value));
+        let was_proposed = register.proposed.contains(&(version, value_digest));
         verdict.check("contract_validity", was_proposed, || {
             format!("node {node} learns a value that was not proposed for {version:?} of {key:?}")
         });
-        let first_value = *register.chosen.entry(version).or_insert(value);
-        verdict.check("contract_agreement", value == first_value, || {
+        let first_digest = *register.chosen.entry(version).or_insert(value_digest);
+        verdict.check("contract_agreement", value_digest == first_digest, || {
             format!("node {node} learns a second value for {version:?} of {key:?}")
         });
     }

@@ -64,22 +64,22 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         if core::mem::take(&mut self.is_restored) {
             comparison.check_restored(self.node, index, &self.machine);
         }
-        let replica = StateOwner::Node(self.node);
-        comparison.before_apply(replica, index, command);
+        let owner = StateOwner::Node(self.node);
+        comparison.before_apply(owner, index, command);
         self.machine.apply_into(index, command, result);
         // States are compared after every command, so each is a batch of its own.
         self.machine.end_batch();
         self.last_applied = index;
-        comparison.after_apply(replica, (index, command), result, &self.machine);
+        comparison.after_apply(owner, (index, command), result, &self.machine);
         if let Some(copy) = self.copy.get_mut() {
-            let (replica, mut result) = (
+            let (owner, mut result) = (
                 StateOwner::Restored(self.node, copy.snapshot_index),
                 Vec::new(),
             );
-            comparison.before_apply(replica, index, command);
+            comparison.before_apply(owner, index, command);
             copy.machine.apply_into(index, command, &mut result);
             copy.machine.end_batch();
-            comparison.after_apply(replica, (index, command), &result, &copy.machine);
+            comparison.after_apply(owner, (index, command), &result, &copy.machine);
         }
     }
 
@@ -132,9 +132,9 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
         let response = self.query_machine(query, |machine| machine.read(applied, query));
         if let Some(copy) = &*self.copy.borrow() {
-            let replica = StateOwner::Restored(self.node, copy.snapshot_index);
+            let owner = StateOwner::Restored(self.node, copy.snapshot_index);
             let copy_result = self.query_machine(query, |_| copy.machine.read(applied, query));
-            Comparison::<S>::compare_reads(replica, query, (&response, &copy_result));
+            Comparison::<S>::compare_reads(owner, query, (&response, &copy_result));
         }
         response
     }

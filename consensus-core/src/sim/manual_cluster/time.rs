@@ -92,7 +92,7 @@ impl<A: Algorithm> Cluster<A> {
         self.links.cut_links.extend([(a, b), (b, a)]);
     }
 
-    /// Restores all links that were [cut](Self::cut_links).
+    /// Restores all links that were [cut](Self::cut).
     pub fn heal(&mut self) {
         self.transmit();
         self.links.cut_links.clear();

@@ -122,18 +122,17 @@ impl<O: Clone> Laboratory<O> {
         // Rerun with syncs longer by an amount too small to reorder events. The added latency
         // counts the syncs on the critical path.
         let extra_sync_time = (self.delay / 1_000).max(Duration::from_nanos(1));
-        let with_longer_syncs = Self {
+        let slower_laboratory = Self {
             sync: self.sync + extra_sync_time,
             ..self.clone()
         };
-        let with_longer_syncs = with_longer_syncs.measure_once::<A>(node, request, is_decision)?;
+        let slower_decision = slower_laboratory.measure_once::<A>(node, request, is_decision)?;
         let sequential_writes = |a: Cost, b: Cost| {
             (b.latency.saturating_sub(a.latency).as_nanos() / extra_sync_time.as_nanos()) as u64
         };
-        decision.asked.sequential_writes =
-            sequential_writes(decision.asked, with_longer_syncs.asked);
+        decision.asked.sequential_writes = sequential_writes(decision.asked, slower_decision.asked);
         decision.everybody.sequential_writes =
-            sequential_writes(decision.everybody, with_longer_syncs.everybody);
+            sequential_writes(decision.everybody, slower_decision.everybody);
         Ok(decision)
     }
 

@@ -138,7 +138,7 @@ struct PendingRequest {
 pub(super) struct Operator {
     pub(super) rng: Chance,
     pub(super) kind: NodeKind,
-    duties: AllowedActions,
+    allowed_actions: AllowedActions,
     /// Mean time between two turns.
     mean_interval: u64,
     /// The operator removes initial members first, until none is left.
@@ -158,12 +158,13 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn draw(seed: u64, kind: NodeKind, duties: AllowedActions) -> Self {
+    pub(super) fn draw(seed: u64, kind: NodeKind, allowed_actions: AllowedActions) -> Self {
         let mut rng = Chance::new(seed, purpose::OPERATOR);
-        let restores = duties.mixes_procedures && kind != NodeKind::Shards && rng.one_in(1, 6);
+        let restores =
+            allowed_actions.mixes_procedures && kind != NodeKind::Shards && rng.one_in(1, 6);
         Self {
             kind,
-            duties,
+            allowed_actions,
             mean_interval: rng.within(5 * NANOS_PER_MS..=60 * NANOS_PER_MS),
             replaces_all: rng.one_in(1, 3),
             disk_loss_one_in: 2 << rng.below(4),
@@ -271,20 +272,22 @@ impl Operator {
             .newest_rosters()
             .iter()
             .any(|roster| view.is_member(node_index, roster));
-        if self.duties.loses_disks && self.rng.below(self.disk_loss_one_in) == 0 {
+        if self.allowed_actions.loses_disks && self.rng.below(self.disk_loss_one_in) == 0 {
             // A node that has left comes back by the same steps.
-            let is_idle = self
+            let has_no_readmission = self
                 .readmissions
                 .iter()
                 .all(|readmission| readmission.node_index != node_index);
             let has_history = is_member || node.is_destroyed;
-            let may_begin = self.duties.mixes_procedures || self.readmissions.is_empty();
-            let should_lose_disk =
-                is_idle && has_history && may_begin && self.can_lose_disk(view, node_index);
+            let may_begin = self.allowed_actions.mixes_procedures || self.readmissions.is_empty();
+            let should_lose_disk = has_no_readmission
+                && has_history
+                && may_begin
+                && self.can_lose_disk(view, node_index);
             return should_lose_disk.then_some(Action::LoseDisk(node_index));
         }
         match self.rng.below(16) {
-            0 if self.duties.holds_nodes && is_member => {
+            0 if self.allowed_actions.holds_nodes && is_member => {
                 let is_available =
                     |other: usize| other != node_index && !view.nodes[other].is_held_down;
                 view.has_quorums(&is_available)
@@ -295,11 +298,11 @@ impl Operator {
                 let is_needed = !view.has_quorums(&|other| !view.nodes[other].is_held_down);
                 (is_needed || self.rng.one_in(1, 4)).then_some(Action::Release(node_index))
             }
-            5 if self.duties.mixes_procedures && self.kind != NodeKind::Shards => {
+            5 if self.allowed_actions.mixes_procedures && self.kind != NodeKind::Shards => {
                 self.counts.backups += 1;
                 Some(Action::BackUp(node_index))
             }
-            _ if self.duties.changes_members => self.choose_change(view),
+            _ if self.allowed_actions.changes_members => self.choose_change(view),
             _ => None,
         }
     }
@@ -308,12 +311,12 @@ impl Operator {
         let newest_rosters = view.newest_rosters();
         let roster = self.rng.pick(&newest_rosters)?;
         let nodes_where = |predicate: &dyn Fn(usize, NodeId) -> bool| -> Vec<usize> {
-            let is_idle = |node_index: &usize| {
+            let has_no_readmission = |node_index: &usize| {
                 self.readmissions
                     .iter()
                     .all(|readmission| readmission.node_index != *node_index)
             };
-            let node_indexes = (0..view.nodes.len()).filter(is_idle);
+            let node_indexes = (0..view.nodes.len()).filter(has_no_readmission);
             node_indexes
                 .filter(|node_index| predicate(*node_index, view.nodes[*node_index].id))
                 .collect()
@@ -321,7 +324,7 @@ impl Operator {
         let contains = |list: &[Member], node| list.iter().any(|member| member.node == node);
         let voters = nodes_where(&|_, node| contains(&roster.members.voters, node));
         let learners = nodes_where(&|_, node| contains(&roster.members.learners, node));
-        let absent = nodes_where(&|node_index, node| {
+        let absent_nodes = nodes_where(&|node_index, node| {
             let disk = view.nodes[node_index].disk;
             let stays_out = self.replaces_all && disk.is_initial() && self.kind != NodeKind::Shards;
             roster.members.find(node).is_none()
@@ -329,15 +332,15 @@ impl Operator {
                 && !stays_out
         });
         // A node that is held down usually stays a member, so that it returns to a changed group.
-        let leaving = nodes_where(&|node_index, node| {
+        let removable_voters = nodes_where(&|node_index, node| {
             let (node_view, replaces_all) = (&view.nodes[node_index], self.replaces_all);
             contains(&roster.members.voters, node)
                 && !node_view.is_held_down
                 && (node_view.disk.is_initial() || !replaces_all)
         });
         let mut pick = |candidates: &[usize]| self.rng.pick(candidates);
-        let (voter, learner, absent) = (pick(&voters), pick(&learners), pick(&absent));
-        let leaving = pick(&leaving).or(voter.filter(|_| self.rng.one_in(1, 4)));
+        let (voter, learner, absent) = (pick(&voters), pick(&learners), pick(&absent_nodes));
+        let leaving = pick(&removable_voters).or(voter.filter(|_| self.rng.one_in(1, 4)));
         let id = |node_index: Option<usize>| node_index.map(|node_index| view.nodes[node_index].id);
         let may_shrink = roster.members.voters.len() > 2 || self.rng.one_in(1, 4);
         let supports_joint = self.kind != NodeKind::Shards;
@@ -348,7 +351,7 @@ impl Operator {
                     Manage::Transfer(None),
                 ));
             }
-            // It leads already: nothing would be transferred.
+            // The voter already leads: nothing would be transferred.
             1 if voter == view.leader || !supports_joint => return None,
             1 => {
                 // A node may request a transfer to itself.
@@ -425,8 +428,8 @@ impl Operator {
         node_index: usize,
         new_disk_id: DiskId,
     ) -> Action {
-        let style = match (self.kind, self.rng.below(8)) {
-            _ if !self.duties.mixes_procedures => ReadmissionMode::StartAfterAdding,
+        let mode = match (self.kind, self.rng.below(8)) {
+            _ if !self.allowed_actions.mixes_procedures => ReadmissionMode::StartAfterAdding,
             // The machine's other groups keep running.
             (NodeKind::Host, _) | (_, 0 | 1) => ReadmissionMode::StartFirst,
             (_, 2) => ReadmissionMode::WithoutDiskId,
@@ -440,7 +443,7 @@ impl Operator {
         );
         self.readmissions
             .retain(|readmission| readmission.node_index != node_index);
-        let mut readmission = Readmission::new(node_index, style);
+        let mut readmission = Readmission::new(node_index, mode);
         let ReadmissionAction::Act(action) = readmission.next_action(view, new_disk_id) else {
             unreachable!("a readmission begins with the loss of a disk");
         };
@@ -468,7 +471,7 @@ impl Operator {
         };
         self.has_uncertain_change =
             !is_done && (self.has_uncertain_change || *reply == Answer::Unknown);
-        let mut response = ResponseEffect {
+        let mut effect = ResponseEffect {
             is_settled: is_done,
             action: None,
         };
@@ -477,17 +480,17 @@ impl Operator {
             .position(|readmission| Some(readmission.node_index) == pending.readmitted_node)
         {
             if self.readmissions[position].on_response(view, reply) {
-                let style = self.readmissions.swap_remove(position).style;
-                self.counts.readmitted += u64::from(style != ReadmissionMode::Retire);
+                let mode = self.readmissions.swap_remove(position).mode;
+                self.counts.readmitted += u64::from(mode != ReadmissionMode::Retire);
             }
-            return response;
+            return effect;
         }
         for change in changes.iter().filter(|_| is_done) {
             let index_of = |node| view.nodes.iter().position(|node_view| node_view.id == node);
             match change {
                 MemberChange::AddLearner(member) => {
                     self.counts.added += 1;
-                    response.action = index_of(member.node).map(Action::Release);
+                    effect.action = index_of(member.node).map(Action::Release);
                 }
                 MemberChange::Promote(_) => self.counts.promoted += 1,
                 // The response promises that the group no longer needs the node, so it may be
@@ -495,13 +498,13 @@ impl Operator {
                 MemberChange::Remove(node) => {
                     self.counts.removed += 1;
                     if self.kind == NodeKind::Single && self.rng.one_in(1, 2) {
-                        response.action = index_of(*node).map(Action::Destroy);
+                        effect.action = index_of(*node).map(Action::Destroy);
                     }
                 }
                 MemberChange::Demote(_) | MemberChange::SetContext(..) => {}
             }
         }
-        response
+        effect
     }
 }
 

@@ -35,7 +35,7 @@ enum Step {
     Promote,
 }
 
-/// The next move of a readmission.
+/// The next action of a readmission.
 pub(super) enum ReadmissionAction {
     Act(Action),
     Change(MemberChange),
@@ -45,16 +45,16 @@ pub(super) enum ReadmissionAction {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Readmission {
     pub(super) node_index: usize,
-    pub(super) style: ReadmissionMode,
+    pub(super) mode: ReadmissionMode,
     step: Step,
     disk: DiskId,
 }
 
 impl Readmission {
-    pub(super) fn new(node_index: usize, style: ReadmissionMode) -> Self {
+    pub(super) fn new(node_index: usize, mode: ReadmissionMode) -> Self {
         Self {
             node_index,
-            style,
+            mode,
             step: Step::Format,
             disk: DiskId::default(),
         }
@@ -70,7 +70,7 @@ impl Readmission {
         match self.step {
             Step::Format => {
                 (self.disk, self.step) = (new_disk_id, Step::Remove);
-                ReadmissionAction::Act(match self.style {
+                ReadmissionAction::Act(match self.mode {
                     ReadmissionMode::StartFirst => {
                         Action::Replace(node_index, OwnDisk::replacement(new_disk_id))
                     }
@@ -80,15 +80,15 @@ impl Readmission {
             Step::Remove => ReadmissionAction::Change(MemberChange::Remove(node)),
             Step::Add => ReadmissionAction::Change(MemberChange::AddLearner(Member {
                 node,
-                disk: match self.style {
+                disk: match self.mode {
                     ReadmissionMode::WithoutDiskId => DiskId::default(),
                     _ => self.disk,
                 },
                 context: Bytes::new(),
             })),
-            Step::Start(entry) => {
+            Step::Start(added_at) => {
                 self.step = Step::Promote;
-                let disk = OwnDisk::replacement(self.disk).or_unnamed_from(entry);
+                let disk = OwnDisk::replacement(self.disk).or_unnamed_from(added_at);
                 ReadmissionAction::Act(Action::Replace(node_index, disk))
             }
             Step::Promote => ReadmissionAction::Change(MemberChange::Promote(node)),
@@ -101,16 +101,16 @@ impl Readmission {
         let is_impossible = *response == Answer::Refused(Refusal::Impossible);
         let is_done = matches!(response, Answer::Done(_));
         self.step = match (self.step, response) {
-            (Step::Remove, _) if is_done || is_impossible => match self.style {
+            (Step::Remove, _) if is_done || is_impossible => match self.mode {
                 ReadmissionMode::Retire => return true,
                 _ => Step::Add,
             },
-            (Step::Add, Answer::Done(_)) if self.style == ReadmissionMode::StartFirst => {
+            (Step::Add, Answer::Done(_)) if self.mode == ReadmissionMode::StartFirst => {
                 Step::Promote
             }
-            (Step::Add, Answer::Done(entry)) => {
-                let entry = Index::take(&mut Decoder::new(entry.clone()));
-                Step::Start(entry.expect("the response to a change is its index"))
+            (Step::Add, Answer::Done(body)) => {
+                let added_at = Index::take(&mut Decoder::new(body.clone()));
+                Step::Start(added_at.expect("the response to a change is its index"))
             }
             // An operator repeats the whole command, which formats another disk.
             (Step::Add, _) if is_impossible || *response == Answer::Unknown => Step::Format,
@@ -121,9 +121,9 @@ impl Readmission {
                 let mut rosters_with_node = newest_rosters
                     .iter()
                     .filter(|roster| roster.members.find(node).is_some());
-                let is_learner = |member: &Member| member.node == node;
+                let is_this_node = |member: &Member| member.node == node;
                 return rosters_with_node
-                    .all(|roster| !roster.members.learners.iter().any(is_learner));
+                    .all(|roster| !roster.members.learners.iter().any(is_this_node));
             }
             (step, _) => step,
         };

@@ -19,7 +19,7 @@ pub(in crate::sim) struct NodeView {
     pub(in crate::sim) rosters: Vec<Roster>,
 }
 
-/// One moment of a group, or of all shards. Nodes are in the order of their places.
+/// The current state of a group, or of all shards. Nodes are ordered by node index.
 pub(in crate::sim) struct GroupView<'a> {
     pub(in crate::sim) nodes: Vec<NodeView>,
     pub(in crate::sim) leader: Option<usize>,

@@ -118,19 +118,19 @@ impl PhaseRunner<'_> {
             operator.on_response(view, id, reply)
         });
         if effect.is_settled
-            && let Answer::Done(entry) = reply
+            && let Answer::Done(body) = reply
         {
-            let entry = Index::take(&mut Decoder::new(entry.clone())).unwrap_or_default();
+            let change_index = Index::take(&mut Decoder::new(body.clone())).unwrap_or_default();
             // The response for shards is the sum of their indexes.
             self.world
-                .settle_memberships((kind != NodeKind::Shards).then_some(entry));
+                .settle_memberships((kind != NodeKind::Shards).then_some(change_index));
         }
         effect
             .action
             .map_or(Ok(()), |action| self.execute(action, id))
     }
 
-    /// `id` is that of the request, if the action is one.
+    /// Executes `action`. If it sends a request, `id` is the call ID.
     fn execute(&mut self, action: Action, id: CallId) -> Result<(), Violation> {
         let world = &mut *self.world;
         match action {

@@ -62,7 +62,7 @@ fn parse_outcome(word: &str) -> Result<Outcome, String> {
     }
 }
 
-fn vote(word: &[u8]) -> Option<Vote> {
+fn parse_vote(word: &[u8]) -> Option<Vote> {
     match word {
         b"yes" => Some(Vote::Yes {
             redo: Bytes::from_static(b"redo"),
@@ -105,7 +105,7 @@ impl CommitWords {
         let mut work = Vec::new();
         for participant in participants {
             let (at_node, vote_word) = participant.split_once(':').unwrap_or((participant, "yes"));
-            if vote_word != "later" && vote(vote_word.as_bytes()).is_none() {
+            if vote_word != "later" && parse_vote(vote_word.as_bytes()).is_none() {
                 return Err(format!(
                     "`{vote_word}` is not a vote; write yes, no, readonly or later"
                 ));
@@ -120,9 +120,14 @@ impl CommitWords {
         Ok((node, Request::Begin { token, work }))
     }
 
-    fn vote(&mut self, node: &str, name: &str, word: &str) -> Result<(NodeId, Request), String> {
+    fn parse_vote_step(
+        &mut self,
+        node: &str,
+        name: &str,
+        word: &str,
+    ) -> Result<(NodeId, Request), String> {
         let (transaction, node) = self.parse_key(node, name)?;
-        let vote = vote(word.as_bytes()).ok_or_else(|| format!("`{word}` is not a vote"))?;
+        let vote = parse_vote(word.as_bytes()).ok_or_else(|| format!("`{word}` is not a vote"))?;
         if !matches!(vote, Vote::Yes { .. }) {
             self.locked.remove(&(transaction, node));
         }
@@ -139,7 +144,7 @@ impl CommitWords {
             |node: &str, request: Result<Request, String>| Ok((parse_node(node)?, request?));
         Some(match words {
             ["begin", node, name, participants @ ..] => self.parse_begin(node, name, participants),
-            ["vote", node, name, word] => self.vote(node, name, word),
+            ["vote", node, name, word] => self.parse_vote_step(node, name, word),
             ["abort", node, name] => request_at(
                 node,
                 transaction_named(name).map(|transaction| Request::Abort { transaction }),
@@ -262,7 +267,7 @@ where
                 }
             }
             Event::Prepare { transaction, work } => {
-                let vote = vote(work);
+                let vote = parse_vote(work);
                 if vote
                     .as_ref()
                     .is_none_or(|vote| matches!(vote, Vote::Yes { .. }))

@@ -70,11 +70,11 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
         let file = self.scenario_path(name);
         let text =
             fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-        let line = |line: &str| match line.starts_with("nodes ") {
+        let add_plant_option = |line: &str| match line.starts_with("nodes ") {
             true => format!("{line} {PLANT_BUG_OPTION}\n"),
             false => format!("{line}\n"),
         };
-        let text: String = text.lines().map(line).collect();
+        let text: String = text.lines().map(add_plant_option).collect();
         let configure = |options: &mut A::Options, name: &str, value: &str| {
             if name == PLANT_BUG_OPTION {
                 plant(options);

@@ -73,11 +73,12 @@ pub fn golden(
     let first_difference = (0..line_count)
         .find(|i| expected.lines().nth(*i) != actual.lines().nth(*i))
         .unwrap_or(0);
-    let line = |text: &str| String::from(text.lines().nth(first_difference).unwrap_or("(nothing)"));
+    let differing_line =
+        |text: &str| String::from(text.lines().nth(first_difference).unwrap_or("(nothing)"));
     Err(GoldenError::Changed {
         file: name(),
         line: first_difference + 1,
-        was: line(expected),
-        is: line(&actual),
+        was: differing_line(expected),
+        is: differing_line(&actual),
     })
 }

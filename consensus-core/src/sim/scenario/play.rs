@@ -74,9 +74,9 @@ impl fmt::Display for Transcript {
         for event in &self.happenings {
             match (&event.what, event.node) {
                 (What::Note(text), _) => writeln!(f, "> {text}")?,
-                (event, NodeId(0)) => writeln!(f, "     {}", plain(&event.to_string()))?,
-                (event, node) => {
-                    writeln!(f, "  {}  {}", trace::name(node), plain(&event.to_string()))?;
+                (kind, NodeId(0)) => writeln!(f, "     {}", plain(&kind.to_string()))?,
+                (kind, node) => {
+                    writeln!(f, "  {}  {}", trace::name(node), plain(&kind.to_string()))?;
                 }
             }
         }

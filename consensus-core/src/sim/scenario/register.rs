@@ -60,8 +60,8 @@ impl RegisterWords {
     ) -> Result<(), String> {
         let instance = parse_instance(instance_text)?;
         let mut was_reported = false;
-        for ((chosen_values, node), actual) in &self.chosen_values {
-            if *chosen_values == instance && at_node.is_none_or(|at_node| at_node == *node) {
+        for ((chosen_instance, node), actual) in &self.chosen_values {
+            if *chosen_instance == instance && at_node.is_none_or(|at_node| at_node == *node) {
                 was_reported = true;
                 if actual != value.as_bytes() {
                     let node = super::super::trace::name(*node);
@@ -204,8 +204,7 @@ where
     }
 
     fn crashed(&mut self, node: NodeId) {
-        self.pending_requests
-            .retain(|_, pending_requests| *pending_requests != node);
+        self.pending_requests.retain(|_, at_node| *at_node != node);
     }
 
     fn wiped(&mut self, node: NodeId) {

@@ -23,7 +23,7 @@ use core::{fmt, time::Duration};
 pub struct Session<'a, A: Algorithm, W> {
     configure: &'a Configure<'a, A::Options>,
     watch: Option<Watch<A>>,
-    stage: Option<ScenarioCluster<A, W>>,
+    cluster: Option<ScenarioCluster<A, W>>,
     title: String,
     /// The number of lines run so far.
     line_number: usize,
@@ -47,7 +47,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
         Self {
             configure,
             watch: None,
-            stage: None,
+            cluster: None,
             title: String::new(),
             line_number: 0,
             last_step: None,
@@ -64,44 +64,39 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// # Errors
     /// If the line cannot be parsed, finds no message or node to act on, violates an invariant, or
     /// fails an expectation. The session cannot continue after that.
-    pub fn play(&mut self, line_number: &str) -> Result<(), ScenarioError> {
+    pub fn play(&mut self, line: &str) -> Result<(), ScenarioError> {
         if self.line_number == 0 {
-            self.title = line_number.trim_start_matches('#').trim().to_string();
+            self.title = line.trim_start_matches('#').trim().to_string();
         }
         self.line_number += 1;
-        let line_number = step_text(line_number, A::NAME);
-        if line_number.is_empty() {
+        let line = step_text(line, A::NAME);
+        if line.is_empty() {
             return Ok(());
         }
-        let step = step::parse(line_number)
-            .map_err(|reason| self.error(self.line_number, line_number, reason))?;
-        let result = match (&mut self.stage, step.clone()) {
+        let step =
+            step::parse(line).map_err(|reason| self.error(self.line_number, line, reason))?;
+        let result = match (&mut self.cluster, step.clone()) {
             (_, Step::Algorithm(names)) if !names.iter().any(|name| name == A::NAME) => {
                 Err(alloc::format!("this is played on {}", A::NAME))
             }
             (None, Step::Algorithm(_)) => return Ok(()),
             (Some(_), Step::Algorithm(_)) => Err("this step belongs before `nodes`".to_string()),
             (None, Step::Nodes { count, options }) => {
-                let new_stage = ScenarioCluster::new(
-                    count,
-                    &options,
-                    self.configure,
-                    line_number,
-                    self.watch.take(),
-                );
-                new_stage.map(|stage| self.stage = Some(stage))
+                let new_cluster =
+                    ScenarioCluster::new(count, &options, self.configure, line, self.watch.take());
+                new_cluster.map(|cluster| self.cluster = Some(cluster))
             }
             (None, _) => Err("the first step is `nodes N`".to_string()),
-            (Some(stage), step) => stage.execute_step(step, line_number),
+            (Some(cluster), step) => cluster.execute_step(step, line),
         };
-        self.last_step = Some((self.line_number, line_number.to_string(), step));
-        result.map_err(|reason| self.error(self.line_number, line_number, reason))
+        self.last_step = Some((self.line_number, line.to_string(), step));
+        result.map_err(|reason| self.error(self.line_number, line, reason))
     }
 
     /// The cluster, or `None` before the `nodes` step.
     #[must_use]
     pub fn world(&self) -> Option<&World<A>> {
-        self.stage.as_ref().map(ScenarioCluster::world)
+        self.cluster.as_ref().map(ScenarioCluster::world)
     }
 
     /// The trace so far.
@@ -113,7 +108,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// The time until the next event, or `None` if there is none.
     #[must_use]
     pub fn idle(&self) -> Option<Duration> {
-        self.stage.as_ref()?.time_until_next_event()
+        self.cluster.as_ref()?.time_until_next_event()
     }
 
     /// The IDs of the messages in flight, each with its arrival time if no step intervenes. Held
@@ -121,7 +116,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     #[must_use]
     pub fn arrivals(&self) -> Vec<(u64, Option<Time>)> {
         let arrivals = self
-            .stage
+            .cluster
             .as_ref()
             .map(ScenarioCluster::arrivals)
             .unwrap_or_default();
@@ -132,8 +127,8 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// Whether the link from `from` to `to` is open.
     #[must_use]
     pub fn is_open(&self, from: NodeId, to: NodeId) -> bool {
-        let stage = self.stage.as_ref();
-        stage.is_some_and(|stage| stage.is_open(from, to))
+        let cluster = self.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.is_open(from, to))
     }
 
     /// Advances time like the step `pass`, merging with an immediately preceding `pass`.
@@ -144,23 +139,23 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
         let Some((line_number, text, Step::Pass(total_duration))) = &mut self.last_step else {
             return self.play(&alloc::format!("pass {duration:?}"));
         };
-        let Some(stage) = &mut self.stage else {
+        let Some(cluster) = &mut self.cluster else {
             return Ok(());
         };
         *total_duration += duration;
         *text = alloc::format!("pass {total_duration:?}");
         let (line_number, text) = (*line_number, text.clone());
-        let result = stage.extend_pass(duration, &text);
+        let result = cluster.extend_pass(duration, &text);
         result.map_err(|reason| self.error(line_number, &text, reason))
     }
 
     fn error(&self, line_number: usize, text: &str, reason: String) -> ScenarioError {
-        let stage = self.stage.as_ref();
+        let cluster = self.cluster.as_ref();
         ScenarioError {
             line: line_number,
             text: text.to_string(),
             reason,
-            transcript: stage.map_or(String::new(), |s| s.transcript("").to_string()),
+            transcript: cluster.map_or(String::new(), |s| s.transcript("").to_string()),
         }
     }
 
@@ -170,14 +165,14 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// If the scenario does not end with `until converged`, `pass`, `expect stuck` or `breaks`,
     /// optionally followed by expectations.
     pub fn finish(self) -> Result<Transcript, ScenarioError> {
-        if let (Some(stage), Some((.., step))) = (&self.stage, &self.last_step)
+        if let (Some(cluster), Some((.., step))) = (&self.cluster, &self.last_step)
             && matches!(
                 step,
                 Step::UntilConverged | Step::Pass(_) | Step::Expect(_) | Step::Breaks(..)
             )
-            && stage.is_ended
+            && cluster.is_ended
         {
-            return Ok(stage.transcript(&self.title));
+            return Ok(cluster.transcript(&self.title));
         }
         let (line_number, text, _) =
             self.last_step

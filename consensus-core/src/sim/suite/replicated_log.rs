@@ -20,7 +20,7 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeSet, rc::Rc, vec, vec::Vec};
 use core::{cell::Cell, ops::Range, time::Duration};
 
-/// An algorithm of the replicated log contract. Most tests need its [`log_view`](Algorithm::view).
+/// An algorithm of the replicated log contract. Most tests need its [`view`](Algorithm::view).
 pub trait LogProtocol: Algorithm<Request = Request, Event = Event> + 'static {}
 
 impl<A: Algorithm<Request = Request, Event = Event> + 'static> LogProtocol for A {}

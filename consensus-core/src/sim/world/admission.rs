@@ -51,9 +51,9 @@ pub(crate) struct Identity {
     claim: Claim,
     /// The source of `rosters`: the protocol's version, or the service's membership.
     roster_source: Option<(u64, Option<Group>)>,
-    /// By place. Survives a crash.
+    /// Each peer's bootstrap disk, by node index. Survives a crash.
     bootstrap_disks: Vec<Option<DiskId>>,
-    /// The last accepted claim, by place. Lost in a crash.
+    /// The last accepted claim, by node index. Lost in a crash.
     accepted_claims: Vec<Option<Claim>>,
 }
 
@@ -104,11 +104,11 @@ impl Identities {
         DiskId((self.formatted_count as u128) << 64 | 1)
     }
 
-    /// Gives each node a new disk. `is_initial` says, by place, which nodes bootstrap the group.
+    /// Gives each node a new disk. `is_initial` says, by node index, which nodes bootstrap the group.
     pub(crate) fn bootstrap(&mut self, is_initial: &[bool]) {
         let ids: Vec<_> = is_initial.iter().map(|_| self.next_disk_id()).collect();
         let node_disks = || ids.iter().copied().zip(is_initial.iter().copied());
-        let identity = |(id, is_initial): (DiskId, bool)| {
+        let new_identity = |(id, is_initial): (DiskId, bool)| {
             if !is_initial {
                 return Identity::new(OwnDisk::new_node(id), ids.len());
             }
@@ -119,7 +119,7 @@ impl Identities {
             }
             identity
         };
-        self.nodes = node_disks().map(identity).collect();
+        self.nodes = node_disks().map(new_identity).collect();
         self.memberships.clear();
         self.settled_indexes = SortedMap::new();
     }
@@ -239,9 +239,9 @@ impl Environment {
         for roster in rosters.iter().filter(is_known) {
             identities.record_membership(roster.log, roster.index, &roster.members);
         }
-        let is_old =
+        let predates_admission =
             |roster: &Roster| roster.standing == Standing::Joining && roster.index > Index::ZERO;
-        if rosters.iter().any(is_old) && !self.shares_machines {
+        if rosters.iter().any(predates_admission) && !self.shares_machines {
             identities.replaying_nodes.push(node_index);
         }
         identities.nodes[node_index].rosters = rosters;
@@ -269,15 +269,15 @@ impl Environment {
         identities.map_or(DiskId::default(), Identities::next_disk_id)
     }
 
-    /// An operator's change is complete, so earlier memberships decide nothing any more. `entry` is
+    /// An operator's change is complete, so earlier memberships decide nothing any more. `change_index` is
     /// the index of the change, if there is only one log.
-    pub(crate) fn settle_memberships(&mut self, entry: Option<Index>) {
+    pub(crate) fn settle_memberships(&mut self, change_index: Option<Index>) {
         let Some(identities) = &mut self.identities else {
             return;
         };
         let rosters = || identities.nodes.iter().flat_map(|node| &node.rosters);
         for roster in rosters().filter(|roster| roster.is_settled()) {
-            let index = entry.unwrap_or(roster.index);
+            let index = change_index.unwrap_or(roster.index);
             let settled = identities.settled_indexes.entry(roster.log).or_default();
             *settled = index.max(*settled);
         }

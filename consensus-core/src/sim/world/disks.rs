@@ -92,16 +92,16 @@ impl<A: Algorithm> Driver<'_, A> {
 }
 
 impl Environment {
-    /// Counts and traces the next record of a node. Outputs wait for the records up to `forced`.
+    /// Counts and traces the next record of a node. Outputs wait for the records up to `forced_lsn`.
     fn append(
         &mut self,
         node_index: usize,
         record: &dyn Debug,
         entries: Option<&Run>,
-        forced: Lsn,
+        forced_lsn: Lsn,
     ) {
         let lsn = self.nodes[node_index].disk.append();
-        let forced = lsn <= forced;
+        let forced = lsn <= forced_lsn;
         for counts in [&mut self.counts, &mut self.counts_by_node[node_index]] {
             counts.records += 1;
             counts.forced += u64::from(forced);

@@ -120,7 +120,7 @@ pub(crate) struct Environment {
     pub(super) log_memory_max: usize,
     /// How often evicted entries were read back, at all nodes.
     pub(crate) read_back_count: u64,
-    pub(super) host: Option<LivenessProbes>,
+    pub(super) liveness_probes: Option<LivenessProbes>,
     /// Timers that have expired, at all nodes.
     pub(super) expired_timers: u64,
     /// None in runs without an operator, in which no node ever has another disk.
@@ -184,7 +184,7 @@ impl Environment {
             quiesce_after: None,
             log_memory_max: read_back::log_memory_limit(seed),
             read_back_count: 0,
-            host: None,
+            liveness_probes: None,
             expired_timers: 0,
             identities: None,
             shares_machines: false,

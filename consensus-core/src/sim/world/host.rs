@@ -68,7 +68,7 @@ impl Environment {
             report_count: 0,
             last_reported_at: 0,
         };
-        self.host = Some(LivenessProbes {
+        self.liveness_probes = Some(LivenessProbes {
             probe_interval: (timeout / 4).max(1),
             timeout,
             probes: vec![probe; node_count * node_count],
@@ -80,13 +80,16 @@ impl Environment {
 
     /// Whether nodes may quiesce, on their own [hosts](World::host) or on those of another group.
     pub(crate) const fn may_quiesce(&self) -> bool {
-        self.host.is_some() || self.quiesce_after.is_some()
+        self.liveness_probes.is_some() || self.quiesce_after.is_some()
     }
 
     /// Takes the hosts' latest reports, for their other groups: the receiver's index, and the
     /// unreachable node.
     pub(crate) fn take_unreachable_reports(&mut self) -> Vec<(usize, NodeId)> {
-        let last_reports = self.host.as_mut().map(|host| &mut host.last_reports);
+        let last_reports = self
+            .liveness_probes
+            .as_mut()
+            .map(|liveness| &mut liveness.last_reports);
         last_reports.map(core::mem::take).unwrap_or_default()
     }
 
@@ -99,20 +102,21 @@ impl Environment {
         let connected: Vec<bool> = (0..node_count * node_count)
             .map(&mut are_connected)
             .collect();
-        let Some(host) = &mut self.host else {
+        let Some(liveness) = &mut self.liveness_probes else {
             return Vec::new();
         };
-        let (interval, mut unreachable_reports) = (host.probe_interval, Vec::new());
+        let (interval, mut unreachable_reports) = (liveness.probe_interval, Vec::new());
         for to in 0..node_count {
             let receiver = &self.nodes[to];
             if !receiver.is_running() {
                 continue;
             }
-            let is_new = core::mem::replace(&mut host.boots[to], receiver.boot) != receiver.boot;
+            let has_receiver_restarted =
+                core::mem::replace(&mut liveness.boots[to], receiver.boot) != receiver.boot;
             for from in (0..node_count).filter(|from| *from != to) {
                 let sender = &self.nodes[from];
-                let probe = &mut host.probes[to * node_count + from];
-                if is_new {
+                let probe = &mut liveness.probes[to * node_count + from];
+                if has_receiver_restarted {
                     (probe.last_heard_at, probe.boot, probe.report_count) = (now, sender.boot, 0);
                 }
                 if sender.is_running()
@@ -125,10 +129,10 @@ impl Environment {
                         unreachable_reports.push((to, sender.id));
                     }
                 }
-                let is_silent = now >= probe.last_heard_at + host.timeout;
+                let is_silent = now >= probe.last_heard_at + liveness.timeout;
                 let is_due = match probe.report_count {
                     0 => is_silent,
-                    1 => now >= probe.last_reported_at + host.timeout,
+                    1 => now >= probe.last_reported_at + liveness.timeout,
                     _ => false,
                 };
                 if is_due {
@@ -140,7 +144,7 @@ impl Environment {
                 }
             }
         }
-        host.last_reports.clone_from(&unreachable_reports);
+        liveness.last_reports.clone_from(&unreachable_reports);
         self.schedule(now + interval, ScheduledEvent::Probes);
         unreachable_reports
     }

@@ -173,7 +173,7 @@ pub struct World<A: Algorithm> {
     /// The options of each node; empty if all have those of the cluster.
     node_options: Vec<A::Options>,
     node_configs: Vec<A::Config>,
-    /// By place. `None` while the node is down.
+    /// By node index. `None` while the node is down.
     pub(crate) processes: Vec<Option<Process<A>>>,
     /// The contents of each node's disk.
     records: Vec<Records<A::Record>>,
@@ -184,7 +184,7 @@ pub struct World<A: Algorithm> {
     encode_buffer: Vec<u8>,
     /// The events delivered to applications, if they are recorded.
     pub(crate) recorded_events: Option<Vec<(NodeId, A::Event)>>,
-    /// Called with the protocol of every node before its start.
+    /// Enables quiescence in each node's protocol before its start.
     enable_quiescence: Option<fn(&mut A)>,
     /// Called with every node's protocol before its start, with or without quiescence.
     pub(crate) before_start: Option<fn(&mut A)>,

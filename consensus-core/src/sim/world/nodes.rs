@@ -21,7 +21,7 @@ pub(crate) struct Hooks<A: Algorithm> {
     pub(crate) watch: Option<Watch<A>>,
     /// Makes services in place of the algorithm's own.
     pub(crate) service_factory: Option<ServiceFactory<A>>,
-    /// The services that it has made for the running processes, by place.
+    /// The services from `service_factory` for the running processes, by node index.
     services: Vec<Option<Box<dyn Service<A>>>>,
 }
 
@@ -39,11 +39,11 @@ impl<A: Algorithm> Hooks<A> {
     /// The next time, on a node's clock, at which a timer expires or the service is due.
     pub(super) fn next_wake(&self, world: &World<A>, node_index: usize) -> Option<Time> {
         let process = world.processes[node_index].as_ref()?;
-        let service = match &process.service {
+        let service_wake_at = match &process.service {
             Some(service) => service.next_wake(),
             None => self.services[node_index].as_ref()?.next_wake(),
         };
-        match (process.timers.next(), service) {
+        match (process.timers.next(), service_wake_at) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         }
@@ -171,7 +171,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(before_start) = &world.before_start {
             before_start(&mut protocol);
         }
-        let joined_with = world.init_identity(node_index, &mut protocol);
+        let joined_disk = world.init_identity(node_index, &mut protocol);
         let service = match &hooks.service_factory {
             Some(make_service) => {
                 hooks.services.resize_with(world.processes.len(), || None);
@@ -189,7 +189,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         let process = world.processes[node_index].insert(Process::new(protocol, service, last_lsn));
         process.inbox.push(Input::Start);
         world.env.record_start(node_index);
-        if let Some(disk) = joined_with
+        if let Some(disk) = joined_disk
             && let Some(context) = self.service_context(node_index)
         {
             context.service.joined_with(disk);

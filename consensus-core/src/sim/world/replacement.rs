@@ -83,7 +83,7 @@ impl dyn AnyWorld + '_ {
         if !env.shares_machines {
             // The boot number was on the disk.
             node.boot = Boot(0);
-            if let Some(host) = &mut env.host {
+            if let Some(host) = &mut env.liveness_probes {
                 host.forget_incarnation(node_index);
             }
         }

@@ -109,13 +109,13 @@ impl Backup {
     #[must_use]
     pub fn newest_in(snapshot_dir: &Path) -> Option<Self> {
         let entries = fs::read_dir(snapshot_dir).ok()?;
-        let snapshot = |entry: io::Result<fs::DirEntry>| {
+        let parse_entry = |entry: io::Result<fs::DirEntry>| {
             let file = entry.ok()?.path();
             let (index, _) = super::parse_stem(file.file_stem()?.to_str()?)?;
             let is_finished = file.extension()? == super::COMPLETE_EXTENSION;
             is_finished.then_some((index, file))
         };
-        let mut snapshots: Vec<_> = entries.filter_map(snapshot).collect();
+        let mut snapshots: Vec<_> = entries.filter_map(parse_entry).collect();
         snapshots.sort_unstable();
         let mut newest_first = snapshots.iter().rev();
         newest_first.find_map(|(_, file)| Self::verify(file).ok())

@@ -343,8 +343,13 @@ impl Scanner {
     }
 
     fn read_trailer(&mut self, frame_offset: u64, crc: u32) -> Result<Manifest, SnapshotError> {
-        let length = self.read_bytes(4)?;
-        let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]);
+        let length_bytes = self.read_bytes(4)?;
+        let length = u32::from_le_bytes([
+            length_bytes[0],
+            length_bytes[1],
+            length_bytes[2],
+            length_bytes[3],
+        ]);
         let trailer = self.read_bytes(length as usize)?;
         if frame_crc(u64::MAX, length, &trailer) != crc {
             return Err(self.damage_error(frame_offset, "the checksum of its trailer is wrong"));

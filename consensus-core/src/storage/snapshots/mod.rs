@@ -244,8 +244,8 @@ impl SnapshotStore {
 
     /// Registers a file that was found on opening. Reads only the trailer of a large file.
     fn discover(&self, (index, id): (Index, SnapshotId), path: PathBuf) {
-        let large_file = self.open_scanner(&path).ok();
-        let large_file = large_file.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_MAX);
+        let opened_file = self.open_scanner(&path).ok();
+        let large_file = opened_file.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_MAX);
         let trailer = large_file
             .and_then(Scanner::find_trailer)
             .filter(|m| m.id == id);
@@ -375,8 +375,8 @@ impl SnapshotStore {
         let same_kind = snapshots
             .iter()
             .filter(|(id, _)| kind(id) == kind(&manifest.id));
-        let mut damaged = same_kind.filter(|(_, stored)| stored.is_damaged());
-        let damaged = damaged.find(|(_, stored)| stored.index == manifest.index);
+        let mut damaged_snapshots = same_kind.filter(|(_, stored)| stored.is_damaged());
+        let damaged = damaged_snapshots.find(|(_, stored)| stored.index == manifest.index);
         let damaged = damaged.map(|(id, stored)| (*id, stored.clone()));
         drop(snapshots);
         let manifest = &Manifest {
@@ -515,7 +515,7 @@ impl SnapshotStore {
             let _ = &reader_guard;
             // A service whose state is on disk usually reads only the first chunk.
             if !core::mem::take(&mut is_first)
-                && let Some(Err(error)) = verifier.take().map(|snapshot| snapshot.verify(id))
+                && let Some(Err(error)) = verifier.take().map(|full_scan| full_scan.verify(id))
             {
                 resume_unwind(Box::new(error.to_string()));
             }
@@ -550,12 +550,16 @@ impl SnapshotStore {
             let full_snapshots = snapshots.iter().filter(|(id, _)| !id.is_checkpoint());
             let retained = full_snapshots.map(|(id, stored)| (stored.index, *id)).max();
             let retained = retained.filter(|_| Arc::strong_count(&self.retainers) > 1);
-            let Some(Ok(newest)) = snapshots.get(&id).map(|stored| stored.manifest.clone()) else {
+            let Some(Ok(current_manifest)) =
+                snapshots.get(&id).map(|stored| stored.manifest.clone())
+            else {
                 return Ok(0);
             };
             let is_obsolete = |stored: &StoredSnapshot| {
                 let is_ours = stored.manifest.is_ok() || stored.is_damaged();
-                is_ours && stored.index < newest.index && Arc::strong_count(&stored.readers) == 1
+                is_ours
+                    && stored.index < current_manifest.index
+                    && Arc::strong_count(&stored.readers) == 1
             };
             let (obsolete, remaining) = core::mem::take(&mut *snapshots)
                 .into_iter()

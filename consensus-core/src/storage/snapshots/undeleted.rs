@@ -49,7 +49,7 @@ fn remove(files: Files<'_>, path: &Path) -> io::Result<()> {
         // error.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => {
-            // The log's syncs get their turns between the steps.
+            // Free the space in steps, so that the log can sync between them.
             let mut remainder = result?;
             while let Some(file) = remainder {
                 remainder = file.shrink(step_bytes());

@@ -70,7 +70,7 @@ struct Inner {
     /// When the oldest command was queued. Set only while none is forced.
     oldest_queued_at: Option<Instant>,
     is_stopping: bool,
-    /// The writer has work other than commands.
+    /// The writer must update the identity file.
     needs_identity_update: bool,
     /// New commands are dropped, because an earlier one was not written.
     is_closed: bool,
@@ -151,13 +151,13 @@ impl Inbox {
         self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed);
         let was_empty = inner.commands.is_empty();
         inner.commands.push(command);
-        let wakeup = inner.is_writer_asleep && (was_empty || (is_forced && !inner.has_forced));
+        let should_wake = inner.is_writer_asleep && (was_empty || (is_forced && !inner.has_forced));
         inner.has_forced |= is_forced;
         if was_empty && !is_forced {
             inner.oldest_queued_at = Some(self.now());
         }
         drop(inner);
-        if wakeup {
+        if should_wake {
             self.wakeup.notify_one();
         }
     }
@@ -215,9 +215,9 @@ impl Inbox {
         .await
     }
 
-    /// Waits for `pause`, or until the log is being closed.
-    pub(super) async fn pause(&self, pause: Duration) {
-        let deadline = self.now() + pause;
+    /// Waits for `duration`, or until the log is being closed.
+    pub(super) async fn pause(&self, duration: Duration) {
+        let deadline = self.now() + duration;
         self.wait_for(
             |inner| match deadline.saturating_duration_since(self.now()) {
                 remaining if remaining.is_zero() || inner.is_stopping => Ok(()),
@@ -227,7 +227,7 @@ impl Inbox {
         .await;
     }
 
-    /// Waits for as long as a simulated sync takes. A real sync takes its time by itself.
+    /// Waits for as long as a simulated sync takes. Does nothing outside a simulation.
     pub(super) async fn simulate_sync_latency(&self) {
         if let Some(process) = self.simulated() {
             let deadline = self.now() + process.sync_latency();

@@ -33,7 +33,7 @@ pub(super) struct Location {
     pub(super) byte_range: Range<u64>,
 }
 
-/// The unit of reading: the location of a protocol group's records up to `last`.
+/// The unit of reading: the location of a protocol group's records up to `last_lsn`.
 #[derive(Clone, Debug)]
 struct Extent {
     last_lsn: Lsn,

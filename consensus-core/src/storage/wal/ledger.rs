@@ -96,41 +96,41 @@ impl Ledger {
         }
     }
 
-    /// Records that the records of `group` up to `last_lsns` were in segments that have been deleted.
-    pub(super) fn set_base_lsn(&mut self, group: GroupId, last_lsns: Lsn) {
-        self.last_lsns.insert(group, last_lsns);
+    /// Records that the records of `group` up to `last_lsn` were in segments that have been deleted.
+    pub(super) fn set_base_lsn(&mut self, group: GroupId, last_lsn: Lsn) {
+        self.last_lsns.insert(group, last_lsn);
     }
 
-    /// Records a write group at `bytes` of the newest segment, whose checksum seed is `seed`.
-    pub(super) fn record_write(&mut self, seed: u32, bytes: Range<u64>) {
+    /// Records a write group at `byte_range` of the newest segment, whose checksum seed is `seed`.
+    pub(super) fn record_write(&mut self, seed: u32, byte_range: Range<u64>) {
         self.location = Location {
             segment: self.segments.back().map_or(0, |segment| segment.number),
             seed,
-            byte_range: bytes,
+            byte_range,
         };
     }
 
     /// Records that `first..=last` of `group` are durable in the newest write group.
-    pub(super) fn append(&mut self, group: GroupId, first: Lsn, last_lsns: Lsn) {
-        self.last_lsns.insert(group, last_lsns);
-        self.index.append(group, last_lsns, &self.location);
+    pub(super) fn append(&mut self, group: GroupId, first: Lsn, last_lsn: Lsn) {
+        self.last_lsns.insert(group, last_lsn);
+        self.index.append(group, last_lsn, &self.location);
         let Some(segment) = self.segments.back_mut() else {
             return;
         };
         segment.has_records = true;
         let records = segment.groups.entry(group).or_insert(RecordRange {
             first,
-            last: last_lsns,
+            last: last_lsn,
             are_needed: false,
         });
-        records.last = last_lsns;
+        records.last = last_lsn;
         let released_before = || {
             self.released_before
                 .get(&group)
                 .copied()
                 .unwrap_or_default()
         };
-        if !records.are_needed && last_lsns >= released_before() {
+        if !records.are_needed && last_lsn >= released_before() {
             records.are_needed = true;
             segment.pin_count += 1;
         }
@@ -199,9 +199,9 @@ impl Ledger {
 
     /// The per-group positions for the next segment's header.
     pub(super) fn positions(&self) -> Vec<GroupPosition> {
-        let position_of = |(group, last_lsns): (&GroupId, &Lsn)| GroupPosition {
+        let position_of = |(group, last_lsn): (&GroupId, &Lsn)| GroupPosition {
             group: *group,
-            last_lsn: *last_lsns,
+            last_lsn: *last_lsn,
             released_before: self.released_before(*group),
         };
         self.last_lsns.iter().map(position_of).collect()
@@ -209,8 +209,8 @@ impl Ledger {
 
     /// The oldest segment, if none of its records is needed. The newest segment is never deletable.
     pub(super) fn deletable_segment(&self) -> Option<u64> {
-        let oldest_needed = self.segments.front().filter(|_| self.segments.len() > 1)?;
-        (oldest_needed.pin_count == 0).then_some(oldest_needed.number)
+        let oldest = self.segments.front().filter(|_| self.segments.len() > 1)?;
+        (oldest.pin_count == 0).then_some(oldest.number)
     }
 
     /// Records that the oldest segment was deleted.
@@ -266,21 +266,21 @@ impl Ledger {
             return None;
         }
         let from_end = |count: usize| self.segments[self.segments.len() - count].number;
-        // `last_lsns` is the newest segment that must go. Records in `last_spared` and later segments
+        // `last_segment` is the newest segment that must go. Records in `first_spared` and later segments
         // need not be rewritten.
-        let (last_lsns, last_spared) = (from_end(limit + 1), from_end(spared_segments));
+        let (last_segment, first_spared) = (from_end(limit + 1), from_end(spared_segments));
         let mut reclaim = BTreeMap::new();
         let old_segments = self.segments.iter();
-        for segment in old_segments.take_while(|segment| segment.number <= last_lsns) {
+        for segment in old_segments.take_while(|segment| segment.number <= last_segment) {
             let groups = segment.groups.iter();
             for (group, _) in groups.filter(|(_, records)| records.are_needed) {
                 reclaim
                     .entry(*group)
-                    .or_insert_with(|| self.first_lsn_from(*group, last_spared));
+                    .or_insert_with(|| self.first_lsn_from(*group, first_spared));
             }
         }
         self.reclaim_request = Some(ReclaimRequest {
-            last_segment: last_lsns,
+            last_segment,
             needed_segments: needed_segments.saturating_sub(spared_segments),
             newest_segment: from_end(1),
         });

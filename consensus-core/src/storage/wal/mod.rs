@@ -55,11 +55,11 @@
 //! reserve holds the space of one segment for when the disk is full.
 //!
 //! ```text
-//! identity             cluster, node, disk, boot, newest segment, a group surely on disk
+//! identity             cluster, node, disk, boot, newest segment, a durable write group
 //! 0000000000000007.wal header │ group │ group │ seal │ group │ 0 0 0 …
-//!                      who, boot,     └ header: number, what the group before held, checksums
-//!                      where the one    frames: group id, first record, records
-//!                      before ends
+//!                      IDs, boot,     └ header: sequence, previous group's LSNs, checksums
+//!                      end of former    frames: group id, first record, records
+//!                      segment
 //! ```
 //!
 //! A *write group* is everything that was queued when the previous sync finished. It takes one
@@ -257,9 +257,9 @@ impl Wal {
         for record in core::mem::take(&mut opened.records) {
             newest_records.entry(record.group).or_default().push(record);
         }
-        let records_of = |(group, last_lsns)| {
+        let records_of = |(group, last_lsn)| {
             let in_memory = GroupRecords::from(newest_records.remove(&group).unwrap_or_default());
-            let on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last_lsns);
+            let on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last_lsn);
             let is_complete = in_memory.first() == on_disk.first();
             (group, if is_complete { in_memory } else { on_disk })
         };
@@ -303,10 +303,10 @@ impl Wal {
         let Some(append) = command.records().filter(|append| append.count() > 0) else {
             return;
         };
-        let last_lsns = self.last_lsns.entry(append.group).or_default();
+        let last_lsn = self.last_lsns.entry(append.group).or_default();
         assert_eq!(
             append.first,
-            last_lsns.next(),
+            last_lsn.next(),
             "records of group {} are numbered without a gap",
             append.group
         );
@@ -314,7 +314,7 @@ impl Wal {
             command.encoded_len() <= FILE_BYTES_MAX / 2,
             "a batch is bounded by the driver"
         );
-        *last_lsns = append.last();
+        *last_lsn = append.last();
         let (forced, bytes) = (append.forced, command.bytes());
         self.inbox.push(command, forced, bytes);
     }

@@ -237,11 +237,11 @@ pub(super) fn open(
         leftovers: log.leftover_segments.len(),
     };
     let boot = prepare_boot(&mut log_dir, &log)?;
-    let writer = create_first_segment(&mut log_dir, &mut log, boot)?;
+    let new_and_previous = create_first_segment(&mut log_dir, &mut log, boot)?;
     let durable_lsns = log.ledger.last_lsns().clone();
     let inbox = Arc::new(Inbox::new());
     let disk = stored.disk;
-    let (segment, newest) = writer;
+    let (segment, newest) = new_and_previous;
     let mut ledger = log.ledger;
     if let Some(newest) = newest {
         ledger.truncate_newest(newest.end);
@@ -288,9 +288,11 @@ fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
         Ok(guard) => guard,
         Err(_) => None,
     };
-    let file = dir.join(LOCK_FILE);
-    let file = files.lock(&file).map_err(io_error("lock", &file))?;
-    Ok(Box::new((file.ok_or_else(locked_error)?, dir_lock)))
+    let lock_path = dir.join(LOCK_FILE);
+    let file_lock = files
+        .lock(&lock_path)
+        .map_err(io_error("lock", &lock_path))?;
+    Ok(Box::new((file_lock.ok_or_else(locked_error)?, dir_lock)))
 }
 
 /// The maximum segment size for a file system of this capacity. Two segments are always
@@ -364,8 +366,8 @@ fn prepare_boot(log_dir: &mut LogDir, log: &RecoveredLog) -> Result<Boot, OpenEr
     let sync_result = log_dir.sync_dir();
     sync_result.map_err(|failure| to_open_error(&log_dir.dir, failure))?;
     // An interrupted start may have used a boot number that the identity file does not record.
-    let newest = log.newest_segment.map_or(Boot(0), |newest| newest.boot);
-    let boot = log_dir.identity.boot.max(newest);
+    let segment_boot = log.newest_segment.map_or(Boot(0), |newest| newest.boot);
+    let boot = log_dir.identity.boot.max(segment_boot);
     Ok(Boot(
         boot.0
             .checked_add(1)

@@ -59,13 +59,13 @@ pub fn read_short_groups(
     last_lsns: &BTreeMap<GroupId, Lsn>,
     bytes_max: usize,
 ) -> Result<BTreeMap<GroupId, Option<Vec<Recovered>>>, OpenError> {
-    let read = read_durable(files, dir, last_lsns, bytes_max)?;
+    let by_group = read_durable(files, dir, last_lsns, bytes_max)?;
     let records_within_limit = |read: GroupRead| {
         let bytes: usize = read.records.iter().map(|record| record.bytes.len()).sum();
         (read.is_complete && bytes <= bytes_max).then_some(read.records)
     };
-    let read = read.into_iter();
-    Ok(read
+    let by_group = by_group.into_iter();
+    Ok(by_group
         .map(|(group, read)| (group, records_within_limit(read)))
         .collect())
 }
@@ -119,9 +119,9 @@ pub fn read_damaged_groups(
     Ok(log.records.by_group)
 }
 
-fn flatten_records(read: BTreeMap<GroupId, GroupRead>) -> Vec<Recovered> {
-    let read = read.into_values();
-    read.flat_map(|read| read.records).collect()
+fn flatten_records(by_group: BTreeMap<GroupId, GroupRead>) -> Vec<Recovered> {
+    let group_reads = by_group.into_values();
+    group_reads.flat_map(|read| read.records).collect()
 }
 
 fn read_durable(
@@ -165,7 +165,7 @@ fn read_with_retries(
             selection,
             &mut |_| {},
         )?;
-        let mut read = BTreeMap::new();
+        let mut by_group = BTreeMap::new();
         for (group, last) in last_lsns {
             if log.ledger.last_lsn(*group) < *last {
                 return Ok(Err((*group, *last)));
@@ -175,17 +175,17 @@ fn read_with_retries(
                 records: log.records.by_group.remove(group).unwrap_or_default(),
                 is_complete: log.records.last_dropped(*group) < first_unreleased,
             };
-            read.insert(*group, group_records);
+            by_group.insert(*group, group_records);
         }
-        Ok(Ok(read))
+        Ok(Ok(by_group))
     };
-    let mut read = attempt();
+    let mut result = attempt();
     for _ in 1..ATTEMPTS_MAX {
-        if matches!(&read, Ok(found) if found.is_ok() || !must_be_complete) {
+        if matches!(&result, Ok(found) if found.is_ok() || !must_be_complete) {
             break;
         }
         thread::sleep(RETRY_DELAY);
-        read = attempt();
+        result = attempt();
     }
-    read
+    result
 }

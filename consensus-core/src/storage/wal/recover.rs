@@ -390,7 +390,10 @@ impl<'a> Validator<'a> {
             let file = self.path(successor.number);
             return Err(OpenError::OlderCopy { file, why: reason });
         }
-        let proven_lsns = successor.positions.iter().map(|s| (s.group, s.last_lsn));
+        let proven_lsns = successor
+            .positions
+            .iter()
+            .map(|position| (position.group, position.last_lsn));
         // A segment is synced before its successor is created, so a defect here is never a torn
         // write.
         if let Some(stop) = &scan.stop {
@@ -505,13 +508,13 @@ impl<'a> Validator<'a> {
     }
 
     fn without_released(mut self) -> Result<RecoveredLog, OpenError> {
-        let base_lsns = self.log.ledger.oldest_segment();
+        let oldest_segment = self.log.ledger.oldest_segment();
         // Every record before the oldest segment must have been released. Otherwise its segment was
         // lost rather than deleted by the writer.
         for (group, last) in &self.base_lsns {
             if self.log.ledger.released_before(*group) <= *last {
                 return Err(OpenError::MissingSegment {
-                    file: self.path(base_lsns.saturating_sub(1)),
+                    file: self.path(oldest_segment.saturating_sub(1)),
                     why: "it held records that were not released",
                 });
             }

@@ -131,14 +131,14 @@ impl LogDir {
 
     /// How many segments the log could have on this file system, given that it has `count` now.
     pub(super) fn segment_capacity(&self, count: usize) -> usize {
-        let free = self
+        let free_segments = self
             .files()
             .free_bytes(&self.dir)
-            .map(|free| free / self.segment_bytes);
-        let free = free.map_or(usize::MAX, |free| {
-            usize::try_from(free).unwrap_or(usize::MAX)
+            .map(|free_bytes| free_bytes / self.segment_bytes);
+        let free_segments = free_segments.map_or(usize::MAX, |free_segments| {
+            usize::try_from(free_segments).unwrap_or(usize::MAX)
         });
-        free.saturating_add(count)
+        free_segments.saturating_add(count)
     }
 
     fn path(&self, name: &str) -> PathBuf {

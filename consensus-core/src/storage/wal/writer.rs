@@ -66,7 +66,7 @@ pub(super) struct State {
     batch: Vec<Command>,
     /// Commands taken from the inbox that are not in a write group yet.
     queue: Queue,
-    group: GroupBuffer,
+    write_group: GroupBuffer,
     /// Moving average of the write group size, in bytes.
     average_bytes: u64,
     /// The LSN ranges in the current write group.
@@ -94,11 +94,11 @@ impl State {
     fn append(&mut self, append: Append, splices: Splices) {
         self.record_bytes += append.bytes.len() + splices.bytes();
         extend_ranges(&mut self.lsn_ranges, &append);
-        self.group.append_spliced(append, splices);
+        self.write_group.append_spliced(append, splices);
     }
 
     fn release(&mut self, group: GroupId, before: Lsn) {
-        self.group.release(group, before);
+        self.write_group.release(group, before);
         self.releases.push((group, before));
     }
 }
@@ -205,16 +205,16 @@ impl Writer {
         state.queue.select_batch(is_congested);
         // The header seals the previous write group: it is written only after that group's sync,
         // which lets recovery distinguish corruption there from a torn write.
-        state.group.start(&state.acknowledged_lsns);
+        state.write_group.start(&state.acknowledged_lsns);
         state.lsn_ranges.clear();
         state.releases.clear();
         state.record_bytes = 0;
         let free_bytes = self.segment.length.saturating_sub(self.segment.end);
         let mut is_first = true;
         while let Some(command) = state.queue.front() {
-            let cost = command.encoded_len();
+            let encoded_bytes = command.encoded_len();
             // The first command may exceed a segment, and then gets a segment of its own size.
-            if !is_first && state.group.length() + cost > free_bytes {
+            if !is_first && state.write_group.length() + encoded_bytes > free_bytes {
                 break;
             }
             is_first = false;
@@ -231,7 +231,7 @@ impl Writer {
                 None => {}
             }
         }
-        state.group.length()
+        state.write_group.length()
     }
 
     /// Writes and syncs the buffered write group, retrying while the disk is full. Returns false if
@@ -344,10 +344,12 @@ impl Writer {
             "a segment must not grow once its successor's header records its end"
         );
         let segment = &mut self.segment;
-        let group =
-            self.state
-                .group
-                .finish(segment.seed, segment.end, self.sequence + 1, self.chain_crc);
+        let group = self.state.write_group.finish(
+            segment.seed,
+            segment.end,
+            self.sequence + 1,
+            self.chain_crc,
+        );
         let length = group.length();
         let end = segment.end + length;
         // Overwriting zeros makes a sync cheaper than writing into preallocated space, whose extent
@@ -359,9 +361,9 @@ impl Writer {
         // Cap the sample, so that a single checkpoint does not disable zeroing for long.
         self.state.average_bytes =
             (63 * self.state.average_bytes + length.min(zero_ahead_bytes / 16)) / 64;
-        let is_worthwhile = length.max(self.state.average_bytes) < zero_ahead_bytes / 128;
+        let should_zero_ahead = length.max(self.state.average_bytes) < zero_ahead_bytes / 128;
         let mut zeros_end = end;
-        if end > segment.zeroed_end && end < segment.length && is_worthwhile {
+        if end > segment.zeroed_end && end < segment.length && should_zero_ahead {
             zeros_end = (end + zero_ahead_bytes).min(segment.length);
             segment.zeroed_end = zeros_end;
         }
@@ -413,7 +415,7 @@ impl Writer {
         }
         state.unsealed_since = Some(self.inbox.now());
         self.inbox.reduce_backlog(state.record_bytes);
-        for buffer in state.group.recycle() {
+        for buffer in state.write_group.recycle() {
             self.inbox.recycle_buffer(buffer);
         }
         for (group, last) in &state.acknowledged_lsns {
@@ -436,12 +438,12 @@ impl Writer {
     /// of syncs, and a snapshot may release a GiB, so each call does one step. On a full disk,
     /// deletes all released segments.
     fn delete_released(&mut self) -> Result<(), DiskFailure> {
-        let step = match self.state.unsealed_since {
+        let bytes_to_free = match self.state.unsealed_since {
             // Space must be freed faster than it is used.
             Some(_) => step_bytes().max(2 * self.state.record_bytes as u64),
             None => u64::MAX,
         };
-        if !self.log_dir.shrink_unlinked(step) {
+        if !self.log_dir.shrink_unlinked(bytes_to_free) {
             return Ok(());
         }
         let mut numbers = Vec::new();
@@ -472,7 +474,7 @@ impl Writer {
 
     fn delete_segments(&mut self, numbers: &[u64]) {
         let first_failure = self.log_dir.delete(numbers);
-        // Steps help only a busy log, and a full disk needs the space now.
+        // Freeing in steps helps only a busy log, and a full disk needs the space now.
         if self.state.is_disk_full || self.state.unsealed_since.is_none() {
             self.log_dir.unlinked_segment = None;
         }
@@ -555,8 +557,8 @@ impl Writer {
     /// Writes an empty write group, which proves that the previous one was synced.
     fn seal(&mut self) -> Result<(), DiskFailure> {
         self.state.unsealed_since = None;
-        self.state.group.start(&self.state.acknowledged_lsns);
-        let length = self.state.group.length();
+        self.state.write_group.start(&self.state.acknowledged_lsns);
+        let length = self.state.write_group.length();
         // Skip the seal on a full disk: the next write group serves as one.
         match self.ensure_space(length).and_then(|()| self.write()) {
             Ok(group) => {

@@ -163,8 +163,8 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
 
     #[inline]
     pub(crate) fn find(&self, hash: u64, key: &T::Key) -> Option<&T> {
-        let in_segments = self.segment(hash).find(hash, |entry| entry.key() == key);
-        in_segments.or_else(|| self.find_in_overflow(key))
+        let segment_entry = self.segment(hash).find(hash, |entry| entry.key() == key);
+        segment_entry.or_else(|| self.find_in_overflow(key))
     }
 
     #[inline]

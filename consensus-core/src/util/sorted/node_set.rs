@@ -64,12 +64,12 @@ impl NodeSet {
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = NodeId> {
         let mut remaining = self.low_bits;
-        let low_bits = iter::from_fn(move || {
+        let low_ids = iter::from_fn(move || {
             let node = NodeId(remaining.trailing_zeros() as u16);
             remaining &= remaining.checked_sub(1)?;
             Some(node)
         });
-        low_bits.chain(self.high_ids.iter().copied())
+        low_ids.chain(self.high_ids.iter().copied())
     }
 }
 

@@ -95,8 +95,8 @@ fn cannot_be_replaced(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// When there is no such file, or it cannot be written.
-pub fn write_in_place(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let file = File::options().write(true).open(file)?;
+pub fn write_in_place(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
     let old_len = file.metadata()?.len();
     let overlap = usize::try_from(old_len).map_or(bytes.len(), |old_len| old_len.min(bytes.len()));
     let (head, tail) = bytes.split_at(overlap);

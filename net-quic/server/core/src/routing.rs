@@ -2,14 +2,14 @@
 
 use consensus_core::{GroupId, sharded::store::shard_of};
 
-/// The IDs of the groups: 0 for a single group, otherwise 1 to `groups`.
-pub fn group_ids(groups: u32) -> impl Iterator<Item = GroupId> {
-    let first = u32::from(groups > 1);
-    (first..first.saturating_add(groups)).map(GroupId)
+/// The IDs of the groups: 0 for a single group, otherwise 1 to `group_count`.
+pub fn group_ids(group_count: u32) -> impl Iterator<Item = GroupId> {
+    let first = u32::from(group_count > 1);
+    (first..first.saturating_add(group_count)).map(GroupId)
 }
 
 /// The position in [`group_ids`] of the group that stores `key`.
-pub fn place_of(key: &[u8], groups: usize) -> usize {
-    let groups = u16::try_from(groups).unwrap_or(u16::MAX);
-    usize::from(shard_of(key, groups).0) - 1
+pub fn place_of(key: &[u8], group_count: usize) -> usize {
+    let group_count = u16::try_from(group_count).unwrap_or(u16::MAX);
+    usize::from(shard_of(key, group_count).0) - 1
 }

@@ -28,8 +28,9 @@ use std::path::Path;
 /// A refusal if there is no old CA, the new CA has already issued certificates or its key is
 /// unreadable, or a file cannot be written.
 pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
-    let file = directory.join("ca.pem");
-    let count_authorities = || certificates_in(&file).map_or(0, |certificates| certificates.len());
+    let ca_path = directory.join("ca.pem");
+    let count_authorities =
+        || certificates_in(&ca_path).map_or(0, |certificates| certificates.len());
     let ca_count_before = count_authorities();
     let key_path = directory.join("ca.key").display().to_string();
     let authority = ClusterCa::replace(directory).map_err(|error| {
@@ -53,20 +54,20 @@ pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
             command_line(directory, "--renew")
         )));
     }
-    crate::output::showln!("authorities  {}", file.display());
+    crate::output::showln!("authorities  {}", ca_path.display());
     if is_resumed {
         crate::output::eshowln!(
             "resuming with the new CA from an earlier `--replace ca`. {leak_hint}"
         );
     }
-    let (old_cas, renewal_note) = match ca_count_after {
+    let (old_cas, copy_again_note) = match ca_count_after {
         0..=2 => ("the old CA", ""),
         _ => ("the earlier CAs", ", even if you have copied it before"),
     };
     crate::output::eshowln!(
-        "{} contains {old_cas} and the new one. Copy it to all nodes and clients{renewal_note}. {RELOAD_HINT}. \
+        "{} contains {old_cas} and the new one. Copy it to all nodes and clients{copy_again_note}. {RELOAD_HINT}. \
          Once all have loaded it, run {}",
-        file.display(),
+        ca_path.display(),
         command_line(directory, "--renew")
     );
     Ok(DONE)
@@ -76,7 +77,8 @@ pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
 fn has_issued_any(authority: &ClusterCa, directory: &Path) -> bool {
     // Listing fails if there are no certificates.
     let listing = Listing::of(directory).ok();
-    let files = listing.map(|all| [all.with_keys, all.without_keys].concat());
+    let files =
+        listing.map(|certificates| [certificates.with_keys, certificates.without_keys].concat());
     files.into_iter().flatten().any(|file| {
         // An unreadable file may belong to another program.
         let chain = certificates_in(&file).unwrap_or_default();

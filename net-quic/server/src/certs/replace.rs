@@ -162,8 +162,8 @@ fn revoke(
         .iter()
         .map(|der| encode_pem(CERTIFICATE_LABEL, der));
     let other_ca_crls = other_ca_crls.iter().map(|crl| encode_pem(CRL_LABEL, crl));
-    let text = std::iter::once(encode_pem(CRL_LABEL, &crl)).chain(certificates);
-    Ok(text.chain(other_ca_crls).collect::<String>() + trailing_text.trim_start())
+    let pem_blocks = std::iter::once(encode_pem(CRL_LABEL, &crl)).chain(certificates);
+    Ok(pem_blocks.chain(other_ca_crls).collect::<String>() + trailing_text.trim_start())
 }
 
 /// Decodes all PEM blocks with this label.
@@ -221,12 +221,12 @@ mod tests {
         .expect("a text");
         let second = revoke(&authority, &first, &ders(&node_2)).expect("a text");
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let list = dir.path().join("revoked.pem");
-        fs::write(&list, &second).expect("a temporary file");
-        let read = other.clone().with_crl_file(&list);
-        let read = read.expect("nodes read it");
-        assert_eq!(read.revoked().len(), 2);
-        assert_eq!(read.revoked()[1], foreign_crl);
+        let crl_path = dir.path().join("revoked.pem");
+        fs::write(&crl_path, &second).expect("a temporary file");
+        let loaded_identity = other.clone().with_crl_file(&crl_path);
+        let loaded_identity = loaded_identity.expect("nodes read it");
+        assert_eq!(loaded_identity.revoked().len(), 2);
+        assert_eq!(loaded_identity.revoked()[1], foreign_crl);
         let certificates = decode_pem_blocks(&second, CERTIFICATE_LABEL).expect("they are whole");
         assert_eq!(
             certificates,
@@ -244,10 +244,10 @@ mod tests {
         let text = encode_pem(CRL_LABEL, &foreign_crl)
             + &revoke(&authority, "", &ders(&node_1)).expect("a text");
         let text = revoke(&authority, &text, &ders(&node_2)).expect("a text");
-        let list = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
+        let crl = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
         for revoked in [&node_1, &node_2, &other] {
             let serial = serial_number(&revoked.chain()[0]);
-            assert!(list.windows(serial.len()).any(|bytes| bytes == serial));
+            assert!(crl.windows(serial.len()).any(|bytes| bytes == serial));
         }
     }
 
@@ -276,8 +276,8 @@ mod tests {
         // DER, as `ClusterCa::revoke` returns it.
         let ca = ClusterCa::load(&directory).expect("it is good");
         let client = read("client.pem").remove(0);
-        let list = ca.revoke(&[&client[..].into()]).expect("a list");
-        fs::write(directory.join("revoked.pem"), &list).expect("it is ours");
+        let crl = ca.revoke(&[&client[..].into()]).expect("a list");
+        fs::write(directory.join("revoked.pem"), &crl).expect("it is ours");
 
         run(&directory, "node-1", Duration::from_secs(3600)).expect("it is revoked");
         let text = read_crl_text(&directory.join("revoked.pem")).expect("it is good");
@@ -285,10 +285,10 @@ mod tests {
             decode_pem_blocks(&text, CERTIFICATE_LABEL).expect("they are whole"),
             std::slice::from_ref(&leaf)
         );
-        let list = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
+        let crl = &decode_pem_blocks(&text, CRL_LABEL).expect("they are whole")[0];
         let is_revoked = |certificate: &[u8]| {
             let serial = serial_number(certificate);
-            list.windows(serial.len()).any(|bytes| bytes == serial)
+            crl.windows(serial.len()).any(|bytes| bytes == serial)
         };
         assert!(is_revoked(&leaf) && is_revoked(&client) && !is_revoked(&authority));
     }
@@ -301,12 +301,12 @@ mod tests {
         let missing_text = read_crl_text(&missing);
         std::os::unix::fs::symlink(&missing, &link).expect("a link");
         // Neither a directory nor a dangling symlink can be read.
-        let errors =
-            [&directory, &link].map(|list| (list, read_crl_text(list).expect_err("no list")));
+        let errors = [&directory, &link]
+            .map(|crl_path| (crl_path, read_crl_text(crl_path).expect_err("no list")));
         assert_eq!(missing_text.expect("it is really absent"), "");
-        for (list, error) in errors {
+        for (crl_path, error) in errors {
             assert!(
-                error.to_string().ends_with(&list.display().to_string()),
+                error.to_string().ends_with(&crl_path.display().to_string()),
                 "{error}"
             );
         }
@@ -315,24 +315,25 @@ mod tests {
     /// The old CA's key is gone, and its CRL may list certificates that are not here.
     #[test]
     fn the_crl_of_a_replaced_ca_is_kept() {
-        let [old, new] = [7; 2].map(|id| ClusterCa::generate(ClusterId(id)).expect("randomness"));
+        let [old_ca, new_ca] =
+            [7; 2].map(|id| ClusterCa::generate(ClusterId(id)).expect("randomness"));
         let issued = |authority: &ClusterCa, role| {
             let identity = authority.issue(role).expect("there is randomness");
             vec![identity.chain()[0].to_vec()]
         };
         let node = |id| Role::Node(NodeId(id));
-        let (leaked, client) = (issued(&old, node(2)), issued(&old, Role::Client));
-        let old_crl_text = revoke(&old, "", &leaked).expect("a text");
-        let list = decode_pem_blocks(&old_crl_text, CRL_LABEL)
+        let (leaked, client) = (issued(&old_ca, node(2)), issued(&old_ca, Role::Client));
+        let old_crl_text = revoke(&old_ca, "", &leaked).expect("a text");
+        let old_crl = decode_pem_blocks(&old_crl_text, CRL_LABEL)
             .expect("it is whole")
             .remove(0);
         let mut text = old_crl_text;
-        for next in [&client, &issued(&new, node(1))] {
-            text = revoke(&new, &text, next).expect("a text");
+        for next in [&client, &issued(&new_ca, node(1))] {
+            text = revoke(&new_ca, &text, next).expect("a text");
             let crls = decode_pem_blocks(&text, CRL_LABEL).expect("they are whole");
             assert_eq!(crls.len(), 2, "one of each authority");
-            assert!(new.has_signed(&crls[0][..].into()));
-            assert_eq!(crls[1], list);
+            assert!(new_ca.has_signed(&crls[0][..].into()));
+            assert_eq!(crls[1], old_crl);
         }
     }
 }

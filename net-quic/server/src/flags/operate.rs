@@ -48,7 +48,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// How nodes of `consensus-node node` are reached. None: they are those of a service.
+    /// How nodes of `consensus-node node` are reached. `None` for the nodes of a service.
     pub fn reach(&self) -> Option<Reach> {
         let config = self.config.clone()?;
         let operator = self.operator.clone();

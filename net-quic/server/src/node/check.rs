@@ -320,16 +320,16 @@ fn check_identity_and_data_dir(
         cluster: identity.name().cluster,
         node: NodeId(config.node),
     };
-    let mut identity_problems = Vec::new();
+    let mut data_dir_problems = Vec::new();
     let log = check_data_dir(
         file,
         config,
         log_identity,
         can_rejoin,
-        &mut identity_problems,
+        &mut data_dir_problems,
     );
-    let identity_problems = identity_problems.into_iter();
-    problems.extend(identity_problems.map(|problem| filter_rejoin_advice(problem, can_rejoin)));
+    let data_dir_problems = data_dir_problems.into_iter();
+    problems.extend(data_dir_problems.map(|problem| filter_rejoin_advice(problem, can_rejoin)));
     log
 }
 

@@ -1,4 +1,4 @@
-//! Checks a node's data directory against its configuration, and words the remedies for a mismatch.
+//! Checks a node's data directory against its configuration, and describes how to fix a mismatch.
 
 use super::{
     config::{Config, Disk, Joins},
@@ -106,7 +106,7 @@ pub(super) fn disk_mismatch_problem(
 /// it had been readmitted.
 pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
     let local_node = NodeId(config.node);
-    let initial_members = |group: GroupId| {
+    let initial_members_if_joined = |group: GroupId| {
         let directory = match group {
             GroupId(0) => config.data.clone(),
             GroupId(number) => config.data.join("groups").join(number.to_string()),
@@ -122,7 +122,7 @@ pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
     if config.joins != Joins::Founds {
         return None;
     }
-    let initial_members = config.group_ids().find_map(initial_members)?;
+    let initial_members = config.group_ids().find_map(initial_members_if_joined)?;
     let (_, disk) = wal::whose(&config.data).ok()?;
     // Any index will do: the node finds the entry that readmitted it in its log.
     let joins = joins_to_toml(config.readmitted(Index(1)));
@@ -132,7 +132,7 @@ pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
         .iter()
         .filter(|node| !configured_members.contains(node));
     let unlisted: Vec<_> = unlisted.map(|node| format!("node {node}")).collect();
-    let peers = match unlisted.is_empty() {
+    let peers_advice = match unlisted.is_empty() {
         true => String::new(),
         false => format!(
             ", and at its end a [[peer]] with the address of each of these: {}",
@@ -142,7 +142,7 @@ pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
     Some(format!(
         "the configuration of node {} is older than its last `--rejoin`, which formatted {} as \
          disk {disk}: write `joins = {joins}` and `disk = \"{disk}\"` at the top of the file, \
-         replacing any existing values{peers}",
+         replacing any existing values{peers_advice}",
         config.node,
         config.data.display()
     ))

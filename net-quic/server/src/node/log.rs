@@ -111,7 +111,7 @@ mod tests {
             let (filter, mistakes) = build_filter(text);
             assert_eq!((filter.to_string().as_str(), mistakes.len()), (expected, 0));
         }
-        for (text, module, mistakes) in [
+        for (text, module, mistake_count) in [
             (
                 "warn, consensus_request=trace",
                 "consensus_request=trace",
@@ -130,7 +130,7 @@ mod tests {
                 parts.contains(&"warn") && parts.contains(&module),
                 "{filter}"
             );
-            assert_eq!(problems.len(), mistakes, "{problems:?}");
+            assert_eq!(problems.len(), mistake_count, "{problems:?}");
         }
         for text in ["raft=verbose", "raft = debug", "info warn", "info;warn"] {
             let (filter, mistakes) = build_filter(text);

@@ -125,13 +125,13 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     if let Some(problem) = config.cannot_join() {
         return Err(config_error(problem));
     }
-    let mut run = RunVisitor::<R> {
+    let mut visitor = RunVisitor::<R> {
         arguments: Some((config.clone(), identity, flags.clone(), reloads)),
         result: Ok(DONE),
         registry: PhantomData,
     };
-    visit::<R>(&config, &mut run);
-    run.result
+    visit::<R>(&config, &mut visitor);
+    visitor.result
 }
 
 /// Has the cluster readmit the node, unless the settings in its file differ from the cluster's.

@@ -127,7 +127,7 @@ impl Rejoin {
             let readmitted = replacement.readmit(&data_dir, &address).await;
             readmitted.map(|readmitted| (readmitted.disk, readmitted.index))
         } else {
-            // A node in memory draws its disk ID when it starts.
+            // An in-memory node generates its disk ID when it starts.
             let change = Change::Readmit(net_quic::member_at(node, DiskId::default(), &address));
             let changed = client
                 .ensure(&change, &options)
@@ -448,19 +448,19 @@ mod tests {
     async fn a_wrong_directory_for_the_operator_changes_nothing() {
         let (directory, _, mut config) = TestDir::new("nobody", &free_addresses(1));
         config.groups = 2;
-        let (file, disk) = (
+        let (file, identity_file) = (
             directory.0.join("node-1.toml"),
             directory.0.join("data-1/identity"),
         );
         let read = |file| fs::read(file).expect("it was not moved");
-        let before = (read(&file), read(&disk));
+        let before = (read(&file), read(&identity_file));
         let wrong_path = directory.0.join("typo");
         let error = Rejoin::new(&file, config, &wrong_path)
             .readmit(&|_| {})
             .await
             .expect_err("there is no certificate");
         assert!(format!("{error:#}").contains("typo/operator"), "{error:#}");
-        assert_eq!((read(&file), read(&disk)), before);
+        assert_eq!((read(&file), read(&identity_file)), before);
     }
 
     /// Otherwise a normal start would let the empty disk vote in the groups that have not
@@ -541,18 +541,21 @@ mod tests {
     #[tokio::test]
     async fn other_nodes_are_found_by_the_newer_of_two_files() {
         let addresses = free_addresses(3);
-        let (directory, cluster, new) = TestDir::new("stale", &addresses[..2]);
+        let (directory, cluster, current_config) = TestDir::new("stale", &addresses[..2]);
         let start = cluster.start::<Raft, _>(NodeId(2), KeyValue::default());
         let _node_2 = start.await.expect("it starts");
-        let mut old = new.clone();
-        old.peers[1].address = addresses[2].to_string();
+        let mut stale_config = current_config.clone();
+        stale_config.peers[1].address = addresses[2].to_string();
         let operator = directory.0.join("operator");
         fs::create_dir(&operator).expect("the test directory is writable");
         for name in ["ca.pem", "operator.pem", "operator.key"] {
             fs::copy(directory.0.join(name), operator.join(name)).expect("it is there");
         }
-        for (own_config, other) in [(&old, &new), (&new, &old)] {
-            let text = toml::to_string(other).expect("it can be written");
+        for (own_config, operator_config) in [
+            (&stale_config, &current_config),
+            (&current_config, &stale_config),
+        ] {
+            let text = toml::to_string(operator_config).expect("it can be written");
             fs::write(operator.join("node-1.toml"), text).expect("the test directory is writable");
             let rejoin = Rejoin::new(
                 &directory.0.join("node-1.toml"),

@@ -161,7 +161,9 @@ fn apply<R: Registry, A: Runnable>(
 pub(super) fn prefer_leaders<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
     for (group, replica) in replicas {
         let members = replica.group();
-        let voters = members.iter().flat_map(|group| &group.members.voters);
+        let voters = members
+            .iter()
+            .flat_map(|membership| &membership.members.voters);
         let mut voters: Vec<_> = voters.map(|member| member.node).collect();
         if voters.is_empty() {
             voters = config.founders();
@@ -280,7 +282,7 @@ fn log_unapplied(file: &Path, current: &Config, new_config: &Config) {
 /// Tells the operator how to undo the change of a key, since the old value may be recorded nowhere
 /// else.
 fn undo_advice(current: &Config, key: &str) -> String {
-    match toml::Table::try_from(current).map(|mut lines| lines.remove(key)) {
+    match toml::Table::try_from(current).map(|mut table| table.remove(key)) {
         Ok(Some(value)) => format!("write `{key} = {value}` again"),
         Ok(None) => format!("remove the line `{key}`"),
         Err(_) => "write the old value again".to_owned(),
@@ -312,7 +314,7 @@ fn has_same_disk(current: &Config, new_config: &Config) -> bool {
 /// The initial members that only one of the two files lists, with their current addresses. A node
 /// that joined later does not count, although its own file may list it.
 fn changed_initial_members(current: &Config, new_config: &Config) -> Vec<String> {
-    let initial_members = |config: &Config| -> BTreeSet<_> {
+    let initial_members_of = |config: &Config| -> BTreeSet<_> {
         let is_initial_member =
             |peer: &&Peer| current.joins == Joins::Founds || peer.node != current.node;
         let initial_members = config.peers.iter().filter(is_initial_member);
@@ -323,7 +325,7 @@ fn changed_initial_members(current: &Config, new_config: &Config) -> Vec<String>
         Some(peer) => format!("{node} ({})", peer.address),
         None => node.to_string(),
     };
-    let changed_members = &initial_members(current) ^ &initial_members(new_config);
+    let changed_members = &initial_members_of(current) ^ &initial_members_of(new_config);
     changed_members.iter().map(describe).collect()
 }
 

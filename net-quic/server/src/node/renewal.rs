@@ -58,12 +58,15 @@ pub(super) mod tests {
     #[test]
     fn a_damaged_directory_named_with_a_slash_at_its_end_is_renamed() {
         let (directory, _, config) = TestDir::new("slash", &free_addresses(1));
-        let old = fs::read(directory.0.join("data-1/identity")).expect("it was formatted");
+        let old_identity = fs::read(directory.0.join("data-1/identity")).expect("it was formatted");
         renew(&config).expect("it is moved aside");
         let archived_identity = fs::read(directory.0.join("data-1.damaged-1/identity"));
-        assert_eq!(archived_identity.expect("nothing is thrown away"), old);
-        let new = fs::read(directory.0.join("data-1/identity"));
-        assert_ne!(new.expect("there is a new disk"), old);
+        assert_eq!(
+            archived_identity.expect("nothing is thrown away"),
+            old_identity
+        );
+        let new_identity = fs::read(directory.0.join("data-1/identity"));
+        assert_ne!(new_identity.expect("there is a new disk"), old_identity);
     }
 
     /// The link leads to the disk that is meant for the data.

@@ -55,7 +55,7 @@ impl<A: Runnable> Replicas<A> {
 
     async fn start_on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
         let to_refusal = |error| refusal(explain_start_error(config, error));
-        let (protocol, options) = (settings.protocol.clone(), settings.runtime.clone());
+        let (protocol, runtime_options) = (settings.protocol.clone(), settings.runtime.clone());
         let host = Host::start(host_settings(settings))
             .await
             .map_err(to_refusal)?;
@@ -71,7 +71,7 @@ impl<A: Runnable> Replicas<A> {
             // never blocks, so it gets its own task only if the file asks for one.
             settings.runtime = runtime::Options {
                 status_every: settings.runtime.status_every,
-                ..options.clone()
+                ..runtime_options.clone()
             };
             let startup = compiled::start_replica(&host, settings);
             let startup = startup

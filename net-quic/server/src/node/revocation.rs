@@ -73,18 +73,18 @@ mod tests {
     fn a_list_is_skipped_only_if_it_is_known_to_be_absent() -> std::io::Result<()> {
         let directory = tempfile::tempdir()?;
         let root = directory.path().canonicalize()?;
-        let (authority, list) = (root.join("ca.pem"), root.join(CRL_FILE_NAME));
+        let (authority, crl_path) = (root.join("ca.pem"), root.join(CRL_FILE_NAME));
         fs::create_dir(root.join("secret"))?;
         fs::write(root.join("secret/ca.pem"), "")?;
         symlink("secret/ca.pem", &authority)?;
         assert!(crl_files_beside(&authority).is_empty());
         for (target, count) in [("secret/revoked.pem", 0), ("unmounted/revoked.pem", 1)] {
-            symlink(target, &list)?;
+            symlink(target, &crl_path)?;
             assert_eq!(crl_files_beside(&authority).len(), count, "{target}");
-            fs::remove_file(&list)?;
+            fs::remove_file(&crl_path)?;
         }
         // An older list on the volume does not hide the Secret's.
-        let crl_files = [root.join("secret/revoked.pem"), list];
+        let crl_files = [root.join("secret/revoked.pem"), crl_path];
         crl_files.iter().try_for_each(|file| fs::write(file, ""))?;
         assert_eq!(crl_files_beside(&authority), crl_files);
         Ok(())

@@ -78,14 +78,14 @@ async fn serve<R: Registry, A: Runnable>(
     settings.protocol = options;
     let breaks_disk = config.supervisor.is_some_and(|parent| parent.breaks_disk);
     let harness = breaks_disk.then(|| program::harness("breaks_disk"));
-    let disk = harness
+    let faulty_disk = harness
         .transpose()
         .map_err(refusal)?
         .map(Harness::faulty_disk);
-    if let Some(disk) = &disk {
-        settings.files = disk.clone();
+    if let Some(faulty_disk) = &faulty_disk {
+        settings.files = faulty_disk.clone();
     }
-    let mut node = start_replicas(&flags.config, &config, settings).await?;
+    let mut replicas = start_replicas(&flags.config, &config, settings).await?;
     if let Some(operator) = &flags.rejoin {
         let rejoin = Rejoin::new(&flags.config, config.clone(), operator);
         tokio::spawn(async move {
@@ -95,12 +95,12 @@ async fn serve<R: Registry, A: Runnable>(
         });
     }
     if let Some(address) = config.monitor {
-        node.monitor(address).await.map_err(refused)?;
+        replicas.monitor(address).await.map_err(refused)?;
     }
     let is_remote = config.supervisor.is_some_and(|parent| parent.is_remote());
-    if is_remote || disk.is_some() {
-        supervised::serve_disk_commands(is_remote, move |command| match &disk {
-            Some(disk) => disk.inject(command),
+    if is_remote || faulty_disk.is_some() {
+        supervised::serve_disk_commands(is_remote, move |command| match &faulty_disk {
+            Some(faulty_disk) => faulty_disk.inject(command),
             None => Err("this node was not started with disk fault injection".to_owned()),
         })?;
     }
@@ -113,20 +113,20 @@ async fn serve<R: Registry, A: Runnable>(
         tokio::select! {
             () = &mut terminated => break,
             _ = preference_ticker.tick(), if reloader.config.spreads_leaders() => {
-                prefer_leaders(&node.all(), &reloader.config);
+                prefer_leaders(&replicas.all(), &reloader.config);
             }
             // A supervisor never changes the files, and may be measuring an idle node.
             _ = identity_ticker.tick(), if config.supervisor.is_none() => {
-                reloader.identity.poll(node.first()).await;
+                reloader.identity.poll(replicas.first()).await;
             }
-            () = requests.next() => reloader.reload::<R, A>(&node.all()).await,
-            stopped = node.wait() => {
+            () = requests.next() => reloader.reload::<R, A>(&replicas.all()).await,
+            stopped = replicas.wait() => {
                 stopped.context("the node has stopped")?;
                 return Ok(DONE);
             }
         }
     }
-    node.shutdown().await.context("shutting down")?;
+    replicas.shutdown().await.context("shutting down")?;
     Ok(DONE)
 }
 
@@ -159,29 +159,29 @@ async fn start_replicas<A: Runnable>(
     };
     record_disk_ids(file, config, log_identity, A::READMITS)?;
     let start_result = Replicas::start(config, settings).await;
-    let node = start_result
+    let replicas = start_result
         .map_err(|error| refusal(filter_rejoin_advice(one_line(&error), A::READMITS)))?;
-    if let Some(cut) = &node.first().report().torn {
+    if let Some(cut) = &replicas.first().report().torn {
         tracing::warn!(
             ?cut,
             "truncated a torn tail that a crash left in the log; it held nothing acknowledged"
         );
     }
     if config.supervisor.is_some() {
-        let addresses = meet(config, node.first().address()).await?;
-        node.first().set_addresses(addresses);
+        let addresses = meet(config, replicas.first().address()).await?;
+        replicas.first().set_addresses(addresses);
     } else {
-        node.first().set_hosts(config.hosts());
+        replicas.first().set_hosts(config.hosts());
     }
-    limit_log_memory(&node.all(), config);
-    schedule_checksums(&node.all(), config);
+    limit_log_memory(&replicas.all(), config);
+    schedule_checksums(&replicas.all(), config);
     if config.commit_delay.is_some() {
-        apply_commit_delay(&node.all(), config);
+        apply_commit_delay(&replicas.all(), config);
     }
     if !config.preferred_leaders.is_empty() {
-        prefer_leaders(&node.all(), config);
+        prefer_leaders(&replicas.all(), config);
     }
-    Ok(node)
+    Ok(replicas)
 }
 
 /// Reports this node's address to the parent, and returns the addresses of all nodes.

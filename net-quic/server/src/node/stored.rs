@@ -61,7 +61,7 @@ pub(crate) fn write_group_count(data_dir: &Path, groups: u32) -> io::Result<()> 
 }
 
 /// Checks that the configured number of groups matches the data directory, which has data for the
-/// groups `found`.
+/// groups in `stored_groups`.
 ///
 /// # Errors
 /// A description of the mismatch.
@@ -109,7 +109,7 @@ pub(super) fn store_group_count(config: &Config) {
     }
 }
 
-/// Words a start error in terms of the configuration file, where sharding is a setting and not an
+/// Describes a start error in terms of the configuration file, where sharding is a setting and not an
 /// algorithm.
 pub(super) fn explain_start_error(config: &Config, error: StartError) -> String {
     const SHARDED: &str = "sharded";
@@ -191,8 +191,8 @@ mod tests {
         assert!(
             message_for(None, "sharded", "twophase").contains("write the line `shards` as it was")
         );
-        let removed = message_for(Some(4), "twophase", "sharded");
-        assert!(removed.starts_with("shards = 4: ") && removed.contains("remove the line"));
+        let message = message_for(Some(4), "twophase", "sharded");
+        assert!(message.starts_with("shards = 4: ") && message.contains("remove the line"));
         assert!(message_for(None, "raft", "paxos").contains("start raft"));
     }
 

@@ -249,8 +249,8 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
         Err(RecoveryError::Stopped) => return Ok(INTERRUPTED),
         create_result => create_result.map_err(refused)?,
     };
-    let groups: Vec<_> = groups.into_keys().collect();
-    layout::finish_with_groups(&cluster, dir, (name, &groups), &flags.at)?;
+    let group_ids: Vec<_> = groups.into_keys().collect();
+    layout::finish_with_groups(&cluster, dir, (name, &group_ids), &flags.at)?;
     Ok(DONE)
 }
 

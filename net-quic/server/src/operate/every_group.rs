@@ -1,4 +1,4 @@
-//! Words the results of [`net_quic::membership`] for an operator.
+//! Describes the results of [`net_quic::membership`] for an operator.
 
 use super::membership::diagnose_missing_leader;
 use consensus_core::{
@@ -33,13 +33,13 @@ impl std::error::Error for ChangeFailed {}
 /// Builds the error for a group's response. `diagnosis` is the reason derived from its membership, if
 /// any.
 async fn change_failed(
-    group: &Client,
+    group_client: &Client,
     error: ManageError,
     diagnosis: Option<String>,
 ) -> anyhow::Error {
     let reason = match (diagnosis, error) {
         (Some(diagnosis), _) => diagnosis,
-        (None, ManageError::NotLeader(_)) => diagnose_missing_leader(group).await,
+        (None, ManageError::NotLeader(_)) => diagnose_missing_leader(group_client).await,
         (None, ManageError::NotCaughtUp(node)) => {
             format!("node {node} is not running, or has not caught up yet")
         }
@@ -59,8 +59,8 @@ pub(super) async fn transfer_leadership(
     to: Option<NodeId>,
     timeout: Duration,
 ) -> anyhow::Result<NodeId> {
-    let group = client.group(id);
-    let error = match group.transfer_leadership(to, timeout).await {
+    let group_client = client.group(id);
+    let error = match group_client.transfer_leadership(to, timeout).await {
         Ok(leader) => return Ok(leader),
         Err(error) => error,
     };
@@ -71,11 +71,11 @@ pub(super) async fn transfer_leadership(
         }
         _ => None,
     };
-    Err(change_failed(&group, error, diagnosis).await)
+    Err(change_failed(&group_client, error, diagnosis).await)
 }
 
-fn leadership_obstacle(group: &Membership, node: NodeId) -> Option<String> {
-    match group.members.get(&node) {
+fn leadership_obstacle(membership: &Membership, node: NodeId) -> Option<String> {
+    match membership.members.get(&node) {
         None => Some(Obstacle::NotAMember(node).to_string()),
         Some(member_info) if !member_info.votes => Some(format!(
             "node {node} does not vote yet: first `members --promote {node}`"
@@ -84,7 +84,7 @@ fn leadership_obstacle(group: &Membership, node: NodeId) -> Option<String> {
     }
 }
 
-/// Words `error` for an operator, with its group if there are several.
+/// Describes `error` for an operator, with its group if there are several.
 pub(crate) async fn describe_change_error(
     client: &Client,
     groups: &[GroupId],

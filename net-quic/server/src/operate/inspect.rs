@@ -263,11 +263,13 @@ fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<S
             *has_leader.entry(group["group"].as_u64()).or_default() |= group["leader"].is_u64();
         }
     }
-    let leaderless = has_leader.values().filter(|is_known| !**is_known).count();
-    match (leaderless, has_leader.len()) {
+    let leaderless_count = has_leader.values().filter(|is_known| !**is_known).count();
+    match (leaderless_count, has_leader.len()) {
         (0, _) => None,
         (_, 1) => Some("no node leads".to_owned()),
-        (leaderless, groups) => Some(format!("no node leads {leaderless} of {groups} groups")),
+        (leaderless_count, groups) => Some(format!(
+            "no node leads {leaderless_count} of {groups} groups"
+        )),
     }
 }
 
@@ -290,7 +292,7 @@ fn table_row(status: &Value, problem: Option<String>) -> [String; 9] {
     };
     // A node with several groups has a role in each.
     let groups = status["groups"].as_array();
-    let led_groups = groups.map(|groups| {
+    let leadership_summary = groups.map(|groups| {
         let led_groups = groups
             .iter()
             .filter(|group| group["leader"] == status["node"]);
@@ -301,23 +303,26 @@ fn table_row(status: &Value, problem: Option<String>) -> [String; 9] {
         .as_u64()
         .unwrap_or_default()
         / (24 * 3600);
-    let disk = (status["disk_full"] == true).then(|| "disk full".to_owned());
+    let disk_problem = (status["disk_full"] == true).then(|| "disk full".to_owned());
     let disk_wait = status["counts"]["disk_waiting_ns"]
         .as_u64()
         .map(std::time::Duration::from_nanos);
     let hang_duration =
         disk_wait.filter(|disk_wait| disk_wait.as_secs() >= DISK_HANGS_AFTER_SECONDS);
-    let disk =
-        disk.or(hang_duration.map(|disk_wait| format!("disk hangs for {} s", disk_wait.as_secs())));
+    let disk_problem = disk_problem
+        .or(hang_duration.map(|disk_wait| format!("disk hangs for {} s", disk_wait.as_secs())));
     let list = |field: &str| status[field].as_array().into_iter().flatten();
     let differences = list("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
     let bootstrap_notes =
         list("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
-    let problems = disk.into_iter().chain(differences).chain(bootstrap_notes);
+    let problems = disk_problem
+        .into_iter()
+        .chain(differences)
+        .chain(bootstrap_notes);
     let problems: Vec<_> = problems.chain(problem).collect();
     [
         status["node"].to_string(),
-        led_groups.unwrap_or_else(|| log_field("role")),
+        leadership_summary.unwrap_or_else(|| log_field("role")),
         log_field("epoch"),
         log_field("last"),
         log_field("commit"),
@@ -373,8 +378,8 @@ mod tests {
             Value::Null,
             "its disk may be another one"
         );
-        let hosts = json!({ "node": 1, "log": null, "groups": [] });
-        assert_eq!(vote(hosts), true);
+        let host_status = json!({ "node": 1, "log": null, "groups": [] });
+        assert_eq!(vote(host_status), true);
 
         let two_groups = Members::of(vec![members(&with_node_4), members(&without_node_4)], true);
         let problem = two_groups.problem(NodeId(4)).unwrap_or_default();

@@ -47,7 +47,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             Some((config, _)) => target_groups(config, flags)?,
             None => vec![reach::service_group(&client, flags.group).await?],
         };
-        let log_position = |index: Index| match (flags.group, groups.len()) {
+        let describe_position = |index: Index| match (flags.group, groups.len()) {
             (Some(group), _) => format!("in group {group} as of entry {index}"),
             (None, 1) => format!("as of entry {index}"),
             (None, _) => "in every group".to_owned(),
@@ -62,13 +62,13 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             newcomer::add(&client, &groups, &reach.config, host, CHANGE_TIMEOUT).await?
         } else if let Some(node) = action.promote {
             let result = promote(&client, &groups, NodeId(node)).await;
-            let log_position = log_position(result.map_err(refused)?);
+            let log_position = describe_position(result.map_err(refused)?);
             clear_marker(NodeId(node));
             format!("node {node} votes {log_position}")
         } else if let Some(node) = action.remove {
             let change = Change::Remove(NodeId(node));
             let result = change_groups(&client, &groups, &change, REMOVE_TIMEOUT).await;
-            let log_position = log_position(result.map_err(refused)?);
+            let log_position = describe_position(result.map_err(refused)?);
             clear_marker(NodeId(node));
             // With `--group`, the node may still have replicas of other groups.
             let next_step = if flags.group.is_none() {
@@ -79,7 +79,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             format!("node {node} is gone {log_position}{next_step}")
         } else if let (Some(moved), Some((config, reach))) = (&action.moved, &configured) {
             let result = change_address(&client, &groups, reach, config, moved).await;
-            let log_position = log_position(result.map_err(refused)?);
+            let log_position = describe_position(result.map_err(refused)?);
             format!("node {} is at {} {log_position}", moved.node, moved.to)
         } else {
             let transfer =
@@ -152,10 +152,10 @@ async fn report_catch_up(client: &Client, groups: &[GroupId], node: NodeId) -> I
     let [group] = groups else {
         return std::future::pending().await;
     };
-    let group = client.group(*group);
+    let group_client = client.group(*group);
     let activity = Activity::begin("members", format_args!("waiting for node {node}"));
     loop {
-        let statuses = request_statuses(&group, group.nodes()).await;
+        let statuses = request_statuses(&group_client, group_client.nodes()).await;
         activity.step(describe_catch_up(statuses.values().flatten(), node));
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

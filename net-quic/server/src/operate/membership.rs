@@ -19,7 +19,7 @@ pub(super) async fn request_status(client: &Client, node: NodeId) -> StatusResul
     status.map_err(|error| CallError::Denied(format!("cannot parse the status: {error}")))
 }
 
-/// Like `ask`, for several nodes.
+/// Like [`request_status`], for several nodes.
 pub(super) async fn request_statuses(
     client: &Client,
     nodes: impl IntoIterator<Item = NodeId>,
@@ -46,8 +46,8 @@ async fn request_concurrently<F: Future<Output = StatusResult> + Send + 'static>
 
 /// Explains why no leader responded to an operator. The rejection itself describes only one node,
 /// and also occurs if none was reachable.
-pub(super) async fn diagnose_missing_leader(group: &Client) -> String {
-    let responses = request_statuses(group, group.nodes()).await;
+pub(super) async fn diagnose_missing_leader(group_client: &Client) -> String {
+    let responses = request_statuses(group_client, group_client.nodes()).await;
     let responses: Vec<_> = responses.into_values().collect();
     missing_leader_reason(&responses)
 }

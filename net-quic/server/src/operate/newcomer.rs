@@ -41,8 +41,8 @@ pub async fn add(
     let directory = config_file.parent().unwrap_or(Path::new(""));
     let authority = ClusterCa::load(directory).map_err(refused)?;
     let config = Config::read(config_file)?;
-    let members = fetch_memberships(client, groups).await?;
-    if let Some((node_id, member_info)) = members_at_address(host, &config, &members).next() {
+    let memberships = fetch_memberships(client, groups).await?;
+    if let Some((node_id, member_info)) = members_at_address(host, &config, &memberships).next() {
         if config.listed().contains_key(node_id) {
             return Err(refusal(format!(
                 "node {node_id} has the address {host}: name another, or remove that node first, with `--remove {node_id}`"
@@ -53,7 +53,7 @@ pub async fn add(
             refusal(format!(
                 "node {node_id} has the address {host}, and {} is not its file: remove that node first, with `--remove \
                  {node_id}`",
-                new_node.config.display()
+                new_node.config_path.display()
             ))
         })?;
         let votes = |group: &Membership| {
@@ -62,29 +62,29 @@ pub async fn add(
                 .get(node_id)
                 .is_some_and(|member_info| member_info.votes)
         };
-        if members.iter().all(votes) {
+        if memberships.iter().all(votes) {
             return Ok(format!(
                 "node {node_id} has the address {host}, and votes already"
             ));
         }
         let add = Change::Add(member_at(*node_id, disk, host));
         let add_result = change_groups(client, groups, &add, timeout).await;
-        let add_result =
+        let entry_index =
             add_result.map_err(|error| refusal(new_node.partial_add_message(&error)))?;
-        return Ok(new_node.finish_added(groups, add_result, config_file));
+        return Ok(new_node.finish_added(groups, entry_index, config_file));
     }
     // Pick an ID above all members, since lower ones may belong to removed nodes. Existing files
     // rule out further IDs.
-    let member_ids = members.iter().flat_map(|group| group.members.keys());
+    let member_ids = memberships.iter().flat_map(|group| group.members.keys());
     let highest_id = client.nodes().chain(member_ids.copied()).max();
     let candidate_ids = highest_id.unwrap_or_default().0.saturating_add(1)..=u16::MAX;
-    let mut candidate = candidate_ids.map(|node_id| NewNode::new(NodeId(node_id), directory));
-    let attempt = attempt_key(host, &members);
+    let mut candidates = candidate_ids.map(|node_id| NewNode::new(NodeId(node_id), directory));
+    let attempt = attempt_key(host, &memberships);
     let is_usable = |candidate: &NewNode| {
-        let is_free = !candidate.config.exists() && !candidate.data_dir.exists();
+        let is_free = !candidate.config_path.exists() && !candidate.data_dir.exists();
         is_free || candidate.resumable_disk(&attempt).is_some()
     };
-    let new_node = candidate
+    let new_node = candidates
         .find(is_usable)
         .context("no unused node ID is left")?;
     let disk = match new_node.resumable_disk(&attempt) {
@@ -96,12 +96,10 @@ pub async fn add(
         Ok(index) => Ok(new_node.finish_added(groups, index, config_file)),
         Err(error) if answer(&error) == Some(ManageError::Impossible) => {
             // Earlier groups may already have added the node, so undo that.
-            if let Err(withdraw_error) = undo_add(client, groups, member, timeout).await {
-                let (error, withdraw_error) = (
-                    new_node.partial_add_message(&error),
-                    one_line(&withdraw_error),
-                );
-                return Err(refusal(format!("{error} ({withdraw_error})")));
+            if let Err(undo_error) = undo_add(client, groups, member, timeout).await {
+                let (error, undo_error) =
+                    (new_node.partial_add_message(&error), one_line(&undo_error));
+                return Err(refusal(format!("{error} ({undo_error})")));
             }
             new_node.remove_files();
             Err(refusal(format!(
@@ -131,7 +129,7 @@ fn attempt_key(host: &HostAddress, groups: &[Membership]) -> String {
 /// membership since.
 pub(super) fn clear_attempt_marker(config_file: &Path, node: NodeId) {
     let directory = config_file.parent().unwrap_or(Path::new(""));
-    let _ = fs::remove_file(NewNode::new(node, directory).marker);
+    let _ = fs::remove_file(NewNode::new(node, directory).marker_path);
 }
 
 /// The membership of every group.
@@ -168,11 +166,11 @@ pub(super) fn members_at_address<'a>(
 struct NewNode {
     node_id: NodeId,
     files: Files,
-    config: PathBuf,
+    config_path: PathBuf,
     data_dir: PathBuf,
     /// Marker file that holds the [`attempt_key`], from the creation of the files until all groups have
     /// added the node.
-    marker: PathBuf,
+    marker_path: PathBuf,
 }
 
 impl NewNode {
@@ -180,16 +178,16 @@ impl NewNode {
         Self {
             node_id,
             files: Files::of(Role::Node(node_id), directory),
-            config: directory.join(format!("node-{node_id}.toml")),
+            config_path: directory.join(format!("node-{node_id}.toml")),
             data_dir: directory.join(format!("data-{node_id}")),
-            marker: directory.join(format!("node-{node_id}.toml.begun")),
+            marker_path: directory.join(format!("node-{node_id}.toml.begun")),
         }
     }
 
     /// The disk ID of a node that an earlier command created here. `None` if the group lists a
     /// different disk.
     fn matching_disk(&self, member_info: &MemberInfo) -> Option<DiskId> {
-        let disk = Config::read(&self.config).ok()?.disk?.0;
+        let disk = Config::read(&self.config_path).ok()?.disk?.0;
         (member_info.disk == Some(disk)).then_some(disk)
     }
 
@@ -197,8 +195,8 @@ impl NewNode {
     /// before any group added it. `None` if the node has run here since, because its log may hold
     /// promises.
     fn resumable_disk(&self, attempt: &str) -> Option<DiskId> {
-        let marker = fs::read_to_string(&self.marker).ok()?;
-        let disk = Config::read(&self.config).ok()?.disk?.0;
+        let marker = fs::read_to_string(&self.marker_path).ok()?;
+        let disk = Config::read(&self.config_path).ok()?.disk?.0;
         let inspection = wal::inspect(&self.data_dir).ok()?;
         let is_unused = inspection.disk == disk && inspection.boot == Boot::default();
         (marker == attempt && is_unused).then_some(disk)
@@ -251,11 +249,11 @@ impl NewNode {
         identity.save(certificate, key).map_err(refused)?;
         let disk =
             node::init(&self.data_dir, identity.name().cluster, self.node_id).map_err(refused)?;
-        fs::write(&self.marker, attempt)
-            .with_context(|| format!("cannot write {}", self.marker.display()))
+        fs::write(&self.marker_path, attempt)
+            .with_context(|| format!("cannot write {}", self.marker_path.display()))
             .map_err(refused)?;
         let text = render_config(self.node_id, disk, config, directory, host);
-        crate::output::write_file(&self.config, &text)?;
+        crate::output::write_file(&self.config_path, &text)?;
         Ok(disk)
     }
 
@@ -264,7 +262,7 @@ impl NewNode {
         let Files {
             certificate, key, ..
         } = &self.files;
-        for file in [certificate, key, &self.config, &self.marker] {
+        for file in [certificate, key, &self.config_path, &self.marker_path] {
             let _ = fs::remove_file(file);
         }
         let _ = fs::remove_dir_all(&self.data_dir);
@@ -272,7 +270,7 @@ impl NewNode {
 
     /// Removes the marker file, and returns the operator's next steps.
     fn finish_added(&self, groups: &[GroupId], index: Index, config_file: &Path) -> String {
-        let _ = fs::remove_file(&self.marker);
+        let _ = fs::remove_file(&self.marker_path);
         let (node_id, program) = (self.node_id, crate::program::name());
         format!(
             "node {node_id} belongs to {}; start it, then let it vote:\n  \
@@ -281,7 +279,7 @@ impl NewNode {
                 1 => format!("the group as of entry {index}"),
                 count => format!("all {count} groups"),
             },
-            quoted(&self.config.display().to_string()),
+            quoted(&self.config_path.display().to_string()),
             quoted(&config_file.display().to_string())
         )
     }
@@ -395,7 +393,7 @@ mod tests {
                 certificate, key, ..
             } = &new_node.files;
             let identity = new_node.data_dir.join("identity");
-            [certificate, key, &new_node.config, &identity].map(|file| fs::read(file).ok())
+            [certificate, key, &new_node.config_path, &identity].map(|file| fs::read(file).ok())
         };
         let before = files();
         assert!(before.iter().all(Option::is_some));
@@ -417,18 +415,24 @@ mod tests {
             let status = json!({ "node": 1, "algorithm": "raft", "members": { "index": index, "voters": [{ "node": 1 }] } });
             [newest_membership([&status]).expect("it has members")]
         };
-        let first = attempt_key(&host, &members(7));
+        let first_attempt = attempt_key(&host, &members(7));
         let new_node = NewNode::new(NodeId(4), &directory);
-        assert_eq!(new_node.resumable_disk(&first), None);
-        let create_result = new_node.create_files(&authority, &config(), &directory, &host, &first);
+        assert_eq!(new_node.resumable_disk(&first_attempt), None);
+        let create_result =
+            new_node.create_files(&authority, &config(), &directory, &host, &first_attempt);
         let disk = create_result.expect("nothing is in its way");
-        let marker = |host, index| new_node.resumable_disk(&attempt_key(host, &members(index)));
-        assert_eq!(marker(&host, 7), Some(disk));
-        assert_eq!(marker(&other, 7), None, "another command makes it");
+        let resumable_disk_for =
+            |host, index| new_node.resumable_disk(&attempt_key(host, &members(index)));
+        assert_eq!(resumable_disk_for(&host, 7), Some(disk));
+        assert_eq!(
+            resumable_disk_for(&other, 7),
+            None,
+            "another command makes it"
+        );
         // The node may have been added, voted on another machine, and been removed.
-        assert_eq!(marker(&host, 9), None);
-        clear_attempt_marker(&new_node.config, NodeId(4));
-        assert_eq!(marker(&host, 7), None);
+        assert_eq!(resumable_disk_for(&host, 9), None);
+        clear_attempt_marker(&new_node.config_path, NodeId(4));
+        assert_eq!(resumable_disk_for(&host, 7), None);
     }
 
     #[test]

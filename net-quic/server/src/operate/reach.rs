@@ -147,8 +147,8 @@ pub(super) fn run_stoppable(
 
 /// Runs an operator's command.
 pub(crate) fn run<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(1).enable_all().build()?;
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(1).enable_all().build()?;
     let result = runtime.block_on(boxed(command));
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     result

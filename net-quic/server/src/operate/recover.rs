@@ -43,10 +43,10 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
     let mut visitor = RecoverVisitor {
         flags,
         addresses: &addresses,
-        requested_algorithm: stored_protocol(&flags.survivors)?,
+        stored_algorithm: stored_protocol(&flags.survivors)?,
         result: None,
     };
-    if visitor.requested_algorithm.as_deref() == Some(Paxos::NAME) {
+    if visitor.stored_algorithm.as_deref() == Some(Paxos::NAME) {
         visitor.result = Some((Paxos::NAME, recover_registers::recover(flags, &addresses)));
     } else {
         R::each(&mut visitor);
@@ -73,15 +73,15 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
 fn stored_protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
     for dir in dirs {
         // A host names the protocol in each group's directory.
-        let groups = fs::read_dir(dir.join("groups"))
+        let group_dirs = fs::read_dir(dir.join("groups"))
             .into_iter()
             .flatten()
             .flatten();
-        let groups = groups
+        let group_dirs = group_dirs
             .map(|entry| entry.path())
             .filter(|path| path.is_dir());
-        for group in iter::once(dir.clone()).chain(groups) {
-            let bootstrap_record = match Founding::read(&RealFileSystem, &group) {
+        for group_dir in iter::once(dir.clone()).chain(group_dirs) {
+            let bootstrap_record = match Founding::read(&RealFileSystem, &group_dir) {
                 Err(error) if is_corruption(&error) => None,
                 bootstrap_record => bootstrap_record.map_err(refused)?,
             };
@@ -103,14 +103,14 @@ pub(super) type RecoveredCluster = (ClusterDir, Vec<GroupId>);
 struct RecoverVisitor<'a> {
     flags: &'a RecoverFlags,
     addresses: &'a [SocketAddr],
-    requested_algorithm: Option<String>,
+    stored_algorithm: Option<String>,
     result: Option<(&'static str, anyhow::Result<Option<RecoveredCluster>>)>,
 }
 
 impl Visitor for RecoverVisitor<'_> {
     fn visit<A: Runnable>(&mut self) {
         let is_selected = self
-            .requested_algorithm
+            .stored_algorithm
             .as_ref()
             .is_none_or(|name| name == A::NAME);
         if self.result.is_some() || !is_selected || A::CONTRACT != Contract::ReplicatedLog {
@@ -119,7 +119,7 @@ impl Visitor for RecoverVisitor<'_> {
         let (flags, addresses, dirs) = (self.flags, self.addresses, &self.flags.survivors);
         let activity = Activity::begin("recover", "reading the surviving data directories");
         let single_group_scan = (!dirs.iter().any(|dir| recover_groups::has_groups(dir)))
-            .then(|| scan_survivors::<A>(dirs, self.requested_algorithm.is_some()));
+            .then(|| scan_survivors::<A>(dirs, self.stored_algorithm.is_some()));
         let scan = match single_group_scan {
             // A copy without subdirectories shows its groups only in the log.
             None | Some(Err(RecoveryError::MoreGroups { .. })) => {
@@ -129,8 +129,7 @@ impl Visitor for RecoverVisitor<'_> {
         };
         drop(activity);
         // If no directory names a protocol, another one may be able to decode these records.
-        if matches!(scan, Err(RecoveryError::Records { .. })) && self.requested_algorithm.is_none()
-        {
+        if matches!(scan, Err(RecoveryError::Records { .. })) && self.stored_algorithm.is_none() {
             return;
         }
         let create_result = scan

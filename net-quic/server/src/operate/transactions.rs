@@ -132,8 +132,8 @@ async fn fetch_deciders(
     transaction: Transaction,
 ) -> Result<Option<Vec<NodeId>>, CallError> {
     let in_doubt = transactions.in_doubt(node).await?;
-    let in_doubt = in_doubt.into_iter().find(|(id, _)| *id == transaction);
-    Ok(in_doubt.map(|(_, deciders)| deciders))
+    let entry = in_doubt.into_iter().find(|(id, _)| *id == transaction);
+    Ok(entry.map(|(_, deciders)| deciders))
 }
 
 async fn settle(
@@ -185,7 +185,7 @@ async fn settle(
     Ok(DONE)
 }
 
-/// The reason not to settle, if any, given the coordinator's response `response`. `deciders` are the
+/// The reason not to settle, if any, given the coordinator's `response`. `deciders` are the
 /// nodes that the participant is waiting for.
 fn reason_not_to_settle(
     settlement: &Settlement,
@@ -270,8 +270,8 @@ mod tests {
 
     #[test]
     fn a_decision_against_the_known_outcome_is_rejected_with_that_outcome() {
-        let transaction = "3:1:7=abort".parse::<Settlement>().expect("it is one");
-        let message = conflicting_outcome_message(transaction.transaction, Outcome::Commit);
+        let settlement = "3:1:7=abort".parse::<Settlement>().expect("it is one");
+        let message = conflicting_outcome_message(settlement.transaction, Outcome::Commit);
         assert!(
             message.starts_with("node 3 has committed 3:1:7"),
             "{message}"

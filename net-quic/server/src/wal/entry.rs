@@ -147,13 +147,13 @@ fn find_raft_run(records: &[raft::Record], index: Index) -> Option<&Run> {
             // An append truncates the log at its first index, even if the old log was longer.
             raft::Record::Append { run } => {
                 while log
-                    .pop_if(|(before, _)| before.first() >= run.first())
+                    .pop_if(|(earlier_run, _)| earlier_run.first() >= run.first())
                     .is_some()
                 {}
                 // A gap before the run must be covered by a snapshot.
-                let before = run.first().previous();
-                if before > log.last().map_or(base, |(_, last)| *last) {
-                    base = before;
+                let previous_index = run.first().previous();
+                if previous_index > log.last().map_or(base, |(_, last)| *last) {
+                    base = previous_index;
                 }
                 if let Some((_, last)) = log.last_mut() {
                     *last = (*last).min(run.first().previous());
@@ -163,8 +163,8 @@ fn find_raft_run(records: &[raft::Record], index: Index) -> Option<&Run> {
             // A leader's snapshot replaces a log that conflicts with it or ends before it.
             raft::Record::Snapshot { manifest } if manifest.index > base => {
                 base = manifest.index;
-                let last = log.iter().find(|run| contains(run, base));
-                if last.is_none_or(|(run, _)| run.epoch() != manifest.epoch) {
+                let run_at_base = log.iter().find(|run| contains(run, base));
+                if run_at_base.is_none_or(|(run, _)| run.epoch() != manifest.epoch) {
                     log.clear();
                 }
             }

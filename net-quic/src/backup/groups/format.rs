@@ -61,8 +61,8 @@ pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotEr
     };
     let read = |section: Range<u64>| {
         let mut bytes = vec![0; (section.end - section.start) as usize];
-        let read = handle.read_exact_at(&mut bytes, section.start);
-        read.map(|()| bytes).map_err(io_error("read", file))
+        let read_result = handle.read_exact_at(&mut bytes, section.start);
+        read_result.map(|()| bytes).map_err(io_error("read", file))
     };
     let length = handle.metadata().map_err(io_error("read", file))?.len();
     if length < HEADER_BYTES + TRAILER_BYTES {

@@ -253,8 +253,8 @@ impl Client {
         // Size the pages so that one round over all shards takes at most a second at any rate
         // limit.
         let bytes_per_shard = options.bytes_per_second / u64::from(scan.shards.max(1));
-        let (bytes, started_at) = (bytes_per_shard.min(PAGE_BYTES) as u32, Instant::now());
-        while let Some(page) = scan.next_page(bytes, options.patience).await? {
+        let (page_bytes, started_at) = (bytes_per_shard.min(PAGE_BYTES) as u32, Instant::now());
+        while let Some(page) = scan.next_page(page_bytes, options.patience).await? {
             let bytes = target.write(writer.encode_page(&page).into()).await?;
             observer(BackupProgress::CopyingShards { bytes });
             throttle(started_at, bytes, options).await;

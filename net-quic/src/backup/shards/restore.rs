@@ -95,7 +95,7 @@ impl ShardLoader<'_> {
         if batch.page.is_empty() {
             return Ok(());
         }
-        let keys_written = count_live_keys(&batch.page);
+        let batch_key_count = count_live_keys(&batch.page);
         let steps = batch.page.into_iter().map(|(key, value)| match value {
             Some(value) => Step::Put { key, value },
             None => Step::Delete { key },
@@ -114,7 +114,7 @@ impl ShardLoader<'_> {
             Ok(Outcome::Refused { reason }) => return Err(reason.escape_ascii().to_string()),
             _ => return Err("an unexpected response".to_owned()),
         }
-        self.keys_written += keys_written;
+        self.keys_written += batch_key_count;
         (self.progress)(self.keys_written);
         Ok(())
     }
@@ -140,11 +140,11 @@ impl Client {
         mut progress: impl FnMut(u64) + Send,
     ) -> Result<(), RestoreError> {
         let file = backup.file.clone();
-        let opened = blocking(move || {
-            let opened = File::open(&file).map_err(io_error("open", &file))?;
-            Reader::begin(opened, &file)
+        let open_reader = blocking(move || {
+            let handle = File::open(&file).map_err(io_error("open", &file))?;
+            Reader::begin(handle, &file)
         });
-        let (reader, ..) = opened.await.map_err(BackupError::from)?;
+        let (reader, ..) = open_reader.await.map_err(BackupError::from)?;
         self.require_shards().await?;
         let read_first_page = || async {
             let mut scan = CutReader::begin(self, LEADER_TIMEOUT).await?;

@@ -111,9 +111,9 @@ async fn a_client_learns_the_next_leader_from_a_restarted_node() {
     killed.serve(HungGateway, String::new);
     let silent = bind(2, ca.issue(Role::Node(NodeId(2))).unwrap());
     silent.serve(HungGateway, String::new);
-    let (address_tx, node) = watch::channel(killed.local_address().unwrap());
+    let (address_tx, address_rx) = watch::channel(killed.local_address().unwrap());
     let addresses = [
-        (NodeId(1), start_udp_proxy(node).await),
+        (NodeId(1), start_udp_proxy(address_rx).await),
         (NodeId(2), silent.local_address().unwrap()),
     ];
     let client_identity = ca.issue(Role::Client).unwrap();

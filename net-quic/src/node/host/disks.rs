@@ -87,17 +87,17 @@ impl PeerDisks {
     /// If a file cannot be read.
     pub(super) fn read(groups: &DataDirectory) -> Result<Self, StartError> {
         let directory = groups.peer_disks_directory();
-        let initial_disks = Founding::read(&*directory.files, &directory.dir)?;
-        let first_disks = initial_disks.unwrap_or_default().disks;
-        let initial_disks = directory.read_subdirectory_records()?.into_iter();
-        let initial_disks = initial_disks
+        let first_disks_record = Founding::read(&*directory.files, &directory.dir)?;
+        let first_disks = first_disks_record.unwrap_or_default().disks;
+        let group_records = directory.read_subdirectory_records()?.into_iter();
+        let bootstrap_disks = group_records
             .map(|(group, file)| (group, file.disks))
             .collect();
         Ok(Self {
             directory: Some(directory),
             state: RwLock::new(State {
                 first_disks,
-                bootstrap_disks: initial_disks,
+                bootstrap_disks,
             }),
             ..Self::default()
         })
@@ -196,7 +196,7 @@ impl PeerDisks {
         connected_disk: impl Fn(NodeId) -> Option<DiskId>,
     ) -> Disks {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let named_disks = initial_members.filter_map(|node| {
+        let disks_to_record = initial_members.filter_map(|node| {
             let first_disk = state.first_disks.get(&node).copied();
             // A named disk takes precedence, because a blank one may already be connected. It is
             // stored with the group, because the host stops reading named disks once group 0 has
@@ -207,7 +207,7 @@ impl PeerDisks {
                 .or(first_disk.and(Some(UNKNOWN_DISK)));
             Some((node, current_disk.filter(|_| current_disk != first_disk)?))
         });
-        named_disks.collect()
+        disks_to_record.collect()
     }
 
     /// Registers the disks that [`disks_for_bootstrap`](Self::disks_for_bootstrap) returned at the group's bootstrap.
@@ -225,7 +225,7 @@ impl PeerDisks {
         resolve_unknown(&mut initial_disks, |node| {
             previous_disks.get(&node).copied()
         });
-        // Under the lock, so that `learn` handles any node that connects later.
+        // Under the lock, so that `record_disks` handles any node that connects later.
         let has_changed = resolve_unknown(&mut initial_disks, connected_disk);
         state.bootstrap_disks.insert(group, initial_disks);
         has_changed
@@ -234,9 +234,9 @@ impl PeerDisks {
     /// The disk with which `node` bootstrapped `group`. `None` while it is unknown.
     pub(super) fn initial_disk(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let named_disks = state.bootstrap_disks.get(&group);
-        let named_disks = named_disks.and_then(|disks| disks.get(&node));
-        let disk = named_disks.or_else(|| state.first_disks.get(&node));
+        let group_disks = state.bootstrap_disks.get(&group);
+        let bootstrap_disk = group_disks.and_then(|disks| disks.get(&node));
+        let disk = bootstrap_disk.or_else(|| state.first_disks.get(&node));
         let disk = disk.or_else(|| self.configured_disks.get(&node)).copied();
         disk.filter(|disk| *disk != UNKNOWN_DISK)
     }

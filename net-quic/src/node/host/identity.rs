@@ -65,9 +65,9 @@ impl CompactIdentity {
     const BYTES: usize = 12;
 
     const fn from_identity(identity: DiskId) -> Self {
-        let device_hash = (identity.0 >> 64) as u64;
+        let high_bits = (identity.0 >> 64) as u64;
         Self {
-            device_hash: (device_hash ^ (device_hash >> 32)) as u32,
+            device_hash: (high_bits ^ (high_bits >> 32)) as u32,
             low_bits: identity.0 as u64,
         }
     }
@@ -352,11 +352,11 @@ impl<M: Wire> Wire for AddressedMessage<M> {
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(bytes);
-        let mut name = input.slice(CompactIdentity::BYTES, "the name of a replica")?;
+        let mut identity_bytes = input.slice(CompactIdentity::BYTES, "the name of a replica")?;
         Ok(Self {
             to: CompactIdentity {
-                device_hash: name.get_u32_le(),
-                low_bits: name.get_u64_le(),
+                device_hash: identity_bytes.get_u32_le(),
+                low_bits: identity_bytes.get_u64_le(),
             },
             sender: SenderClaim::take(&mut input)?,
             message: M::decode(input.rest()),

@@ -68,7 +68,7 @@ impl Metadata {
                 Some(BootstrapFile::read(&directory.groups_directory())?)
             }
             Tenancy::Dedicated => {
-                // Detect a shared host's data directory whose `bootstrap_records` subdirectory has been lost.
+                // Detect a shared host's data directory whose `groups` subdirectory has been lost.
                 for group in logged_groups {
                     directory
                         .group_directory(*group)
@@ -233,11 +233,11 @@ async fn open(
 fn start_shared_tasks(inner: &Arc<Inner>, peers_file: Option<BootstrapFile>) {
     let endpoint = &inner.node_context.endpoint;
     recorder::start(endpoint, Arc::clone(&inner.peer_disks), peers_file);
-    let log = inner.directory.clone();
+    let log_directory = inner.directory.clone();
     let reclaimer = Reclaimer {
         disk: inner.disk.clone(),
         groups: Arc::clone(&inner.groups),
-        log: log.map(|directory| WalInfo::new(directory, &inner.durability)),
+        log: log_directory.map(|directory| WalInfo::new(directory, &inner.durability)),
     };
     endpoint.spawn(reclaimer.run());
     // The host owns the endpoint, so a strong reference here would form a cycle.
@@ -262,7 +262,7 @@ fn build_group_entries(
         .chain(bootstrap_records.keys())
         .copied()
         .collect();
-    let entry = |group: GroupId| {
+    let build_entry = |group: GroupId| {
         let bootstrap_record = bootstrap_records.remove(&group).unwrap_or_default();
         let last_lsn = last_lsns.get(&group).copied().unwrap_or_default();
         let records = records.remove(&group).unwrap_or_default();
@@ -282,5 +282,5 @@ fn build_group_entries(
         };
         (group, entry)
     };
-    groups.into_iter().map(entry).collect()
+    groups.into_iter().map(build_entry).collect()
 }

@@ -22,7 +22,7 @@ use consensus_core::{
 };
 use futures_util::future::BoxFuture;
 
-/// A replica to which every entry refers that lists its node without a disk ID.
+/// A replacement that counts as listed by every entry that has its node without a disk ID.
 const UNNAMED_REPLACEMENT: Arrival = Arrival::Replacement {
     unnamed_from: Some(Index(1)),
 };
@@ -143,7 +143,7 @@ pub(in crate::node) struct ReplicaPlan {
     pub(super) initial_members: Vec<NodeId>,
     pub(super) expected_bootstrap: ExpectedBootstrap,
     pub(super) arrival: Arrival,
-    /// The content that the file `join_record` should have. `None` for an initial member.
+    /// The content that the file `joined` should have. `None` for an initial member.
     pub(super) join_record: Option<JoinRecord>,
     pub(super) runtime: runtime::Options,
     pub(super) cluster_settings: SettingValues,

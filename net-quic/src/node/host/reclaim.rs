@@ -125,7 +125,7 @@ impl Reclaimer {
         })
     }
 
-    /// Starts a thread that copies the records of some or all of the groups that are `due_groups`.
+    /// Starts a thread that copies the records of some or all of `due_groups`.
     fn start_copying(
         &self,
         mut due_groups: Vec<(GroupId, usize)>,
@@ -144,21 +144,21 @@ impl Reclaimer {
         });
         let (chosen_groups, bytes_max) = choose_groups_to_copy(due_groups);
         // Skip groups that have been started meanwhile, and all groups during shutdown.
-        let copy_guard = chosen_groups
+        let copy_guards = chosen_groups
             .into_iter()
             .filter_map(|group| CopyGuard::begin(&self.groups, group));
-        let mut copy_guard: Vec<_> = copy_guard.collect();
+        let mut copy_guards: Vec<_> = copy_guards.collect();
         // Check again: a replica may have run and written records before the reservation.
         let is_written = |group| self.disk.with(|disk| disk.is_written(group));
-        copy_guard.retain(|copy_guard| is_written(copy_guard.group()) == Some(true));
-        if copy_guard.is_empty() {
+        copy_guards.retain(|copy_guard| is_written(copy_guard.group()) == Some(true));
+        if copy_guards.is_empty() {
             return None;
         }
         let reclaimer = self.clone();
         // A dedicated thread, because hung applications may occupy tokio's whole blocking pool.
         let (done_tx, done_rx) = oneshot::channel();
         let copy = move || {
-            reclaimer.copy_all(&log, copy_guard, bytes_max);
+            reclaimer.copy_all(&log, copy_guards, bytes_max);
             drop((reclaimer, done_tx));
         };
         match platform::simulated() {
@@ -175,8 +175,8 @@ impl Reclaimer {
 
     /// Reads the log once, at most `bytes_max` bytes per group, and copies each group. Blocks on the
     /// disk.
-    fn copy_all(&self, log: &WalInfo, copy_guard: Vec<CopyGuard>, bytes_max: usize) {
-        let unread = |copy_guard: &CopyGuard| {
+    fn copy_all(&self, log: &WalInfo, copy_guards: Vec<CopyGuard>, bytes_max: usize) {
+        let to_unread_group = |copy_guard: &CopyGuard| {
             let last_lsn_if_unread =
                 |entry: &mut GroupEntry| entry.records.is_none().then_some(entry.last_lsn);
             Some((
@@ -184,20 +184,21 @@ impl Reclaimer {
                 copy_guard.update_entry(last_lsn_if_unread)?,
             ))
         };
-        let unread: BTreeMap<_, _> = copy_guard.iter().filter_map(unread).collect();
+        let unread_groups: BTreeMap<_, _> =
+            copy_guards.iter().filter_map(to_unread_group).collect();
         let (mut records_by_group, mut error) = (BTreeMap::new(), None);
-        if !unread.is_empty() {
+        if !unread_groups.is_empty() {
             let DataDirectory { files, dir } = &log.directory;
-            match read_short_groups(&**files, dir, &unread, bytes_max) {
+            match read_short_groups(&**files, dir, &unread_groups, bytes_max) {
                 Ok(group_records) => records_by_group = group_records,
                 Err(reason) => error = Some(reason.to_string()),
             }
         }
-        for copy_guard in copy_guard {
+        for copy_guard in copy_guards {
             let group = copy_guard.group();
             let group_records = records_by_group.remove(&group).flatten();
             let copy_result = match &error {
-                Some(reason) if unread.contains_key(&group) => Err(reason.clone()),
+                Some(reason) if unread_groups.contains_key(&group) => Err(reason.clone()),
                 _ => self.copy_group(log, &copy_guard, group_records, bytes_max),
             };
             // After shutdown the directory may be gone, which is not worth reporting.
@@ -307,7 +308,7 @@ impl Reclaimer {
 const REASON_TOO_LARGE: &str = "its records are too large to be copied";
 const REASON_NO_SPACE: &str = "the disk has no room for a copy of its records";
 
-/// Whether to copy `bytes` of records now, given the log's `log_bytes` and the `free_bytes` disk space.
+/// Whether to copy `bytes` of records now, given the log's size and the free disk space.
 fn is_copy_due(bytes: usize, log_bytes: Option<u64>, free_bytes: Option<u64>) -> bool {
     let threshold = LOG_TO_COPY_RATIO.saturating_mul(bytes as u64);
     log_bytes.is_none_or(|log_bytes| log_bytes >= threshold)
@@ -354,13 +355,17 @@ mod tests {
     #[test]
     fn only_large_records_need_space_for_a_segment() {
         assert!(has_space_for_copy(SMALL_COPY_BYTES, Some(0), 1 << 20));
-        let long = SMALL_COPY_BYTES + 1;
-        let threshold = (1 << 20) + long as u64;
+        let large_bytes = SMALL_COPY_BYTES + 1;
+        let threshold = (1 << 20) + large_bytes as u64;
         assert!(
-            has_space_for_copy(long, Some(threshold), 1 << 20)
-                && has_space_for_copy(long, None, 1 << 20)
+            has_space_for_copy(large_bytes, Some(threshold), 1 << 20)
+                && has_space_for_copy(large_bytes, None, 1 << 20)
         );
-        assert!(!has_space_for_copy(long, Some(threshold - 1), 1 << 20));
+        assert!(!has_space_for_copy(
+            large_bytes,
+            Some(threshold - 1),
+            1 << 20
+        ));
     }
 
     #[test]

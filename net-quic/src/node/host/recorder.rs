@@ -50,7 +50,7 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
                 Arc::clone(&write_permits),
                 peer_disks.borrow_and_update().clone(),
             );
-            let written = platform::spawn_blocking(move || {
+            let write_task = platform::spawn_blocking(move || {
                 // The endpoint may have shut down while this closure was queued. Another node may
                 // own the directory by now.
                 if let Ok(_permit) = write_permits.try_acquire() {
@@ -58,8 +58,10 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
                 }
                 recorder
             });
-            let Ok(written) = written.await else { return };
-            recorder = written;
+            let Ok(returned_recorder) = write_task.await else {
+                return;
+            };
+            recorder = returned_recorder;
             // A disk is confirmed to its node only once it is durable here.
             bootstrap.record_first_disks(&recorder.file.known_disks());
         }

@@ -60,7 +60,7 @@ struct Registration {
 /// The handles of a replica that has started, without the type of its protocol.
 struct StartedReplica {
     control: ReplicaControl,
-    calls: ReplicaGateway,
+    gateway: ReplicaGateway,
     status_source: Arc<StatusSource>,
     transfers: Option<Arc<SnapshotTransfers>>,
     rosters: Option<watch::Receiver<Arc<[Roster]>>>,
@@ -68,7 +68,7 @@ struct StartedReplica {
 }
 
 impl StartedReplica {
-    fn from_node<A: Runnable>(node: &RunningNode<A>, calls: ReplicaGateway) -> Self {
+    fn from_node<A: Runnable>(node: &RunningNode<A>, gateway: ReplicaGateway) -> Self {
         Self {
             control: ReplicaControl {
                 stop: Arc::new(node.running.stopper()),
@@ -77,7 +77,7 @@ impl StartedReplica {
                 #[cfg(feature = "monitor")]
                 status_source: Arc::clone(&node.status_source),
             },
-            calls,
+            gateway,
             status_source: Arc::clone(&node.status_source),
             transfers: node.transfers.clone(),
             rosters: node.running.rosters(),
@@ -89,8 +89,8 @@ impl StartedReplica {
 /// Waits for a replica of a shared host to stop, and updates its entry. Keeps the host alive until
 /// then, even if the host's handle has been dropped.
 async fn watch_replica_exit(replica_exit: ReplicaExit, inner: Arc<Inner>, group: GroupId) {
-    let replica_exit = replica_exit.await;
-    if let Err(error) = &replica_exit {
+    let exit_result = replica_exit.await;
+    if let Err(error) = &exit_result {
         tracing::error!(group = group.0, "a replica has stopped: {error}");
     }
     inner.node_context.endpoint.unregister_group(group);
@@ -106,7 +106,7 @@ async fn watch_replica_exit(replica_exit: ReplicaExit, inner: Arc<Inner>, group:
     }
     groups.update_entry(group, |entry| {
         entry.last_lsn = last_lsn.max(entry.last_lsn);
-        entry.state = replica_exit.map_or_else(GroupState::Failed, |()| GroupState::Stopped);
+        entry.state = exit_result.map_or_else(GroupState::Failed, |()| GroupState::Stopped);
         entry.control = None;
     });
 }
@@ -195,14 +195,14 @@ impl Host {
             // first messages while it asks.
             (false, Tenancy::Shared) => None,
         };
-        let pending_limit = session_limit::create_service(
+        let service_creation = session_limit::create_service(
             directory.clone(),
             limit_query,
             context.node,
             machine,
             limits,
         );
-        let (service, watch, pending_limit) = pending_limit.await?;
+        let (service, watch, pending_limit) = service_creation.await?;
         let (announcer, service) = (
             pending_limit.announcer(),
             replica_service(service, directory),
@@ -220,7 +220,7 @@ impl Host {
         plan: ReplicaPlan,
         protocol: A::Options,
         session_limit: Arc<SessionLimit>,
-        service: impl MakeService<A>,
+        make_service: impl MakeService<A>,
         connect: ConnectFn<A::Message>,
     ) -> Result<RunningNode<A>, StartError> {
         let mut pending_start = self.load(plan).await?;
@@ -234,7 +234,7 @@ impl Host {
         let context = &self.inner.node_context;
         let protocol = A::within(protocol, context.endpoint.frame_bytes_max() as usize);
         let plan = &mut pending_start.plan;
-        let service = service(
+        let service = make_service(
             &protocol,
             &plan.expected_bootstrap.initial_members,
             context.node,
@@ -254,10 +254,10 @@ impl Host {
         let inbox = runtime::inbox::<A::Message>(&assembly.disk_reports, &assembly.options);
         let transport = connect(&registration.wiring, inbox.clone());
         let start_result = assembly.start(protocol, context.clone(), inbox, transport, service);
-        let (node, calls) =
+        let (node, gateway) =
             start_result.inspect_err(|_| context.endpoint.unregister_group(group))?;
         // On an error, dropping `node` stops the replica, which shutdown waits for.
-        self.register(registration, StartedReplica::from_node(&node, calls))?;
+        self.register(registration, StartedReplica::from_node(&node, gateway))?;
         Ok(node)
     }
 
@@ -290,7 +290,7 @@ impl Host {
     ) -> BoxFuture<'_, Result<PreparedReplica, StartError>> {
         Box::pin(async move {
             let (inner, host) = (&self.inner, Arc::clone(&self.inner));
-            let commit_result = run_blocking(move || {
+            let commit_task = run_blocking(move || {
                 let commit_result = pending_start.storage.commit(&host, &pending_start.plan);
                 drop(host);
                 commit_result.map(|()| pending_start)
@@ -299,7 +299,7 @@ impl Host {
                 plan,
                 storage,
                 transition_guard,
-            } = commit_result.await?;
+            } = commit_task.await?;
             let (context, group) = (&inner.node_context, plan.group);
             let (node, endpoint) = (context.node, &context.endpoint);
             session_limit.keep_if_used(storage.own_last_lsn());
@@ -380,7 +380,7 @@ impl Host {
             endpoint.follow_membership(membership);
             endpoint.follow_leader(status.watch.led());
         }
-        started.calls.serve(endpoint, wiring.tenancy, status);
+        started.gateway.serve(endpoint, wiring.tenancy, status);
         let is_closing = registration.transition_guard.update_entry(|entry| {
             (entry.control, entry.transfers) = (Some(started.control), started.transfers);
             entry.protocol = Some(registration.protocol.into());

@@ -101,14 +101,16 @@ impl ReplicaStorage {
         &mut self,
         host: &Inner,
         plan: &ReplicaPlan,
-        initial_members: InitialMembersOf<'_>,
+        determine_members: InitialMembersOf<'_>,
     ) -> Result<(), StartError> {
         let (context, durable_lsn) = (&host.node_context, self.own_last_lsn());
-        let others = plan.expected_bootstrap.initial_members.others(context.node);
-        let connected = context.endpoint.weak_connected_disks();
-        let others = host.peer_disks.disks_for_bootstrap(others, connected);
+        let other_members = plan.expected_bootstrap.initial_members.others(context.node);
+        let connected_disk = context.endpoint.weak_connected_disks();
+        let other_disks = host
+            .peer_disks
+            .disks_for_bootstrap(other_members, connected_disk);
         let Some(bootstrap_file) = &mut self.bootstrap_file else {
-            self.initial_disks = others;
+            self.initial_disks = other_disks;
             return Ok(());
         };
         let disk_state = DiskState {
@@ -118,18 +120,18 @@ impl ReplicaStorage {
             durable_lsn,
             records: &self.records,
             has_joined: plan.joins(),
-            peer_disks: others,
+            peer_disks: other_disks,
         };
         self.updated_record = bootstrap_file.validate_start(
             &plan.expected_bootstrap,
-            initial_members,
+            determine_members,
             &disk_state,
         )?;
-        let named_disks = self
+        let updated_disks = self
             .updated_record
             .as_ref()
             .map(|updated_record| &updated_record.disks);
-        self.initial_disks = named_disks.unwrap_or(bootstrap_file.disks()).clone();
+        self.initial_disks = updated_disks.unwrap_or(bootstrap_file.disks()).clone();
         Ok(())
     }
 

@@ -521,12 +521,12 @@ fn add_snapshot_metrics(page: &mut MetricSet, node: &StatusSource) {
 fn add_transport_metrics(page: &mut MetricSet, stats: &Stats) {
     let (mut messages, mut bytes, mut events) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (name, count) in stats.all() {
-        let name_and_unit = name
+        let stem_and_is_bytes = name
             .strip_suffix("_bytes")
             .map_or((name, false), |name| (name, true));
-        match (name_and_unit.0.split_once('_'), name_and_unit.1) {
-            (Some(("sent" | "received", _)), true) => bytes.insert(name_and_unit.0, count),
-            (Some(("sent" | "received", _)), false) => messages.insert(name_and_unit.0, count),
+        match (stem_and_is_bytes.0.split_once('_'), stem_and_is_bytes.1) {
+            (Some(("sent" | "received", _)), true) => bytes.insert(stem_and_is_bytes.0, count),
+            (Some(("sent" | "received", _)), false) => messages.insert(stem_and_is_bytes.0, count),
             _ => {
                 events.push(labelled_value("event", name, count));
                 None

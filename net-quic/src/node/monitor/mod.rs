@@ -331,13 +331,13 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn rendering_a_response_does_not_block_other_tasks() {
         for path in ["/metrics", "/readyz"] {
-            let (task_ran_tx, has_run) = mpsc::channel();
-            let has_run = Mutex::new(has_run);
+            let (task_ran_tx, task_ran_rx) = mpsc::channel();
+            let task_ran_rx = Mutex::new(task_ran_rx);
             let observe = move || {
                 let task_ran_tx = task_ran_tx.clone();
                 tokio::spawn(async move { task_ran_tx.send(()) });
-                let has_run = has_run.lock().unwrap().recv_timeout(TIMEOUT);
-                assert_eq!(has_run, Ok(()));
+                let receive_result = task_ran_rx.lock().unwrap().recv_timeout(TIMEOUT);
+                assert_eq!(receive_result, Ok(()));
                 Observation::default()
             };
             let response = tokio::spawn(async move {

@@ -32,8 +32,8 @@ impl OtherGroups {
     pub(super) fn set(&mut self, group: GroupId, members: Vec<Member>) -> bool {
         let mut has_changed = false;
         // Add before removing, so that an unchanged fact never looks new.
-        for fact_counts in members.iter().flat_map(facts_of) {
-            let count = self.fact_counts.entry(fact_counts).or_default();
+        for fact in members.iter().flat_map(facts_of) {
+            let count = self.fact_counts.entry(fact).or_default();
             *count += 1;
             has_changed |= *count == 1;
         }
@@ -42,8 +42,8 @@ impl OtherGroups {
         } else {
             self.members.insert(group, members)
         };
-        for fact_counts in previous_members.iter().flatten().flat_map(facts_of) {
-            if let Entry::Occupied(mut count) = self.fact_counts.entry(fact_counts) {
+        for fact in previous_members.iter().flatten().flat_map(facts_of) {
+            if let Entry::Occupied(mut count) = self.fact_counts.entry(fact) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
                     count.remove();

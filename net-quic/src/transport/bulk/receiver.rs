@@ -28,8 +28,8 @@ pub(crate) async fn receive(
     let deadline = shared.limits.frame_deadline;
     let mut frames = FrameReader::new(stream, MESSAGE_BYTES_MAX, deadline);
     let transfer = async {
-        let offer = read_message(&mut frames, deadline).await?;
-        if let Some(response) = offer
+        let first_message = read_message(&mut frames, deadline).await?;
+        if let Some(response) = first_message
             .as_ref()
             .and_then(|request| reply_to(&shared, from, request))
         {
@@ -42,9 +42,9 @@ pub(crate) async fn receive(
             group,
             epoch,
             manifest,
-        }) = offer
+        }) = first_message
         else {
-            return Err(unexpected_message(offer.as_ref()));
+            return Err(unexpected_message(first_message.as_ref()));
         };
         let transfers = shared.transfers(group);
         let transfers = transfers.ok_or_else(|| BulkError::Refused(NO_REPLICA.into()))?;
@@ -57,9 +57,9 @@ pub(crate) async fn receive(
             frames,
             deadline,
         );
-        let transfer = transfer.await;
+        let result = transfer.await;
         transfers.watch_leftover();
-        transfer
+        result
     };
     match transfer.await {
         Ok(()) => {}
@@ -126,7 +126,7 @@ async fn receive_snapshot(
     // The previous stream holds this lock until it notices that it was preempted, or has finished
     // verifying.
     let mut slot = tokio::select! {
-        place = transfers.partial_snapshot.lock() => place,
+        guard = transfers.partial_snapshot.lock() => guard,
         // The sender may have timed out and offered again. Give up, because streams are scarce.
         () = turn.wait_until_revoked() => return Err(preempted_error()),
     };
@@ -135,7 +135,7 @@ async fn receive_snapshot(
     }
     let task_transfers = Arc::clone(transfers);
     let (partial_snapshot, offered_manifest) = (slot.take(), manifest.clone());
-    let incoming = blocking(move || {
+    let open_task = blocking(move || {
         task_transfers.write(|store| match partial_snapshot {
             Some(partial_snapshot) if *partial_snapshot.manifest() == offered_manifest => {
                 Ok(Some(partial_snapshot))
@@ -148,7 +148,7 @@ async fn receive_snapshot(
             }
         })
     });
-    let Some(mut incoming) = incoming.await.ok_or_else(stopped_error)?? else {
+    let Some(mut incoming) = open_task.await.ok_or_else(stopped_error)?? else {
         transfers.record_received(from, manifest);
         return write_message(responses, &TransferMessage::Have).await;
     };
@@ -211,11 +211,11 @@ async fn receive_snapshot(
     let task_transfers = Arc::clone(transfers);
     let verification = blocking(move || task_transfers.write(|store| store.finish(incoming)));
     tokio::pin!(verification);
-    let verification = loop {
+    let verify_result = loop {
         // Verification rereads the whole file, which may take minutes. Keep reporting progress, or
         // the sender and the protocol's leader would time out.
         match timeout(10 * PROGRESS_INTERVAL, &mut verification).await {
-            Ok(verification) => break verification.ok_or(BulkError::Ended)?,
+            Ok(verify_result) => break verify_result.ok_or(BulkError::Ended)?,
             Err(_) => {
                 let bytes = manifest.size;
                 // The snapshot is complete even if the sender has gone.
@@ -223,7 +223,7 @@ async fn receive_snapshot(
             }
         }
     };
-    if let Err(error) = verification {
+    if let Err(error) = verify_result {
         transfers.clear_incoming_status();
         return Err(match error {
             // This error's own message describes a file that was corrupted later, on disk.

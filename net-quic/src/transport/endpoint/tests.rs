@@ -147,17 +147,18 @@ async fn reporting_a_stopped_replica_touches_no_other_group() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
     let (counts_tx, mut counts) = mpsc::unbounded_channel();
     let (first, other, reporter) = (GroupId(1), GroupId(2), GroupId(3));
-    let mut inbox: Weak<dyn Deliver> = Weak::<TypedHandler<Message, ReferenceCounter>>::new();
+    let mut previous_handler: Weak<dyn Deliver> =
+        Weak::<TypedHandler<Message, ReferenceCounter>>::new();
     for group in [other, first] {
         let counts_tx = counts_tx.clone();
         let _peers = endpoint.peers(
             group,
             ReferenceCounter {
-                handler: inbox,
+                handler: previous_handler,
                 counts: counts_tx,
             },
         );
-        inbox = Arc::downgrade(&endpoint.shared.group_handler(group).unwrap());
+        previous_handler = Arc::downgrade(&endpoint.shared.group_handler(group).unwrap());
     }
     let report = endpoint.weak_report_unreachable(reporter);
     report(NodeId(2), Some(first));
@@ -179,8 +180,8 @@ async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
             ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
         };
         let (raw_peer, _streams) = dial(&endpoint, &authority, &hello).await;
-        let rejected = raw_peer.connection.closed().await.to_string();
-        assert!(rejected.contains(reason), "{rejected}");
+        let close_reason = raw_peer.connection.closed().await.to_string();
+        assert!(close_reason.contains(reason), "{close_reason}");
     }
 }
 

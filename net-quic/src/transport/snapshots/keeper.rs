@@ -120,13 +120,13 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
         };
         let (chunk_count, chunks) = count_chunks(chunks);
         let writer = Arc::clone(&transfers);
-        let keep = move || {
+        let write_and_report = move || {
             let transfers = writer;
             // Producing chunks runs application code, so treat a panic as a failed snapshot.
             let should_continue = || !transfers.has_stopped.load(Relaxed);
-            let keep =
+            let write_snapshot =
                 || transfers.write(|store| store.keep_while(&manifest, chunks, should_continue));
-            let save_result = match catch_unwind(AssertUnwindSafe(keep)) {
+            let save_result = match catch_unwind(AssertUnwindSafe(write_snapshot)) {
                 Ok(None | Some(Err(SnapshotError::Stopped { .. }))) => {
                     // A backup may be waiting for this snapshot.
                     let stopped_message = "the replica has ended".to_owned();
@@ -167,7 +167,7 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
             let (done_tx, mut done_rx) = oneshot::channel::<()>();
             task_shared.spawn_blocking(move || {
                 let _done_tx = done_tx;
-                keep();
+                write_and_report();
             });
             drop(task_shared);
             let group = transfers.group.0;

@@ -160,11 +160,11 @@ async fn a_queued_snapshot_does_not_count_as_failed() {
     let transfers = node_1.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
     let shared = transfers.shared.upgrade().unwrap();
     let connection = wait_for_connection(&transfers, NodeId(2)).await;
-    let mut others = Vec::new();
+    let mut open_streams = Vec::new();
     for _ in 0..bulk::STREAMS_MAX {
         let (mut stream, responses) = connection.open_bi().await.unwrap();
         stream.write_all(&[1]).await.unwrap();
-        others.push((stream, responses));
+        open_streams.push((stream, responses));
     }
     let epoch = manifest.epoch;
     let sent = bulk::send(&shared, &transfers, NodeId(2), epoch, &manifest).await;
@@ -240,7 +240,7 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
     let receiver = node_2.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
     until("they are connected", || !node_1.connected().is_empty()).await;
     // Most of the snapshot arrived on a connection that was lost.
-    let _stopped = sender.begin_send(NodeId(2), &manifest);
+    let _cancel_rx = sender.begin_send(NodeId(2), &manifest);
     sender.record_send_progress(NodeId(2), manifest.id, 1);
     let verification_lock = receiver.partial_snapshot.lock().await;
     let verified = async {
@@ -278,7 +278,7 @@ async fn a_snapshot_in_flight_is_resent_to_a_restarted_replica() {
     let manifest = sender.store.keep(&manifest(), state).unwrap();
     let _receiver = transfers_in(&dir.join("two"), &node_2);
     wait_for_connection(&sender, NodeId(2)).await;
-    let _stopped = sender.begin_send(NodeId(2), &manifest);
+    let _cancel_rx = sender.begin_send(NodeId(2), &manifest);
     let restarted = async {
         let transferred_bytes = || sender.transferred_bytes(NodeId(2), manifest.id);
         until("some of it has arrived", || transferred_bytes() > 0).await;
@@ -287,11 +287,11 @@ async fn a_snapshot_in_flight_is_resent_to_a_restarted_replica() {
         // The last progress that the old incarnation reported to the sender.
         let mut previous_progress = 0;
         until("the next start receives it", || {
-            let is_received = restarted_receiver.status().receiving.is_some();
-            if !is_received {
+            let is_receiving = restarted_receiver.status().receiving.is_some();
+            if !is_receiving {
                 previous_progress = transferred_bytes();
             }
-            is_received
+            is_receiving
         })
         .await;
         assert!(previous_progress < manifest.size, "{previous_progress}");
@@ -483,8 +483,8 @@ async fn a_node_that_rejected_the_limit_query_is_retried_once_it_runs_the_group(
         query_state.declined_nodes.is_empty(),
         "it no longer rejects the query"
     );
-    let late_initial_member = joining_node.query_limit(&limit, LimitQuery::Senders).await;
-    assert_eq!(late_initial_member, None, "the group has not begun");
+    let peer_limit = joining_node.query_limit(&limit, LimitQuery::Senders).await;
+    assert_eq!(peer_limit, None, "the group has not begun");
     initial_limit.confirm();
     assert_eq!(
         joining_node.query_limit(&limit, LimitQuery::Senders).await,

@@ -145,10 +145,8 @@ impl Node {
 
     /// Waits until this node reports a peer as unreachable.
     pub async fn wait_for_unreachable_peer(&mut self) -> NodeId {
-        let unreachable_rx = tokio::time::timeout(WAIT_LIMIT, self.unreachable_rx.recv()).await;
-        unreachable_rx
-            .expect("a loss in time")
-            .expect("an open endpoint")
+        let received = tokio::time::timeout(WAIT_LIMIT, self.unreachable_rx.recv()).await;
+        received.expect("a loss in time").expect("an open endpoint")
     }
 
     pub fn count(&self, counter: Counter) -> u64 {

@@ -48,9 +48,9 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     };
     let replica = hosts.hosts[&1].start_replica(settings, Limits::default(), machine);
     let replica = replica.await.unwrap();
-    let address = [(NodeId(1), hosts.addresses[&NodeId(1)])];
+    let addresses = [(NodeId(1), hosts.addresses[&NodeId(1)])];
     let identity = hosts.dir.authority().issue(Role::Client).unwrap();
-    let client = Client::connect(address.into(), &identity, Default::default(), None).unwrap();
+    let client = Client::connect(addresses.into(), &identity, Default::default(), None).unwrap();
     let mut session = open_session(&client, 1).await;
     session.call("first").await.unwrap();
     let second_call = tokio::spawn(async move { session.call("second").await });

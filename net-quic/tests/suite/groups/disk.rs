@@ -31,7 +31,7 @@ impl FaultyFiles {
         self.0.0.lock().unwrap()
     }
 
-    /// Blocks the write of the group's `founding` file until `release`.
+    /// Blocks the write of the group's `founding` file until `unblock_sync`.
     pub fn block_sync(&self, group: u32) {
         self.state().blocked_group = Some(group);
     }

@@ -35,7 +35,7 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     let mut failing_node = shell.stderr(Stdio::piped()).spawn().unwrap();
     // Drain the log output, or the node would block on the pipe.
     let stderr = failing_node.stderr.take().unwrap();
-    let message = thread::spawn(|| io::read_to_string(stderr).unwrap());
+    let stderr_reader = thread::spawn(|| io::read_to_string(stderr).unwrap());
     nodes.run(NodeId(2));
     // A quorum needs both nodes, so a response shows that node 1 has started its last group.
     let started_at = Instant::now();
@@ -64,7 +64,7 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     }
     let _ = failing_node.kill();
     assert_eq!(failing_node.wait().unwrap().code(), Some(1));
-    let message = message.join().unwrap();
+    let message = stderr_reader.join().unwrap();
     assert!(message.contains("has ended: write of"), "{message}");
 }
 
@@ -101,8 +101,8 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
         assert!(started_at.elapsed() < Duration::from_secs(120), "{error}");
     }
     until("it reports the group", || {
-        let stderr_log = fs::read_to_string(&stderr_log).unwrap();
-        stderr_log.contains("group 7 has ended: ")
+        let stderr = fs::read_to_string(&stderr_log).unwrap();
+        stderr.contains("group 7 has ended: ")
     })
     .await;
 }

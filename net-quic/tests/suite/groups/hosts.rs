@@ -31,8 +31,8 @@ impl StateMachine for Sum {
         match command {
             b"panic" => panic!("as the test wants it"),
             b"hang" => {
-                let release_rx = self.release_rx.take().map(|release_rx| release_rx.recv());
-                assert_ne!(release_rx, Some(Ok(())), "nothing is sent");
+                let recv_result = self.release_rx.take().map(|release_rx| release_rx.recv());
+                assert_ne!(recv_result, Some(Ok(())), "nothing is sent");
             }
             b"lag" => std::thread::sleep(Duration::from_millis(50)),
             number => {

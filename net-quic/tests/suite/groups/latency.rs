@@ -60,9 +60,9 @@ async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags(
     let client = hosts.client(Role::Client);
     let mut sessions = join_all(HEALTHY_GROUPS.map(|group| open_session(&client, group))).await;
     let (mut group, mut completed_calls) = (*HEALTHY_GROUPS.end(), 0);
-    let mut latencies_by_round = FAULT_COMMANDS.map(|_| Vec::new());
+    let mut latencies_by_fault = FAULT_COMMANDS.map(|_| Vec::new());
     for _ in 0..rounds {
-        for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(&mut latencies_by_round)
+        for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(&mut latencies_by_fault)
         {
             group += 1;
             let release_senders = hosts.start_blockable_groups(group..=group).await;
@@ -81,10 +81,12 @@ async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags(
             ]);
             completed_calls += CALLS_PER_ROUND;
             drop(release_senders);
-            hosts.replicas.retain(|(_, other), _| *other != group);
+            hosts
+                .replicas
+                .retain(|(_, replica_group), _| *replica_group != group);
         }
     }
-    for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(latencies_by_round) {
+    for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(latencies_by_fault) {
         let [p99, max_latency] = [0, 1].map(|statistic_index| {
             let mut samples: Vec<_> = latencies_by_round
                 .iter()
@@ -93,7 +95,9 @@ async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags(
             samples.sort_unstable();
             samples[rounds / 2]
         });
-        let other = command.unwrap_or("idle");
-        println!("{other}: p99 {p99:.1?}, longest {max_latency:.1?}; medians of {rounds} turns");
+        let fault_name = command.unwrap_or("idle");
+        println!(
+            "{fault_name}: p99 {p99:.1?}, longest {max_latency:.1?}; medians of {rounds} turns"
+        );
     }
 }

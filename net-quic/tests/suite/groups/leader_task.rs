@@ -48,18 +48,18 @@ impl RunningTasks {
         after_epoch: Epoch,
         replica: impl Fn(NodeId) -> &'a ReplicaNode<A>,
     ) -> (NodeId, Epoch) {
-        let active_node = Mutex::new(None);
+        let active_task = Mutex::new(None);
         until("exactly one task runs, at the leader", || {
             let running: Vec<_> = self.0.lock().unwrap().iter().copied().collect();
             let [(node, epoch)] = running[..] else {
                 return false;
             };
-            *active_node.lock().unwrap() = Some((node, epoch));
+            *active_task.lock().unwrap() = Some((node, epoch));
             let leadership = replica(node).progress().leadership;
             epoch > after_epoch && (leadership.leader, leadership.epoch) == (Some(node), epoch)
         })
         .await;
-        active_node.into_inner().unwrap().unwrap()
+        active_task.into_inner().unwrap().unwrap()
     }
 }
 

@@ -51,11 +51,11 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let client = cluster.client().unwrap();
         let mut readmitted_session = open_session(&client, GROUP.0).await;
         assert_eq!(add(&mut readmitted_session, 1).await, 1);
-        let mut not_readmitted = Vec::new();
+        let mut other_sessions = Vec::new();
         for group in &groups[1..] {
             let mut session = open_session(&client, group.0).await;
             assert_eq!(add(&mut session, 1).await, 1);
-            not_readmitted.push(session);
+            other_sessions.push(session);
         }
         // Wait for the record: a host that has never seen the old disk would accept the new one as the
         // initial member's.
@@ -72,8 +72,8 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let settings = cluster.host_settings(node_3).unwrap();
         let disk = node::init(&cluster.data(node_3), settings.cluster, node_3).unwrap();
         let new_member = || member(node_3, disk, cluster.address(NodeId(3)));
-        let operator = |group| cluster.operator().unwrap().group(group);
-        let group_operator = operator(GROUP);
+        let operator_for = |group| cluster.operator().unwrap().group(group);
+        let group_operator = operator_for(GROUP);
         retry_change(|remaining| group_operator.readmit(new_member(), remaining)).await;
         sleep(PORT_RELEASE_DELAY).await;
         let host = cluster.start_host(settings).await.unwrap();
@@ -110,22 +110,22 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             replica.shutdown().await.unwrap();
         }
         assert_eq!(add(&mut readmitted_session, 1).await, 3);
-        for (mut not_readmitted, group) in not_readmitted.into_iter().zip(&groups[1..]) {
-            not_readmitted.patience = Duration::from_secs(2);
+        for (mut other_session, group) in other_sessions.into_iter().zip(&groups[1..]) {
+            other_session.patience = Duration::from_secs(2);
             assert!(
-                not_readmitted.call("1").await.is_err(),
+                other_session.call("1").await.is_err(),
                 "one node of three has decided in group {group}"
             );
 
             // Once the group readmits it, its vote counts there too.
             let settings = ReplicaSettings::new(*group, INITIAL_MEMBERS);
             let replica = start_replica(&cluster, &hosts[&node_2], settings).await;
-            let operator = operator(*group);
+            let operator = operator_for(*group);
             retry_change(|remaining| operator.readmit(new_member(), remaining)).await;
             retry_change(|remaining| operator.promote(node_3, remaining)).await;
             replica.shutdown().await.unwrap();
-            not_readmitted.patience = WAIT_LIMIT;
-            assert_eq!(&not_readmitted.repeat("1").await.unwrap()[..], b"2");
+            other_session.patience = WAIT_LIMIT;
+            assert_eq!(&other_session.repeat("1").await.unwrap()[..], b"2");
         }
         drop((replicas, hosts, host));
     });

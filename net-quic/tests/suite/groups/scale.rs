@@ -54,20 +54,21 @@ async fn groups_that_start_together_all_serve() {
         .as_ref()
         .map_or(30, |group_count| group_count.parse().unwrap());
     let hosts = Hosts::start().await;
-    let (before, started_at) = (resident_kib(), Instant::now());
+    let (resident_kib_before, started_at) = (resident_kib(), Instant::now());
     let [node_1, node_2, node_3] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], group_count));
     let replicas = tokio::try_join!(node_1, node_2, node_3).unwrap();
     let startup_time = started_at.elapsed();
     // Wait concurrently. Each wait queries its group, so sequential waits would wake them one by
     // one.
     let all_replicas = replicas.0.iter().chain(&replicas.1).chain(&replicas.2);
-    let ready = join_all(all_replicas.map(|replica| replica.wait_until_ready())).await;
-    assert!(ready.iter().all(Option::is_some));
-    let ready = started_at.elapsed();
+    let ready_results = join_all(all_replicas.map(|replica| replica.wait_until_ready())).await;
+    assert!(ready_results.iter().all(Option::is_some));
+    let time_to_ready = started_at.elapsed();
     // Other tests may have freed memory meanwhile.
-    let kib_per_replica = resident_kib().saturating_sub(before) / u64::from(3 * group_count);
+    let kib_per_replica =
+        resident_kib().saturating_sub(resident_kib_before) / u64::from(3 * group_count);
     println!(
-        "{group_count} groups: started in {startup_time:?}, led in {ready:?}, {kib_per_replica} KiB a replica"
+        "{group_count} groups: started in {startup_time:?}, led in {time_to_ready:?}, {kib_per_replica} KiB a replica"
     );
     let client = hosts.client(Role::Client);
     let calls = (1..=group_count).map(|group| {
@@ -91,9 +92,10 @@ async fn groups_that_start_together_all_serve() {
     if requested_groups.is_some() {
         // The groups are quiescent by then.
         tokio::time::sleep(Duration::from_secs(5)).await;
-        let (before, started_at) = (cpu_time(), Instant::now());
+        let (cpu_time_before, started_at) = (cpu_time(), Instant::now());
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let cores_per_node = (cpu_time() - before).div_duration_f64(started_at.elapsed()) / 3.0;
+        let cores_per_node =
+            (cpu_time() - cpu_time_before).div_duration_f64(started_at.elapsed()) / 3.0;
         println!(
             "idle: {:.1} % of a core for each node",
             100.0 * cores_per_node

@@ -18,14 +18,14 @@ async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u3
     for number in 0..GROUPS {
         sessions.push(open_session(&client, first_group + number % group_count).await);
     }
-    let syncs = || {
+    let total_syncs = || {
         hosts
             .hosts
             .values()
             .map(|host| host.syncs().unwrap())
             .sum::<u64>()
     };
-    let (syncs_before, started_at) = (syncs(), Instant::now());
+    let (syncs_before, started_at) = (total_syncs(), Instant::now());
     let mut call_tasks = JoinSet::new();
     for mut session in sessions {
         call_tasks.spawn(async move {
@@ -38,10 +38,10 @@ async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u3
         result.unwrap();
     }
     let calls = (u64::from(GROUPS) * CALLS_PER_CLIENT) as f64;
-    let syncs = (syncs() - syncs_before) as f64 / calls;
+    let syncs_per_call = (total_syncs() - syncs_before) as f64 / calls;
     let rate = calls / started_at.elapsed().as_secs_f64();
-    println!("{group_count} groups: {syncs:.3} syncs a call, {rate:.0} calls a second");
-    syncs
+    println!("{group_count} groups: {syncs_per_call:.3} syncs a call, {rate:.0} calls a second");
+    syncs_per_call
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -54,7 +54,7 @@ impl OnDiskStore {
     }
 
     fn machine_test_with(bug: Option<DiskBug>, flush: FlushMode) -> MachineTest<Self> {
-        let disks = move || {
+        let begin_run = move || {
             let disks = Disks::default();
             move |node| Self {
                 node,
@@ -64,7 +64,7 @@ impl OnDiskStore {
                 flush,
             }
         };
-        MachineTest::on_disk(disks, random_command)
+        MachineTest::on_disk(begin_run, random_command)
             .compare_by(|on_disk| format!("{:?}", on_disk.working_state.store))
     }
 

@@ -33,8 +33,8 @@ async fn rf19_a_lease_is_checked_after_the_call_is_dequeued() {
     }
     // Some rounds of heartbeats, so that there is a lease.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let leader = agreed_leader_index(&nodes).expect("nobody disturbs it");
-    let leader = nodes.swap_remove(leader);
+    let leader_index = agreed_leader_index(&nodes).expect("nobody disturbs it");
+    let leader = nodes.swap_remove(leader_index);
     let call = |sequence, body| leader.handle().call(ClientId(1), Sequence(sequence), body);
     let session_response = call(0, Bytes::new()).await;
     assert!(

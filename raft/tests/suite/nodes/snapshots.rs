@@ -6,7 +6,7 @@ use raft::Raft;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// `count` writes of 4 KiB over eight slots; the newest value of each.
+/// `count` writes of 4 KiB over eight slots.
 async fn write(session: &mut Session, count: u32) {
     for number in 0..count {
         let mut body = vec![number as u8; 4 << 10];

@@ -53,17 +53,17 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
     assert_eq!(ready_progress.epoch, ready_progress.leadership.epoch);
 
     // Subscribe before the leader stops.
-    let node_index = nodes
+    let follower_index = nodes
         .iter()
         .position(|node| node.id() != first_leader)
         .unwrap();
-    let mut leaderships = nodes[node_index].leaderships();
+    let mut leaderships = nodes[follower_index].leaderships();
     let mut last_leadership = leaderships.next().await.expect("it runs");
-    let node_index = nodes
+    let leader_index = nodes
         .iter()
         .position(|node| node.id() == first_leader)
         .unwrap();
-    nodes.remove(node_index).shutdown().await.unwrap();
+    nodes.remove(leader_index).shutdown().await.unwrap();
     loop {
         let next = tokio::time::timeout(TIMEOUT, leaderships.next()).await;
         let next = next.expect("an election in time").expect("it runs");
@@ -138,16 +138,16 @@ async fn a_node_whose_disk_hangs_reports_it() {
     })
     .await;
 
-    let mut leader = None;
+    let mut leader_view = None;
     until("a node leads", || {
         let mut views = [&first_node, &second_node, &third_node]
             .into_iter()
             .filter_map(|node| node.status().log);
-        leader = views.find(|view| view.role == LogRole::Leader);
-        leader.is_some()
+        leader_view = views.find(|view| view.role == LogRole::Leader);
+        leader_view.is_some()
     })
     .await;
-    let view = leader.unwrap();
+    let view = leader_view.unwrap();
     assert_eq!(view.peers.len(), 2, "{view:?}");
     assert!(view.commit <= view.last && view.base <= view.commit);
 }

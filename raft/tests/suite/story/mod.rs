@@ -6,7 +6,7 @@ use consensus_core::sim::{
 };
 use raft::{Options, Raft};
 
-/// Plays it, then heals all faults and waits until the nodes agree.
+/// Plays the scenario, then heals all faults and waits until the nodes agree.
 #[track_caller]
 pub(crate) fn play(text: &str) -> Transcript {
     play_with::<Raft, LogWords>(&format!("{text}\nheal\nuntil converged\n"), &Options::set)

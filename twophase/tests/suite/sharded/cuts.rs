@@ -223,23 +223,23 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
     };
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
     cluster.call(0, 1, &Operation::Cut {});
-    let in_doubt = |cluster: &Cluster| {
+    let in_doubt_shard_count = |cluster: &Cluster| {
         let hosts = cluster.hosts().into_values();
         hosts.filter(|(_, in_doubt)| !in_doubt.is_empty()).count()
     };
-    while in_doubt(&cluster) < 3 {
+    while in_doubt_shard_count(&cluster) < 3 {
         cluster.step();
     }
     let coordinator = shard_of(&[], 3);
     let (host, _) = cluster.hosts()[&coordinator];
     cluster.world.crash(host, None);
-    let other = one_key_per_shard()
+    let other_shard_key = one_key_per_shard()
         .into_iter()
         .find(|key| shard_of(key, 3) != coordinator);
-    let other = other.expect("there are three shards");
+    let other_shard_key = other_shard_key.expect("there are three shards");
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment = cluster.call((host + 1) % 3, 1, &add_operation(&[(&other, 1)]));
+    let payment = cluster.call((host + 1) % 3, 1, &add_operation(&[(&other_shard_key, 1)]));
     let (responded_at, outcome) = cluster.await_response(payment);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     let (waited, timeout) = (responded_at.since(started_at), Limits::default().timeout);
@@ -260,10 +260,10 @@ fn a_large_page_is_not_requested_again_while_possibly_in_flight() {
         let gateway = (host + 1) % 3;
         let [from, to] = [gateway, host].map(|node_index| NodeId(node_index as u16 + 1));
         cluster.world.distance(from, to, delay);
-        let before = cluster.world.sent_of("Ask");
+        let requests_before = cluster.world.sent_of("Ask");
         let page = cluster.call(gateway, 2, &scan_operation(cut, 1));
         cluster.await_response(page);
-        cluster.world.sent_of("Ask") - before
+        cluster.world.sent_of("Ask") - requests_before
     };
     assert_eq!(
         requests_sent_with_delay(MESSAGE_DELAY * 500),

@@ -88,8 +88,8 @@ impl Machine {
         self.protocol.flush(self.now, &mut self.effects);
         self.gate.admit(&mut self.effects, &mut self.output);
         let (last_lsn, _, records) = self.effects.take_records();
-        let first = last_lsn.0 + 1 - records.len() as u64;
-        for (lsn, record) in (first..).zip(records) {
+        let first_lsn = last_lsn.0 + 1 - records.len() as u64;
+        for (lsn, record) in (first_lsn..).zip(records) {
             let mut bytes = Vec::new();
             record.encode(&mut bytes);
             self.unsynced_bytes += bytes.len();
@@ -149,7 +149,7 @@ impl Machine {
         }
     }
 
-    /// Steps until an event responds to the query.
+    /// Steps until `extract` returns a value for an event.
     fn step_until<T>(&mut self, description: &str, extract: impl Fn(&Event) -> Option<T>) -> T {
         for _ in 0..10_000 {
             if let Some(value) = mem::take(&mut self.output.events).iter().find_map(&extract) {

@@ -181,7 +181,7 @@ fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
         [1, 2].map(|id| node(id).expect("it runs").leader())
     };
     assert!(leaders(&cluster).iter().all(Option::is_some));
-    // Each of the others shares one of its two shards with it.
+    // Each remaining machine shares one of its two shards with the crashed machine.
     cluster.world.crash(2, None);
     cluster.run_for(Duration::from_secs(5));
     assert_eq!(leaders(&cluster), [None, None]);
@@ -233,14 +233,14 @@ fn a_write_without_a_session_is_executed_once_over_a_long_link() {
 }
 
 /// The leaders of two shards do not reach each other, in one direction or in both, and the third machine reaches both.
-/// `cuts`: from which of the two to which.
+/// `cuts` lists the cut links as (from, to) indexes of the two leaders.
 fn transact_around_a_cut(cuts: &[(usize, usize)]) {
     let (mut cluster, [first_leader, second_leader, _]) =
         cluster_with_spread_leaders(&ShardOptions::default());
     let leaders = cluster.hosts();
-    let remote_nodes = [first_leader, second_leader].map(node_id);
+    let leader_ids = [first_leader, second_leader].map(node_id);
     for (from, to) in cuts {
-        cluster.world.cut(remote_nodes[*from], remote_nodes[*to]);
+        cluster.world.cut(leader_ids[*from], leader_ids[*to]);
     }
     cluster.run_for(Duration::from_secs(1));
     let [key, other_key, _] = one_key_per_shard();
@@ -268,14 +268,14 @@ fn transact_around_a_cut(cuts: &[(usize, usize)]) {
     }
     assert_eq!(cluster.hosts(), leaders, "no election did it");
     for (from, to) in cuts {
-        cluster.world.mend(remote_nodes[*from], remote_nodes[*to]);
+        cluster.world.mend(leader_ids[*from], leader_ids[*to]);
     }
     cluster.run_for(Duration::from_secs(1));
     latency_of(&mut cluster, first_leader, 10);
     cluster.run_for(Duration::from_secs(11));
-    let request_count = cluster.world.sent_of("Ask");
+    let requests_before = cluster.world.sent_of("Ask");
     latency_of(&mut cluster, second_leader, 11);
-    let request_count = cluster.world.sent_of("Ask") - request_count;
+    let request_count = cluster.world.sent_of("Ask") - requests_before;
     assert_eq!(request_count, 1, "relays are no longer needed");
 }
 

@@ -24,7 +24,7 @@ fn any_history_of_members_and_disks_is_strictly_serializable() {
     );
 }
 
-/// One shard promoted such a machine before the others had caught up, and peers then rejected it.
+/// Regression: a shard promoted the machine before the others had caught up, and peers then rejected it.
 #[test]
 fn a_machine_that_is_readmitted_without_a_disk_id_catches_up() {
     simulate_seeds(108..109, |_| options());

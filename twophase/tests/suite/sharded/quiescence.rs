@@ -96,7 +96,7 @@ fn quiescent_shards_serve_although_a_machine_is_lost() {
     }
 }
 
-/// Without that, each of them waits for an election timeout when the machine stops.
+/// Without a handover, each shard waits for an election timeout when the machine stops.
 #[test]
 fn a_machine_that_is_asked_hands_its_shards_over() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
@@ -116,7 +116,7 @@ fn a_machine_that_is_asked_hands_its_shards_over() {
     );
 }
 
-/// A machine waits for half a second at its stop, and the group of a shard for an election timeout.
+/// Otherwise the shutdown would wait half a second, and the shard for an election timeout.
 #[test]
 fn no_shard_is_handed_to_a_machine_that_is_down() {
     for down_index in [1, 2] {
@@ -188,8 +188,8 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
     let mut body = Vec::new();
     NodeId(3).put(&mut body);
     let success_response = vec![(CallId(2), Answer::Done(Bytes::from(body)))];
-    let hand_over = request_transfer(&mut service, 2, Some(Event::HandedOver { leader }));
-    assert_eq!(hand_over, (true, success_response));
+    let successful_transfer = request_transfer(&mut service, 2, Some(Event::HandedOver { leader }));
+    assert_eq!(successful_transfer, (true, success_response));
     let failed_transfer =
         request_transfer(&mut service, 3, Some(Event::HandedOver { leader: None }));
     assert_eq!(

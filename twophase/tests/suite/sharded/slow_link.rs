@@ -130,10 +130,10 @@ impl Network {
                 });
             Some((boots.last()??, machine))
         });
-        let (run, machine) = hosted.expect("one hosts");
+        let (boot, machine) = hosted.expect("one hosts");
         machine.input(Input::Request(Request::Node {
             shard: SHARD,
-            run,
+            run: boot,
             request: atomic_commit::Request::Checkpoint {
                 state: Bytes::from(vec![7; bytes]),
             },

@@ -41,7 +41,7 @@ fn run_for(
 }
 
 fn remove_member(cluster: &mut Cluster<Shards>, leader: u16, node: u16) {
-    let since = cluster[leader]
+    let membership_index = cluster[leader]
         .events
         .iter()
         .rev()
@@ -51,7 +51,7 @@ fn remove_member(cluster: &mut Cluster<Shards>, leader: u16, node: u16) {
         });
     let request = Request::ChangeMembers {
         shard: SHARD,
-        since: since.unwrap_or_default(),
+        since: membership_index.unwrap_or_default(),
         change: Box::new(MemberChange::Remove(NodeId(node))),
     };
     cluster.ask(leader, request);
@@ -59,8 +59,8 @@ fn remove_member(cluster: &mut Cluster<Shards>, leader: u16, node: u16) {
 
 /// The disk asks for space until the shard has taken a snapshot and dropped its entries.
 fn reclaim(cluster: &mut Cluster<Shards>, node: u16) {
-    let before = cluster[node].last().next();
-    (0..3).for_each(|_| cluster.input(node, Input::Reclaim(before)));
+    let before_lsn = cluster[node].last().next();
+    (0..3).for_each(|_| cluster.input(node, Input::Reclaim(before_lsn)));
 }
 
 /// Runs a schedule in which only messages are lost. Returns the properties that were violated.

@@ -139,8 +139,8 @@ async fn rejection_count(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::
     let inspection = nodes.inspect(node).await;
     let inspection =
         inspection.ok_or_else(|| anyhow!("node {node} does not respond to an operator"))?;
-    let relevant = rejection_counters(fault).iter();
-    Ok(relevant
+    let counters = rejection_counters(fault).iter();
+    Ok(counters
         .map(|counter| inspection.transport(counter.name()))
         .sum())
 }

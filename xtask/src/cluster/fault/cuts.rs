@@ -35,8 +35,8 @@ pub(crate) fn between(a: NodeId, b: NodeId) -> Cut {
 }
 
 /// The links between a node and all others, in the given directions, cut at that node alone.
-pub(crate) fn around(node: NodeId, nodes: u16, directions: &[Direction]) -> Cut {
-    let peers = (1..=nodes).map(NodeId).filter(|peer| *peer != node);
+pub(crate) fn around(node: NodeId, node_count: u16, directions: &[Direction]) -> Cut {
+    let peers = (1..=node_count).map(NodeId).filter(|peer| *peer != node);
     peers
         .flat_map(|peer| {
             directions
@@ -47,8 +47,8 @@ pub(crate) fn around(node: NodeId, nodes: u16, directions: &[Direction]) -> Cut 
 }
 
 /// The links between all pairs of nodes for which `keep` is false.
-pub(crate) fn all_but(nodes: u16, keep: impl Fn(u16, u16) -> bool) -> Cut {
-    let pairs = (1..=nodes).flat_map(|a| (a + 1..=nodes).map(move |b| (a, b)));
+pub(crate) fn all_but(node_count: u16, keep: impl Fn(u16, u16) -> bool) -> Cut {
+    let pairs = (1..=node_count).flat_map(|a| (a + 1..=node_count).map(move |b| (a, b)));
     pairs
         .filter(|(a, b)| !keep(*a, *b))
         .flat_map(|(a, b)| between(NodeId(a), NodeId(b)))

@@ -58,8 +58,8 @@ impl FaultInjector {
                 .retain(|(_, slowed), _| slowed != node);
             nodes.send_disk_command(*node, &command).await?;
         }
-        let is_for_all = spec.fault.target().is_none();
-        let crashed_in_write = nodes.await_crashes(&targets, is_for_all).await?;
+        let is_power_loss = spec.fault.target().is_none();
+        let crashed_in_write = nodes.await_crashes(&targets, is_power_loss).await?;
         for node in targets {
             let idle_note = format!("node {node} had nothing to write, and was killed");
             match crashed_in_write.contains(&node) {
@@ -68,11 +68,11 @@ impl FaultInjector {
                     &format!("node {node} was ended in the middle of a write"),
                 ),
                 // With many nodes, some are idle.
-                false if is_for_all => self.add_note(fault_index, &idle_note),
+                false if is_power_loss => self.add_note(fault_index, &idle_note),
                 false => self.record_missed(fault_index, &idle_note),
             }
         }
-        if is_for_all && crashed_in_write.is_empty() {
+        if is_power_loss && crashed_in_write.is_empty() {
             self.record_missed(fault_index, "no node had anything to write");
         }
         Ok(())
@@ -104,12 +104,12 @@ impl FaultInjector {
     /// Records which disks became full. Only the processes know, and those in `exiting` are about to
     /// exit.
     pub(super) async fn record_full_disks(&mut self, exiting: &[NodeId], nodes: &mut Nodes) {
-        let (alive, stopped) = (nodes.running_nodes(), nodes.paused_nodes());
+        let (alive, paused) = (nodes.running_nodes(), nodes.paused_nodes());
         for (fault_index, targets) in self.active_faults() {
             if !matches!(self.faults()[fault_index].fault, Fault::Enospc(_)) {
                 continue;
             }
-            let can_respond = |node: &&NodeId| alive.contains(node) && !stopped.contains(node);
+            let can_respond = |node: &&NodeId| alive.contains(node) && !paused.contains(node);
             let to_query = targets.iter().filter(|node| exiting.contains(node));
             for node in to_query.filter(can_respond) {
                 if matches!(
@@ -188,8 +188,11 @@ impl FaultInjector {
             }
             let damage_description = tamper(&spec.fault, self, &nodes.data_dir(*node))?;
             self.damaged_nodes.insert(*node);
-            let stderr = expect_startup_rejection(*node, nodes).await?;
-            self.add_note(fault_index, &format!("{damage_description}; {stderr}"));
+            let rejection_note = expect_startup_rejection(*node, nodes).await?;
+            self.add_note(
+                fault_index,
+                &format!("{damage_description}; {rejection_note}"),
+            );
         }
         Ok(())
     }

@@ -40,7 +40,7 @@ pub(crate) struct FaultInjector {
     pub(super) schedule: Schedule,
     pub(super) algorithm: String,
     pub(super) catalogue: Catalogue,
-    pub(super) nodes: u16,
+    pub(super) node_count: u16,
     /// The measurement time.
     measured_time: Duration,
     pub(super) links: Links,
@@ -69,7 +69,7 @@ impl FaultInjector {
             schedule: plan.faults.clone(),
             algorithm: plan.name.clone(),
             catalogue,
-            nodes: plan.process_count(),
+            node_count: plan.process_count(),
             measured_time: plan.window.measured,
             links,
             killed_targets: KilledTargets::default(),
@@ -110,11 +110,11 @@ impl FaultInjector {
     /// When no node has the role that the fault names.
     pub(crate) async fn select_targets(
         &self,
-        fault: usize,
+        fault_index: usize,
         nodes: &Nodes,
         preferred_node: Option<NodeId>,
     ) -> anyhow::Result<Vec<NodeId>> {
-        let spec = &self.schedule.faults[fault];
+        let spec = &self.schedule.faults[fault_index];
         let targets = self
             .resolve_targets(&spec.fault, nodes, preferred_node)
             .await;
@@ -150,17 +150,17 @@ impl FaultInjector {
     }
 
     /// Records that a fault had no effect.
-    pub(super) fn record_missed(&mut self, fault: usize, reason: &str) {
-        self.add_note(fault, &format!("it was never injected: {reason}"));
-        let spec = &self.schedule.faults[fault];
+    pub(super) fn record_missed(&mut self, fault_index: usize, reason: &str) {
+        self.add_note(fault_index, &format!("it was never injected: {reason}"));
+        let spec = &self.schedule.faults[fault_index];
         let missed = format!("--fault '{spec}' was never injected: {reason}");
         self.missed.push(missed);
     }
 
     /// Whether the outage may begin some time after the fault: a node transfers leadership before
     /// it restarts, and a disk fails only at a later write.
-    pub(crate) fn has_delayed_effect(&self, fault: usize) -> bool {
-        let fault = &self.schedule.faults[fault].fault;
+    pub(crate) fn has_delayed_effect(&self, fault_index: usize) -> bool {
+        let fault = &self.schedule.faults[fault_index].fault;
         match fault.family() {
             FaultFamily::Membership
             | FaultFamily::Damage
@@ -215,9 +215,12 @@ impl FaultInjector {
     }
 
     /// Adds a text to the report of a fault.
-    pub(super) fn add_note(&mut self, fault: usize, description: &str) {
-        crate::output::eshowln!("--fault '{}': {description}", self.schedule.faults[fault]);
-        let Some(report) = self.reports.get_mut(&fault) else {
+    pub(super) fn add_note(&mut self, fault_index: usize, description: &str) {
+        crate::output::eshowln!(
+            "--fault '{}': {description}",
+            self.schedule.faults[fault_index]
+        );
+        let Some(report) = self.reports.get_mut(&fault_index) else {
             return;
         };
         report.detail = Some(match report.detail.take() {
@@ -258,7 +261,7 @@ impl FaultInjector {
 
     async fn inject(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         spec: &FaultSpec,
         now: Duration,
         targets: Vec<NodeId>,
@@ -266,81 +269,89 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let is_late = self.is_after_measurement(now);
         let targets = if is_late { Vec::new() } else { targets };
-        self.active_targets.insert(fault, targets.clone());
+        self.active_targets.insert(fault_index, targets.clone());
         let mut report = spec_report(spec, now);
         if let [node] = targets[..] {
             report.node = Some(node.0);
         }
         report.skipped = targets.is_empty();
-        self.reports.insert(fault, report);
+        self.reports.insert(fault_index, report);
         if targets.is_empty() {
             let reason = match is_late {
                 true => FaultReport::TOO_LATE,
                 false => FaultReport::NO_TARGET,
             };
-            self.record_missed(fault, reason);
+            self.record_missed(fault_index, reason);
             return Ok(());
         }
         let kind = &spec.fault;
         match kind.family() {
             FaultFamily::Process => {
-                self.inject_process_fault(fault, kind, &targets, nodes)
+                self.inject_process_fault(fault_index, kind, &targets, nodes)
                     .await
             }
             FaultFamily::Link => self.degrade_links(kind, nodes).await,
             FaultFamily::Partition => {
-                let commands = self.begin_partition(fault, kind, &targets);
+                let commands = self.begin_partition(fault_index, kind, &targets);
                 send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.inject_disk_faults(fault, spec, &targets, nodes).await
+                self.inject_disk_faults(fault_index, spec, &targets, nodes)
+                    .await
             }
-            FaultFamily::Damage => self.damage_logs(fault, spec, &targets, nodes).await,
+            FaultFamily::Damage => self.damage_logs(fault_index, spec, &targets, nodes).await,
             FaultFamily::Peer => {
                 for node in targets {
                     let attack = Attack::begin(kind, node, nodes).await?;
-                    self.attacks.entry(fault).or_default().push(attack);
+                    self.attacks.entry(fault_index).or_default().push(attack);
                 }
                 Ok(())
             }
-            FaultFamily::Membership => self.change_members(fault, kind, &targets, nodes).await,
+            FaultFamily::Membership => {
+                self.change_members(fault_index, kind, &targets, nodes)
+                    .await
+            }
             FaultFamily::Clock => Err(anyhow!("real processes here share one clock")),
         }
     }
 
     async fn heal(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         spec: &FaultSpec,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let active_targets = self.active_targets.remove(&fault).unwrap_or_default();
+        let active_targets = self.active_targets.remove(&fault_index).unwrap_or_default();
         let kind = &spec.fault;
         match kind.family() {
             FaultFamily::Process => {
-                self.heal_processes(fault, kind, &active_targets, nodes)
+                self.heal_processes(fault_index, kind, &active_targets, nodes)
                     .await
             }
             FaultFamily::Link => self.restore_links(kind, nodes).await,
             FaultFamily::Partition => {
-                let commands = self.cuts.end(fault);
+                let commands = self.cuts.end(fault_index);
                 send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.clear_disk_faults(fault, spec, &active_targets, nodes)
+                self.clear_disk_faults(fault_index, spec, &active_targets, nodes)
                     .await
             }
-            FaultFamily::Peer => self.end_attacks(fault, nodes).await,
+            FaultFamily::Peer => self.end_attacks(fault_index, nodes).await,
             // These changes are permanent.
             FaultFamily::Damage | FaultFamily::Membership | FaultFamily::Clock => Ok(()),
         }
     }
 
     /// Stops the attackers, and checks that the node rejected them.
-    pub(super) async fn end_attacks(&mut self, fault: usize, nodes: &Nodes) -> anyhow::Result<()> {
-        for attack in self.attacks.remove(&fault).unwrap_or_default() {
+    pub(super) async fn end_attacks(
+        &mut self,
+        fault_index: usize,
+        nodes: &Nodes,
+    ) -> anyhow::Result<()> {
+        for attack in self.attacks.remove(&fault_index).unwrap_or_default() {
             let summary = attack.end(nodes).await?;
-            self.add_note(fault, &summary);
+            self.add_note(fault_index, &summary);
         }
         Ok(())
     }
@@ -398,14 +409,14 @@ impl FaultInjector {
         let link_commands = self.active_link_commands().map(|command| (node, command));
         let link_commands: Vec<_> = link_commands.chain(self.cuts.commands_for(node)).collect();
         send_link_commands(nodes, &link_commands).await?;
-        for (fault, targets) in self.active_faults() {
+        for (fault_index, targets) in self.active_faults() {
             if !targets.contains(&node) {
                 continue;
             }
-            let spec = self.schedule.faults[fault].clone();
+            let spec = self.schedule.faults[fault_index].clone();
             match spec.fault {
                 Fault::Slow(_, slowdown_factor) => {
-                    self.slow_down(fault, node, slowdown_factor, nodes)
+                    self.slow_down(fault_index, node, slowdown_factor, nodes)
                 }
                 // This fault has already taken effect and killed the process.
                 Fault::Eio(_) if nodes.crash_log(node).is_some() => {}
@@ -428,7 +439,7 @@ impl FaultInjector {
         preferred_node: Option<NodeId>,
     ) -> anyhow::Result<Vec<NodeId>> {
         let Some(target) = fault.target() else {
-            return Ok((1..=self.nodes).map(NodeId).collect());
+            return Ok((1..=self.node_count).map(NodeId).collect());
         };
         if let Fault::Add(Target::Node(node)) = fault {
             return Ok(vec![*node]);
@@ -446,22 +457,22 @@ impl FaultInjector {
         {
             return Ok(killed_nodes);
         }
-        let other = match fault {
+        let second_target = match fault {
             Fault::Cut(_, other) => Some(*other),
             _ => None,
         };
         let roles = Roles {
-            node_count: self.nodes,
+            node_count: self.node_count,
             alive: nodes.running_nodes(),
             leader: match preferred_node {
                 Some(preferred_node) => Some(preferred_node),
-                None if is_fixed_node(target) && other.is_none_or(is_fixed_node) => None,
+                None if is_fixed_node(target) && second_target.is_none_or(is_fixed_node) => None,
                 None => wait_for_leader(nodes).await,
             },
         };
         let resolve = |target| roles.resolve(target).map_err(anyhow::Error::msg);
         let mut targets = resolve(target)?;
-        if let Some(other) = other {
+        if let Some(other) = second_target {
             targets.extend(resolve(other)?);
         }
         if needs_process(fault) {

@@ -21,7 +21,8 @@ impl FaultInjector {
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         let (property, value) = link_property(fault)?;
-        let commands = (1..=self.nodes).map(|node| (NodeId(node), format!("{property} {value}")));
+        let commands =
+            (1..=self.node_count).map(|node| (NodeId(node), format!("{property} {value}")));
         send_link_commands(nodes, &commands.collect::<Vec<_>>()).await
     }
 
@@ -33,12 +34,12 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let (property, _) = link_property(fault)?;
         let mut commands = self.baseline_link_commands(property);
-        for reapplied in self
+        for command in self
             .active_link_commands()
-            .filter(|reapplied| reapplied.starts_with(property))
+            .filter(|command| command.starts_with(property))
         {
-            let node_ids = (1..=self.nodes).map(NodeId);
-            commands.extend(node_ids.map(|node| (node, reapplied.clone())));
+            let node_ids = (1..=self.node_count).map(NodeId);
+            commands.extend(node_ids.map(|node| (node, command.clone())));
         }
         send_link_commands(nodes, &commands).await
     }
@@ -54,14 +55,14 @@ impl FaultInjector {
     /// The commands that begin a partition.
     pub(super) fn begin_partition(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         kind: &Fault,
         targets: &[NodeId],
     ) -> Vec<(NodeId, String)> {
         let isolate = |directions: &[Direction]| {
             let target_nodes = targets.iter();
             target_nodes
-                .flat_map(|node| cuts::around(*node, self.nodes, directions))
+                .flat_map(|node| cuts::around(*node, self.node_count, directions))
                 .collect()
         };
         let cut = match (kind, targets) {
@@ -73,12 +74,12 @@ impl FaultInjector {
             (Fault::Isolate(_), _) => isolate(&[Direction::Out, Direction::In]),
             (Fault::Deaf(_), _) => isolate(&[Direction::In]),
             (Fault::Mute(_), _) => isolate(&[Direction::Out]),
-            (Fault::Star(_), _) => cuts::all_but(self.nodes, |a, b| {
+            (Fault::Star(_), _) => cuts::all_but(self.node_count, |a, b| {
                 targets.contains(&NodeId(a)) || targets.contains(&NodeId(b))
             }),
-            _ => cuts::all_but(self.nodes, |a, b| b - a == 1),
+            _ => cuts::all_but(self.node_count, |a, b| b - a == 1),
         };
-        self.cuts.begin(fault, cut)
+        self.cuts.begin(fault_index, cut)
     }
 
     /// The commands that restore one link property to the value of `--link`.
@@ -87,7 +88,7 @@ impl FaultInjector {
             "delay" => "delay 0ms±0ms".to_owned(),
             rate_property => format!("{rate_property} 0%"),
         };
-        (1..=self.nodes)
+        (1..=self.node_count)
             .map(NodeId)
             .flat_map(|node| {
                 let to_reapply = self.links.commands_for(node).iter();

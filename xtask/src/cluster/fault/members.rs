@@ -20,7 +20,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 impl FaultInjector {
     pub(super) async fn change_members(
         &mut self,
-        fault: usize,
+        fault_index: usize,
         kind: &Fault,
         targets: &[NodeId],
         nodes: &mut Nodes,
@@ -45,7 +45,7 @@ impl FaultInjector {
                 _ => transfer_leadership(kind, *node, nodes).await,
             }?;
             self.add_note(
-                fault,
+                fault_index,
                 &format!("{detail} after {}", format_ms(started_at.elapsed())),
             );
         }
@@ -54,7 +54,7 @@ impl FaultInjector {
 
     async fn add_member(&mut self, node: NodeId, nodes: &mut Nodes) -> anyhow::Result<String> {
         let member = nodes.join(node).await?;
-        self.nodes = self.nodes.max(node.0);
+        self.node_count = self.node_count.max(node.0);
         self.reapply_active_faults(node, nodes).await?;
         apply_change(nodes, &Change::Add(member)).await?;
         apply_change(nodes, &Change::Promote(node)).await?;
@@ -84,9 +84,11 @@ async fn transfer_leadership(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyho
     };
     let (groups, mut new_leaders) = (nodes.groups()?, Vec::new());
     for group in &groups {
-        let group = nodes.operator().group(*group);
+        let group_client = nodes.operator().group(*group);
         // Do not retry: a failed transfer is a valid result.
-        let response = group.manage(Manage::Transfer(to), STEP_TIMEOUT).await;
+        let response = group_client
+            .manage(Manage::Transfer(to), STEP_TIMEOUT)
+            .await;
         match ManageError::decode::<NodeId>(response) {
             Ok(leader) => new_leaders.push(leader),
             Err(ManageError::TransferFailed) => {}

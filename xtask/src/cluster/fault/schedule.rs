@@ -47,19 +47,19 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Reads the faults of a run of `nodes` nodes that measures for `measured_time`.
+    /// Reads the faults of a run of `node_count` nodes that measures for `measured_time`.
     ///
     /// # Errors
     /// A refusal if a fault is invalid, names a node that does not exist, would never take effect,
     /// or is not supported on real processes.
     pub(crate) fn new(
         texts: &[String],
-        nodes: u16,
+        node_count: u16,
         measured_time: Duration,
     ) -> anyhow::Result<Self> {
         let mut schedule = Self::default();
-        let mut known_nodes = nodes;
-        for (fault, text) in texts.iter().enumerate() {
+        let mut known_nodes = node_count;
+        for (fault_index, text) in texts.iter().enumerate() {
             let spec: FaultSpec = text.parse().map_err(|error| parse_error(text, &error))?;
             if let Fault::Add(Target::Node(NodeId(new))) = spec.fault {
                 if new != known_nodes + 1 {
@@ -79,13 +79,13 @@ impl Schedule {
             schedule.events.push(FaultEvent {
                 at: offset,
                 edge: Edge::Inject,
-                fault_index: fault,
+                fault_index,
             });
             if let Some(duration) = spec.lasting {
                 schedule.events.push(FaultEvent {
                     at: offset + duration,
                     edge: Edge::Heal,
-                    fault_index: fault,
+                    fault_index,
                 });
             }
             schedule.faults.push(spec);
@@ -187,7 +187,7 @@ fn start_offset(trigger: When) -> Duration {
 /// Checks that the fault's nodes exist and that its time is within the run.
 fn check_targets_and_time(
     spec: &FaultSpec,
-    nodes: u16,
+    node_count: u16,
     measured_time: Duration,
 ) -> Result<(), String> {
     let targets = match spec.fault {
@@ -196,10 +196,10 @@ fn check_targets_and_time(
     };
     for target in targets.into_iter().flatten() {
         match target {
-            Target::Node(NodeId(node)) if node > nodes => {
-                return Err(format!("there are {nodes} nodes, numbered from 1"));
+            Target::Node(NodeId(node)) if node > node_count => {
+                return Err(format!("there are {node_count} nodes, numbered from 1"));
             }
-            Target::Follower | Target::Participant if nodes < 2 => {
+            Target::Follower | Target::Participant if node_count < 2 => {
                 return Err("one node alone has no follower".to_owned());
             }
             _ => {}

@@ -241,8 +241,8 @@ impl Host {
     /// Whether the machine reports that the nodes' directory is in memory.
     async fn is_in_memory(&self) -> bool {
         let script = format!("stat -f -c %t {}", self.base_dir);
-        let platform = self.shell.run_script(&script).await.unwrap_or_default();
-        u64::from_str_radix(platform.trim(), 16).is_ok_and(is_memory_fs_type)
+        let fs_type = self.shell.run_script(&script).await.unwrap_or_default();
+        u64::from_str_radix(fs_type.trim(), 16).is_ok_and(is_memory_fs_type)
     }
 
     /// The address at which nodes listen there.

@@ -136,16 +136,16 @@ impl Connection {
 
     /// The output of the script; the inner error when its status is not zero.
     async fn execute(&mut self, script: &str) -> anyhow::Result<anyhow::Result<String>> {
-        let end_marker = &self.status_marker;
+        let status_marker = &self.status_marker;
         let text = format!(
-            "{{ {script}\n}} </dev/null 2>&1\n_status=$?\necho\necho {end_marker} $_status\n"
+            "{{ {script}\n}} </dev/null 2>&1\n_status=$?\necho\necho {status_marker} $_status\n"
         );
         if self.session.stdin.write_all(text.as_bytes()).await.is_err() {
             return Err(self.disconnect_error().await);
         }
         let mut output = Vec::new();
         while let Some(line) = read_line(&mut self.session.stdout).await {
-            if let Some(status) = line.strip_prefix(end_marker.as_str()) {
+            if let Some(status) = line.strip_prefix(status_marker.as_str()) {
                 let output = output.join("\n").trim_end().to_owned();
                 return Ok(match status.trim() {
                     "0" => Ok(output),

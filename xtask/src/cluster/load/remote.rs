@@ -194,11 +194,11 @@ impl Generator {
         }
     }
 
-    async fn failure(&mut self, exit_description: &str) -> anyhow::Error {
+    async fn failure(&mut self, description: &str) -> anyhow::Error {
         let stderr = self.session.stderr.tail().await;
         let last_line = stderr.lines().last().unwrap_or("it printed no error");
         anyhow!(
-            "the load generator at {} {exit_description}: {last_line}",
+            "the load generator at {} {description}: {last_line}",
             self.site
         )
     }

@@ -144,9 +144,9 @@ impl Caller for FakeNodes {
                 Ok(Answer::Done(kv::encode(&aborted)))
             }
             behaviour @ (Behaviour::Store | Behaviour::DropWrites) => {
-                let stats = || self.2.lock().expect("the lock is not poisoned");
+                let lock_stats = || self.2.lock().expect("the lock is not poisoned");
                 {
-                    let mut stats = stats();
+                    let mut stats = lock_stats();
                     stats.in_flight += 1;
                     stats.peak = stats.peak.max(stats.in_flight);
                     stats.shortest_timeout = Some(
@@ -156,7 +156,7 @@ impl Caller for FakeNodes {
                     );
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                stats().in_flight -= 1;
+                lock_stats().in_flight -= 1;
                 let outcome = self.execute(body, matches!(behaviour, Behaviour::Store));
                 Ok(Answer::Done(kv::encode(&outcome)))
             }
@@ -268,11 +268,11 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
         vec![Behaviour::Reject(Refusal::Busy)],
         None,
     );
-    let unread = async || {
+    let read_back = async || {
         let unread = read_written(&load, Duration::ZERO, |_, _| {}).await;
         unread.expect("the workload is good")
     };
-    assert_eq!(unread().await, None, "nothing was written");
+    assert_eq!(read_back().await, None, "nothing was written");
     let mut client = load.client(1).expect("the workload is good");
     for key in [7, 7, 8] {
         let write = client.write_to(key).operation;
@@ -280,7 +280,7 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
         load.records
             .remember(1, write, times, Outcome::Timeout, None);
     }
-    assert_eq!(unread().await.as_deref(), Some("2 of 2 keys"));
+    assert_eq!(read_back().await.as_deref(), Some("2 of 2 keys"));
     let load = Arc::into_inner(load).expect("every client has ended");
     let reason = "unchecked: 2 of 2 keys could not be read".to_owned();
     let check =
@@ -434,7 +434,7 @@ async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
     let unknown_counts = transfers
         .accounts
         .values()
-        .map(|(_, unknown_counts)| unknown_counts);
+        .map(|(_, unknown_count)| unknown_count);
     assert!(transfers.open > 0);
     assert_eq!((transfers.done, unknown_counts.sum()), (0, transfers.open));
 }

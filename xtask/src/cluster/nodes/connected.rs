@@ -81,9 +81,9 @@ fn most_disconnected(
         connected_peers.is_some_and(|connected_peers| !connected_peers.contains(&other.0))
     };
     let missing_peers = nodes.iter().map(|node| {
-        let disconnected_peers = nodes.iter().filter(|other| *other != node);
-        let disconnected_peers = disconnected_peers
-            .filter(|other| is_disconnected(node, other) || is_disconnected(other, node));
+        let peers = nodes.iter().filter(|other| *other != node);
+        let disconnected_peers =
+            peers.filter(|other| is_disconnected(node, other) || is_disconnected(other, node));
         (*node, disconnected_peers.copied().collect::<Vec<_>>())
     });
     let most_isolated =

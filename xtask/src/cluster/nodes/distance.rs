@@ -58,7 +58,7 @@ struct RttStatus {
     round_trips_us: Option<BTreeMap<String, u64>>,
 }
 
-/// Polls the nodes that were not yet connected to all `peer_count`. A nearby node responds to every
+/// Polls the nodes that were not yet connected to all peers. A nearby node responds to every
 /// ping before it has connected to a distant one.
 async fn poll_until_connected(
     measurements: &mut [(NodeId, NodeRtts)],
@@ -73,7 +73,7 @@ async fn poll_until_connected(
     {
         for (node, distance) in measurements
             .iter_mut()
-            .filter(|(_, node)| node.is_connecting)
+            .filter(|(_, rtts)| rtts.is_connecting)
         {
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
@@ -105,7 +105,7 @@ fn longest_rtt(distances: &[NodeRtts], node_count: usize) -> (Duration, bool) {
     let is_known = distances.len() == node_count && distances.iter().all(|node| node.is_complete);
     match is_known {
         true => (longest_known, false),
-        // It is hardly ever twice as long.
+        // A direct path is hardly ever twice as long as the detour.
         false => (longest_known.max(2 * detour_rtt), true),
     }
 }
@@ -138,11 +138,11 @@ impl Nodes {
         let mut measurements: Vec<_> = responses
             .filter_map(|response| response.ok().flatten())
             .collect();
-        let distances = |measurements: &[(NodeId, NodeRtts)]| -> Vec<_> {
+        let rtts_of = |measurements: &[(NodeId, NodeRtts)]| -> Vec<_> {
             measurements.iter().map(|(_, distance)| *distance).collect()
         };
         // The estimate for the missing round trips bounds the wait for them.
-        let time_limit = CONNECT_TIMEOUT + longest_rtt(&distances(&measurements), peer_count + 1).0;
+        let time_limit = CONNECT_TIMEOUT + longest_rtt(&rtts_of(&measurements), peer_count + 1).0;
         let operator = self.operator();
         poll_until_connected(
             &mut measurements,
@@ -151,7 +151,7 @@ impl Nodes {
             async |node, time_limit| operator.inspect(node, time_limit).await.ok(),
         )
         .await;
-        let measurements = distances(&measurements);
+        let measurements = rtts_of(&measurements);
         let client_rtts = measurements.iter().map(|node| node.client_rtt);
         self.max_client_rtt = client_rtts.max().unwrap_or(FALLBACK_RTT);
         let (max_rtt, is_assumed) = longest_rtt(&measurements, peer_count + 1);
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn longest_rtt_covers_client_and_peer_measurements() {
         let ms = Duration::from_millis;
-        let nodes = |distances: [(u64, u64); 3]| {
+        let longest_of = |distances: [(u64, u64); 3]| {
             let measurements = distances.map(|(client_rtt, peer_rtt)| NodeRtts {
                 client_rtt: ms(client_rtt),
                 peer_rtt: ms(peer_rtt),
@@ -182,8 +182,8 @@ mod tests {
             });
             longest_rtt(&measurements, 3).0
         };
-        assert_eq!(nodes([(1, 0), (280, 0), (1, 0)]), ms(281));
-        assert_eq!(nodes([(1, 600), (280, 600), (1, 1)]), ms(600));
+        assert_eq!(longest_of([(1, 0), (280, 0), (1, 0)]), ms(281));
+        assert_eq!(longest_of([(1, 600), (280, 600), (1, 1)]), ms(600));
     }
 
     /// Regression test: the node responded before it had connected to a distant peer, so twice the

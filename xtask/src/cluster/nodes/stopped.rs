@@ -5,7 +5,7 @@ use consensus_core::NodeId;
 use rustix::process::Signal;
 
 impl Nodes {
-    /// Stops processes until [`resume`](Self::resume), all at the same moment.
+    /// Pauses processes until [`resume`](Self::resume), all at the same moment.
     ///
     /// # Errors
     /// When one does not run.
@@ -28,7 +28,7 @@ impl Nodes {
         Ok(self.paused.remove(&node).unwrap_or_default())
     }
 
-    /// The processes that are stopped now.
+    /// The nodes that are paused now.
     pub(crate) fn paused_nodes(&self) -> Vec<NodeId> {
         self.paused.keys().copied().collect()
     }

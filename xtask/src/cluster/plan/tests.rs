@@ -102,10 +102,10 @@ fn the_default_client_timeout_grows_with_link_delay() {
         let plans = build_plans(&parse_flags(line), &["a"], &[], &[], 7).expect("it can be run");
         assert_eq!(plans[0].window.timeout, Duration::from_millis(timeout));
         // Slack is measured when the nodes run on other machines.
-        let with_slack = plans[0].with_slack(Duration::from_secs(9)).window.timeout;
+        let scaled_timeout = plans[0].with_slack(Duration::from_secs(9)).window.timeout;
         let has_explicit_timeout = line.contains("--timeout");
         assert_eq!(
-            with_slack.as_secs(),
+            scaled_timeout.as_secs(),
             if has_explicit_timeout { 0 } else { 10 }
         );
     }

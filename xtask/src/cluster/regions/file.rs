@@ -99,7 +99,7 @@ fn parse_block(rows: Vec<Row>) -> Option<Block> {
 /// several tables with some of the columns each.
 fn markdown_blocks(text: &str) -> Vec<Block> {
     let lines: Vec<(u64, &str)> = (1..).zip(text.lines()).collect();
-    let row = |(line, text): &(u64, &str)| {
+    let parse_row = |(line, text): &(u64, &str)| {
         let cells = text.trim().strip_prefix('|').unwrap_or(text).split('|');
         let cells = cells.map(|cell| cell.trim().trim_matches(['*', '`']).to_owned());
         let mut cells: Vec<_> = cells.collect();
@@ -119,7 +119,7 @@ fn markdown_blocks(text: &str) -> Vec<Block> {
         {
             return None;
         }
-        let mut rows: Vec<_> = [header].into_iter().chain(body).map(row).collect();
+        let mut rows: Vec<_> = [header].into_iter().chain(body).map(parse_row).collect();
         if are_pairs(&rows) {
             return Some(Block::Pairs(rows));
         }
@@ -133,7 +133,7 @@ fn markdown_blocks(text: &str) -> Vec<Block> {
 
 /// The rows of a text whose cells are separated by white space.
 fn aligned_rows(text: &str) -> Vec<Row> {
-    let row = |(line, text): (u64, &str)| {
+    let parse_row = |(line, text): (u64, &str)| {
         let words = text.split_whitespace();
         let words = words.take_while(|word| !word.starts_with('#'));
         let cells = words.filter(|word| *word != "ms").map(str::to_owned);
@@ -142,7 +142,7 @@ fn aligned_rows(text: &str) -> Vec<Row> {
             cells: cells.collect(),
         }
     };
-    (1..).zip(text.lines()).map(row).collect()
+    (1..).zip(text.lines()).map(parse_row).collect()
 }
 
 /// Whether every row with a time in its third cell starts with two names. In a matrix, the second

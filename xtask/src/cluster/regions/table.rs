@@ -133,12 +133,12 @@ impl Table {
     /// The result of [`Self::select`], and its warnings.
     pub(super) fn select_with_warnings(
         &self,
-        nodes: usize,
+        node_count: usize,
         clients_at: Option<&str>,
     ) -> Result<(Regions, Vec<String>), String> {
-        let Some(mut selected) = self.node_regions.get(..nodes).map(<[_]>::to_vec) else {
+        let Some(mut selected) = self.node_regions.get(..node_count).map(<[_]>::to_vec) else {
             return Err(format!(
-                "{} regions have no place for {nodes} nodes; list one for each node with \
+                "{} regions have no place for {node_count} nodes; list one for each node with \
                  --nodes-at, where a region may be repeated",
                 self.nodes_max()
             ));
@@ -153,7 +153,7 @@ impl Table {
                 _ => {}
             }
         }
-        let node_regions = &selected[..nodes];
+        let node_regions = &selected[..node_count];
         let (mut names, mut round_trips, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
         for (index, &from) in selected.iter().enumerate() {
             names.push(match selected[..index].contains(&from) {

@@ -98,15 +98,15 @@ pub(super) async fn take_with_source_crash(
         return Ok(None);
     }
     let (command, operator) = (BackupCommand::draw(cluster, 0), cluster.operator()?);
-    let (sender, mut sources) = mpsc::unbounded_channel();
+    let (source_tx, mut source_rx) = mpsc::unbounded_channel();
     let dies_early = cluster.one_in(2);
     let on_progress = move |step: BackupProgress<'_>| match step {
-        BackupProgress::Preparing(node) if dies_early => drop(sender.send(node)),
-        BackupProgress::Copying { node, .. } => drop(sender.send(node)),
+        BackupProgress::Preparing(node) if dies_early => drop(source_tx.send(node)),
+        BackupProgress::Copying { node, .. } => drop(source_tx.send(node)),
         _ => {}
     };
     let kill = async {
-        let source = sources.recv().await?;
+        let source = source_rx.recv().await?;
         let machine = cluster.config(source).machine;
         cluster
             .world

@@ -182,8 +182,9 @@ pub(super) async fn check_restore(
                 ClusterDir::open_or_create(dir, addresses).map_err(setup_failed)
             })?;
             let operator = empty_cluster.operator()?;
-            let restored = timeout(LIVENESS_TIMEOUT, operator.restore_shards(file, |_| {})).await;
-            restored
+            let restore_result =
+                timeout(LIVENESS_TIMEOUT, operator.restore_shards(file, |_| {})).await;
+            restore_result
                 .map_err(|error| to_violation(&error))?
                 .map_err(|error| to_violation(&error))?;
             (empty_cluster, vec![(GroupId(0), None)])

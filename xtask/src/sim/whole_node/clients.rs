@@ -83,8 +83,8 @@ impl History {
     /// Checks what the clients of all groups have seen.
     pub(super) fn check(&self, cluster: &Cluster) -> Result<(), Violation> {
         for workload in &self.workloads {
-            for (property, client_count) in workload.borrow().judge()? {
-                cluster.count_check(property, client_count);
+            for (property, check_count) in workload.borrow().judge()? {
+                cluster.count_check(property, check_count);
             }
         }
         Ok(())
@@ -114,7 +114,7 @@ pub(super) async fn run(
             }
         }
         let group = cluster.pick(&cluster.groups());
-        let user = SimulatedClient {
+        let simulated_client = SimulatedClient {
             cluster: Rc::clone(cluster),
             history: Rc::clone(history),
             client: client.group(group),
@@ -122,15 +122,15 @@ pub(super) async fn run(
             id,
         };
         let think_ms = duration.as_millis() as u64 * client_count / operations.max(1);
-        tasks.push(spawn_local(user.run(think_ms, end)));
+        tasks.push(spawn_local(simulated_client.run(think_ms, end)));
     }
-    let users = async {
+    let join_clients = async {
         // A panic of a task has already ended the run.
         join_all(tasks).await;
         Ok(())
     };
     try_join(
-        users,
+        join_clients,
         super::large_values::write(cluster, &shared_client, end),
     )
     .await

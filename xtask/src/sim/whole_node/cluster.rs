@@ -70,7 +70,7 @@ pub(crate) struct Cluster {
     pub(super) has_huge_values: bool,
     /// The large values whose writes were acknowledged.
     pub(super) large_keys: RefCell<BTreeSet<(GroupId, u64)>>,
-    /// The disks were not named, and may not all be confirmed yet.
+    /// The initial disk IDs were not configured, and may not all be confirmed yet.
     pub(super) is_bootstrapping: Cell<bool>,
     /// Whether the machines of this cluster's successors may fail.
     pub(super) has_faults: bool,
@@ -115,7 +115,7 @@ impl Cluster {
             2 => self.record_situation("two initial members"),
             _ => {}
         }
-        // Both delay messages, which an algorithm for synchronous networks does not tolerate.
+        // Both variations below delay messages, which an algorithm for synchronous networks does not tolerate.
         if !self.launcher.tolerates(FaultKind::Slow) {
             return Ok(());
         }
@@ -147,8 +147,8 @@ impl Cluster {
             .map_err(setup_failed)
     }
 
-    /// What a start is told about a replica that has joined: sometimes nothing, once its directory
-    /// has a record.
+    /// The `joins` setting for a start. It is sometimes left at its default once the directory
+    /// records the join.
     pub(super) fn draw_joins(&self, node: NodeId, group: GroupId, joins: Joins) -> Joins {
         if matches!(Joins::stored(&self.dir.data(node), group), Ok(Some(_))) && self.one_in(2) {
             self.record_situation("start without joins");

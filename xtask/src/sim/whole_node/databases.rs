@@ -41,7 +41,7 @@ impl Resource for Connection {
     fn woken_by(&mut self, _: Waker) {}
 
     fn tell(&mut self, event: Event) {
-        let (mut database, prepared_storage) = (lock(&self.database), Kept::Resource);
+        let (mut database, kept_by_resource) = (lock(&self.database), Kept::Resource);
         self.requests.push(match event {
             Event::Prepare { transaction, work } if work == INVALID_WORK => {
                 let vote = Vote::No { reason: work };
@@ -58,14 +58,14 @@ impl Resource for Connection {
                 }
                 Request::Done {
                     transaction,
-                    kept: prepared_storage,
+                    kept: kept_by_resource,
                 }
             }
             Event::Abort { transaction } => {
                 database.prepared.remove(&transaction);
                 Request::Done {
                     transaction,
-                    kept: prepared_storage,
+                    kept: kept_by_resource,
                 }
             }
             _ => return,
@@ -92,7 +92,7 @@ struct TransactionAttempt {
 #[derive(Default)]
 pub(super) struct Databases {
     servers: RefCell<BTreeMap<NodeId, Arc<Mutex<Database>>>>,
-    /// A transaction's work is its place in this list.
+    /// A transaction's work is its index in this list.
     attempts: RefCell<Vec<TransactionAttempt>>,
 }
 

@@ -55,12 +55,12 @@ pub(super) async fn join(cluster: &Rc<Cluster>, node: NodeId) -> Result<(), Viol
     sleep(Duration::from_millis(cluster.random(0..=150))).await;
     world.crash(node).await;
     world.start(node);
-    let join_result = timeout(LIVENESS_TIMEOUT, async {
+    let wait_for_join = timeout(LIVENESS_TIMEOUT, async {
         while !has_joined.get() {
             sleep(POLL_INTERVAL).await;
         }
     });
-    join_result
+    wait_for_join
         .await
         .map_err(|_| violation("operator_completes", format!("node {node} does not join")))?;
     world.stop(node).await;

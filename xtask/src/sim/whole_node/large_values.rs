@@ -25,14 +25,14 @@ fn get_request(key: u64) -> Bytes {
 }
 
 /// A value that begins with `salt`. The rest depends on all three arguments.
-fn generate_value(key: u64, salt: u8, bytes: usize) -> Vec<u8> {
-    let byte = |offset| consensus_core::digest(&(key, salt, bytes, offset)).to_be_bytes()[3];
+fn generate_value(key: u64, salt: u8, length: usize) -> Vec<u8> {
+    let byte = |offset| consensus_core::digest(&(key, salt, length, offset)).to_be_bytes()[3];
     let pattern: Vec<_> = [salt]
         .into_iter()
         .chain((1..PATTERN_BYTES).map(byte))
         .collect();
-    let mut value = pattern.repeat(bytes.div_ceil(PATTERN_BYTES));
-    value.truncate(bytes);
+    let mut value = pattern.repeat(length.div_ceil(PATTERN_BYTES));
+    value.truncate(length);
     value
 }
 
@@ -88,13 +88,13 @@ pub(super) async fn write(
     let pools: Vec<_> = cluster.groups().into_iter().map(pool).collect();
     while cluster.world.elapsed() < end {
         let key = cluster.random(1..=KEY_COUNT);
-        let bytes = match cluster.has_huge_values {
+        let value_bytes = match cluster.has_huge_values {
             true => 32 << 10 << cluster.random(0..=4),
             false => 256 << cluster.random(0..=7),
         };
         let put = kv::put(
             key_name(key).as_bytes(),
-            &generate_value(key, cluster.random(0..=255) as u8, bytes),
+            &generate_value(key, cluster.random(0..=255) as u8, value_bytes),
         );
         // Sometimes all groups at once, so that they compete for the links and the disk.
         let (target_group, is_burst) = (cluster.pick(&cluster.groups()), cluster.one_in(8));

@@ -31,8 +31,8 @@ pub(super) fn maybe_misconfigure<A: Runnable>(
     let has_peers = settings.members.len() > 1 && settings.joins == Joins::Founds;
     settings.members.retain(|member, _| *member == node);
     // A replicated log keeps its own membership, and ignores the list after the first start.
-    let has_record = !cluster.has_logs() && !cluster.is_bootstrapping.get();
-    (has_peers && has_record).then_some("a start without the other initial members")
+    let checks_member_list = !cluster.has_logs() && !cluster.is_bootstrapping.get();
+    (has_peers && checks_member_list).then_some("a start without the other initial members")
 }
 
 /// Sometimes gives a start of `node` limits that differ from those of its peers or its last start.

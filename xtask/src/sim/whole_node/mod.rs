@@ -55,7 +55,7 @@ use std::{
 /// The virtual time within which the cluster must do anything once the faults have ended.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The pause between two looks at a condition that must come true.
+/// The polling interval for a condition that must become true.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Real files back the simulated disks. A seed usually has about ten open.

@@ -49,7 +49,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Until the faults end, runs random procedures that cause faults of `kinds`, and imitates some
-    /// of the `injected_kinds` kinds on emulated links. Returns the last backup.
+    /// of the `injected_kinds` on emulated links. Returns the last backup.
     pub(super) async fn run(
         &mut self,
         kinds: &[FaultKind],
@@ -76,14 +76,14 @@ impl<'a> Operator<'a> {
     async fn impair_links(&self, kinds: &[FaultKind]) -> Result<(), Violation> {
         let (cluster, members) = (self.cluster, self.cluster.members());
         let (node, peer) = (cluster.pick(&members), cluster.pick(&members));
-        let command = |kind: &FaultKind| match kind {
+        let command_for = |kind: &FaultKind| match kind {
             FaultKind::Cut => Some(format!("cut {peer} {}", cluster.pick(&["", "in", "out"]))),
             FaultKind::Isolate | FaultKind::Deaf | FaultKind::Mute => Some(kind.to_string()),
             FaultKind::Drop => Some(format!("loss {} 20%", cluster.pick(&["", "clients"]))),
             FaultKind::Dup => Some(format!("dup {peer} 0.5")),
             _ => None,
         };
-        let commands: Vec<_> = kinds.iter().filter_map(command).collect();
+        let commands: Vec<_> = kinds.iter().filter_map(command_for).collect();
         if commands.is_empty() {
             return Ok(());
         }
@@ -475,8 +475,8 @@ impl<'a> Operator<'a> {
                 cluster.signal(node, Signal::RestartGroup(group, downtime));
             }
             _ => {
-                let group = cluster.operator()?.group(group);
-                if group
+                let group_client = cluster.operator()?.group(group);
+                if group_client
                     .transfer_leadership(Some(node), COMMAND_TIMEOUT)
                     .await
                     .is_ok()
@@ -521,8 +521,8 @@ impl<'a> Operator<'a> {
         }
         let command = BackupCommand::draw(cluster, cluster.pick(&[0, 1]));
         let started_at = self.history.now(cluster);
-        let command = async |client| command.run(&client, |_| {}).await;
-        let file = self.retry_until_success("backup", command).await?;
+        let take_backup = async |client| command.run(&client, |_| {}).await;
+        let file = self.retry_until_success("backup", take_backup).await?;
         let interval = (started_at, self.history.now(cluster));
         self.backup = Some(TakenBackup { file, interval });
         cluster.count_procedure("backup");

@@ -20,7 +20,7 @@ use std::{rc::Rc, time::Duration};
 
 /// With fewer `--operations` than this, the default, no run is long.
 const LONG_RUN_OPERATIONS_MIN: u64 = 200;
-/// A long run ends after this many calm phases even if it is not deep yet.
+/// A long run ends after this many calm phases even if its history is still short.
 const CALM_PHASES_MAX: usize = 8;
 const CALM_PHASE_DURATION: Duration = Duration::from_millis(1500);
 /// The delay of a full queue on a link of limited bandwidth.
@@ -56,7 +56,7 @@ pub(super) async fn run(
                 false => clients::run(cluster, history, operations, duration).await,
             }
         };
-        let load = async {
+        let load_with_faults = async {
             let injection = async {
                 world.inject_random_faults(&injected_faults, duration).await;
                 // With shorter timeouts, nodes only warn, so the slow link is a fault that must end.
@@ -70,7 +70,7 @@ pub(super) async fn run(
             await_bootstrap(cluster).await?;
             operator.run(&operator_faults, &injected_faults).await
         };
-        let ((), backup) = try_join(load, operate).await?;
+        let ((), backup) = try_join(load_with_faults, operate).await?;
         world.heal();
         monitoring::wait_until_ready(cluster).await?;
         Ok::<_, Violation>(backup)
@@ -121,7 +121,7 @@ pub(super) async fn run(
     Ok(backup)
 }
 
-/// Unnamed disks need all initial members once, so the operator changes nothing before that.
+/// Without configured disk IDs, bootstrap needs all initial members, so the operator waits for it.
 async fn await_bootstrap(cluster: &Cluster) -> Result<(), Violation> {
     if cluster.is_bootstrapping.get() {
         monitoring::wait_until_ready(cluster).await?;

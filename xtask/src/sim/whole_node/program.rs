@@ -180,10 +180,10 @@ impl<A: Runnable> NodeProgram<A> {
                 vec![(self.starter.start_single)(cluster, settings).await?],
             ));
         }
-        let mut host = cluster.dir.host_settings(node)?;
-        (host.nodes, host.listen) = (cluster.addresses(), settings.listen);
-        (host.limits, host.link) = (settings.limits, settings.link);
-        let host = cluster.dir.start_host(host).await?;
+        let mut host_settings = cluster.dir.host_settings(node)?;
+        (host_settings.nodes, host_settings.listen) = (cluster.addresses(), settings.listen);
+        (host_settings.limits, host_settings.link) = (settings.limits, settings.link);
+        let host = cluster.dir.start_host(host_settings).await?;
         let mut replicas = Vec::new();
         for group in cluster.groups() {
             replicas.push(self.start_hosted(cluster, &host, group).await?);
@@ -313,8 +313,8 @@ impl<A: Runnable> NodeProgram<A> {
             let exit_result = timeout(Duration::from_secs(10), replicas[0].wait()).await;
             exit_result.map_err(|_| accepted_mistake)??;
         }
-        let (sender, mut signals) = mpsc::unbounded_channel();
-        cluster.signals.borrow_mut().insert(id, sender);
+        let (signal_tx, mut signal_rx) = mpsc::unbounded_channel();
+        cluster.signals.borrow_mut().insert(id, signal_tx);
         let leader_epoch = Rc::new(Cell::new(None));
         let reported_epoch = Rc::clone(&leader_epoch);
         process.report_leadership(move || reported_epoch.get());
@@ -326,7 +326,7 @@ impl<A: Runnable> NodeProgram<A> {
                     return Err("a replica has stopped by itself".into());
                 }
                 () = process.terminated() => break,
-                signal = signals.recv() => signal,
+                signal = signal_rx.recv() => signal,
                 _ = poll_timer.tick() => None,
             };
             let status = replicas[0].node().status();

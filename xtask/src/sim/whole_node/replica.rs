@@ -66,7 +66,9 @@ struct StateFile {
 
 impl StateFile {
     fn is_foreign(&self, disk: Option<DiskId>) -> bool {
-        self.owner.as_ref().is_some_and(|(_, owner)| *owner != disk)
+        self.owner
+            .as_ref()
+            .is_some_and(|(_, owner_disk)| *owner_disk != disk)
     }
 }
 
@@ -90,7 +92,7 @@ impl StateMachine for Store {
             _ => state.data.apply(index, command),
         };
         let entry = (consensus_core::digest(&command), result.clone(), node);
-        let first = history
+        let first_entry = history
             .entries
             .entry(index)
             .or_insert(entry.clone())
@@ -107,15 +109,16 @@ impl StateMachine for Store {
         } else if index <= last_applied {
             let detail = format!("node {node} applies {index} after {last_applied}");
             history.report_violation("equal_replicas", detail);
-        } else if (entry.0, entry.1) != (first.0, first.1) {
-            let first = first.2;
-            let detail = format!("nodes {first} and {node} differ in command or result at {index}");
+        } else if (entry.0, entry.1) != (first_entry.0, first_entry.1) {
+            let first_node = first_entry.2;
+            let detail =
+                format!("nodes {first_node} and {node} differ in command or result at {index}");
             history.report_violation("equal_replicas", detail);
         }
         result
     }
 
-    /// That of the built-in service, whose wrong starts must be rejected for their own mistake.
+    /// The built-in service's name, so that a misconfigured start is not rejected merely for the name.
     fn application_name(&self) -> &'static str {
         lock(&self.state).data.application_name()
     }

@@ -35,7 +35,7 @@ pub(crate) struct SmallVolumeNode {
     id: NodeId,
     members: Vec<NodeId>,
     hosted_groups: Option<u16>,
-    /// The number of starts, and below, of the successful ones.
+    /// The number of starts, including failed ones.
     start_attempts: Cell<u64>,
     successful_starts: Cell<u64>,
 }

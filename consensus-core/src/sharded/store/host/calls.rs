@@ -20,8 +20,8 @@ pub(super) struct RequestDeduplicator {
 impl RequestDeduplicator {
     /// Records request `id`, and returns whether it is the newest for `call`.
     pub(super) fn admit(&mut self, call: u64, id: u64) -> bool {
-        let newest_request_by_call = self.newest_request_by_call.get(&call).copied();
-        if Some(id) <= self.evicted_through.max(newest_request_by_call) {
+        let newest_id = self.newest_request_by_call.get(&call).copied();
+        if Some(id) <= self.evicted_through.max(newest_id) {
             return false;
         }
         if let Some(previous_id) = self.newest_request_by_call.insert(call, id) {

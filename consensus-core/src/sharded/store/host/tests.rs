@@ -116,11 +116,11 @@ fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
     let mut requests = Vec::new();
     hosted_shard.on_event(started, &mut requests);
     hosted_shard.on_event(ended, &mut requests);
-    let response = requests.iter().find_map(|request| match request {
+    let replied_id = requests.iter().find_map(|request| match request {
         Request::Answer { id, .. } => Some(*id),
         _ => None,
     });
-    assert_eq!(response, Some(retry_id));
+    assert_eq!(replied_id, Some(retry_id));
 }
 
 /// A machine with another number of shards routes keys differently.

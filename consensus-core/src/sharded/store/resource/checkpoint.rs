@@ -24,7 +24,7 @@ pub(super) struct Encoder {
     item_count: u64,
     /// The greatest key that is encoded.
     cursor: Option<Bytes>,
-    /// The store's `log_bytes_at_last_step` at the last step.
+    /// The store's `bytes_since_checkpoint` at the last step.
     log_bytes_at_last_step: usize,
 }
 
@@ -43,10 +43,10 @@ impl Encoder {
     }
 
     fn into_bytes(mut self) -> Bytes {
-        let mut item_count = Vec::new();
-        self.item_count.put(&mut item_count);
-        let start = COUNT_BYTES - item_count.len();
-        self.buffer[start..COUNT_BYTES].copy_from_slice(&item_count);
+        let mut encoded_count = Vec::new();
+        self.item_count.put(&mut encoded_count);
+        let start = COUNT_BYTES - encoded_count.len();
+        self.buffer[start..COUNT_BYTES].copy_from_slice(&encoded_count);
         self.buffer.shrink_to_fit();
         Bytes::from(self.buffer).slice(start..)
     }
@@ -64,7 +64,7 @@ impl Store {
 
     /// Whether to begin a checkpoint, if this is number `shard` of `shards`.
     pub(in super::super) fn is_checkpoint_due(&self, shard: u16, shards: u16) -> bool {
-        let has_commits = self.applied.len() >= self.checkpoint_every
+        let has_enough_commits = self.applied.len() >= self.checkpoint_every
             || self.bytes_since_checkpoint >= CHECKPOINT_BYTES;
         // A checkpoint frees only the log that later commits have made obsolete. While commits add
         // keys, it would be about as large as the log that it replaces.
@@ -75,7 +75,7 @@ impl Store {
         if growth::default_log_bytes_before_rewrite(self.last_checkpoint_bytes) == 0 {
             interval = interval / usize::from(shards) * usize::from(shard);
         }
-        has_commits
+        has_enough_commits
             && obsolete_bytes >= interval
             && self.bytes_since_checkpoint >= self.postponed_until_bytes
     }

@@ -47,7 +47,7 @@ fn commit(store: &mut Store, sequence: u64) {
     store.commit(transaction(sequence), redo, &mut Votes::new());
 }
 
-/// Their results pin old values in memory.
+/// The results of locked reads pin old values in memory.
 #[test]
 fn only_recent_locked_reads_are_retained() {
     let mut store = empty_store(usize::MAX);
@@ -73,7 +73,7 @@ fn only_recent_locked_reads_are_retained() {
         store
             .locked_reads
             .iter()
-            .map(|seen| seen.owner)
+            .map(|locked_read| locked_read.owner)
             .collect::<Vec<_>>()
     };
     let (read, write) = (
@@ -128,13 +128,13 @@ fn a_stored_item_does_not_pin_its_source_buffer() {
         put(&keys[0], alloc::vec![7; 1 << 20]),
         put(&keys[1], alloc::vec![7; 5_000]),
     ];
-    let first = prepare_steps(&mut store, 1, steps);
-    store.commit(transaction(1), first.clone(), &mut Votes::new());
+    let put_redo = prepare_steps(&mut store, 1, steps);
+    store.commit(transaction(1), put_redo.clone(), &mut Votes::new());
     let key = keys[0].clone();
     let steps = alloc::vec![Step::Delete { key }];
-    let second = prepare_steps(&mut store, 2, steps);
-    store.commit(transaction(2), second, &mut Votes::new());
-    assert!(first.is_unique());
+    let delete_redo = prepare_steps(&mut store, 2, steps);
+    store.commit(transaction(2), delete_redo, &mut Votes::new());
+    assert!(put_redo.is_unique());
 
     let state = store.checkpoint().expect("one is due");
     let mut restored = empty_store(usize::MAX);

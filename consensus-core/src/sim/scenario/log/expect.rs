@@ -80,8 +80,8 @@ impl LogWords {
     }
 
     fn is_waiting(&self, at_node: Option<NodeId>) -> bool {
-        let mut waiting = self.pending_requests.values();
-        waiting.any(|waiting| at_node.is_none_or(|at_node| at_node == *waiting))
+        let mut waiting_nodes = self.pending_requests.values();
+        waiting_nodes.any(|node| at_node.is_none_or(|at_node| at_node == *node))
     }
 
     fn expect_committed(
@@ -120,7 +120,7 @@ impl LogWords {
         let reported = self.committed.iter().find(|((_, node), actual)| {
             matches_text(actual, text) && at_node.is_none_or(|at_node| at_node == *node)
         });
-        reported.map(|(index, _)| *index)
+        reported.map(|(key, _)| *key)
     }
 
     fn expect_leader(
@@ -176,9 +176,9 @@ impl LogWords {
             .find_committed(target, None)
             .ok_or("nobody was told that")?;
         match self.read_indexes.get(&node) {
-            Some(read) if *read >= log_index => Ok(()),
-            Some(read) => Err(format!(
-                "it reads at {read}, and {target} stands at {log_index}"
+            Some(read_index) if *read_index >= log_index => Ok(()),
+            Some(read_index) => Err(format!(
+                "it reads at {read_index}, and {target} stands at {log_index}"
             )),
             None => Err("it was told nothing".to_string()),
         }

@@ -156,11 +156,11 @@ impl LogWords {
         if word != "leader" {
             return parse_node(word);
         }
-        let claims_leadership = |(node, (epoch, leader)): (&NodeId, &(Epoch, Option<NodeId>))| {
+        let leadership_claim = |(node, (epoch, leader)): (&NodeId, &(Epoch, Option<NodeId>))| {
             (*leader == Some(*node)).then_some((*epoch, *node))
         };
-        let last_committed_runs = self.leaders.iter().filter_map(claims_leadership).max();
-        last_committed_runs
+        let newest_claim = self.leaders.iter().filter_map(leadership_claim).max();
+        newest_claim
             .map(|(_, node)| node)
             .ok_or_else(|| "nobody was told that it leads".to_string())
     }
@@ -305,11 +305,11 @@ where
             Event::SendSnapshot { to, manifest } => {
                 self.snapshots_to_send.insert((node, *to), manifest.index);
                 // A driver sends the manifest as the protocol has completed it.
-                let last_committed_runs = self.snapshots.get_mut(&node);
-                if let Some(last_committed_runs) = last_committed_runs
-                    .filter(|last_committed_runs| last_committed_runs.id == manifest.id)
+                let stored_manifest = self.snapshots.get_mut(&node);
+                if let Some(stored_manifest) =
+                    stored_manifest.filter(|stored_manifest| stored_manifest.id == manifest.id)
                 {
-                    last_committed_runs.clone_from(manifest);
+                    stored_manifest.clone_from(manifest);
                 }
             }
             Event::Rejected { token, reason } => {
@@ -324,8 +324,7 @@ where
     }
 
     fn crashed(&mut self, node: NodeId) {
-        self.pending_requests
-            .retain(|_, pending_requests| *pending_requests != node);
+        self.pending_requests.retain(|_, at_node| *at_node != node);
         self.leaders.remove(&node);
         self.last_committed_runs.remove(&node);
         self.read_indexes.remove(&node);

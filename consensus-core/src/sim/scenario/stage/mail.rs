@@ -86,10 +86,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             .ok_or_else(|| format!("message {id} is not in flight"))
     }
 
-    pub(super) fn act_on_message(&mut self, verb: MessageAction, id: u64) -> Result<(), String> {
+    pub(super) fn act_on_message(&mut self, action: MessageAction, id: u64) -> Result<(), String> {
         let slot = self.slot_by_id(id)?;
         self.held_ids.retain(|held_id| *held_id != id);
-        match verb {
+        match action {
             MessageAction::Deliver => self.deliver(slot)?,
             MessageAction::Drop => self.drop_message(slot),
             MessageAction::Duplicate => self.world.typed.duplicate_packet(slot),
@@ -102,11 +102,11 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     pub(super) fn act_on_matching(
         &mut self,
-        verb: MessageAction,
+        action: MessageAction,
         pattern: &MessagePattern,
     ) -> Result<(), String> {
         self.validate_pattern(pattern)?;
-        match verb {
+        match action {
             MessageAction::Hold => self.held_patterns.push(pattern.clone()),
             MessageAction::Release => {
                 let count_before = self.held_patterns.len();
@@ -170,14 +170,14 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// Delivers a message that no step names, or drops it if its link is cut.
     pub(super) fn deliver_if_open(&mut self, slot: u32) -> Result<(), String> {
-        let endpoints = self
+        let in_flight_entry = self
             .world
             .typed
             .in_flight()
             .into_iter()
             .find(|(other_slot, _)| *other_slot == slot);
         let endpoints =
-            endpoints.map(|(_, packet)| (usize::from(packet.from), usize::from(packet.to)));
+            in_flight_entry.map(|(_, packet)| (usize::from(packet.from), usize::from(packet.to)));
         match endpoints {
             Some((from, to)) if !self.world.network.is_open(from, to) => self.drop_message(slot),
             _ => self.deliver(slot)?,

@@ -143,7 +143,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         world.hooks.watch = watch;
         world.quiesce_after = quiesce_after;
         world.trace_event(None, || What::Note(line.to_string()));
-        let mut stage = Self {
+        let mut cluster = Self {
             world,
             vocabulary: W::default(),
             timing: Timing::new(usize::from(count)),
@@ -155,10 +155,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             is_ended: false,
         };
         for node_index in 0..usize::from(count) {
-            stage.world.start(node_index).map_err(|e| e.to_string())?;
+            cluster.world.start(node_index).map_err(|e| e.to_string())?;
         }
-        stage.settle()?;
-        Ok(stage)
+        cluster.settle()?;
+        Ok(cluster)
     }
 
     pub(super) fn transcript(&self, title: &str) -> Transcript {
@@ -210,10 +210,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 return Err("there are nodes already".to_string());
             }
             Step::Disk {
-                targets: who,
+                targets: selector,
                 sync_mode,
             } => {
-                for node_index in self.node_indexes(who)? {
+                for node_index in self.node_indexes(selector)? {
                     self.timing.sync_modes[node_index] = sync_mode;
                 }
             }

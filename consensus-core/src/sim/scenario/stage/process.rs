@@ -76,13 +76,15 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         let Some(process) = &mut self.world.typed.processes[node_index] else {
             return Err("it is down".to_string());
         };
-        let pending: Vec<_> = process.timers.iter().map(|(_, timer)| timer).collect();
-        let matching_timer = pending
+        let pending_timers: Vec<_> = process.timers.iter().map(|(_, timer)| timer).collect();
+        let matching_timer = pending_timers
             .iter()
             .find(|pending| format!("{pending:?}").starts_with(timer))
             .copied();
         let Some(matching_timer) = matching_timer else {
-            return Err(format!("no such timer is set; the timers are {pending:?}"));
+            return Err(format!(
+                "no such timer is set; the timers are {pending_timers:?}"
+            ));
         };
         process.timers.cancel(matching_timer);
         self.input(node_index, Input::Timer(matching_timer))
@@ -136,15 +138,15 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// Runs freely. Returns true once no request is pending and nothing is in flight.
     pub(super) fn run_until_converged(&mut self) -> Result<bool, String> {
-        self.run_until(|stage| {
-            stage.vocabulary.waiting() == 0 && stage.deliverable_slots().is_empty()
+        self.run_until(|cluster| {
+            cluster.vocabulary.waiting() == 0 && cluster.deliverable_slots().is_empty()
         })
     }
 
     /// Runs freely until the expectation holds.
     pub(super) fn run_until_expected(&mut self, expectation: &Expect) -> Result<(), String> {
         self.validate_expectation(expectation)?;
-        if self.run_until(|stage| stage.check_expectation(expectation).is_ok())? {
+        if self.run_until(|cluster| cluster.check_expectation(expectation).is_ok())? {
             return Ok(());
         }
         let reason = self
@@ -157,9 +159,9 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     /// Runs freely for `duration`.
     pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), String> {
         let end = self.world.now() + duration;
-        let has_elapsed = |stage: &mut Self| {
-            let next = stage.next_timer().map(|(deadline, _)| deadline);
-            stage.deliverable_slots().is_empty() && next.is_none_or(|deadline| deadline > end)
+        let has_elapsed = |cluster: &mut Self| {
+            let next = cluster.next_timer().map(|(deadline, _)| deadline);
+            cluster.deliverable_slots().is_empty() && next.is_none_or(|deadline| deadline > end)
         };
         if !self.run_until(has_elapsed)? {
             return Err(self.describe_pending_work());

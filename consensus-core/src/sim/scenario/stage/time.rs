@@ -46,9 +46,9 @@ impl Timing {
 
     /// Makes manually controlled disks sync on their own again, and stops message loss.
     pub(super) fn heal(&mut self) {
-        for disk in &mut self.sync_modes {
-            if *disk == SyncMode::Manual {
-                *disk = SyncMode::Immediate;
+        for sync_mode in &mut self.sync_modes {
+            if *sync_mode == SyncMode::Manual {
+                *sync_mode = SyncMode::Immediate;
             }
         }
         self.links.iter_mut().for_each(|link| link.1 = Rate(0));
@@ -98,9 +98,9 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             .iter()
             .rev()
             .find(|(id, _)| *id == packet.id);
-        let sent = release.map_or(packet.sent_at, |(_, sent_at)| *sent_at);
+        let departed_at = release.map_or(packet.sent_at, |(_, released_at)| *released_at);
         let (duration, _) = self.timing.link(packet.from.into(), packet.to.into());
-        sent + self.timing.jittered(duration, purpose::NETWORK, packet.id)
+        departed_at + self.timing.jittered(duration, purpose::NETWORK, packet.id)
     }
 
     fn next_due(&self) -> Option<(u64, NextEvent)> {
@@ -116,10 +116,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 NextEvent::Arrival(packet.id, slot),
             )
         });
-        let timers = self.next_timer();
-        let timers =
-            timers.map(|(due_at, node_index)| (due_at.as_nanos(), NextEvent::Timer(node_index)));
-        syncs.chain(arrivals).chain(timers).min()
+        let next_timer = self.next_timer();
+        let next_timer = next_timer
+            .map(|(due_at, node_index)| (due_at.as_nanos(), NextEvent::Timer(node_index)));
+        syncs.chain(arrivals).chain(next_timer).min()
     }
 
     /// The time until the next event, or `None` if there is none.

@@ -10,7 +10,7 @@ const FRAME_HEADER_BYTES: usize = 28;
 const SEAL_ENTRY_BYTES: usize = 12;
 
 /// The initial checksum value for the write group at `offset`.
-fn start(seed: u32, offset: u64, sequence: u64) -> u32 {
+fn initial_group_crc(seed: u32, offset: u64, sequence: u64) -> u32 {
     let crc = crc32c::crc32c_append(seed, &offset.to_le_bytes());
     crc32c::crc32c_append(crc, &sequence.to_le_bytes())
 }
@@ -71,15 +71,11 @@ impl EncodedGroup<'_> {
         let end_offsets = self.large_appends.iter().map(|(position, _)| *position);
         let inline = start_offsets.zip(end_offsets.chain([self.bytes.len()]));
         let inline = inline.map(|(begin, end)| &self.bytes[begin..end]);
-        let large_appends = self
-            .large_appends
-            .iter()
-            .map(|(_, large_appends)| Some(large_appends));
+        let large_appends = self.large_appends.iter().map(|(_, append)| Some(append));
         inline
             .zip(large_appends.chain([None]))
-            .flat_map(|(inline, large_appends)| {
-                core::iter::once(inline)
-                    .chain(large_appends.into_iter().flat_map(LargeAppend::pieces))
+            .flat_map(|(inline, append)| {
+                core::iter::once(inline).chain(append.into_iter().flat_map(LargeAppend::pieces))
             })
     }
 
@@ -90,30 +86,30 @@ impl EncodedGroup<'_> {
 }
 
 impl GroupBuffer {
-    /// Starts a write group after an acknowledged one. `seal_count` has the newest LSN of each protocol
+    /// Starts a write group after an acknowledged one. `sealed_lsns` has the newest LSN of each protocol
     /// group in that previous write group.
-    pub(in super::super) fn start(&mut self, seal_count: &[(GroupId, Lsn)]) {
+    pub(in super::super) fn start(&mut self, sealed_lsns: &[(GroupId, Lsn)]) {
         self.bytes.clear();
         self.large_appends.clear();
         self.copied_buffers.clear();
         self.bytes.resize(GROUP_HEADER_BYTES, 0);
-        for (group, lsn) in seal_count {
+        for (group, lsn) in sealed_lsns {
             self.bytes.extend_from_slice(&group.0.to_le_bytes());
             self.bytes.extend_from_slice(&lsn.0.to_le_bytes());
         }
-        self.seal_count = seal_count.len() as u32;
+        self.seal_count = sealed_lsns.len() as u32;
         self.frame_count = 0;
         self.inline_len = self.bytes.len();
     }
 
     /// The current length in bytes.
     pub(in super::super) fn length(&self) -> u64 {
-        let large_appends: usize = self
+        let large_bytes: usize = self
             .large_appends
             .iter()
-            .map(|(_, large_appends)| large_appends.bytes())
+            .map(|(_, append)| append.bytes())
             .sum();
-        (self.inline_len + large_appends) as u64
+        (self.inline_len + large_bytes) as u64
     }
 
     /// The encoded size of an append of `count` records with `bytes` in total.
@@ -165,11 +161,11 @@ impl GroupBuffer {
     pub(in super::super) fn recycle(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.bytes.clear();
         self.inline_len = 0;
-        let large_appends = self
+        let large_buffers = self
             .large_appends
             .drain(..)
-            .map(|(_, large_appends)| large_appends.buffer);
-        large_appends.chain(self.copied_buffers.drain(..))
+            .map(|(_, append)| append.buffer);
+        large_buffers.chain(self.copied_buffers.drain(..))
     }
 
     /// Fills in all checksums for this location. May be called again for a different location.
@@ -182,7 +178,7 @@ impl GroupBuffer {
     ) -> EncodedGroup<'_> {
         let length = self.length();
         self.bytes.truncate(self.inline_len);
-        let mut tail_crc = start(seed, offset, sequence);
+        let mut tail_crc = initial_group_crc(seed, offset, sequence);
         let mut large_appends = self.large_appends.iter().peekable();
         let mut position = GROUP_HEADER_BYTES + SEAL_ENTRY_BYTES * self.seal_count as usize;
         while position < self.inline_len {
@@ -208,8 +204,10 @@ impl GroupBuffer {
         self.bytes[28..32].copy_from_slice(&self.frame_count.to_le_bytes());
         self.bytes[32..36].copy_from_slice(&self.seal_count.to_le_bytes());
         let header_len = GROUP_HEADER_BYTES + SEAL_ENTRY_BYTES * self.seal_count as usize;
-        let chain_crc =
-            crc32c::crc32c_append(start(seed, offset, sequence), &self.bytes[4..header_len]);
+        let chain_crc = crc32c::crc32c_append(
+            initial_group_crc(seed, offset, sequence),
+            &self.bytes[4..header_len],
+        );
         self.bytes[..4].copy_from_slice(&chain_crc.to_le_bytes());
         self.bytes.resize(
             self.inline_len + (align_to_sector(length) - length) as usize,
@@ -238,7 +236,7 @@ impl GroupBuffer {
             + FRAME_HEADER_BYTES
             + u32_at(&self.bytes, GROUP_HEADER_BYTES + 4) as usize;
         change(&mut self.bytes);
-        let initial_crc = start(seed, offset, u64_at(&self.bytes, 8));
+        let initial_crc = initial_group_crc(seed, offset, u64_at(&self.bytes, 8));
         let body_len = u32_at(&self.bytes, GROUP_HEADER_BYTES + 4) as usize;
         let end = (GROUP_HEADER_BYTES + FRAME_HEADER_BYTES).saturating_add(body_len);
         let end = if end > self.bytes.len() {
@@ -266,7 +264,7 @@ pub(in super::super) struct GroupHeader {
     /// Including the header, excluding padding.
     pub(in super::super) length: u64,
     pub(in super::super) previous_crc: u32,
-    pub(in super::super) frames: u32,
+    pub(in super::super) frame_count: u32,
     pub(in super::super) sealed_lsns: Vec<(GroupId, Lsn)>,
     pub(in super::super) chain_crc: u32,
     tail_crc: u32,
@@ -298,7 +296,7 @@ impl GroupHeader {
         }
         let header_len = GROUP_HEADER_BYTES + SEAL_ENTRY_BYTES * seal_count;
         let sequence = u64_at(bytes, 8);
-        let initial_crc = start(seed, offset, sequence);
+        let initial_crc = initial_group_crc(seed, offset, sequence);
         let chain_crc = u32_at(bytes, 0);
         if crc32c::crc32c_append(initial_crc, &bytes[4..header_len]) != chain_crc {
             return Err(Flaw::Corrupt("the checksum of a group's header is wrong"));
@@ -311,7 +309,7 @@ impl GroupHeader {
             sequence,
             length,
             previous_crc: u32_at(bytes, 24),
-            frames: u32_at(bytes, 28),
+            frame_count: u32_at(bytes, 28),
             sealed_lsns: bytes[GROUP_HEADER_BYTES..header_len]
                 .chunks_exact(SEAL_ENTRY_BYTES)
                 .map(|entry| (GroupId(u32_at(entry, 0)), Lsn(u64_at(entry, 4))))
@@ -335,7 +333,7 @@ impl GroupHeader {
         let length = self.length as usize;
         let mut tail_crc = self.initial_crc;
         let mut position = self.header_len;
-        for _ in 0..self.frames {
+        for _ in 0..self.frame_count {
             if length - position < FRAME_HEADER_BYTES {
                 return Err(Flaw::InvalidContent(
                     "a group has fewer frames than it says",

@@ -33,8 +33,8 @@ async fn remove(operator: &Client, node: NodeId) {
             }
         }
     };
-    let removal = tokio::time::timeout(2 * TIMEOUT, removal).await;
-    assert!(removal.is_ok(), "node {node} is never removed");
+    let result = tokio::time::timeout(2 * TIMEOUT, removal).await;
+    assert!(result.is_ok(), "node {node} is never removed");
 }
 
 /// A client learns the members and the leader from the group, even if the leader joined later and

@@ -39,8 +39,8 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         .unwrap();
     let mut put = async || {
         let (key, value) = (Bytes::from("key"), Bytes::from("value"));
-        let result = session.call(kv::encode(&Operation::Put { key, value }));
-        result.await.unwrap();
+        let call = session.call(kv::encode(&Operation::Put { key, value }));
+        call.await.unwrap();
     };
     let mut min_extra_wait = Duration::MAX;
     for _ in 0..10 {

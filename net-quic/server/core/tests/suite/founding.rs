@@ -104,7 +104,7 @@ async fn the_initial_members_of_a_node_that_has_written_nothing_may_be_changed()
     group.elect_and_stop(&[1, 2, 3]).await;
 }
 
-/// Whether node 2 rejects the disk of node 3, and the two elect no leader.
+/// Asserts that node 2 rejects the disk of node 3, and the two elect no leader.
 async fn assert_disk_rejected(node_2: RunningNode<Raft>, node_3: RunningNode<Raft>) {
     until("the blank disk is rejected", || {
         node_2.stats().count(Counter::OtherDisk) > 1

@@ -68,9 +68,11 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
                     .iter()
                     .find(|(name, _)| *name == "applied")
             };
-            let is_applying = applied_count(4)
-                .zip(applied_count(2))
-                .is_some_and(|(four, two)| four.1 > 0 && four.1 + 5000 > two.1);
+            let is_applying = applied_count(4).zip(applied_count(2)).is_some_and(
+                |(applied_at_4, applied_at_2)| {
+                    applied_at_4.1 > 0 && applied_at_4.1 + 5000 > applied_at_2.1
+                },
+            );
             let membership = group.nodes[&4].group();
             is_applying && membership.is_some_and(|membership| membership.is_voter(NodeId(4)))
         },
@@ -93,7 +95,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
         let mut nodes = group.nodes.values();
         nodes.all(|node| {
             node.group()
-                .is_some_and(|group| group.member(leader).is_none())
+                .is_some_and(|known_membership| known_membership.member(leader).is_none())
         })
     })
     .await;
@@ -179,20 +181,22 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
         .filter(|_| names_disk)
         .unwrap_or_default();
     let member = net_quic::member(NodeId(2), disk, address);
-    let index = group.readmit(member.clone()).await;
+    let admission_index = group.readmit(member.clone()).await;
     // Adding the node again fails, because it is now a member.
     let duplicate_add = operator.add_learner(member, TIMEOUT).await;
     assert_eq!(duplicate_add, Err(ManageError::Impossible));
-    group.join(2, Joins::Again(index), Some(address)).await;
+    group
+        .join(2, Joins::Again(admission_index), Some(address))
+        .await;
     group.promote(2).await;
 
     until("everybody knows the new disk", || {
         let membership = group.nodes[&1].group();
-        let membership = membership.filter(|membership| membership.index > index);
+        let membership = membership.filter(|membership| membership.index > admission_index);
         membership.is_some_and(|membership| {
             membership
                 .member(NodeId(2))
-                .is_some_and(|two| two.disk == disk)
+                .is_some_and(|node_2| node_2.disk == disk)
         })
     })
     .await;
@@ -200,7 +204,9 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
     load.wait_for_operations(50).await;
     // The node is also accepted after a restart, because its log now contains its membership.
     group.stop(2).await;
-    group.join(2, Joins::Again(index), Some(address)).await;
+    group
+        .join(2, Joins::Again(admission_index), Some(address))
+        .await;
     load.wait_for_operations(50).await;
     load.stop_and_check().await;
 }
@@ -225,20 +231,20 @@ async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
-    let (second, address) = (NodeId(2), group.initial_members[&NodeId(2)]);
+    let (node_2, address) = (NodeId(2), group.initial_members[&NodeId(2)]);
     until("the first node has kept the disk of the second", || {
         let bootstrap_record =
             Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
         bootstrap_record
-            .is_some_and(|bootstrap_record| bootstrap_record.disks.contains_key(&second))
+            .is_some_and(|bootstrap_record| bootstrap_record.disks.contains_key(&node_2))
     })
     .await;
     group.make_leader(3).await;
     group.stop(2).await;
     fs::remove_dir_all(group.directory.data(NodeId(2))).unwrap();
     group.format(2);
-    let any_disk = net_quic::member(second, DiskId::default(), address);
-    let admission_index = group.readmit(any_disk).await;
+    let member_with_any_disk = net_quic::member(node_2, DiskId::default(), address);
+    let admission_index = group.readmit(member_with_any_disk).await;
 
     let link = LinkControl::new(1);
     link.command("cut 1").unwrap();
@@ -250,14 +256,14 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
     // A busy machine may have made the first node the leader, which cannot reach the second.
     let knows_promotion = |node: u16| {
         let membership = group.nodes[&node].group();
-        membership.is_some_and(|membership| membership.is_settled && membership.is_voter(second))
+        membership.is_some_and(|membership| membership.is_settled && membership.is_voter(node_2))
     };
     for _ in 0..30 {
         if knows_promotion(3) {
             break;
         }
         group.make_leader(3).await;
-        let _ = group.operator.promote(second, TIMEOUT / 30).await;
+        let _ = group.operator.promote(node_2, TIMEOUT / 30).await;
     }
     until("the first node knows that the second votes", || {
         knows_promotion(1)

@@ -41,10 +41,10 @@ impl StateMachine for CommandCounter {
 async fn start<A: LogProtocol>(
     cluster: &TestDir,
     id: u16,
-    count: &CommandCounter,
+    counter: &CommandCounter,
 ) -> ReplicaNode<A> {
     until_port_free(cluster.address(NodeId(id))).await;
-    cluster.start(NodeId(id), count.clone()).await.unwrap()
+    cluster.start(NodeId(id), counter.clone()).await.unwrap()
 }
 
 async fn wait_until_ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
@@ -52,20 +52,20 @@ async fn wait_until_ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {
     ready.expect("it waits for ever").expect("it runs")
 }
 
-/// A service that opens its port when its node is ready gets no command before.
+/// Readiness must need no command: a service may open its port only once it is ready.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_multi_paxos_are_ready_without_a_client() {
     let cluster = TestDir::new(3);
-    let count = CommandCounter::default();
+    let counter = CommandCounter::default();
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(start::<MultiPaxos>(&cluster, id, &count).await);
+        nodes.push(start::<MultiPaxos>(&cluster, id, &counter).await);
     }
     for node in &nodes {
         let progress = wait_until_ready(node).await;
         assert_eq!(progress.epoch, progress.leadership.epoch);
     }
-    assert_eq!(count.0.load(SeqCst), 0, "the state machine sees nothing");
+    assert_eq!(counter.0.load(SeqCst), 0, "the state machine sees nothing");
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -92,8 +92,8 @@ async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
     for _ in 0..200 {
         session.call(vec![b'w'; 10_000]).await.unwrap();
     }
-    let count = CommandCounter::default();
-    let restarted = start::<Raft>(&cluster, id, &count).await;
+    let counter = CommandCounter::default();
+    let restarted = start::<Raft>(&cluster, id, &counter).await;
     wait_until_ready(&restarted).await;
-    assert_eq!(count.0.load(SeqCst), 201);
+    assert_eq!(counter.0.load(SeqCst), 201);
 }

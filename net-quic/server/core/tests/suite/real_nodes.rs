@@ -95,7 +95,7 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
     let restarted = start::<A>(&directory, 2).await;
     assert_eq!(restarted.boot().0, 2);
     nodes.insert(2, restarted);
-    // With another node removed, everything from here on needs the restarted one.
+    // With another node stopped, everything from here on needs the restarted one.
     nodes.remove(&3).unwrap().shutdown().await.unwrap();
     let client = connect(exchange_addresses(nodes.values())).unwrap();
     assert_eq!(get(&client, 111, "first").await, "100");
@@ -180,8 +180,8 @@ async fn a_session_makes_no_transfer_twice() {
     transfer(&client, CLIENT, &mut 0, 1).await;
     // With a long attempt timeout, the session stays with the node that has responded, however busy
     // that node is.
-    let long_timeout = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
-    let mut session = client.session_with(long_timeout).await.unwrap();
+    let session_options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
+    let mut session = client.session_with(session_options).await.unwrap();
     link.command("loss clients 100%").unwrap();
     // Long enough for several attempts, if the session were to retry.
     session.patience = Duration::from_secs(4);
@@ -200,7 +200,7 @@ async fn a_session_makes_no_transfer_twice() {
     link.command("clear").unwrap();
     let retry_result = session.repeat(second_transfer).await;
     let expired = Refusal::SessionExpired;
-    assert!(matches!(&retry_result, Err(SessionError::Refused(why)) if *why == expired));
+    assert!(matches!(&retry_result, Err(SessionError::Refused(refusal)) if *refusal == expired));
     for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
         let node_holdings = holdings(&client, CLIENT, node).await;
         assert_eq!(node_holdings[0].delta, 2 * delta, "node {node}");

@@ -139,13 +139,13 @@ mod tests {
             memfd_create("full", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
         let mut sealed_file = fs::File::from(sealed_file);
         // The kernel splits a large write into several parts.
-        let old = vec![b'a'; 8 << 20];
-        sealed_file.write_all(&old).expect("there is room");
+        let old_contents = vec![b'a'; 8 << 20];
+        sealed_file.write_all(&old_contents).expect("there is room");
         fcntl_add_seals(&sealed_file, SealFlags::GROW).expect("it can be sealed");
         let file = PathBuf::from(format!("/proc/self/fd/{}", sealed_file.as_raw_fd()));
-        let longer = vec![b'b'; old.len() + 1];
+        let longer = vec![b'b'; old_contents.len() + 1];
         write_in_place(&file, &longer).expect_err("there is no room");
-        assert!(fs::read(&file).expect("it is there") == old);
+        assert!(fs::read(&file).expect("it is there") == old_contents);
         write_in_place(&file, &longer[..7]).expect("there is room");
         assert_eq!(fs::read(&file).expect("it is there"), longer[..7]);
     }

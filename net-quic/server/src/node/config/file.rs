@@ -129,8 +129,8 @@ impl Config {
         if self.supervisor.is_some() || !self.listen.ip().is_loopback() {
             return None;
         }
-        let file: toml::Table = toml::from_str(text).ok()?;
-        let listen: HostAddress = file.get("listen")?.as_str()?.parse().ok()?;
+        let table: toml::Table = toml::from_str(text).ok()?;
+        let listen: HostAddress = table.get("listen")?.as_str()?.parse().ok()?;
         let name = listen.name()?;
         let others = self.others();
         let remote_peer = others.values().find(|other| is_remote(other))?;
@@ -197,11 +197,11 @@ pub(super) fn describe_toml_error(message: &str, span: Option<Range<usize>>, tex
     let Some(preceding_text) = span.and_then(|span| text.get(..span.start)) else {
         return message;
     };
-    let index = preceding_text.matches('\n').count();
-    let advice = text.lines().nth(index).and_then(missing_quotes_hint);
+    let line_index = preceding_text.matches('\n').count();
+    let advice = text.lines().nth(line_index).and_then(missing_quotes_hint);
     format!(
         "line {}: {message}{}",
-        index + 1,
+        line_index + 1,
         advice.unwrap_or_default()
     )
 }

@@ -245,8 +245,8 @@ impl Config {
     /// The addresses of the nodes in the file. An initial member's address changes only in the
     /// files, so the group's log may still hold an older one.
     pub fn listed(&self) -> BTreeMap<NodeId, HostAddress> {
-        let hosts = self.peers.iter();
-        let hosts = hosts.filter_map(|peer| Some((NodeId(peer.node), peer.host().ok()?)));
+        let peers = self.peers.iter();
+        let hosts = peers.filter_map(|peer| Some((NodeId(peer.node), peer.host().ok()?)));
         hosts.collect()
     }
 
@@ -329,7 +329,8 @@ impl Config {
     /// How many nodes there are.
     pub fn nodes(&self) -> u16 {
         let peer_count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
-        self.supervisor.map_or(peer_count, |parent| parent.nodes)
+        self.supervisor
+            .map_or(peer_count, |supervisor| supervisor.nodes)
     }
 
     /// The durability setting in the library's terms.

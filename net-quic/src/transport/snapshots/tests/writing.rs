@@ -11,37 +11,37 @@ async fn no_snapshot_is_written_after_its_replica_stops() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let directory = |group: GroupId| dir.join(group.0.to_string());
-    let write_snapshot = |group, chunk: Box<dyn FnOnce() -> Bytes + Send>| {
+    let write_snapshot = |group, make_chunk: Box<dyn FnOnce() -> Bytes + Send>| {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), &directory(group), CLUSTER);
         let transfers =
             endpoint.enable_snapshot_transfers(group, store.unwrap(), SnapshotReports::default());
-        let chunks = Chunks::new(std::iter::once_with(chunk));
+        let chunks = Chunks::new(std::iter::once_with(make_chunk));
         SnapshotKeeperAdapter(Arc::clone(&transfers)).keep(manifest(), chunks);
         transfers
     };
     let (started_tx, mut started_rx) = mpsc::unbounded_channel();
     let (mut writers, mut release_senders) = (Vec::new(), Vec::new());
     for group in 1..=CONCURRENT_SNAPSHOTS_MAX {
-        let (started_tx, (release, release_rx)) =
+        let (started_tx, (release_tx, release_rx)) =
             (started_tx.clone(), std::sync::mpsc::channel::<()>());
-        let chunk = move || {
+        let make_chunk = move || {
             started_tx.send(()).unwrap();
             let _ = release_rx.recv();
             Bytes::new()
         };
-        writers.push(write_snapshot(GroupId(group as u32), Box::new(chunk)));
-        release_senders.push(release);
+        writers.push(write_snapshot(GroupId(group as u32), Box::new(make_chunk)));
+        release_senders.push(release_tx);
     }
     for _ in &writers {
         started_rx.recv().await.unwrap();
     }
     let (group_1, group_5) = (GroupId(1), GroupId(5));
     let (drop_guard, dropped) = oneshot::channel::<()>();
-    let chunk = move || {
+    let make_chunk = move || {
         drop(drop_guard);
         Bytes::new()
     };
-    let mut snapshot_saves = write_snapshot(group_5, Box::new(chunk))
+    let mut snapshot_saves = write_snapshot(group_5, Box::new(make_chunk))
         .last_save_error
         .subscribe();
     for group in [group_1, group_5] {
@@ -72,18 +72,18 @@ async fn start_hung_snapshots(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync:
     let (started_tx, mut started_rx) = mpsc::unbounded_channel();
     let mut release_senders = Vec::new();
     for group in 1..=CONCURRENT_SNAPSHOTS_MAX as u32 {
-        let (started_tx, (release, release_rx)) =
+        let (started_tx, (release_tx, release_rx)) =
             (started_tx.clone(), std::sync::mpsc::channel::<()>());
-        let chunk = move || {
+        let make_chunk = move || {
             started_tx.send(()).unwrap();
             let _ = release_rx.recv();
             Bytes::new()
         };
         let transfers = group_transfers_in(GroupId(group), &dir.join(group.to_string()), endpoint);
-        let chunks = Chunks::new(std::iter::once_with(chunk));
+        let chunks = Chunks::new(std::iter::once_with(make_chunk));
         SnapshotKeeperAdapter(transfers).keep(manifest(), chunks);
         started_rx.recv().await.unwrap();
-        release_senders.push(release);
+        release_senders.push(release_tx);
     }
     release_senders
 }
@@ -150,30 +150,30 @@ async fn a_late_writer_does_not_touch_the_file_of_the_next_incarnation() {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
         let transfers =
             endpoint.enable_snapshot_transfers(GroupId(0), store, SnapshotReports::default());
-        let (started_tx, (release, release_rx)) =
+        let (started_tx, (release_tx, release_rx)) =
             (started_tx.clone(), std::sync::mpsc::channel::<()>());
-        let chunk = move || {
+        let make_chunk = move || {
             started_tx.send(()).unwrap();
             let _ = release_rx.recv();
             Bytes::from_static(b"state")
         };
-        let chunks = Chunks::new(std::iter::once_with(chunk));
+        let chunks = Chunks::new(std::iter::once_with(make_chunk));
         SnapshotKeeperAdapter(Arc::clone(&transfers)).keep(manifest(), chunks);
         started_rx.recv().await.unwrap();
-        incarnations.push((transfers, release));
+        incarnations.push((transfers, release_tx));
     }
     let complete_files = || {
         let mut names = file_names(dir);
         names.retain(|name| name.ends_with(".snapshot"));
         names.len()
     };
-    for (index, (transfers, release)) in incarnations.into_iter().enumerate() {
+    for (index, (transfers, release_tx)) in incarnations.into_iter().enumerate() {
         if index == 0 {
             transfers.stop_writing();
         }
-        drop(release);
-        let stopped = Arc::clone(&transfers);
-        blocking(move || stopped.wait_until_written()).await;
+        drop(release_tx);
+        let writer = Arc::clone(&transfers);
+        blocking(move || writer.wait_until_written()).await;
         assert_eq!(complete_files(), index);
     }
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();

@@ -119,8 +119,9 @@ impl<A: LogProtocol> Group<A> {
 
     /// Readmits `member`, and returns the index of the entry that added it.
     pub(crate) async fn readmit(&self, member: Member) -> Index {
-        let entry = retry_change(async || self.operator.readmit(member.clone(), TIMEOUT).await);
-        entry.await.unwrap()
+        let readmission =
+            retry_change(async || self.operator.readmit(member.clone(), TIMEOUT).await);
+        readmission.await.unwrap()
     }
 
     /// Transfers leadership until this node leads.

@@ -71,11 +71,11 @@ impl Load {
 
     /// Waits until `count` more operations are done.
     pub(crate) async fn wait_for_operations(&self, count: u64) {
-        let mut completed_ops = self.completed_ops.subscribe();
-        let goal = *completed_ops.borrow() + count;
+        let mut completed_ops_rx = self.completed_ops.subscribe();
+        let goal = *completed_ops_rx.borrow() + count;
         let wait = timeout(
             TIMEOUT,
-            completed_ops.wait_for(|completed_ops| *completed_ops >= goal),
+            completed_ops_rx.wait_for(|completed_ops| *completed_ops >= goal),
         );
         assert!(wait.await.is_ok(), "the clients do not go on");
     }
