@@ -140,6 +140,46 @@ fn rf87_sessions_are_in_the_snapshot() {
     assert_eq!(sessionless_node.version(), 0);
 }
 
+#[test]
+fn a_restore_responds_only_to_unanswered_calls() {
+    for applied_count in 0..=2 {
+        let mut old_leader = Node::new(1, Limits::default());
+        old_leader.call(0, Bytes::new());
+        old_leader.call(1, put("first"));
+        let [
+            Request::Propose {
+                token: Some(token), ..
+            },
+        ] = old_leader.outbox.requests[..]
+        else {
+            panic!("{:?}", old_leader.outbox.requests);
+        };
+        old_leader.deliver(Event::Appended {
+            token,
+            first: Index(1),
+            epoch: Epoch::of_term(1),
+        });
+        let mut new_leader = Node::new(2, Limits::default());
+        for (sequence, body) in [(0, Bytes::new()), (1, put("first")), (2, put("second"))] {
+            new_leader.call(sequence, body);
+            let commands = new_leader.take_proposed();
+            if sequence < applied_count {
+                old_leader.commit(commands.clone());
+            }
+            new_leader.commit(commands);
+        }
+        let restored = old_leader
+            .service
+            .restore(new_leader.service.frozen(), &mut old_leader.outbox);
+        assert_eq!(restored, Ok(()));
+        assert_eq!(
+            old_leader.outbox.answers.len(),
+            2,
+            "{applied_count} applied"
+        );
+    }
+}
+
 /// RF-54: a node that may serve a read waits until it has applied the read index.
 #[test]
 fn rf54_a_read_waits_until_its_index_is_applied() {

@@ -215,7 +215,7 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     /// Responds to the calls whose index a restored snapshot covers. Their outcome is unknown: the
     /// sessions may hold the results, but this node no longer knows which command belongs to which
-    /// call.
+    /// call. Must run before `applied` advances to the snapshot's index.
     pub(super) fn fail_proposals_through<P: Protocol>(
         &mut self,
         through: Index,
@@ -224,10 +224,13 @@ impl<S: StateMachine + 'static> LogService<S> {
         while let Some(front) = self.appended_proposals.front()
             && front.first_index <= through
         {
-            let Some(front) = self.appended_proposals.pop_front() else {
+            let Some(mut front) = self.appended_proposals.pop_front() else {
                 break;
             };
-            self.fail_proposal(front.calls, &Answer::Unknown, out);
+            // A proposal keeps the calls whose entries are applied, which already have a response.
+            let applied_count = self.applied.next().0.saturating_sub(front.first_index.0) as usize;
+            let unanswered_calls = front.calls.split_off(applied_count.min(front.calls.len()));
+            self.fail_proposal(unanswered_calls, &Answer::Unknown, out);
         }
     }
 }

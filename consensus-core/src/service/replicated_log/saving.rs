@@ -189,8 +189,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.checkpoints.pending = None;
         stored_state.set_applied_index(self.machine.applied());
         self.stored_state = stored_state;
-        self.applied = applied;
         self.fail_proposals_through(applied, out);
+        self.applied = applied;
         self.serve_ready_reads(out);
         Ok(())
     }
