@@ -63,6 +63,14 @@ impl Group {
         voters.any(|member| member.node == node)
     }
 
+    /// Whether the membership reflects `changes`, applied in order.
+    fn reflects_all(&self, changes: &[MemberChange]) -> bool {
+        changes.iter().enumerate().all(|(position, change)| {
+            let mut later_changes = changes[position + 1..].iter();
+            self.reflects(change) || later_changes.any(|later| supersedes(later, change))
+        })
+    }
+
     /// Whether the membership reflects `change`.
     pub(crate) fn reflects(&self, change: &MemberChange) -> bool {
         match change {
@@ -75,6 +83,18 @@ impl Group {
                 member.is_some_and(|member| member.context == *context)
             }
         }
+    }
+}
+
+/// Whether `later` overwrites an effect of `earlier`, when both are in one batch.
+fn supersedes(later: &MemberChange, earlier: &MemberChange) -> bool {
+    use MemberChange::{AddLearner, Demote, Promote, Remove, SetContext};
+    match (earlier, later) {
+        (AddLearner(member), Remove(node) | SetContext(node, _))
+        | (Remove(node), AddLearner(member)) => member.node == *node,
+        (Promote(node) | Demote(node), Promote(other) | Demote(other) | Remove(other))
+        | (SetContext(node, _), SetContext(other, _) | Remove(other)) => node == other,
+        _ => false,
     }
 }
 
@@ -154,8 +174,7 @@ impl MembershipManager {
         out.group = Some(Box::new(group.clone()));
         let completed_request = self.pending.take_if(|pending| match &pending.request {
             Manage::Change(changes) => {
-                let mut changes = changes.iter();
-                group.index > pending.base_index && changes.all(|change| group.reflects(change))
+                group.index > pending.base_index && group.reflects_all(changes)
             }
             Manage::Transfer(_) => false,
         });
@@ -306,5 +325,42 @@ impl Field for Manage {
                 });
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::DiskId;
+
+    #[test]
+    fn a_batch_may_change_one_node_twice() {
+        use MemberChange::{AddLearner, Demote, Promote, Remove, SetContext};
+        let member = |node| Member {
+            node: NodeId(node),
+            disk: DiskId(0),
+            context: Bytes::new(),
+        };
+        let group = |members| Group {
+            members,
+            ..Group::default()
+        };
+        let before = group(Membership {
+            voters: alloc::vec![member(1), member(2)],
+            ..Membership::default()
+        });
+        let set_context = |node, text: &'static str| SetContext(NodeId(node), Bytes::from(text));
+        for changes in [
+            [Demote(NodeId(2)), Remove(NodeId(2))],
+            [AddLearner(member(3)), Promote(NodeId(3))],
+            [AddLearner(member(3)), set_context(3, "new")],
+            [set_context(2, "old"), set_context(2, "new")],
+            [Demote(NodeId(2)), set_context(2, "")],
+        ] {
+            let after = before.members.changed(&changes, |_| true);
+            let after = group(after.expect("the batch is valid"));
+            assert!(after.reflects_all(&changes), "{changes:?}");
+            assert!(!before.reflects_all(&changes), "{changes:?}");
+        }
     }
 }
