@@ -403,7 +403,9 @@ impl<P: Algorithm> HostedNode<P> {
             .map(|before| self.release_request(before));
         self.held_count = self.effects.held_messages.len();
         if self.held_count + self.effects.held_event_count < previous_held_count {
-            self.held_batches.1 = self.held_batches.0 - self.pending_lsns.len() as u64;
+            // A lower bound, because writes without held output are pending too.
+            let pending_count = self.pending_lsns.len() as u64;
+            self.held_batches.1 = self.held_batches.0.saturating_sub(pending_count);
         }
         self.protocol
             .handle(now, Input::Durable(durable_lsn), &mut self.effects);
