@@ -147,6 +147,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     ) {
         match message {
             Message::Relayed { .. } => {}
+            // Never sent. A shard's node accepts only `Message::Node`, whose sender is checked.
+            Message::Replica {
+                message: replicated::Message::ToHosted(_),
+                ..
+            } => {}
             Message::Replica { shard, message } => {
                 let from = machine;
                 self.step_shard(now, shard, Input::Receive { from, message }, effects);
