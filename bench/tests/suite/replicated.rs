@@ -480,6 +480,13 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
                 manifest: manifest.clone(),
             };
             machine.receive(leader, Message::Group(install));
+            // An undecodable copy is dropped, and does not displace the valid snapshot.
+            let invalid_snapshot = Message::Snapshot {
+                manifest: manifest.clone(),
+                at: offset,
+                part: Bytes::from(vec![0xff_u8; part.len()]),
+            };
+            machine.receive(leader, invalid_snapshot);
             machine.receive(
                 leader,
                 Message::Snapshot {

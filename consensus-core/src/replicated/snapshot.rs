@@ -305,9 +305,15 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         if received_bytes == incoming.manifest.size
             && let Some(IncomingTransfer { manifest, state }) = self.incoming_transfer.take()
         {
+            let state = Bytes::from(state);
+            // Once stored, an invalid snapshot would make `restore` panic at every start. The
+            // sender's next inquiry restarts the transfer.
+            if Log::<P::Record>::decode(state.clone()).is_err() {
+                return;
+            }
             let follow_up = FollowUp::ReportReceived(from);
             self.store_snapshot(
-                PendingSnapshot::new(manifest, Bytes::from(state).into(), follow_up),
+                PendingSnapshot::new(manifest, state.into(), follow_up),
                 effects,
             );
         } else if was_accepted || offset == 0 {
