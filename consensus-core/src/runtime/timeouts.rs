@@ -128,8 +128,8 @@ pub(super) struct ConfiguredTimeouts {
     timeouts_rx: watch::Receiver<Timeouts>,
     /// The timeouts in effect.
     timeouts: Timeouts,
-    /// When pending shorter timeouts take effect.
-    shorten_at: Option<Time>,
+    /// A pending shorter timeout, and when it takes effect.
+    pending_reduction: Option<(Duration, Time)>,
     timeout_factor: f64,
     period_factor: f64,
 }
@@ -143,7 +143,7 @@ impl ConfiguredTimeouts {
             initial_timeout: initial_timeouts.value(),
             timeouts_rx,
             timeouts: initial_timeouts,
-            shorten_at: None,
+            pending_reduction: None,
             timeout_factor: 1.0,
             period_factor: 1.0,
         }
@@ -153,18 +153,24 @@ impl ConfiguredTimeouts {
     pub(super) fn poll_change(&mut self, now: Time) -> bool {
         let requested_timeouts = *self.timeouts_rx.borrow();
         if requested_timeouts == self.timeouts {
-            self.shorten_at = None;
+            self.pending_reduction = None;
             self.period_factor = self.timeout_factor.min(1.0);
             return false;
         }
         let new_factor = self.ratio_of(requested_timeouts);
         self.period_factor = new_factor.min(self.timeout_factor).min(1.0);
-        if new_factor < self.timeout_factor
-            && now < *self.shorten_at.get_or_insert(now + SHORTER_TIMEOUT_DELAY)
-        {
-            return false;
+        if new_factor < self.timeout_factor {
+            // Each new value gets the full delay, because it too must reach the other nodes.
+            let deadline = match self.pending_reduction {
+                Some((timeout, deadline)) if timeout == requested_timeouts.value() => deadline,
+                _ => now + SHORTER_TIMEOUT_DELAY,
+            };
+            self.pending_reduction = Some((requested_timeouts.value(), deadline));
+            if now < deadline {
+                return false;
+            }
         }
-        (self.timeouts, self.timeout_factor, self.shorten_at) =
+        (self.timeouts, self.timeout_factor, self.pending_reduction) =
             (requested_timeouts, new_factor, None);
         self.period_factor = new_factor.min(1.0);
         true
@@ -245,6 +251,19 @@ mod tests {
             (timeouts.timeout_factor(), timeouts.period_factor()),
             (0.25, 0.25)
         );
+    }
+
+    #[test]
+    fn a_second_reduction_restarts_the_delay() {
+        let (timeouts_tx, mut timeouts) = start_with_timeout(600);
+        timeouts_tx.send_replace(fixed_timeouts(300));
+        assert!(!timeouts.poll_change(Time::ZERO));
+        timeouts_tx.send_replace(fixed_timeouts(150));
+        let changed_at = Time::ZERO + SHORTER_TIMEOUT_DELAY / 2;
+        assert!(!timeouts.poll_change(changed_at));
+        assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
+        assert!(timeouts.poll_change(changed_at + SHORTER_TIMEOUT_DELAY));
+        assert_eq!(timeouts.timeout_factor(), 0.25);
     }
 
     #[test]
