@@ -65,6 +65,16 @@ fn a_stored_snapshot_round_trips() {
     assert_eq!(read(&reopened, 5).unwrap(), chunks(5));
 }
 
+#[test]
+fn the_chunk_iterator_is_fused() {
+    let disk = FaultyDisk::default();
+    let id = store_snapshot(&disk, 5).id;
+    let store = open_store(&disk);
+    let mut stored_chunks = store.chunks(id).unwrap();
+    assert_eq!(stored_chunks.by_ref().count(), chunks(5).len());
+    assert_eq!(stored_chunks.next(), None);
+}
+
 /// RF-82: whichever parts of a file survive a crash, the previous snapshot is intact, and the new
 /// one is complete or missing. A snapshot that was reported as stored is complete.
 #[test]

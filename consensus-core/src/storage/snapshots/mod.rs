@@ -511,7 +511,7 @@ impl SnapshotStore {
         let mut scanner = self.open_scanner(&path)?;
         let verifier = self.is_unverified(id).then(|| self.open_scanner(&path));
         let (mut verifier, mut is_first) = (verifier.transpose()?, true);
-        Ok(core::iter::from_fn(move || {
+        let chunks = core::iter::from_fn(move || {
             let _ = &reader_guard;
             // A service whose state is on disk usually reads only the first chunk.
             if !core::mem::take(&mut is_first)
@@ -525,7 +525,9 @@ impl SnapshotStore {
                 Err(error) if verifier.is_some() => resume_unwind(Box::new(error.to_string())),
                 Err(error) => panic!("a snapshot that was verified: {error}"),
             }
-        }))
+        });
+        // The scanner would report a read past the trailer as corruption.
+        Ok(chunks.fuse())
     }
 
     /// Opens a snapshot file for sending to another node.
