@@ -82,6 +82,24 @@ fn a_full_disk_loses_nothing_and_is_not_fatal() {
     assert_eq!(recovered_count(&disk).unwrap(), 2);
 }
 
+#[test]
+fn released_segments_are_deleted_while_a_write_waits_for_space() {
+    let disk = formatted_disk();
+    let (mut opened, reports) = open(&disk);
+    append_range(&mut opened, &reports, 1..=100);
+    assert!(disk.paths().contains(&segment_path(5)));
+    // These two commands delete at most one segment each.
+    opened.wal.release(GROUP, Lsn(100));
+    append_range(&mut opened, &reports, 101..=101);
+    set_faults(&disk, |faults| faults.full_from_write = Some(1));
+    opened.wal.append(record(102, &payload(102)));
+    eventually("deleted", || !disk.paths().contains(&segment_path(5)));
+    set_faults(&disk, |_| {});
+    reports.wait_durable(102);
+    drop(opened);
+    assert_eq!(open(&disk).0.durable(GROUP), Lsn(102));
+}
+
 /// Release 0.1.0 would open the log as long as byte 12 of its identity file is 1.
 #[test]
 fn a_full_disk_acknowledges_no_record_before_the_no_downgrade_mark() {

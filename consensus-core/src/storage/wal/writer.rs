@@ -273,6 +273,11 @@ impl Writer {
             }
             self.inbox.pause(pause).await;
             pause = (2 * pause).min(RETRY_DELAY_MAX);
+            // Released segments are deleted one per write group, so some may still hold the space
+            // that this write needs.
+            if self.ledger.deletable_segment().is_some() {
+                self.delete_released()?;
+            }
             if !self.log_dir.undeleted_segments.is_empty() {
                 self.delete_segments(&[]);
             }
