@@ -64,7 +64,7 @@ fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
         !disk.paths().contains(&segment_path(1)),
         "nothing was deleted"
     );
-    let cases = check_every_crash(&disk.history(), 1);
+    let cases = check_every_crash_with_release(&disk.history(), 1, RELEASE_LSN);
     println!("{cases} crash images of changes of segment and deletions");
     assert!(cases > 250);
 }
@@ -93,7 +93,13 @@ fn no_crash_lets_the_first_release_open_an_incompatible_log() {
 
 const RELEASE_LSN: u64 = 6;
 
+/// Checks every crash image of a log that releases no records. Returns the number of images.
 pub(crate) fn check_every_crash(history: &[State], start_count: u32) -> u64 {
+    check_every_crash_with_release(history, start_count, 1)
+}
+
+/// Like [`check_every_crash`], but the records before `release_lsn` may be missing.
+fn check_every_crash_with_release(history: &[State], start_count: u32, release_lsn: u64) -> u64 {
     let mut cases = 0;
     for (step, state) in history.iter().enumerate() {
         let pending = state.pending_changes();
@@ -110,7 +116,8 @@ pub(crate) fn check_every_crash(history: &[State], start_count: u32) -> u64 {
                 opened.durable(GROUP) >= Lsn(state.acknowledged_lsn),
                 "{case}: lost"
             );
-            assert_records(&contents(&opened.records), opened.durable(GROUP).0, &case);
+            let recovered = contents(&opened.records);
+            assert_records(&recovered, release_lsn, opened.durable(GROUP).0, &case);
             drop(opened);
             // Opened again: the first start left a sound log, and its boot number is not used twice.
             let reopened = try_open(&image, &Reports::default()).unwrap();
@@ -126,12 +133,9 @@ pub(crate) fn check_every_crash(history: &[State], start_count: u32) -> u64 {
 }
 
 /// Checks that the records are those up to `last`, without gaps, and that only released ones are missing.
-fn assert_records(recovered: &[(u64, Vec<u8>)], last: u64, case: &str) {
+fn assert_records(recovered: &[(u64, Vec<u8>)], release_lsn: u64, last: u64, case: &str) {
     let first = recovered.first().map_or(last + 1, |(lsn, _)| *lsn);
-    assert!(
-        first == 1 || first <= RELEASE_LSN,
-        "{case}: starts with {first}"
-    );
+    assert!(first <= release_lsn, "{case}: starts with {first}");
     let expected: Vec<_> = (first..=last).map(|lsn| (lsn, payload(lsn))).collect();
     assert!(
         recovered == expected,
