@@ -11,6 +11,8 @@ use std::{
 #[derive(Clone, Debug)]
 pub(super) enum Selection {
     All,
+    /// No records, for a reader that only validates the log.
+    Nothing,
     /// The newest records of these groups, up to about this many bytes per group.
     Newest(BTreeSet<GroupId>, usize),
     /// The same for every group.
@@ -60,7 +62,7 @@ impl RecordCollector {
         let bytes_max = match &self.selection {
             Selection::All => None,
             Selection::Newest(groups, bytes_max) if groups.contains(&group) => Some(*bytes_max),
-            Selection::Newest(..) => return,
+            Selection::Nothing | Selection::Newest(..) => return,
             Selection::NewestOfAll(bytes_max) => Some(*bytes_max),
         };
         let records = self.by_group.entry(group).or_default();

@@ -109,7 +109,7 @@ pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
     numbers
 }
 
-/// Reads and validates the whole log, and calls `visit` for each segment.
+/// Reads and validates the whole log, and calls `visit` for each segment. Keeps no records.
 pub(super) fn recover(
     files: Files<'_>,
     dir: &Path,
@@ -117,10 +117,10 @@ pub(super) fn recover(
     stored: StoredIdentity,
     visit: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<RecoveredLog, OpenError> {
-    recover_selected(files, dir, names, stored, Selection::All, visit)
+    recover_selected(files, dir, names, stored, Selection::Nothing, visit)
 }
 
-/// Like [`recover`], but keeps only the records in `selection` in memory.
+/// Like [`recover`], but keeps the records in `selection` in memory.
 pub(super) fn recover_selected(
     files: Files<'_>,
     dir: &Path,
