@@ -341,3 +341,13 @@ fn an_unknown_kind_is_rejected_by_name() {
     let error = kv::Operation::decode(Bytes::from_static(&[99])).expect_err("no such kind");
     assert_eq!(error.to_string(), "unknown kind 99 of Operation");
 }
+
+#[test]
+fn a_payload_length_that_overflows_64_bits_is_rejected() {
+    for tenth_byte in 0..=u8::MAX {
+        let mut input = [0x80; 10];
+        input[9] = tenth_byte;
+        let payload = consensus_core::wire::split_payload(&input);
+        assert_eq!(payload.is_some(), tenth_byte == 0, "{tenth_byte}");
+    }
+}

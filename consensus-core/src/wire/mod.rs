@@ -281,7 +281,11 @@ pub fn kept(payload: &Bytes) -> Bytes {
 pub fn split_payload(input: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut length = 0u64;
     for (i, byte) in input.iter().take(10).enumerate() {
-        length |= u64::from(byte & 0x7f).checked_shl(7 * i as u32)?;
+        // The tenth byte holds only bit 63.
+        if i == 9 && *byte > 1 {
+            return None;
+        }
+        length |= u64::from(byte & 0x7f) << (7 * i);
         if *byte < 0x80 {
             return input[i + 1..].split_at_checked(usize::try_from(length).ok()?);
         }
