@@ -41,6 +41,22 @@ fn an_outcome_lost_in_a_crash_does_not_satisfy_an_expectation() {
     play(&format!("{prelude}\nheal\nuntil converged\n{last_step}")).expect("it asks");
 }
 
+#[test]
+fn a_failed_sync_ends_a_pause_and_the_sync_in_flight() {
+    let text = "nodes 3
+        deliver all
+        begin a T b c
+        disk b takes 50ms
+        deliver a->b Prepare
+        pause b
+        fail-sync b
+        restart b
+        pause b
+        resume b
+        pass 200ms";
+    play_with::<TwoPhase, CommitWords>(text, &Options::set).expect("b runs after its restart");
+}
+
 /// The coordinator aborts while the link is cut, and has no reason to send anything when it is back. The next inquiries were up
 /// to 25 s away.
 #[test]

@@ -399,8 +399,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             .driver()
             .on_sync_finished(node_index, upto)
             .map_err(|e| e.to_string())?;
-        self.vocabulary.crashed(self.world.nodes[node_index].id);
-        self.forget_wiped(node_index);
+        self.on_stopped(node_index);
         Ok(())
     }
 }

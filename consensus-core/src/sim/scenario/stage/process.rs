@@ -27,12 +27,17 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             if !crashed && targets != NodeSelector::All {
                 return Err("it is already down".to_string());
             }
-            self.world.nodes[node_index].pause_depth = 0;
-            self.timing.syncs_in_flight[node_index] = None;
-            self.vocabulary.crashed(self.world.nodes[node_index].id);
-            self.forget_wiped(node_index);
+            self.on_stopped(node_index);
         }
         Ok(())
+    }
+
+    /// Discards the state of a process that has stopped, so that a restart does not inherit it.
+    pub(super) fn on_stopped(&mut self, node_index: usize) {
+        self.world.nodes[node_index].pause_depth = 0;
+        self.timing.syncs_in_flight[node_index] = None;
+        self.vocabulary.crashed(self.world.nodes[node_index].id);
+        self.forget_wiped(node_index);
     }
 
     /// Makes the contract forget a node's state once both its process and its disk are gone.
