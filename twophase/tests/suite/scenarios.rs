@@ -48,6 +48,8 @@ fn a_failed_sync_ends_a_pause_and_the_sync_in_flight() {
         begin a T b c
         disk b takes 50ms
         deliver a->b Prepare
+        begin a U b c
+        deliver a->b Prepare
         pause b
         fail-sync b
         restart b
