@@ -256,7 +256,7 @@ impl MultiPaxos {
         let peer_chosen = self.heartbeats.recent_chosen_index(node);
         peer_chosen.is_some_and(|peer_chosen| {
             peer_chosen >= membership_index
-                && peer_chosen.0 + self.config.options.alpha >= self.chosen.0
+                && peer_chosen.0.saturating_add(self.config.options.alpha) >= self.chosen.0
         })
     }
 

@@ -167,6 +167,10 @@ impl MultiPaxos {
         mut through: Index,
         effects: &mut Effects<Self>,
     ) {
+        // No log is this long, and the next index would overflow.
+        if after == Index(u64::MAX) {
+            return;
+        }
         if through == after {
             if let Role::Leader(leader) = &mut self.role
                 && let Some(window) = leader.window(from)
@@ -234,7 +238,7 @@ impl MultiPaxos {
         if run.first() > next {
             return;
         }
-        let Some(run) = run.cut(next..known_chosen.next()) else {
+        let Some(run) = run.cut(next..known_chosen.min(run.last()).next()) else {
             return;
         };
         // Record the chosen prefix first, so that recovery finds no gap before the learned run.

@@ -1,7 +1,8 @@
 //! Limits at their extreme values.
 
-use consensus_core::{Members, NodeId};
-use multipaxos::{Config, Options};
+use crate::cluster::Cluster;
+use consensus_core::{Index, Input, Members, NodeId};
+use multipaxos::{Config, Message, Options};
 
 #[test]
 fn zero_in_flight_limits_are_rejected() {
@@ -22,4 +23,14 @@ fn zero_in_flight_limits_are_rejected() {
             format!("inflight_{name}_max is 0, so that acceptors would get no entries");
         assert!(error.to_string().starts_with(&expected_message), "{error}");
     }
+}
+
+#[test]
+fn a_fetch_after_the_largest_index_is_dropped() {
+    let mut cluster = Cluster::new(3, Options::default());
+    let sent_before = cluster.sent.len();
+    let (after, through) = (Index(u64::MAX), Index(1));
+    let (from, message) = (NodeId(2), Message::Fetch { after, through });
+    cluster.input(1, Input::Receive { from, message });
+    assert_eq!(cluster.sent.len(), sent_before);
 }
