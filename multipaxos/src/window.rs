@@ -33,7 +33,7 @@ pub(crate) struct Window {
     /// Every slot up to this one is accepted by the acceptor under this ballot, or chosen.
     pub(crate) accepted_through: Index,
     /// The last slot that counts as accepted only because it is chosen. The acceptor may lack the
-    /// slots up to it. Decides only how many slots the leader retains.
+    /// slots up to it. Decides only how many slots the leader retains, and the progress it reports.
     assumed_through: IgnoredInEq<Index>,
     /// Acknowledged ranges beyond `accepted_through`: sorted, each preceded by a gap.
     acked_ranges: Vec<(Index, Index)>,
@@ -99,6 +99,15 @@ impl Window {
                 reported.max(self.accepted_through.min(announced_chosen))
             }
             _ => reported,
+        }
+    }
+
+    /// The slot up to which the acceptor is known to store every slot, given the chosen index that
+    /// it last `reported`. Unlike [`Self::holds_through`], includes slots that are not yet chosen.
+    pub(crate) fn matched(&self, reported: Index) -> Index {
+        match reported >= *self.assumed_through {
+            true => self.accepted_through,
+            false => reported,
         }
     }
 

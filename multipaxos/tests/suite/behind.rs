@@ -139,3 +139,12 @@ fn a_small_gap_is_not_filled_with_a_snapshot() {
     assert!(!sent_snapshot);
     assert_eq!(cluster.status(3).chosen, index);
 }
+
+#[test]
+fn a_lagging_peer_is_not_reported_as_caught_up() {
+    let cluster = cluster_with_lagging_nodes(3, &[3]);
+    let matched = |node| cluster.peer_view(1, node).expect("a peer").matched;
+    let chosen = cluster.status(1).chosen;
+    assert_eq!(matched(2), chosen);
+    assert!(matched(3).0 + 100 < chosen.0, "{}", matched(3));
+}
