@@ -92,7 +92,10 @@ impl TwoPhase {
     /// Maximum number of transactions that the participant tracks, in flight and retained.
     fn parts_max(&self) -> u64 {
         let options = self.config.options();
-        options.span_max.max(options.running_max as u64) * 2
+        options
+            .span_max
+            .max(options.running_max as u64)
+            .saturating_mul(2)
     }
 
     fn send_vote(&mut self, transaction: Transaction, vote: Ballot, effects: &mut Effects<Self>) {

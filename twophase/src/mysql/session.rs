@@ -272,7 +272,11 @@ fn setup_statements(settings: &Settings) -> Vec<String> {
 /// The session settings for every connection, as one statement. Each product skips the other's
 /// comments.
 fn session_settings_sql(settings: &Settings) -> String {
-    let ceil_seconds = |limit: Duration| limit.as_secs() + u64::from(limit.subsec_nanos() > 0);
+    let ceil_seconds = |limit: Duration| {
+        limit
+            .as_secs()
+            .saturating_add(u64::from(limit.subsec_nanos() > 0))
+    };
     let lock_seconds = ceil_seconds(settings.lock_timeout).max(1);
     let statement_timeout = settings.statement_timeout;
     // A connection that has prepared a transaction keeps all others from finishing it until the
