@@ -128,7 +128,7 @@ impl TwoPhase {
                 presumption,
                 oldest_live,
             } => {
-                if from == transaction.coordinator {
+                if from == transaction.coordinator && from == oldest_live.coordinator {
                     self.forget_before(oldest_live);
                     self.on_prepare(transaction, work, participants, presumption, effects);
                 } else {
@@ -171,7 +171,7 @@ impl TwoPhase {
                 boot,
                 oldest_live,
             } => {
-                if from == transaction.coordinator {
+                if from == transaction.coordinator && from == oldest_live.coordinator {
                     self.forget_before(oldest_live);
                     self.on_commit_one_phase(transaction, work, boot, effects);
                 } else {

@@ -128,11 +128,17 @@ fn a_wrong_heuristic_decision_is_not_reported_as_the_outcome_after_reclaiming() 
         2,
         Input::Request(Request::AcknowledgeDamage { transaction }),
     );
+    let old_log = cluster.node(2).disk.clone();
     rewrite_log(&mut cluster, 2);
-    let full_log = cluster.node(2).disk.clone();
-    for length in 1..=full_log.len() {
-        // A power loss may keep any prefix of the rewritten records, on top of the old records.
-        cluster.node(2).disk = full_log.clone().into_iter().take(length).collect();
+    let rewritten_log = cluster.node(2).disk.clone();
+    // A power loss may keep any prefix of the rewritten records, on top of the old records.
+    let interrupted_logs = (0..=rewritten_log.len()).map(|length| {
+        let mut log = old_log.clone();
+        log.extend(rewritten_log.clone().into_iter().take(length));
+        log
+    });
+    for log in interrupted_logs.chain([rewritten_log.clone()]) {
+        cluster.node(2).disk = log;
         cluster.crash(2);
         cluster.settle();
         assert_ne!(
@@ -338,4 +344,47 @@ fn a_presumed_abort_is_redelivered_after_a_restart() {
     assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
     cluster.crash(2);
     assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
+}
+
+/// Only a coordinator may announce which of its transactions it has forgotten.
+#[test]
+fn a_request_with_the_watermark_of_another_coordinator_is_dropped() {
+    let mut cluster = cluster(3, &Options::default());
+    let (from, transaction) = (NodeId(1), first(1));
+    let oldest_live = Transaction {
+        coordinator: NodeId(3),
+        ..transaction
+    };
+    let messages = [
+        Message::Prepare {
+            transaction,
+            work: Bytes::new(),
+            participants: vec![(NodeId(2), Boot(1))],
+            presumption: Presumption::Abort,
+            oldest_live,
+        },
+        Message::CommitOnePhase {
+            transaction,
+            work: Bytes::new(),
+            boot: Boot(1),
+            oldest_live,
+        },
+    ];
+    for message in messages {
+        cluster.input(2, Input::Receive { from, message });
+    }
+    let status = cluster.node(2).protocol.status();
+    assert_eq!(status.refused.foreign_transactions, 2);
+}
+
+#[test]
+fn the_largest_span_limit_does_not_overflow() {
+    let options = Options {
+        span_max: u64::MAX,
+        ..Options::default()
+    };
+    let mut cluster = cluster(3, &options);
+    cluster.begin(1, &[1, 2, 3]);
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Commit));
 }
