@@ -248,12 +248,14 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
     };
     let mut cluster = cluster_with(1, options);
     let mut record_lsns = Vec::new();
-    for key in ["b", "c", "a"] {
+    // A pass visits registers in the order of their creation, so "a" is first but has the newest
+    // record.
+    for (key, version) in [("a", 1), ("b", 1), ("c", 1), ("a", 2)] {
         let request = Request::Propose {
             token: consensus_core::Token(1000),
             instance: consensus_core::contract::register::Instance {
                 key: bytes(key),
-                version: Version(1),
+                version: Version(version),
             },
             value: bytes(key),
         };
@@ -263,13 +265,13 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
     }
     let next = |lsn: consensus_core::Lsn| consensus_core::Lsn(lsn.0 + 1);
     // "a" is new enough and "b" is not; "a" has become old when "c" is looked at.
-    cluster.input(1, Input::Reclaim(next(record_lsns[0])));
+    cluster.input(1, Input::Reclaim(next(record_lsns[1])));
     for _ in 0..10 {
-        cluster.input(1, Input::Reclaim(next(record_lsns[2])));
+        cluster.input(1, Input::Reclaim(next(record_lsns[3])));
         cluster.settle();
         let is_on_disk = |key: &str| {
-            cluster[1].disk.values().any(
-                |record| matches!(record, paxos::Record::Accepted { instance, .. } if instance.key == bytes(key)),
+            cluster[1].disk.range(cluster[1].released..).any(
+                |(_, record)| matches!(record, paxos::Record::Accepted { instance, .. } if instance.key == bytes(key)),
             )
         };
         assert!(
@@ -279,7 +281,7 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
         );
     }
     assert!(
-        cluster[1].released > record_lsns[2],
+        cluster[1].released > record_lsns[3],
         "and in the end it is done"
     );
 }

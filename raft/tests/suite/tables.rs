@@ -441,19 +441,24 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     assert!(checked_count > 600, "{checked_count}");
     // Drop one entry more than was released.
     let (written, released) = steps[0];
-    let gap: Vec<_> = disk
-        .iter()
-        .filter(|(lsn, record)| {
-            let snapshot = matches!(record, Record::Snapshot { .. });
-            *lsn > released && *lsn <= written && !snapshot
-        })
-        .cloned()
-        .collect();
+    let recover_without = |dropped_count: usize| {
+        let retained = disk
+            .iter()
+            .filter(|(lsn, _)| (released..=written).contains(lsn));
+        let later_appends = disk
+            .iter()
+            .filter(|(lsn, record)| *lsn > written && matches!(record, Record::Append { .. }));
+        let records = retained.chain(later_appends.skip(dropped_count).take(5));
+        recover_log_range(&records.cloned().collect::<Vec<_>>())
+    };
+    recover_without(0).expect("the entries follow the snapshot");
+    let error = recover_without(1).expect_err("the entry after the snapshot is missing");
+    assert!(error.contains("the log begins in its middle"), "{error}");
+    // Drop the beginning of a log that has no snapshot.
     let appends = disk
         .iter()
         .filter(|(_, r)| matches!(r, Record::Append { .. }));
     let tail: Vec<_> = appends.skip(30).take(20).cloned().collect();
-    assert!(gap.iter().all(|(_, r)| !matches!(r, Record::Append { .. })));
     let error = recover_log_range(&tail).expect_err("the beginning is missing");
     assert!(error.contains("the log begins in its middle"), "{error}");
 }
