@@ -115,6 +115,9 @@ impl ResponseQueue {
         } else if self.supports_parts {
             let (size, limit) = (length as u64, self.response_bytes_max as u64);
             self.add(&ClientResponse::TooLong { id, size, limit });
+        } else if matches!(response, ClientResponse::Unknown { .. }) {
+            // No response is shorter, so the call has to time out.
+            tracing::debug!("no response fits an old client's frame limit: dropping it");
         } else {
             // The call was executed, so a rejection would be wrong, and an oversized frame would
             // close the connection.
@@ -268,6 +271,15 @@ mod tests {
                 done_response(2, FRAME_BYTES - PART_OVERHEAD_BYTES)
             ]
         );
+    }
+
+    #[test]
+    fn a_response_is_dropped_if_not_even_unknown_fits_the_frame_limit() {
+        for frame_bytes_max in [0, 1] {
+            let mut queue = ResponseQueue::new(frame_bytes_max, false);
+            queue.add(&done_response(1, 10));
+            assert!(queue.is_empty());
+        }
     }
 
     #[test]
