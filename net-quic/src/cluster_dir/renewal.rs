@@ -240,8 +240,8 @@ impl ClusterDir {
     /// `node-N.pem` to node N and `client.pem` to the clients. They load it within an hour.
     ///
     /// # Errors
-    /// If `ca.key` is missing, or a certificate or key cannot be read or written. The other
-    /// certificates are still renewed.
+    /// If `ca.key` is missing, a certificate is revoked, or a file cannot be read or written. The
+    /// other certificates are still renewed.
     pub fn renew(&self) -> Result<Vec<Name>, NetError> {
         let authority = ClusterCa::load(&self.dir)?;
         let read_error = |source| NetError::File {

@@ -2,7 +2,7 @@
 
 use crate::error::{NameError, NetError};
 use crate::pki::identity::{self, Identity, Name, Role, dns_name, identity_uri};
-use crate::pki::{pem_file, verify};
+use crate::pki::{pem_file, revocation::RevokedCertificates, verify};
 use consensus_core::ClusterId;
 use consensus_core::platform;
 use rcgen::{
@@ -103,7 +103,7 @@ impl ClusterCa {
     /// # Errors
     /// If a file cannot be read or written or has unexpected content, the certificate belongs to
     /// another cluster, or the local clock is so far behind that the new certificate would expire
-    /// too early.
+    /// too early. Also if a `revoked.pem` next to the certificate revokes it, or cannot be read.
     pub fn renew(
         &self,
         certificate: &Path,
@@ -135,6 +135,15 @@ impl ClusterCa {
             file: key.to_owned(),
             what: "private key of a kind that this authority signs (PKCS#8)",
         })?;
+        if is_revoked(old_certificate, &key_pair, &directory.join("revoked.pem"))? {
+            return Err(NetError::UnusableCertificate {
+                file: Some(certificate.to_owned()),
+                problem:
+                    "revoked.pem revokes a certificate of its key, and renewal keeps the key: \
+                          issue a new key with `certs DIR --replace NAME`"
+                        .into(),
+            });
+        }
         let now = platform::wall_clock();
         let valid_since = not_before_of(old_certificate)?;
         // Renewal preserves `not_before`, so only the directory's mtime shows when the certificate
@@ -404,6 +413,32 @@ fn lock_directory(directory: &Path) -> Option<File> {
     }
     let directory = File::open(directory).ok()?;
     directory.lock().ok().map(|()| directory)
+}
+
+/// Whether `crl_file` exists and revokes `certificate`, or another known certificate of `key`.
+fn is_revoked(
+    certificate: &CertificateDer<'static>,
+    key: &KeyPair,
+    crl_file: &Path,
+) -> Result<bool, NetError> {
+    if !pem_file::entry_exists(crl_file) {
+        return Ok(false);
+    }
+    let description = "list of revoked certificates";
+    let blocks = pem_file::read_matching_blocks(crl_file, pem_file::CRL_LABELS, description)?;
+    let crls: Vec<_> = blocks
+        .into_iter()
+        .map(|(_, der)| CertificateRevocationListDer::from(der))
+        .collect();
+    // An interrupted `certs --replace` leaves the leaked key next to a new certificate. That command
+    // appends the revoked certificates to the file; other tools write only the CRL.
+    let mut candidates = identity::read_certificates(crl_file).unwrap_or_default();
+    candidates.retain(|candidate| {
+        X509Certificate::from_der(candidate)
+            .is_ok_and(|(_, parsed)| parsed.public_key().raw == key.subject_public_key_info())
+    });
+    candidates.push(certificate.clone());
+    Ok(RevokedCertificates::from_crls(&crls)?.contains_any(&candidates))
 }
 
 /// The certificate's `notBefore` time.

@@ -421,6 +421,39 @@ fn a_new_authority_stays_when_its_key_cannot_be_read() {
     assert!(key.is_symlink() && fs::read(&ca_file).unwrap() == before[0]);
 }
 
+#[test]
+fn a_revoked_key_gets_no_new_certificate() {
+    let directory = Credentials::new();
+    let authority = ClusterCa::load(directory.dir.path()).unwrap();
+    let [leaked, replacement] = [NODE; 2].map(|role| authority.issue(role).unwrap());
+    let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
+    let assert_rejected = || {
+        let before = fs::read(&certificate).unwrap();
+        let error = authority.renew(&certificate, &key, DAY).unwrap_err();
+        assert!(
+            matches!(error, NetError::UnusableCertificate { .. }),
+            "{error}"
+        );
+        assert_eq!(fs::read(&certificate).unwrap(), before);
+    };
+    directory.save(&leaked);
+    let crl = authority.revoke(&[&leaked.chain()[0]]).unwrap();
+    let mut crl_text = pem::encode(&pem::Pem::new("X509 CRL", crl.to_vec()));
+    fs::write(directory.file("revoked.pem"), &crl_text).unwrap();
+    assert_rejected();
+
+    // `certs --replace` was interrupted before it wrote the new key.
+    crl_text.push_str(&fs::read_to_string(&certificate).unwrap());
+    fs::write(directory.file("revoked.pem"), &crl_text).unwrap();
+    replacement
+        .save(&certificate, &directory.file("lost.key"))
+        .unwrap();
+    assert_rejected();
+
+    directory.save(&replacement);
+    authority.renew(&certificate, &key, DAY).unwrap();
+}
+
 /// An expired certificate is reissued for the same key, and the cluster keeps working.
 #[test]
 fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
