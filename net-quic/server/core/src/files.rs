@@ -43,7 +43,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temp_path = target.clone().into_os_string();
     temp_path.push(".new");
     let temp_path = Path::new(&temp_path);
-    let temp_file = match File::create(temp_path) {
+    let temp_file = match create_temp_file(temp_path) {
         Err(error) if old_metadata.is_ok() && cannot_be_replaced(&error) => {
             return write_in_place(&target, bytes);
         }
@@ -81,6 +81,15 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
+/// Creates a new file, and unlinks a leftover one. The name is predictable, so an existing entry may
+/// be another user's link to a file that must keep its content and owner.
+fn create_temp_file(path: &Path) -> io::Result<File> {
+    if fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_dir()) {
+        fs::remove_file(path)?;
+    }
+    File::create_new(path)
+}
+
 /// Whether the error means that the file cannot be replaced, although it may be writable: it is a
 /// mount point, as in a container, or in another user's directory.
 fn cannot_be_replaced(error: &io::Error) -> bool {
@@ -110,4 +119,21 @@ pub fn write_in_place(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all_at(head, 0)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_at_the_temporary_path_is_not_followed() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let path = |name: &str| directory.path().join(name);
+        fs::write(path("unrelated"), "unchanged")?;
+        std::os::unix::fs::symlink(path("unrelated"), path("config.new"))?;
+        replace(&path("config"), b"new")?;
+        assert_eq!(fs::read_to_string(path("unrelated"))?, "unchanged");
+        assert_eq!(fs::read_to_string(path("config"))?, "new");
+        Ok(())
+    }
 }
