@@ -25,7 +25,8 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
     Ok(match inspection.problem {
         None => DONE,
         Some(problem) => {
-            // A log that is in use, or that only a newer release can read, is not corrupt.
+            // A log that is in use is not corrupt. Any other problem fails the verification, even a
+            // segment that only a newer release can read.
             let status = match problem {
                 OpenError::Locked { .. } => DONE,
                 _ => FAILED,
