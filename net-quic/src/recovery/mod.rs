@@ -110,7 +110,7 @@ pub enum RecoveryError {
     /// commands for ones that it has applied.
     #[error(
         "the state has applied a log up to entry {0}, so it cannot seed a new log: take a backup \
-         of its group, and create the new cluster with `restore`"
+         of its group, and create the new cluster from it with `create_cluster`"
     )]
     HasLog(Index),
     /// The snapshot is not self-contained, such as a checkpoint; see [`RecoveryOptions::with_state`].
