@@ -373,10 +373,23 @@ impl Endpoint {
                 let voting = members.voters.iter().chain(&members.outgoing);
                 voting.chain(&members.learners).cloned().collect::<Vec<_>>()
             };
-            let mut previous_members = Vec::new();
+            let mut previous_members = Vec::<Member>::new();
             loop {
-                let current_members = group.borrow_and_update().as_deref().map(all_members);
-                let current_members = current_members.unwrap_or_default();
+                let membership = group.borrow_and_update().clone();
+                let current_members = membership.as_deref().map(all_members);
+                let mut current_members = current_members.unwrap_or_default();
+                if membership.is_some_and(|membership| !membership.is_settled) {
+                    // A removed node may be needed to commit its removal, so its grace period
+                    // starts only then.
+                    for member in &previous_members {
+                        if current_members
+                            .iter()
+                            .all(|other| other.node != member.node)
+                        {
+                            current_members.push(member.clone());
+                        }
+                    }
+                }
                 update_address_book(
                     current_members
                         .iter()

@@ -197,6 +197,31 @@ async fn wait_until_connected(endpoint: &Endpoint, disk: DiskId) {
     until("node 3 is connected", || connected(NODE_3) == Some(disk)).await;
 }
 
+#[tokio::test]
+async fn a_member_of_another_group_is_listed_until_its_removal_commits() {
+    let endpoint = bind_shared(&ClusterCa::generate(CLUSTER).unwrap());
+    let (membership_tx, membership_rx) = single_member_group(NODE_3, DiskId(77 << 64));
+    endpoint.follow_other_group(GroupId(9), membership_rx, Box::new(|_| None));
+    let is_listed = || {
+        let book = endpoint.shared.address_book.lock().unwrap();
+        book.locations(NodeId(1)).contains_key(&NODE_3)
+    };
+    let publish_removal = |is_settled| {
+        let group = Group {
+            index: Index(2),
+            members: Membership::default(),
+            is_settled,
+        };
+        membership_tx.send_replace(Some(Arc::new(group)));
+    };
+    until("node 3 is listed", is_listed).await;
+    publish_removal(false);
+    sleep(2 * REMOVAL_GRACE).await;
+    assert!(is_listed());
+    publish_removal(true);
+    until("node 3 is dropped", || !is_listed()).await;
+}
+
 /// Each group of a host checks the senders of its own messages.
 #[tokio::test]
 async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
