@@ -9,7 +9,7 @@ use crate::cluster::{
     start, until,
 };
 use consensus_core::{ClientId, NodeId, Sequence, service::Answer};
-use net_quic::{Client, ClusterCa, Counter, Identity, Limits, Role, hostile};
+use net_quic::{Client, ClusterCa, Counter, Identity, Limits, Role, hostile, testing::retry};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     PKCS_ED25519, SanType,
@@ -533,17 +533,14 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
     call(&honest_client, 1).await;
     // A released slot can be used again.
     connections.clear();
-    until("one of its own is taken again", || {
-        node_1.count(Counter::ClientsConnected) == 5
+    // The node releases the slots only when it notices that the connections are closed.
+    let _admitted = retry(WAIT_LIMIT, async || {
+        let client_config = raw::config(&greedy_identity, CLIENT, None);
+        let raw_client = raw::dial(node_1.address, 1, client_config).await.unwrap();
+        let streams = raw_client.settle(&raw::hello(0, 0)).await;
+        streams.map(|streams| (raw_client, streams))
     })
     .await;
-    let raw_client = raw::dial(
-        node_1.address,
-        1,
-        raw::config(&greedy_identity, CLIENT, None),
-    );
-    let raw_client = raw_client.await.unwrap();
-    raw_client.settle(&raw::hello(0, 0)).await.unwrap();
     until("it is let in", || {
         node_1.count(Counter::ClientsConnected) == 6
     })

@@ -438,7 +438,7 @@ async fn frames_of_an_earlier_run_are_dropped() {
     assert_eq!(node_1.receive().await.1, Message::Beat { number: 1 });
 
     let _new_hello = new_peer.settle(&raw::hello(2, 5)).await.unwrap();
-    let _new_stream = new_peer.control(&raw::beat_frame(2)).await.unwrap();
+    let mut new_stream = new_peer.control(&raw::beat_frame(2)).await.unwrap();
     assert_eq!(node_1.receive().await.1, Message::Beat { number: 2 });
     let _ = old_stream.write_all(&raw::beat_frame(3)).await;
     old_peer.connection.closed().await;
@@ -451,8 +451,9 @@ async fn frames_of_an_earlier_run_are_dropped() {
         .unwrap();
     late_connection.connection.closed().await;
     assert!(node_1.count(Counter::StaleBoot) >= 1);
-    let _ = new_peer.control(&raw::beat_frame(4)).await.unwrap();
-    assert!(node_1.inbox.try_recv().is_err(), "beat 3 was dropped");
+    // Beat 3 would precede this one in the inbox.
+    new_stream.write_all(&raw::beat_frame(4)).await.unwrap();
+    assert_eq!(node_1.receive().await.1, Message::Beat { number: 4 });
 }
 
 /// The node's machine was rolled back. After a few more starts, the boot number would no longer
