@@ -3,10 +3,11 @@
 // The released recovery functions forward to `create_cluster`, so these tests cover both.
 #![allow(deprecated)]
 
-use crate::cluster::{WAIT_LIMIT, until};
+use crate::cluster::{WAIT_LIMIT, retry_change, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, Index, NodeId, OnDisk, Sequence, StateMachine,
+    runtime::Management as _,
     service::{Answer, Refusal},
     storage::wal,
 };
@@ -14,6 +15,7 @@ use multipaxos::MultiPaxos;
 use net_quic::{
     ClusterDir,
     backup::{Backup, BackupOptions},
+    member,
     node::{Host, LogProtocol, ReplicaNode, ReplicaSettings, StartError},
     processes::free_addresses,
     recovery::{self, HostSurvivor, RecoveryError, RecoveryOptions, Source, Survivor},
@@ -382,6 +384,61 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
         ),
         ("4".into(), "5".into())
     );
+    host.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_was_removed_and_added_again_is_recovered_with_its_new_state() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
+    let cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
+    let (group, nodes) = (GroupId(1), [1, 2].map(NodeId));
+    let start_replica = async |host: &Host, settings: ReplicaSettings<Raft>, state: &Counter| {
+        let started = host.start_replica(settings, cluster.log_limits(), state.clone());
+        started.await.unwrap()
+    };
+    let increment = async |cluster: &ClusterDir| {
+        let client = cluster.client().unwrap().group(group);
+        let mut session = client.session(WAIT_LIMIT).await.unwrap();
+        session.call("increment").await.unwrap()
+    };
+    let old_states: [Counter; 2] = Default::default();
+    let (mut hosts, mut replicas) = (Vec::new(), Vec::new());
+    for (node, state) in nodes.into_iter().zip(&old_states) {
+        let settings = cluster.host_settings(node).unwrap();
+        let host = cluster.start_host(settings).await.unwrap();
+        replicas.push(start_replica(&host, ReplicaSettings::new(group, nodes), state).await);
+        hosts.push(host);
+    }
+    assert_eq!(increment(&cluster).await, "1");
+    old_states[1].wait_for_count(1).await;
+
+    let operator = cluster.operator().unwrap().group(group);
+    retry_change(|remaining| operator.remove(nodes[1], remaining)).await;
+    hosts[1].remove(group).await.unwrap();
+    drop(replicas.pop());
+    let (new_state, settings) = (Counter::default(), ReplicaSettings::joining(group, nodes));
+    let replica = start_replica(&hosts[1], settings, &new_state).await;
+    assert_ne!(replica.disk(), hosts[1].disk());
+    let new_member = member(nodes[1], replica.disk(), addresses[1]);
+    retry_change(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
+    retry_change(|remaining| operator.promote(nodes[1], remaining)).await;
+    assert_eq!(increment(&cluster).await, "2");
+    new_state.wait_for_count(2).await;
+    for host in hosts {
+        host.shutdown().await;
+    }
+
+    let survivors = [HostSurvivor::read::<Raft>(&cluster.data(nodes[1])).unwrap()];
+    let (new_dir, addresses) = (dir.path().join("new"), free_addresses(1));
+    let recover = |state: &Counter| {
+        let open_state = |_: &Survivor| Ok(state.clone());
+        recovery::recover_groups_with_state::<Raft, _>(&survivors, open_state, &new_dir, &addresses)
+    };
+    let error = recover(&old_states[1]).unwrap_err();
+    assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
+    let new_cluster = recover(&new_state).unwrap();
+    let (host, _replicas) = start_host(&new_cluster, &Default::default()).await;
+    assert_eq!(increment(&new_cluster).await, "3");
     host.shutdown().await;
 }
 
