@@ -185,9 +185,9 @@ pub(super) fn search_results(report: &Report) -> Vec<SearchResult<'_>> {
     results
 }
 
-fn share_latencies(report: &Report, algorithm: &str) -> Vec<ShareLatency> {
+fn share_latencies(report: &Report, variant: &str) -> Vec<ShareLatency> {
     let runs = || {
-        let runs = report.runs.iter().filter(|run| run.algorithm == algorithm);
+        let runs = report.runs.iter().filter(|run| run.variant() == variant);
         runs.filter(|run| run.is_safe())
     };
     let mut percents: Vec<u32> = runs().filter_map(|run| run.share).collect();
@@ -301,5 +301,16 @@ mod tests {
             (600.0, "starved: "),
         ];
         assert_eq!(render_result(vec![search(Some(500.0), &attempts)]).0, "500");
+    }
+
+    #[test]
+    fn latencies_belong_to_the_variant_that_was_searched() {
+        let mut report: Report =
+            serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
+        let run = &mut report.runs[0];
+        run.share = Some(90);
+        run.options.insert("reads".into(), "lease".into());
+        assert_eq!(share_latencies(&report, "raft:reads=lease").len(), 1);
+        assert!(share_latencies(&report, "raft").is_empty());
     }
 }

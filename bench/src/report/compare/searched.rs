@@ -85,9 +85,9 @@ fn matching_searches<'a>(
     pairs.collect()
 }
 
-/// A run of the algorithm under conditions that both reports have.
-fn comparable_run<'a>(first: &'a Report, second: &Report, algorithm: &str) -> Option<&'a Run> {
-    let mut runs = first.runs.iter().filter(|run| run.algorithm == algorithm);
+/// A run of the variant, such as `raft:reads=lease`, under conditions that both reports have.
+fn comparable_run<'a>(first: &'a Report, second: &Report, variant: &str) -> Option<&'a Run> {
+    let mut runs = first.runs.iter().filter(|run| run.variant() == variant);
     runs.find(|a| second.runs.iter().any(|b| is_repetition(a, b)))
 }
 
