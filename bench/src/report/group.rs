@@ -166,8 +166,20 @@ impl RunGroup<'_> {
         latency: fn(&Run) -> Option<Latency>,
         select: fn(&Latency) -> u64,
     ) -> String {
+        self.subset_percentile(share, |_| 1.0, latency, select)
+    }
+
+    /// Like [`Self::percentile`], for a latency that covers only a `fraction` of the operations,
+    /// such as the reads.
+    pub(super) fn subset_percentile(
+        &self,
+        share: f64,
+        fraction: fn(&Run) -> f64,
+        latency: fn(&Run) -> Option<Latency>,
+        select: fn(&Latency) -> u64,
+    ) -> String {
         let microseconds = self.median(|run| {
-            let samples = (run.attempts() - run.aborted) as f64;
+            let samples = (run.attempts() - run.aborted) as f64 * fraction(run);
             let has_enough = share <= 0.5 || (samples * (1.0 - share) * 1e3).round() >= 1e3;
             let latency = latency(run).filter(|_| has_enough).unwrap_or_default();
             figure_or_nan(&latency, |latency| select(latency) as f64)

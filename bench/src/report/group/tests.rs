@@ -238,3 +238,26 @@ fn loads_with_different_read_ratios_are_distinct() {
     let page = same.plain_html();
     assert!(page.contains("All under the same load") && page.contains("90 % reads"));
 }
+
+#[test]
+fn read_p99_needs_enough_reads() {
+    let shows_read_p99 = |read_ratio| {
+        let mut run = Run {
+            read_ratio,
+            ..run()
+        };
+        run.reads_us = Some(Latency {
+            p99: 777_000,
+            ..run.latency_us
+        });
+        run.writes_us = Some(run.latency_us);
+        let other = Run {
+            algorithm: "multipaxos".into(),
+            ..run.clone()
+        };
+        let page = report_of([run, other].into_iter()).plain_html();
+        page.contains(&micros(777_000.0))
+    };
+    assert!(shows_read_p99(0.25));
+    assert!(!shows_read_p99(0.0001));
+}

@@ -35,13 +35,18 @@ const COLUMNS: [Column; 14] = [
         g.percentile(0.5, |run| run.reads_us, |l| l.p50)
     }),
     ("read p99", HAS_READS, |g| {
-        g.percentile(0.99, |run| run.reads_us, |l| l.p99)
+        g.subset_percentile(0.99, |run| run.read_ratio, |run| run.reads_us, |l| l.p99)
     }),
     ("write p50", HAS_READS, |g| {
         g.percentile(0.5, |run| run.writes_us, |l| l.p50)
     }),
     ("write p99", HAS_READS, |g| {
-        g.percentile(0.99, |run| run.writes_us, |l| l.p99)
+        g.subset_percentile(
+            0.99,
+            |run| 1.0 - run.read_ratio,
+            |run| run.writes_us,
+            |l| l.p99,
+        )
     }),
     ("max", ALWAYS, |g| micros(g.response_time(|l| l.max))),
     ("retries/op", IS_CONTENDED, |g| {
