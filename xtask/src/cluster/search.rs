@@ -252,10 +252,7 @@ async fn measure_all(
         let is_sustained = step.held;
         search.steps.push(step);
         if !run.is_safe() {
-            // A safety violation also voids any lower rate that held.
-            search.rate = None;
-            runs.truncate(1);
-            runs.push(run);
+            discard_rate(search, runs, run);
             return Ok(());
         }
         if is_sustained {
@@ -269,10 +266,26 @@ async fn measure_all(
     if let Some(rate) = search.rate {
         for rate_percent in RATE_PERCENTAGES {
             let partial_rate = rate * f64::from(rate_percent) / 100.0;
-            runs.push(measure_at(Some(partial_rate), plan.window, Some(rate_percent)).await?);
+            let run = measure_at(Some(partial_rate), plan.window, Some(rate_percent)).await?;
+            if !run.is_safe() {
+                // The report takes the reason for a missing rate from the last step.
+                search
+                    .steps
+                    .push(evaluate_step(&run, partial_rate, search.bound_us));
+                discard_rate(search, runs, run);
+                return Ok(());
+            }
+            runs.push(run);
         }
     }
     Ok(())
+}
+
+/// Records a safety violation, which voids every rate that held and the runs at those rates.
+fn discard_rate(search: &mut Search, runs: &mut Vec<Run>, unsafe_run: Run) {
+    search.rate = None;
+    runs.truncate(1);
+    runs.push(unsafe_run);
 }
 
 fn step_window(window: Window) -> Window {
@@ -558,8 +571,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_run_that_breaks_a_safety_property_ends_the_search_and_is_reported() {
-        // The second of the short steps, and the first run at the rate that was found.
-        for unsafe_at in [2, 1 + STEPS_MAX] {
+        // The second of the short steps, the first run at the rate that was found, and the run at 70%.
+        for unsafe_at in [2, 1 + STEPS_MAX, 3 + STEPS_MAX] {
             let (runs, run_count) = search_with_violation(unsafe_at).await;
             assert_eq!(run_count, unsafe_at + 1);
             let safe: Vec<_> = runs.iter().map(Run::is_safe).collect();
