@@ -6,8 +6,42 @@ use anyhow::{Context as _, bail};
 use consensus_core::{
     NodeId,
     fault::{Fault, FaultFamily, FaultSpec, When},
+    sorted::SortedSet,
 };
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
+
+/// Tracks which exits an injected I/O error explains.
+#[derive(Default, Debug)]
+pub(super) struct ExpectedExits {
+    /// Nodes whose latest process was told to fail a sync.
+    armed: SortedSet<NodeId>,
+    /// Crash logs of earlier processes that exited as expected. [`Nodes`] keeps a crash log after a
+    /// restart, until the next crash replaces it.
+    explained: BTreeMap<NodeId, String>,
+}
+
+impl ExpectedExits {
+    pub(super) fn arm(&mut self, nodes: &[NodeId]) {
+        self.armed.extend(nodes.iter().copied());
+    }
+
+    /// Records that no I/O error is pending on a node, so that any further exit is unexpected.
+    pub(super) fn disarm(&mut self, node: NodeId, crash_log: Option<&str>) {
+        if self.armed.remove(&node)
+            && let Some(crash_log) = crash_log
+        {
+            self.explained.insert(node, crash_log.to_owned());
+        }
+    }
+
+    pub(super) fn contains(&self, node: NodeId, crash_log: &str) -> bool {
+        self.armed.contains(&node)
+            || self
+                .explained
+                .get(&node)
+                .is_some_and(|log| log == crash_log)
+    }
+}
 
 /// The command for the node.
 pub(super) fn injection_command(spec: &FaultSpec) -> String {
@@ -36,7 +70,7 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let command = injection_command(spec);
         if matches!(spec.fault, Fault::Eio(_)) {
-            self.expected_exits.extend(targets.iter().copied());
+            self.expected_exits.arm(targets);
         }
         if spec.fault.family() == FaultFamily::Disk {
             for node in targets {
@@ -93,9 +127,11 @@ impl FaultInjector {
             // The fault killed the process, and a new one is running.
             _ => return Ok(()),
         };
-        if nodes.send_disk_command(node, clear_command).await?
-            && !self.full_disks.contains(&(fault_index, node))
-        {
+        let was_pending = nodes.send_disk_command(node, clear_command).await?;
+        if was_pending && matches!(spec.fault, Fault::Eio(_)) {
+            self.expected_exits.disarm(node, nodes.crash_log(node));
+        }
+        if was_pending && !self.full_disks.contains(&(fault_index, node)) {
             self.record_missed(fault_index, &format!("node {node} {miss_reason}"));
         }
         Ok(())
@@ -234,7 +270,8 @@ impl FaultInjector {
                         self.add_note(fault_index, &format!("{stderr}; intact after a restart"));
                     }
                     Fault::Enospc(_)
-                        if crash_log.is_some() && !self.expected_exits.contains(&node) =>
+                        if crash_log
+                            .is_some_and(|log| !self.expected_exits.contains(node, log)) =>
                     {
                         bail!(error_message("stopped, but should have kept running"));
                     }
@@ -343,5 +380,15 @@ mod tests {
         ] {
             assert_eq!(startup_error(&format!("node 2 {message}"), data_dir), reason, "{message}");
         }
+    }
+
+    #[test]
+    fn an_io_error_does_not_explain_a_crash_after_the_restart() {
+        let (mut exits, node) = (ExpectedExits::default(), NodeId(2));
+        exits.arm(&[node]);
+        assert!(exits.contains(node, "sync failed"));
+        exits.disarm(node, Some("sync failed"));
+        assert!(exits.contains(node, "sync failed"));
+        assert!(!exits.contains(node, "panicked"));
     }
 }

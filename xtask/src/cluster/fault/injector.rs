@@ -53,7 +53,7 @@ pub(crate) struct FaultInjector {
     /// Nodes whose log can no longer be opened.
     pub(super) damaged_nodes: SortedSet<NodeId>,
     /// Nodes that are expected to exit because of a failing disk.
-    pub(super) expected_exits: SortedSet<NodeId>,
+    pub(super) expected_exits: disk::ExpectedExits,
     /// Disks that became full, by fault and node, recorded before their process was stopped.
     pub(super) full_disks: SortedSet<(usize, NodeId)>,
     /// Slowed processes, by fault and node.
@@ -77,7 +77,7 @@ impl FaultInjector {
             active_targets: SortedMap::new(),
             missed: Vec::new(),
             damaged_nodes: SortedSet::new(),
-            expected_exits: SortedSet::new(),
+            expected_exits: disk::ExpectedExits::default(),
             full_disks: SortedSet::new(),
             throttled_processes: SortedMap::new(),
             attacks: SortedMap::new(),
@@ -99,7 +99,7 @@ impl FaultInjector {
     pub(crate) fn unexpected_exit(&self, nodes: &Nodes) -> Option<anyhow::Error> {
         let mut crashed = nodes.crashed().iter();
         let (_, exit_description) =
-            crashed.find(|(node, _)| !self.expected_exits.contains(node))?;
+            crashed.find(|(node, log)| !self.expected_exits.contains(**node, log))?;
         Some(anyhow!("{exit_description}"))
     }
 
@@ -406,6 +406,7 @@ impl FaultInjector {
         node: NodeId,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
+        self.expected_exits.disarm(node, nodes.crash_log(node));
         let link_commands = self.active_link_commands().map(|command| (node, command));
         let link_commands: Vec<_> = link_commands.chain(self.cuts.commands_for(node)).collect();
         send_link_commands(nodes, &link_commands).await?;
@@ -421,6 +422,9 @@ impl FaultInjector {
                 // This fault has already taken effect and killed the process.
                 Fault::Eio(_) if nodes.crash_log(node).is_some() => {}
                 _ if spec.fault.family() == FaultFamily::Disk => {
+                    if matches!(spec.fault, Fault::Eio(_)) {
+                        self.expected_exits.arm(&[node]);
+                    }
                     nodes
                         .send_disk_command(node, &disk::injection_command(&spec))
                         .await?;
