@@ -57,6 +57,8 @@ struct Timeline {
     detected_at: Option<Duration>,
     /// When a survivor became leader.
     elected_at: Option<Duration>,
+    /// Whether service recovered and another fault followed, which explains later leader changes.
+    is_superseded: bool,
     /// When the targets came back, and the index that the others had applied by then.
     catch_up_start: Option<(Duration, Option<u64>)>,
     /// Targets that have not caught up yet.
@@ -68,7 +70,7 @@ impl Timeline {
     /// Processes one node's response.
     fn record_sample(&mut self, sample: Sample) {
         let is_survivor = !self.targets.contains(&sample.node);
-        if is_survivor && self.previous_leader.is_some() {
+        if is_survivor && self.previous_leader.is_some() && !self.is_superseded {
             let leader = sample.leader;
             if leader == self.previous_leader {
                 self.followers.insert(sample.node);
@@ -168,6 +170,14 @@ struct WatcherState {
 }
 
 impl WatcherState {
+    /// Stops attributing leader changes to the faults from which service has recovered. Their
+    /// targets may still catch up.
+    fn supersede_recovered(&mut self, has_recovered: impl Fn(usize) -> bool) {
+        for ((fault, _), timeline) in &mut self.timelines {
+            timeline.is_superseded |= has_recovered(*fault);
+        }
+    }
+
     /// Whether any phase is still open.
     fn has_open_phase(&self, outages: &Outages) -> bool {
         self.timelines.iter().any(|((fault, _), timeline)| {
@@ -233,7 +243,10 @@ impl RecoveryWatcher {
             };
             ((fault, group), timeline)
         });
-        lock(&self.state).timelines.extend(timelines);
+        let mut state = lock(&self.state);
+        state.supersede_recovered(|earlier_fault| self.outages.is_back(earlier_fault));
+        state.timelines.extend(timelines);
+        drop(state);
         self.start_polling();
     }
 
@@ -494,5 +507,18 @@ mod tests {
     #[test]
     fn unobserved_recovery_is_not_reported() {
         assert_eq!(timeline_after_fault().recovery(Some(ms(5)), ms(5)), None);
+    }
+
+    #[test]
+    fn a_later_election_is_not_attributed_to_a_recovered_fault() {
+        for has_recovered in [false, true] {
+            let mut state = WatcherState::default();
+            state.timelines.insert((0, 0), timeline_after_fault());
+            state.supersede_recovered(|_| has_recovered);
+            let timeline = state.timelines.get_mut(&(0, 0)).expect("it was inserted");
+            timeline.record_sample(sample(2_000, 3, Some(3), 7));
+            assert_eq!(timeline.detected_at.is_none(), has_recovered);
+            assert_eq!(timeline.elected_at.is_none(), has_recovered);
+        }
     }
 }
