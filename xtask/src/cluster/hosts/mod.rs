@@ -272,7 +272,7 @@ impl Host {
             let text = fs::read_to_string(local_dir.join(file))?;
             let heredoc_delimiter = format!("end-of-{:x}", rand::random::<u64>());
             script.push_str(&format!(
-                " && cat > {directory}/{file}.new <<'{heredoc_delimiter}'\n{}\n{heredoc_delimiter}\nmv -f {directory}/{file}.new {directory}/{file}",
+                " && {{ cat > {directory}/{file}.new <<'{heredoc_delimiter}'\n{}\n{heredoc_delimiter}\n}} && mv -f {directory}/{file}.new {directory}/{file}",
                 text.trim_end()
             ));
         }
