@@ -4,7 +4,12 @@ use super::{
     servers::{Servers, System},
     table::{Row, SystemResult, figures_of, median_of_repetitions, render_table},
 };
-use crate::{algorithms::Catalogue, cluster, exit_status::DONE, interrupt};
+use crate::{
+    algorithms::Catalogue,
+    cluster,
+    exit_status::{DONE, FAILED},
+    interrupt,
+};
 use anyhow::{Context as _, bail};
 use bench::{
     report::model::{Environment, Report, Run, Verdict},
@@ -114,7 +119,8 @@ pub(super) fn run_comparison(
     let (mut rows, mut runs) = (Vec::new(), Vec::new());
     let result = signals.run(async {
         measure(catalogue, load_generator, systems, &mut rows, &mut runs).await?;
-        Ok(DONE)
+        let has_failed = runs.iter().any(cluster::has_failed);
+        Ok(if has_failed { FAILED } else { DONE })
     });
     if !rows.is_empty() {
         let profile = environment.profile.as_deref().unwrap_or("unknown");
