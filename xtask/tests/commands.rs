@@ -85,13 +85,16 @@ fn text(bytes: &[u8]) -> &str {
 /// Command lines of the nodes that a process has started: each contains a directory with that
 /// process's id.
 fn node_command_lines(parent: u32) -> Vec<String> {
+    command_lines_containing(&format!("-{parent}-0/node-"))
+}
+
+fn command_lines_containing(pattern: &str) -> Vec<String> {
     let entries = fs::read_dir("/proc").expect("this is Linux");
     let lines = entries.flatten().filter_map(|entry| {
         let bytes = fs::read(entry.path().join("cmdline")).ok()?;
         Some(String::from_utf8_lossy(&bytes).replace('\0', " "))
     });
-    let directory = format!("-{parent}-0/node-");
-    lines.filter(|line| line.contains(&directory)).collect()
+    lines.filter(|line| line.contains(pattern)).collect()
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Invalid measurements: missing values, runs without a completed operation, and reports with
 //! nothing in common must not count as results.
 
-use super::{TestDir, node_command_lines, retry_until_costs_known, text, xtask};
+use super::{TestDir, command_lines_containing, retry_until_costs_known, text, xtask};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{fs, process::Output};
@@ -268,11 +268,27 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");
-    for args in [
-        &["compare", directory.path_str(), directory.path_str()][..],
-        &["report", directory.path_str()],
-        &["report", "--table"],
-        &["sim", "--algorithm", "paxos", "--seeds", "3"],
+    // A baseline with a row that the sample lacks fails the comparison.
+    let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
+    let mut extra_run = report["runs"][0].clone();
+    extra_run["algorithm"] = "multipaxos".into();
+    report["runs"]
+        .as_array_mut()
+        .expect("a list")
+        .push(extra_run);
+    let path = directory.path_str();
+    let (baseline, missing) = (format!("{path}/baseline.json"), format!("{path}/missing"));
+    fs::write(&baseline, report.to_string()).expect("there is room");
+    for (args, expected) in [
+        (&["compare", path, path][..], 0),
+        (
+            &["compare", baseline.as_str(), path, "--fail-above", "5"][..],
+            1,
+        ),
+        (&["compare", path, missing.as_str()][..], 2),
+        (&["report", path][..], 0),
+        (&["report", "--table"][..], 0),
+        (&["sim", "--algorithm", "paxos", "--seeds", "3"][..], 0),
     ] {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
@@ -281,14 +297,14 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
         let stderr_writer = writer.try_clone().expect("a free number");
         let output = command.stdout(writer).output().expect("it can be run");
         let stderr = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(0), "{args:?}: {stderr}");
+        assert_eq!(output.status.code(), Some(expected), "{args:?}: {stderr}");
         assert!(!stderr.contains("panicked"), "{args:?}: {stderr}");
         // Simulate `2>&1 | head`.
         let status = command
             .stderr(stderr_writer)
             .status()
             .expect("it can be run");
-        assert_eq!(status.code(), Some(0), "{args:?}");
+        assert_eq!(status.code(), Some(expected), "{args:?}");
     }
 }
 
@@ -592,9 +608,12 @@ fn many_nodes_start_on_one_host_and_exit_after_an_interrupt() {
         pids.count() == 7
     };
     super::block_until("seven nodes start", have_all_started);
+    let node_pattern = format!("node --config {}", remote_dir.display());
+    let node_count = || command_lines_containing(&node_pattern).len();
+    super::block_until("seven nodes run", || node_count() >= 7);
     kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
     assert_eq!(child.wait().expect("it exits").code(), Some(130));
     let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
-    assert!(node_command_lines(child.id()).is_empty());
+    super::block_until("the nodes exit", || node_count() == 0);
 }
