@@ -187,7 +187,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Options<G, C> {
     }
 
     #[cfg(not(feature = "faults"))]
-    const fn is_unproven(&self) -> bool {
+    const fn skips_leadership_proof(&self) -> bool {
         false
     }
 }
