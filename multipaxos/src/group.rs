@@ -255,7 +255,7 @@ impl MembershipHistory {
             .memberships
             .iter()
             .rfind(|membership| membership.first_slot <= index.next());
-        in_force.is_some_and(|memberships| memberships.entry_index == Index::ZERO)
+        in_force.is_some_and(|listed| listed.entry_index == Index::ZERO)
     }
 
     /// The earlier memberships that are known, each with the last slot that it decided.
@@ -336,7 +336,7 @@ impl MembershipHistory {
             listed_memberships.push((current.entry_index, current.members.clone()));
         }
         let upcoming = self.memberships[active_position + 1..].iter();
-        let upcoming = upcoming.take_while(|memberships| memberships.entry_index <= index);
+        let upcoming = upcoming.take_while(|listed| listed.entry_index <= index);
         listed_memberships.extend(
             upcoming.map(|membership| (membership.entry_index, membership.members.clone())),
         );
